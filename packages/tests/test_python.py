@@ -112,6 +112,17 @@ def test_work_07_effects_commit_and_roll_back_with_an_asynchronous_connection(re
     check_only(world, asyncio.run(transaction("commit")))
 
 
+def test_db_37_the_advised_call_creates_the_tables(on_postgres):
+    task = on_postgres.app.task(name="t")(lambda: None)
+    with on_postgres.connect() as connection, pytest.raises(esker.Error) as raised:
+        task.using(connection).enqueue()
+
+    eval(str(raised.value).split("`")[1], {"app": on_postgres.app})
+
+    with on_postgres.connect() as connection:
+        assert task.using(connection).enqueue()
+
+
 def test_work_07_mistakes_get_clear_errors(world):
     task = world.app.task(name="t")(lambda to: None)
     with world.connect() as connection, pytest.raises(esker.Error, match=r"app\.migrate"):

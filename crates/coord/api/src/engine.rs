@@ -13,6 +13,7 @@ use crate::{
     },
     exchange::{Exchange, ExchangeReply, QueuePoll},
     extras::{FullJob, JobExtras},
+    old_snapshot::HeldSnapshot,
     owners::{Owners, SettingsEdit},
     repair::StepReset,
 };
@@ -519,6 +520,12 @@ pub trait Engine: Any + Send + Sync {
     fn unregister_worker(&self, id: i64) -> BoxFuture<'_, Result<()>> {
         let _ = id;
         Box::pin(async { Ok(()) })
+    }
+
+    /// Returns the oldest snapshot that keeps the database from removing deleted rows (CI-20).
+    #[doc(hidden)]
+    fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Returns the description and the start time of each worker whose entry is not stale.

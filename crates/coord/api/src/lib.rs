@@ -50,6 +50,7 @@ mod listing;
 mod lock;
 mod name;
 mod new_job;
+mod old_snapshot;
 mod options;
 mod outbox;
 mod owners;
@@ -141,6 +142,7 @@ pub mod internal {
         },
         exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
         extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
+        old_snapshot::{HeldSnapshot, old_snapshot},
         owners::{Owners, Setting, SettingOwners, SettingsEdit},
         repair::StepReset,
         retry_warning::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},

@@ -2,6 +2,9 @@
 #![cfg(test)]
 #![cfg(unix)]
 
+#[cfg(feature = "postgres")]
+mod hosted;
+
 use std::{process::Command, time::Duration};
 
 use esker_coord::{JobError, StepOptions, Task, Worker, WorkflowContext};

@@ -5,6 +5,7 @@ mod chart;
 mod django;
 mod job;
 mod metrics;
+mod old_snapshot;
 mod overview;
 mod page;
 mod queue;

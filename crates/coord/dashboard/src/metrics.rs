@@ -16,7 +16,7 @@ use axum::{
 use esker_coord_api::{Job, JobError, Store};
 use esker_support::prometheus::MetricFamily;
 
-use crate::page::Problem;
+use crate::{old_snapshot, page::Problem};
 
 /// Counting reads through all jobs, so a result is reused for this many times as long as it took.
 const REUSE: u32 = 10;
@@ -118,5 +118,6 @@ async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
         let is_paused = controls.of_queue(&queue.name).paused;
         pauses.sample(&[("queue", &queue.name)], u8::from(is_paused));
     }
+    old_snapshot::append_metric(store, &mut text).await;
     Ok(text)
 }

@@ -7,6 +7,7 @@ use esker_coord_api::{
 use maud::{Markup, html};
 
 use crate::{
+    old_snapshot,
     page::{Problem, View, button, duration, queue_name, search_form, table, time},
     queue_table::queue_table,
 };
@@ -16,6 +17,7 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let controls = store.controls().await?;
     let live = live_workers(store).await?;
     let body = html! {
+        (old_snapshot::notice(store).await)
         (search_form(""))
         h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
         h2 { "Workers" } (workers(&live))

@@ -8,8 +8,8 @@ use esker_coord_api::{
     NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepAction, StepCall,
     StepReply, StreamEvent, WakeReceiver, channels,
     internal::{
-        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
-        JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
+        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob,
+        HeldSnapshot, JobDetails, JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
     },
     sleep,
 };
@@ -23,7 +23,7 @@ use crate::{
     joined::Joined,
     locks, presence,
     queues::{self, Ack, Enqueue},
-    rewind, schedules, secrets, settings,
+    rewind, schedules, secrets, settings, snapshots,
     step_batches::{Load, Save},
     steps::{self, Act},
     streams::{self, Consumer, GET_OFFSET, Publish, Reading, SAVE_OFFSET, save_answer, saved},
@@ -47,7 +47,6 @@ impl PostgresEngine {
     /// [`Database::open`].
     pub async fn open(url: &str, options: Options) -> Result<Self, Error> {
         let database = Database::open(url, options, &[SCHEMA]).await?;
-        esker_db_postgres::internal::shrink_pool_when_idle(&database);
         Ok(Self::on(database))
     }
 
@@ -249,6 +248,10 @@ impl Engine for PostgresEngine {
 
     fn unregister_worker(&self, id: i64) -> BoxFuture<'_, Result<()>> {
         self.run(move |database| async move { presence::unregister(&database, id).await })
+    }
+
+    fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
+        self.run(move |database| async move { snapshots::oldest(&database).await })
     }
 
     fn registered_workers(&self) -> BoxFuture<'_, Result<Vec<(String, i64)>>> {

@@ -51,6 +51,7 @@ mod schedules;
 mod schema;
 mod secrets;
 mod settings;
+mod snapshots;
 mod step_batches;
 mod steps;
 mod streams;

@@ -79,7 +79,9 @@ impl Connections {
             let direct = Self::new(target, options, stats.clone(), Some(Sessions::default()));
             let is_refused = match timeout(direct.timeout, direct.pool.get()).await {
                 Ok(Err(PoolError::Backend(Error::Pooler))) => true,
-                Ok(Err(PoolError::Backend(error))) => error.code().is_some() && !error.is_unavailable(),
+                Ok(Err(PoolError::Backend(error))) => {
+                    error.is_pooler_limit() || error.code().is_some() && !error.is_unavailable()
+                }
                 _ => false,
             };
             if is_refused {
@@ -221,7 +223,7 @@ impl Connections {
     async fn planned(&self, planner: Planner, deadline: Instant) -> Result<Object, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
-            let error = match timeout_at(deadline, self.pool.get()).await {
+            let error = match timeout_at(deadline, Object::get(&self.pool)).await {
                 Ok(Ok(mut connection)) => {
                     connection.plan(planner);
                     return Ok(connection);
@@ -231,9 +233,11 @@ impl Connections {
                 Ok(Err(_)) | Err(_) => return Err(self.timed_out(Phase::BeforeCommit)),
             };
             // The server may allow fewer connections than the pool does. One in use will come back (DB-15).
-            let is_full = error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS);
             let pause = backoff.pause();
-            if !is_full || self.pool.status().size == 0 || Instant::now() + pause >= deadline {
+            if !error.is_connection_limit()
+                || self.pool.status().size == 0
+                || Instant::now() + pause >= deadline
+            {
                 return Err(error);
             }
             sleep(pause).await;

@@ -3,15 +3,11 @@
 mod files;
 mod url;
 
-use std::{
-    collections::BTreeMap,
-    env,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
 
 use esker_db_api::internal::parse_duration;
 
+pub(crate) use self::files::PasswordFile;
 use crate::{Error, Options, system::USER_FILES};
 
 /// libpq's parameters, each with its environment variable.
@@ -78,7 +74,7 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
     (
         "sslpassword",
         "",
-        "decrypt the key with `openssl pkey -in KEY -out PLAIN`",
+        "decrypt the key with `openssl pkey -in KEY -out PLAIN`, and use `sslkey=PLAIN` without sslpassword",
     ),
 ];
 
@@ -227,19 +223,20 @@ impl Conninfo {
     /// The file that a TLS parameter names, or else the user's file of this name, if that exists.
     #[cfg(feature = "tls")]
     pub(crate) fn tls_file(&self, name: &str, default: &str) -> Option<PathBuf> {
-        self.file(name, &Path::new(USER_FILES.certificates).join(default))
-    }
-
-    /// The file that a parameter names, or else the one at this place in the home folder, if that exists.
-    fn file(&self, name: &str, in_home: &Path) -> Option<PathBuf> {
-        let usual = || Some(self.home.as_ref()?.join(in_home)).filter(|path| path.exists());
+        let usual = || {
+            let folder = self.home.as_ref()?.join(USER_FILES.certificates);
+            Some(folder.join(default)).filter(|path| path.exists())
+        };
         self.get(name).map(PathBuf::from).or_else(usual)
     }
 
-    /// The password for a server: the given one, or that of the password file.
-    pub(crate) fn password(&self, server: [&str; 4]) -> Option<String> {
-        let from_file = || files::password(&self.file("passfile", Path::new(USER_FILES.passwords))?, server);
-        self.get("password").map(str::to_owned).or_else(from_file)
+    /// The password file for a host, a port, a database and a user. It need not exist yet.
+    pub(crate) fn password_file(&self, server: [&str; 4]) -> Option<PasswordFile> {
+        let usual = || Some(self.home.as_ref()?.join(USER_FILES.passwords));
+        Some(PasswordFile {
+            path: self.get("passfile").map(PathBuf::from).or_else(usual)?,
+            server: server.map(str::to_owned),
+        })
     }
 }
 

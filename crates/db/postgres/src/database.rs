@@ -14,7 +14,7 @@ use crate::{
     Error, HeldTransaction, Options, Planner, Schema, Stats, WakeMode,
     connections::{Connections, Parameter},
     conninfo::process_environment,
-    indexes,
+    idle, indexes,
     listener::Listener,
     notification::Notification,
     schema,
@@ -71,6 +71,7 @@ impl Database {
             let stats = Arc::new(Counters::default());
             let connections = Connections::open(&main, &options, stats.clone()).await;
             if !main.migrates
+                && !schemas.is_empty()
                 && !schema::pending(
                     &options.schema,
                     &schema::read_versions(&connections).await?,
@@ -97,6 +98,8 @@ impl Database {
             ));
             let following = switch_over::follow(shared.connections.clone(), main, shared.options.heartbeat);
             runtime.spawn(stop.clone().run_until_cancelled_owned(following));
+            let shrinking = idle::shrink(shared.connections.pool.clone());
+            runtime.spawn(stop.clone().run_until_cancelled_owned(shrinking));
             runtime.spawn(shared.wakes.clone().run(stop.clone()));
             runtime.spawn(shared.commits.clone().run(stop.clone()));
             runtime.spawn(vacuum::run(

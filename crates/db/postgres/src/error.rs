@@ -3,9 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_db_api::Outcome;
-use tokio_postgres::error::{DbError, Severity, SqlState};
+use tokio_postgres::error::{Severity, SqlState};
 
-use crate::tls;
+use crate::{
+    advice::{MIGRATE_ADVICE, grant_advice},
+    tls,
+};
 
 /// An operation on the database failed.
 ///
@@ -78,8 +81,20 @@ pub enum Error {
     #[error("the server is Postgres {0}; version 14 or newer is required")]
     ServerTooOld(String),
     /// The schema has no tables of Esker, and [`Options::create`](crate::Options::create) is false.
-    #[error("there is no store in the schema {0} of this database; check the URL, or run `esker migrate`")]
+    #[error("there is no store in the schema {0} of this database; check the URL, or {MIGRATE_ADVICE}")]
     NoSchema(String),
+    /// The schema is missing, and this role may not create it.
+    #[error("Postgres: {}; have an administrator run `{statement}` in this database", text(.cause))]
+    #[non_exhaustive]
+    SchemaDenied {
+        /// The statement that creates the schema for this role.
+        statement: String,
+        /// The driver's error, with the server's own inside.
+        cause: Arc<tokio_postgres::Error>,
+    },
+    /// The server has skipped a grant to this role, because the granting role does not own the tables.
+    #[error("this role may not grant rights on the store's tables; {}", grant_advice(.0))]
+    NotGranted(String),
     /// The schema has tables, and none of them is Esker's. Nothing was changed.
     #[error(
         "the schema {0} contains another program's tables; choose another schema with the option `schema` \
@@ -88,7 +103,8 @@ pub enum Error {
     ForeignSchema(String),
     /// The tables in this schema are missing or old, and the URL forbids migrating them (DB-29).
     #[error(
-        "the tables in schema {0} are missing or out of date, and the URL has `migrate=false`; run `esker migrate` first"
+        "the tables in schema {0} are missing or out of date, and the URL has `migrate=false`; \
+         {MIGRATE_ADVICE}"
     )]
     NotMigrated(String),
     /// A newer build made the tables.
@@ -170,9 +186,10 @@ impl Error {
     /// The server's own code (SQLSTATE), where the server answered.
     pub fn code(&self) -> Option<&SqlState> {
         match self {
-            Self::Connect(cause) | Self::Statement { cause, .. } | Self::Migration { cause, .. } => {
-                cause.code()
-            }
+            Self::Connect(cause)
+            | Self::Statement { cause, .. }
+            | Self::Migration { cause, .. }
+            | Self::SchemaDenied { cause, .. } => cause.code(),
             _ => None,
         }
     }
@@ -184,15 +201,39 @@ impl Error {
             return matches!(self, Self::NoServer(_) | Self::Timeout { .. });
         };
         match cause.as_db_error() {
+            Some(_) if self.is_connection_limit() => true,
             // A pooler reports both a server that is down and a setting that it does not know as a protocol violation.
             Some(db) if db.code().code().starts_with("08") => !db.message().contains("unsupported"),
-            Some(db) => matches!(db.code().code(), "57P01" | "57P02" | "57P03" | "53300" | "25006"),
+            Some(db) => matches!(db.code().code(), "57P01" | "57P02" | "57P03" | "25006"),
             None => {
                 let is_io = std::error::Error::source(&**cause)
                     .is_some_and(<dyn std::error::Error>::is::<std::io::Error>);
                 cause.is_closed() || is_io && tls::cause(cause).is_none()
             }
         }
+    }
+
+    /// Returns `true` if the server or a pooler allows no further connection (DB-15).
+    pub(crate) fn is_connection_limit(&self) -> bool {
+        self.code() == Some(&SqlState::TOO_MANY_CONNECTIONS) || self.is_pooler_limit()
+    }
+
+    /// Returns `true` if a pooler allows no further client. Poolers use one code for most of their errors, so
+    /// only the text tells.
+    pub(crate) fn is_pooler_limit(&self) -> bool {
+        let Self::Connect(cause) = self else {
+            return false;
+        };
+        cause.as_db_error().is_some_and(|refusal| {
+            let message = refusal.message().to_lowercase();
+            match refusal.code().code() {
+                // Supabase's pooler says "max clients reached" or "max client connections reached".
+                "XX000" => message.contains("max client"),
+                // PgBouncer names its setting.
+                "08P01" => message.contains("max_client_conn"),
+                _ => false,
+            }
+        })
     }
 
     /// Tells whether the connection failed rather than the statement.
@@ -234,12 +275,6 @@ fn is_certain(error: &tokio_postgres::Error) -> bool {
     })
 }
 
-/// Tells whether `CREATE SCHEMA` was denied. A denied connection has the same words, but is fatal.
-fn is_schema_denied(error: &DbError) -> bool {
-    error.parsed_severity() == Some(Severity::Error)
-        && error.message().starts_with("permission denied for database")
-}
-
 /// The text of the driver's error. The driver's own is only "db error" for what the server reports.
 pub(crate) fn text(error: &tokio_postgres::Error) -> String {
     if let Some(cause) = tls::cause(error) {
@@ -248,11 +283,6 @@ pub(crate) fn text(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(db) if *db.code() == SqlState::READ_ONLY_SQL_TRANSACTION => format!(
             "{} (25006); if the server is a standby, list all servers in the URL, with target_session_attrs=read-write",
-            db.message()
-        ),
-        Some(db) if is_schema_denied(db) => format!(
-            "{} (42501); grant this role CREATE on the database, or create the store's schema for it, for \
-             example with `CREATE SCHEMA esker AUTHORIZATION role_name`",
             db.message()
         ),
         Some(db) => match db.detail() {

@@ -35,7 +35,7 @@
 //!
 //! # Code map
 //!
-//! - `database.rs`: the handle. `connections.rs`: the pool.
+//! - `database.rs`: the handle. `connections.rs`: the pool, which `idle.rs` shrinks.
 //! - `conninfo.rs`: libpq's parameters. `target.rs`: the choice of a server. `tls/`: certificates.
 //! - `batch.rs`: calls that share a statement and a commit. `eager.rs` lets a caller start its batch itself.
 //! - `listener.rs` and `wakes.rs`: notifications. `commits.rs` sends them after an application's commits.
@@ -43,6 +43,7 @@
 
 pub use tokio_postgres;
 
+mod advice;
 mod batch;
 mod channel;
 mod commits;
@@ -52,6 +53,7 @@ mod conninfo;
 mod database;
 mod eager;
 mod error;
+mod idle;
 mod indexes;
 mod listener;
 mod migrator;
@@ -88,5 +90,8 @@ pub use transaction::HeldTransaction;
 /// Parts that the program `esker` shares with this crate. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{migrator::Migrator, pool::shrink_pool_when_idle};
+    pub use crate::{
+        advice::{MIGRATE_ADVICE, grant_advice},
+        migrator::Migrator,
+    };
 }

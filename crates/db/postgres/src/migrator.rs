@@ -14,6 +14,12 @@ use crate::{
     target::Target,
 };
 
+/// A row for each right that the role `$2` lacks on a table of the schema `$1`.
+const MISSING_RIGHTS: &str = "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, \
+    unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE', \
+        CASE WHEN current_setting('server_version_num')::int >= 170000 THEN 'MAINTAIN' END]) AS privilege \
+    WHERE n.nspname = $1 AND c.relkind = 'r' AND NOT has_table_privilege($2, c.oid, privilege)";
+
 /// A store whose tables may be missing or old. It connects only when a call needs that.
 pub struct Migrator {
     target: Target,
@@ -78,7 +84,7 @@ impl Migrator {
         Ok(self.in_schema(&first.chain(statements).collect::<Vec<_>>().join("\n")))
     }
 
-    /// The statements that let a role use the store, but not change its tables.
+    /// The statements that let a role use and vacuum the store, but not change its tables (DB-36).
     pub fn grants(&self, role: &str) -> Vec<String> {
         let rights = [
             "USAGE ON SCHEMA {schema}",
@@ -87,9 +93,13 @@ impl Migrator {
             "EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema}",
         ];
         let role = role.replace('"', "\"\"");
-        rights
-            .map(|right| format!("GRANT {} TO \"{role}\";", self.in_schema(right)))
-            .into()
+        let grant = |right| format!("GRANT {} TO \"{role}\";", self.in_schema(right));
+
+        let mut statements = Vec::from(rights.map(grant));
+        statements.push(from_version_17(&grant(
+            "MAINTAIN ON ALL TABLES IN SCHEMA {schema}",
+        )));
+        statements
     }
 
     /// The first of some roles that does not exist.
@@ -113,8 +123,16 @@ impl Migrator {
             .copied()
             .collect();
         indexes::build_all(&connections, &deferred).await?;
-        for grant in roles.iter().flat_map(|role| self.grants(role)) {
-            connections.connection().await?.batch_execute(&grant).await?;
+
+        for role in roles {
+            let grants = self.grants(role).concat();
+            connections.connection().await?.batch_execute(&grants).await?;
+
+            // The server only warns of a right that this role may not pass on.
+            let parameters = [(&self.options.schema as _, Type::TEXT), (role as _, Type::NAME)];
+            if !connections.read(MISSING_RIGHTS, &parameters).await?.is_empty() {
+                return Err(Error::NotGranted(role.clone()));
+            }
         }
         Ok(())
     }
@@ -126,6 +144,19 @@ impl Migrator {
     fn in_schema(&self, template: &str) -> String {
         template.replace("{schema}", &format!("\"{}\"", self.options.schema))
     }
+}
+
+/// Wraps a statement so that older servers skip it. A script can be printed without asking a server.
+fn from_version_17(statement: &str) -> String {
+    // A role's name may contain the tag that would end the block.
+    let mut tag = "grant".to_owned();
+    while statement.contains(&tag) {
+        tag.push('_');
+    }
+    format!(
+        "DO ${tag}$ BEGIN IF current_setting('server_version_num')::int >= 170000 THEN\n    {statement}\n\
+         END IF; END ${tag}$;"
+    )
 }
 
 /// A statement that runs a script if an expression is null.

@@ -1,13 +1,18 @@
 //! Makes the connections of the pool.
 
-use std::{ops::Deref, time::Duration};
+use std::{
+    ops::{Deref, DerefMut},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use deadpool::managed::{self, Metrics, RecycleError, RecycleResult};
+use deadpool::managed::{self, Metrics, PoolError, RecycleError, RecycleResult};
 use deadpool_postgres::ClientWrapper;
 use futures_util::FutureExt as _;
 
 use crate::{
-    Database, Error, Planner,
+    Error, Planner,
+    idle::{PoolLoad, UseGuard},
     switch_over::SwitchOver,
     target::Target,
     timeouts::{self, Scope},
@@ -20,31 +25,42 @@ const FIND_MARK: &str = "SELECT current_setting('esker.session', true)";
 
 pub(crate) type Pool = managed::Pool<Manager>;
 
-/// A connection of the pool.
-pub(crate) type Object = managed::Object<Manager>;
+/// A connection that returns to the pool when it is dropped.
+pub(crate) struct Object {
+    connection: managed::Object<Manager>,
+    /// This is dropped last, so that the next call in turn finds the connection in the pool.
+    _in_use: UseGuard,
+}
 
-/// The time after which an unused connection is closed, and the number of connections that stay anyway.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-const KEPT_WHEN_IDLE: usize = 2;
+impl Object {
+    /// Borrows a free connection, or opens one.
+    pub(crate) async fn get(pool: &Pool) -> Result<Self, PoolError<Error>> {
+        let load = &pool.manager().load;
+        let turn = load.wait_for_turn().await;
+        Ok(Self {
+            connection: pool.get().await?,
+            _in_use: UseGuard::new(load.clone(), turn),
+        })
+    }
 
-/// Lets a handle close the connections that it has opened for a burst of work (CQ-20).
-pub fn shrink_pool_when_idle(database: &Database) {
-    let shared = database.shared();
-    let pool = shared.connections.pool.clone();
-    let shrinking = async move {
-        loop {
-            tokio::time::sleep(IDLE_TIMEOUT / 2).await;
-            let mut spare = pool.status().size.saturating_sub(KEPT_WHEN_IDLE);
-            drop(pool.retain(|_, metrics| {
-                let is_closed = spare > 0 && metrics.last_used() >= IDLE_TIMEOUT;
-                spare -= usize::from(is_closed);
-                !is_closed
-            }));
-        }
-    };
-    shared
-        .runtime
-        .spawn(shared.stop.clone().run_until_cancelled_owned(shrinking));
+    /// Removes the connection from its pool.
+    pub(crate) fn take(self) -> Connection {
+        managed::Object::take(self.connection)
+    }
+}
+
+impl Deref for Object {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.connection
+    }
+}
+
+impl DerefMut for Object {
+    fn deref_mut(&mut self) -> &mut Connection {
+        &mut self.connection
+    }
 }
 
 /// A client, and the state of its session.
@@ -80,6 +96,7 @@ pub(crate) struct Manager {
     mark: Option<String>,
     operation_timeout: Duration,
     pub(crate) switch_over: SwitchOver,
+    pub(crate) load: Arc<PoolLoad>,
 }
 
 impl Manager {
@@ -96,6 +113,7 @@ impl Manager {
             mark,
             operation_timeout,
             switch_over: SwitchOver::default(),
+            load: PoolLoad::new(),
         }
     }
 
@@ -117,6 +135,7 @@ impl managed::Manager for Manager {
     type Error = Error;
 
     async fn create(&self) -> Result<Connection, Error> {
+        let began = Instant::now();
         let generation = self.switch_over.generation();
         let (client, connection) = Box::pin(self.target.connect()).await?;
         let driving = tokio::spawn(async move {
@@ -131,10 +150,13 @@ impl managed::Manager for Manager {
                 return Err(Error::Pooler);
             }
         }
+        let timeouts = Box::pin(self.set_timeouts(&client))
+            .await
+            .map_err(Error::connect)?;
+        self.load.record_connect(began.elapsed());
+
         Ok(Connection {
-            timeouts: Box::pin(self.set_timeouts(&client))
-                .await
-                .map_err(Error::connect)?,
+            timeouts,
             generation,
             client,
             planner: Planner::Usual,

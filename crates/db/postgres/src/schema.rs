@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use esker_db_api::internal::versions::{self, Need, Versions};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_postgres::{Row, types::Type};
+use tokio_postgres::{Row, error::SqlState, types::Type};
 
 use crate::{
     DeferredIndex, Error, Options,
@@ -268,7 +268,7 @@ impl Migration<'_> {
         self.client.batch_execute(&limit).await?;
         // Another process may have been faster. Creating a schema needs a right that using one does not.
         if !self.ask(HAS_SCHEMA).await? {
-            self.execute("CREATE SCHEMA {schema}").await?;
+            self.create_schema().await?;
         }
         if !self.ask(HAS_VERSIONS).await? {
             let unrecorded = self.unrecorded().await?;
@@ -290,6 +290,25 @@ impl Migration<'_> {
             self.upgrade(schema, from).await?;
         }
         Ok(())
+    }
+
+    async fn create_schema(&self) -> Result<(), Error> {
+        // The advice is read first, because a refusal aborts the transaction.
+        let query = "SELECT format('CREATE SCHEMA %I AUTHORIZATION %I', $1, current_user)";
+        let name = self.connections.schema();
+        let advice = self.client.query_typed_one(query, &[(&name, Type::TEXT)]).await?;
+
+        match self.execute("CREATE SCHEMA {schema}").await {
+            Err(Error::Statement { cause, .. })
+                if cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) =>
+            {
+                Err(Error::SchemaDenied {
+                    statement: advice.get(0),
+                    cause,
+                })
+            }
+            other => other,
+        }
     }
 
     /// See [`pending`].

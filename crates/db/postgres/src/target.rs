@@ -12,7 +12,7 @@ use tokio_postgres::{
 
 use crate::{
     Error, Options,
-    conninfo::{Conninfo, Environment},
+    conninfo::{Conninfo, Environment, PasswordFile},
     system,
     tls::{Connector, Maker, Verify},
 };
@@ -44,6 +44,7 @@ struct Server {
     /// The host and the port, for errors.
     name: String,
     config: Config,
+    password_file: Option<PasswordFile>,
     /// The mode to try first, and the one for a server that refuses it.
     modes: (SslMode, Option<SslMode>),
 }
@@ -140,6 +141,7 @@ impl Target {
             fastrand::shuffle(&mut servers);
         }
         let (mut refusal, mut reasons) = (None, Vec::new());
+        let mut at_limit = None;
         for (role, server) in self
             .wanted
             .iter()
@@ -161,6 +163,8 @@ impl Target {
                     let error = Error::connect(error);
                     if servers.len() == 1 || !error.is_unavailable() {
                         refusal.get_or_insert(error);
+                    } else if error.is_connection_limit() {
+                        at_limit = Some(error);
                     }
                     reason
                 }
@@ -168,7 +172,9 @@ impl Target {
             };
             reasons.push(format!("{}: {reason}", server.name));
         }
-        Err(refusal.unwrap_or_else(|| Error::NoServer(reasons.join("; "))))
+        Err(refusal
+            .or(at_limit)
+            .unwrap_or_else(|| Error::NoServer(reasons.join("; "))))
     }
 
     /// The host and port of each server.
@@ -271,17 +277,12 @@ impl Server {
             _ => host,
         };
         config.host(host);
-        let in_file = if system::SOCKET_FOLDERS.contains(&host) {
-            "localhost"
-        } else {
-            host
-        };
         let (database, user) = (
             config.get_dbname().unwrap_or_default(),
             config.get_user().unwrap_or_default(),
         );
-        let password = |host| info.password([host, port, database, user]);
-        if let Some(password) = password(in_file).or_else(|| password(host).filter(|_| host != in_file)) {
+        let password_file = info.password_file([host, port, database, user]);
+        if let Some(password) = info.get("password") {
             config.password(password);
         }
         let modes = match mode {
@@ -295,13 +296,26 @@ impl Server {
         Ok(Self {
             name: format!("{host}:{port}"),
             config,
+            password_file,
             modes,
         })
     }
 
+    /// The driver's options for a new connection. A given password overrides the password file.
+    fn current_config(&self) -> Config {
+        let mut config = self.config.clone();
+        if config.get_password().is_none()
+            && let Some(password) = self.password_file.as_ref().and_then(PasswordFile::read)
+        {
+            config.password(password);
+        }
+        config
+    }
+
     /// Connects. `None` if the server does not have this role.
     async fn connect(&self, tls: &Connector, role: Role) -> Result<Option<Connected>, tokio_postgres::Error> {
-        let attempt = async |mode| self.config.clone().ssl_mode(mode).connect(tls.maker()).await;
+        let config = self.current_config();
+        let attempt = async |mode| config.clone().ssl_mode(mode).connect(tls.maker()).await;
         // Either the handshake failed, or `pg_hba.conf` wants the other mode.
         let is_about_tls = |error: &tokio_postgres::Error| {
             crate::tls::cause(error).is_some()
@@ -477,7 +491,7 @@ mod tests {
         let target = Target::parse("postgres://me@/app?port=1", &mut Options::default(), &environment);
         let server = target.unwrap().servers.remove(0);
         assert_eq!(server.name, format!("{host}:1"));
-        assert_eq!(server.config.get_password(), Some(&b"secret"[..]));
+        assert_eq!(server.current_config().get_password(), Some(&b"secret"[..]));
     }
 
     #[test]

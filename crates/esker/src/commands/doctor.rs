@@ -94,7 +94,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
         #[cfg(feature = "postgres")]
         Location::Postgres(url) => {
             let start = package::start(config.file());
-            findings.extend(shared::postgres::check(url, &config.postgres.read_urls, &start).await);
+            findings.extend(shared::postgres::check(url, &config.postgres.read_urls, Some(&start)).await);
         }
         #[cfg(not(feature = "postgres"))]
         Location::Postgres(_) => findings.push(

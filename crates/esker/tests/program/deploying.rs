@@ -88,6 +88,22 @@ async fn db_29_the_script_upgrades_the_postgres_store_of_a_release() {
     folder.ok(&["check", "--store", &url]);
 }
 
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn db_37_the_advised_migration_creates_an_event_store() {
+    let folder = Folder::new();
+    let database = esker_testing::postgres::Database::new();
+    let url = format!("{}?migrate=false", database.url());
+    let import = ["import", "-", "--store", &url];
+
+    let error = folder.run(&import).stderr;
+    let quoted = |start| error.split('`').find(|part| part.starts_with(start)).unwrap();
+    let command = format!("{} {}", quoted("esker migrate"), quoted("--events")).replace("OWNER_URL", &url);
+    folder.ok(&words(&command)[1..]);
+
+    folder.ok(&import);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn db_29_a_role_works_with_the_grants_of_the_command_or_of_the_script() {

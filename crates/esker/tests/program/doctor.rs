@@ -385,7 +385,11 @@ fn relay_78_settings_of_postgres_that_can_lose_events_are_named() {
             &format!("postgres.read_urls={url}"),
         ],
     );
-    report.has("durability", "problem", "SET synchronous_commit = on");
+    report.has(
+        "durability",
+        "problem",
+        "remove `synchronous_commit` from `options`",
+    );
     report.has("autovacuum", "warning", "SET autovacuum = on");
     report.has("sizing", "ok", "KiB");
     report.has("connections", "warning", "max_connections");

@@ -33,17 +33,19 @@ pub async fn run(context: &Context) -> anyhow::Result<Exit> {
         let mut findings = match examine(context).await {
             Ok(findings) => findings,
             Err(error) => {
-                let remedy =
-                    with_own_name("check --store or ESKER_STORE; for a new database, run `esker migrate`");
-                return report(
-                    vec![TABLES.problem(format!("{error:#}")).remedy(remedy)],
-                    context.json,
-                );
+                let error = format!("{error:#}");
+                let remedy = match &context.location {
+                    #[cfg(feature = "postgres")]
+                    Location::Postgres(url) => postgres::remedy_for_unreadable(url, &error).await,
+                    _ => "check --store or ESKER_STORE; for a new database, run `esker migrate`".to_owned(),
+                };
+                let problem = TABLES.problem(error).remedy(with_own_name(&remedy));
+                return report(vec![problem], context.json);
             }
         };
         #[cfg(feature = "postgres")]
         if let Location::Postgres(url) = &context.location {
-            findings.extend(postgres::check(url, &[], "esker migrate").await);
+            findings.extend(postgres::check(url, &[], None).await);
         }
         for finding in &mut findings {
             finding.remedy = finding.remedy.as_deref().map(with_own_name);
@@ -67,7 +69,12 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     if versions.of("coord") == 0 || matches!(versions.need("coord", upgrades), Need::Upgrade(_)) {
         let outdated =
             TABLES.problem("they are missing or from an older release, so the queues were not checked");
-        return Ok(vec![outdated.remedy("run `esker migrate`")]);
+        let remedy = match &context.location {
+            #[cfg(feature = "postgres")]
+            Location::Postgres(_) => esker_db_postgres::internal::MIGRATE_ADVICE,
+            _ => "run `esker migrate`",
+        };
+        return Ok(vec![outdated.remedy(remedy)]);
     }
     let store = store::open(context, Access::Read, None).await?;
     let read = tokio::try_join!(store.inspect(), store.controls(), live_workers(&store));

@@ -58,7 +58,10 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
     if args.sql {
         let script = script(location, &before, &args.grant).await?;
         if before.of("events") > 0 {
-            eprintln!("this leaves out the tables of events; `esker migrate` without --sql upgrades them");
+            eprintln!(
+                "this leaves out the tables of events; the program `esker` upgrades them with `migrate`, \
+                 without --sql"
+            );
         }
         if context.json {
             output::line(json!({ "sql": script }))?;

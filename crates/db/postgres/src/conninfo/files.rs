@@ -6,17 +6,45 @@ use std::{
 };
 
 use super::Environment;
-use crate::{Error, system};
+use crate::{Error, advice::shell_word, system};
 
-/// The password of the first line that matches the host, the port, the database and the user.
-pub(super) fn password(file: &Path, server: [&str; 4]) -> Option<String> {
+/// A password file, and the server to look up in it.
+#[derive(Debug, Clone)]
+pub(crate) struct PasswordFile {
+    pub(super) path: PathBuf,
+    /// The host, the port, the database and the user.
+    pub(super) server: [String; 4],
+}
+
+impl PasswordFile {
+    /// Returns the password that the file has now (DB-35).
+    pub(crate) fn read(&self) -> Option<String> {
+        let text = read_private(&self.path)?;
+        let [host, port, database, user] = self.server.each_ref().map(String::as_str);
+        let of_host = |host| password(&text, [host, port, database, user]);
+        if system::SOCKET_FOLDERS.contains(&host) {
+            return of_host("localhost").or_else(|| of_host(host));
+        }
+        of_host(host)
+    }
+}
+
+/// Reads a password file. Like libpq, this ignores anything but a private, plain file.
+fn read_private(file: &Path) -> Option<String> {
+    if !file.is_file() {
+        return None;
+    }
     if system::is_shared(file) {
-        let file = file.display();
+        let file = shell_word(&file.to_string_lossy());
         tracing::warn!("ignoring the password file because others can read it; run `chmod 600 {file}`");
         return None;
     }
     let text = fs::read(file).ok()?;
-    let text = String::from_utf8_lossy(&text);
+    Some(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// The password of the first line that matches the host, the port, the database and the user.
+fn password(text: &str, server: [&str; 4]) -> Option<String> {
     text.lines()
         .filter(|line| !line.starts_with('#'))
         .find_map(|line| {

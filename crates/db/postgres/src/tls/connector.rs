@@ -112,7 +112,7 @@ fn identity(mode: Verify, info: &Conninfo, provider: &CryptoProvider) -> Result<
         .or_else(|| PrivateKeyDer::try_from(bytes).ok());
     let key = key.and_then(|key| provider.key_provider.load_private_key(key).ok()).ok_or_else(|| {
         let reason = "it has no usable private key: RSA of 2,048 bits or more, ECDSA P-256 or P-384, or Ed25519; decrypt an \
-                      encrypted key with `openssl pkey -in KEY -out PLAIN`";
+                      encrypted key with `openssl pkey -in KEY -out PLAIN`, and use `sslkey=PLAIN`";
         unusable(&key_file, &reason)
     })?;
     // rustls would compare the two, but cannot read a certificate of version 1.

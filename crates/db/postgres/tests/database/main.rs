@@ -7,6 +7,7 @@
 
 mod faults;
 mod held;
+mod hosted;
 mod listening;
 mod schemas;
 mod sessions;

@@ -2,7 +2,13 @@
 
 use std::{collections::HashMap, time::SystemTime};
 
-use esker_db_postgres::{Database, Error, Options, WakeMode, tokio_postgres::types::Type};
+use esker_coord::{Store, postgres::PostgresEngine};
+use esker_coord_api::internal::{HeldSnapshot, old_snapshot};
+use esker_db_postgres::{
+    Database, Error, Options, WakeMode,
+    internal::{MIGRATE_ADVICE, grant_advice},
+    tokio_postgres::{error::SqlState, types::Type},
+};
 
 use super::{Check, Finding, Status, clock};
 use crate::table;
@@ -10,6 +16,8 @@ use crate::table;
 const STORE: Check = Check("store");
 const DURABILITY: Check = Check("durability");
 const VACUUM: Check = Check("autovacuum");
+const VACUUM_RIGHTS: Check = Check("vacuum rights");
+const SNAPSHOTS: Check = Check("snapshots");
 const SIZING: Check = Check("sizing");
 const CONNECTIONS: Check = Check("connections");
 const WAKES: Check = Check("notifications");
@@ -19,6 +27,14 @@ const REPLICA: Check = Check("read replica");
 
 /// The settings as this role's sessions have them, and some facts about the server and the schema `$1` in the same form.
 const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT name, setting FROM pg_settings \
+    UNION ALL SELECT 'source of ' || name, source FROM pg_settings WHERE setting = 'off' \
+    UNION ALL SELECT 'current_user', current_user::text \
+    UNION ALL SELECT 'role_in_database', format('%I IN DATABASE %I', session_user, current_database()) \
+    UNION ALL SELECT 'may_vacuum', (pg_has_role(c.relowner, 'USAGE') OR pg_has_role(d.datdba, 'USAGE') \
+    OR CASE WHEN current_setting('server_version_num')::int >= 170000 \
+    THEN has_table_privilege(c.oid, 'MAINTAIN') ELSE false END)::text \
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, pg_database d \
+    WHERE n.nspname = $1 AND c.relname = 'jobs' AND d.datname = current_database() \
     UNION ALL SELECT 'standbys', count(*)::text FROM pg_stat_replication \
     UNION ALL SELECT 'index_bytes', sum(pg_indexes_size(c.oid))::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relname IN ('events', 'event_tags') \
@@ -39,15 +55,18 @@ struct Server {
     is_standby: bool,
     wakes: WakeMode,
     pool_size: usize,
+    old_snapshot: esker_coord::Result<Option<HeldSnapshot>>,
 }
 
-/// Checks a primary and its standbys. `create` is the command that creates a missing store.
-pub async fn check(url: &str, read_urls: &[String], create: &str) -> Vec<Finding> {
+/// Checks a primary and its standbys. `start` is the command that starts the relay, if there is one.
+pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<Finding> {
     let mut findings = match Server::ask(url).await {
         Ok(server) => vec![
             server.store(),
             server.durability(),
             server.vacuum(),
+            server.vacuum_rights(),
+            server.snapshots(),
             server.sizing(),
             server.connections(),
             server.wakes(),
@@ -57,14 +76,31 @@ pub async fn check(url: &str, read_urls: &[String], create: &str) -> Vec<Finding
         ],
         Err(error) => {
             let store = match error {
-                Error::NoSchema(_) => STORE
-                    .warning(error.to_string())
-                    .remedy(format!("`{create}` creates it")),
+                Error::NoSchema(schema) => {
+                    let remedy = match start {
+                        Some(start) if !url.contains("migrate=false") => format!("`{start}` creates it"),
+                        _ => MIGRATE_ADVICE.to_owned(),
+                    };
+                    let found = format!("there is no store in the schema {schema} of this database");
+                    STORE.warning(found).remedy(remedy)
+                }
                 _ => STORE.problem(error.to_string()).remedy(
-                    "check `store` with `psql`; if the service has variables such as PGPASSWORD in /etc/esker.env, set them here too",
+                    "check `store` with `psql`, without Esker's own parameters such as `schema` and \
+                     `pool_size`; if the service has variables such as PGPASSWORD in /etc/esker.env, set \
+                     them here too",
                 ),
             };
-            let rest = [DURABILITY, VACUUM, SIZING, CONNECTIONS, WAKES, FAIL_OVER, CLOCK];
+            let rest = [
+                DURABILITY,
+                VACUUM,
+                VACUUM_RIGHTS,
+                SNAPSHOTS,
+                SIZING,
+                CONNECTIONS,
+                WAKES,
+                FAIL_OVER,
+                CLOCK,
+            ];
             let rest = rest.map(|check| check.skipped("the store could not be opened"));
             std::iter::once(store).chain(rest).collect()
         }
@@ -73,6 +109,16 @@ pub async fn check(url: &str, read_urls: &[String], create: &str) -> Vec<Finding
         findings.push(replica(number, Server::ask(url).await));
     }
     findings
+}
+
+/// Returns the remedy for a job database whose tables could not be read.
+pub(super) async fn remedy_for_unreadable(url: &str, error: &str) -> String {
+    if error.contains(SqlState::INSUFFICIENT_PRIVILEGE.code())
+        && let Ok(server) = Server::ask(url).await
+    {
+        return grant_advice(server.text("current_user"));
+    }
+    "check the URL in --store or ESKER_STORE; its database and its role must exist".to_owned()
 }
 
 fn replica(number: usize, server: Result<Server, Error>) -> Finding {
@@ -86,15 +132,9 @@ fn replica(number: usize, server: Result<Server, Error>) -> Finding {
             .remedy("remove the entry"),
         Ok(server) if server.is_off("hot_standby_feedback") => REPLICA
             .warning(format!("{name} may cancel long queries"))
-            .remedy(turn_on("hot_standby_feedback")),
+            .remedy(server.turn_on("hot_standby_feedback")),
         Ok(_) => REPLICA.ok(format!("{name} is a standby, with `hot_standby_feedback` on")),
     }
-}
-
-fn turn_on(setting: &str) -> String {
-    format!(
-        "run `ALTER SYSTEM SET {setting} = on` and `SELECT pg_reload_conf()`, and remove any override of it"
-    )
 }
 
 impl Server {
@@ -105,6 +145,8 @@ impl Server {
             ..Options::default()
         };
         let database = Database::open(url, options, &[]).await?;
+        let store = Store::new(PostgresEngine::on(database.clone()));
+        let old_snapshot = old_snapshot(&store).await;
         let server = database
             .read(SETTINGS, &[(&database.schema(), Type::TEXT)])
             .await
@@ -117,6 +159,7 @@ impl Server {
                 is_standby: database.is_standby(),
                 wakes: database.wake_mode(),
                 pool_size: database.options().pool_size,
+                old_snapshot,
             });
         database.close().await;
         server
@@ -134,6 +177,22 @@ impl Server {
         self.text(setting) == "off"
     }
 
+    /// Returns the advice for a setting that is off. `ALTER SYSTEM` overrides only the configuration file.
+    fn turn_on(&self, setting: &str) -> String {
+        match self.text(&format!("source of {setting}")) {
+            "client" => format!("remove `{setting}` from `options` in the URL, or from PGOPTIONS"),
+            "command line" => format!("remove `{setting}` from the server's command line, and restart it"),
+            "global" | "database" | "user" | "database user" => format!(
+                "run `ALTER ROLE {} SET {setting} = on`, and restart the processes that use the store",
+                self.text("role_in_database")
+            ),
+            _ => format!(
+                "as a superuser, run `ALTER SYSTEM SET {setting} = on` and then `SELECT pg_reload_conf()`; \
+                 on a managed server, use the provider's settings"
+            ),
+        }
+    }
+
     fn store(&self) -> Finding {
         if self.is_standby || self.text("default_transaction_read_only") == "on" {
             return STORE.problem("the server is a standby, or read-only").remedy(
@@ -144,7 +203,7 @@ impl Server {
         if !denied.is_empty() {
             return STORE
                 .problem(format!("this role lacks rights on the table `{denied}`"))
-                .remedy("connect as the schema's owner, or grant USAGE on the schema and ALL on its tables and sequences");
+                .remedy(grant_advice(self.text("current_user")));
         }
         STORE.ok(format!(
             "PostgreSQL {} has the store",
@@ -169,7 +228,7 @@ impl Server {
         match risks.into_iter().find(|(setting, ..)| self.is_off(setting)) {
             Some((setting, status, risk)) => DURABILITY
                 .ends(status, format!("`{setting}` is off, so {risk}"))
-                .remedy(turn_on(setting)),
+                .remedy(self.turn_on(setting)),
             None => DURABILITY.ok("`fsync`, `synchronous_commit` and `full_page_writes` are on"),
         }
     }
@@ -183,8 +242,34 @@ impl Server {
                 .warning(format!(
                     "`{setting}` is off, so tables grow and queries slow down"
                 ))
-                .remedy(turn_on(setting)),
+                .remedy(self.turn_on(setting)),
             None => VACUUM.ok("it is on"),
+        }
+    }
+
+    /// The server skips the vacuum of a role that may not run it, and reports no error (DB-36).
+    fn vacuum_rights(&self) -> Finding {
+        match self.text("may_vacuum") {
+            "" => return VACUUM_RIGHTS.skipped("the store has no tables for jobs"),
+            "true" => return VACUUM_RIGHTS.ok("this role may vacuum the table of jobs"),
+            _ => {}
+        }
+
+        let found = "this role may not vacuum, so the rows of finished jobs stay until autovacuum runs";
+        let grant = grant_advice(self.text("current_user"));
+        let remedy = if self.number("server_version_num") >= 170_000 {
+            grant
+        } else {
+            format!("run busy workers as the tables' owner, or upgrade to PostgreSQL 17 or newer and {grant}")
+        };
+        VACUUM_RIGHTS.warning(found).remedy(remedy)
+    }
+
+    fn snapshots(&self) -> Finding {
+        match &self.old_snapshot {
+            Ok(None) => SNAPSHOTS.ok("no old snapshot blocks vacuums"),
+            Ok(Some(snapshot)) => SNAPSHOTS.warning(snapshot.to_string()).remedy(&snapshot.remedy),
+            Err(error) => SNAPSHOTS.skipped(error.report()),
         }
     }
 
@@ -202,10 +287,11 @@ impl Server {
         let mut advice: Vec<_> = settings
             .into_iter()
             .filter(|(setting, unit, needed)| self.number(setting) * unit < *needed)
-            .map(|(setting, _, needed)| format!("`{setting} = {}GB`", needed.div_ceil(GIB)))
+            .map(|(setting, _, needed)| format!("`{setting} = '{}GB'`", needed.div_ceil(GIB)))
             .collect();
         advice.extend(
-            (self.number("checkpoint_timeout") < 15 * 60).then(|| "`checkpoint_timeout = 30min`".to_owned()),
+            (self.number("checkpoint_timeout") < 15 * 60)
+                .then(|| "`checkpoint_timeout = '30min'`".to_owned()),
         );
         if indexes < GIB || advice.is_empty() {
             return SIZING.ok(found);
@@ -225,11 +311,16 @@ impl Server {
         let (used, needed) = (self.number("sessions"), self.pool_size as u64 + 1);
         let limit = self.number("connection_limit");
         if (1..needed).contains(&limit) {
+            // The smallest pool has two connections.
+            let remedy = match limit - 1 {
+                size @ 2.. => format!("raise its `CONNECTION LIMIT`, or set `pool_size={size}` in the URL"),
+                _ => format!("raise its `CONNECTION LIMIT` to {needed}"),
+            };
             return CONNECTIONS
                 .warning(format!(
                     "the role or database allows {limit}, and each process needs up to {needed}"
                 ))
-                .remedy("raise its `CONNECTION LIMIT`, or lower `?pool_size=` in `store`");
+                .remedy(remedy);
         }
         let found = format!("{used} of {usable} are in use, and each process needs up to {needed}");
         if used + needed <= usable {
@@ -286,6 +377,7 @@ mod tests {
             is_standby: false,
             wakes: WakeMode::Listening,
             pool_size: 1,
+            old_snapshot: Ok(None),
         }
     }
 
@@ -302,17 +394,14 @@ mod tests {
         let defaults = [16_384, 1_024, 300];
         assert_eq!(sizing(0, defaults).status, Status::Skipped);
         assert_eq!(sizing(GIB - 1, defaults).status, Status::Ok);
-        assert!(
-            sizing(6 * GIB + 1, defaults)
-                .remedy
-                .unwrap()
-                .ends_with("set `shared_buffers = 7GB`, `max_wal_size = 13GB`, `checkpoint_timeout = 30min`")
-        );
+        assert!(sizing(6 * GIB + 1, defaults).remedy.unwrap().ends_with(
+            "set `shared_buffers = '7GB'`, `max_wal_size = '13GB'`, `checkpoint_timeout = '30min'`"
+        ));
         assert!(
             sizing(2 * GIB, [262_144, 4_095, 900])
                 .remedy
                 .unwrap()
-                .ends_with("set `max_wal_size = 4GB`")
+                .ends_with("set `max_wal_size = '4GB'`")
         );
         assert_eq!(sizing(2 * GIB, [262_144, 4_096, 900]).status, Status::Ok);
     }
