@@ -5,6 +5,7 @@ import os
 import signal
 from collections import Counter
 
+import esker
 import pytest
 from conftest import APPS, PATIENCE, PROGRAM, ROOT, until
 
@@ -64,6 +65,36 @@ def test_work_14_generated_workflows_end_as_undisturbed_runs(world, has_kills):
         assert len(world.read("kills")) >= 2
     else:
         assert [step for step in steps if counts[step] > 1] == []
+
+
+# A handler gets ten seconds to reach its saved steps.
+@pytest.mark.full_matrix
+def test_work_25_generated_workflows_survive_a_redrive_and_repeat_no_effect_after_a_change(on_sqlite):
+    world = on_sqlite
+    script = SCRIPTS / "generated.mjs"
+    expected = json.loads(run_node(world, script, "expect", "100" if IS_THOROUGH else "24"))
+    jobs = {}
+    for seed, run in enumerate(expected):
+        if places := [effect.split()[1] for effect in run["effects"] if effect.startswith("step")]:
+            change = f"{'rename' if seed % 2 else 'insert'} {places[seed % len(places)]}"
+            jobs[seed] = world.enqueue("generated", {"max_attempts": 1000}, seed=seed, change=change)
+    world.start("node", script, "work", EFFECTS_PER_PROCESS="-1")
+
+    def expect_deaths(error):
+        for job in jobs.values():
+            with pytest.raises(esker.JobFailed, match=error):
+                job.result(PATIENCE)
+
+    expect_deaths("fatal")
+    world.touch("deployed")
+    world.esker("queue", "redrive", "generated", "--all")
+    expect_deaths("the workflow has changed")
+    (world.folder / "deployed").unlink()
+    world.esker("queue", "redrive", "generated", "--all")
+
+    for seed, job in jobs.items():
+        assert job.result(PATIENCE) == expected[seed]["result"], seed
+    assert {count for effect, count in Counter(world.read()).items() if effect.startswith("step")} == {1}
 
 
 # A busy loop takes six seconds to be killed.

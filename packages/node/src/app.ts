@@ -248,6 +248,7 @@ export class App {
     const { job, queue } = translate(options, true);
     const { schedule: spec, latest_only, ...settings } = queue;
     if (spec === undefined && latest_only !== undefined) throw new TypeError(`the task ${name} has latestOnly, but no schedule`);
+    if (settings.strict_replay && !kind.workflow) throw new TypeError(`the task ${name} has strictReplay, which needs \`app.workflow\``);
     const schedule = spec === undefined ? undefined : { spec, payload: {}, options: job, latest_only };
     this.#tasks.set(name, { spec: { ...settings, ...kind, name, schedule }, handler });
     return new Task(this.#store, name, job);

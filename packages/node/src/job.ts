@@ -120,6 +120,14 @@ export class Job {
     return this.#ask('saved', { name });
   }
 
+  /**
+   * Resolves to false if the job had passed this point before the call was added to the code, and otherwise
+   * to true. The answer is saved, so each call with this name returns the same. Remember to `await` it.
+   */
+  patched(name: string): Promise<boolean> {
+    return this.#ask('patched', { name });
+  }
+
   /** Sets the `progress` in the job's status, and adds the value to the queue's journal if it keeps one. */
   report(value: unknown): Promise<boolean> {
     return this.#ask('report', { value: value ?? null });

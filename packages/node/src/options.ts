@@ -34,6 +34,8 @@ export interface TaskOptions extends JobOptions {
   schedule?: string;
   /** After downtime, the schedule runs only the latest missed time. */
   latestOnly?: boolean;
+  /** A workflow's job becomes dead before a new step runs, if the code no longer matches its saved steps. */
+  strictReplay?: boolean;
 }
 
 export type Fields = Record<string, unknown>;
@@ -67,12 +69,13 @@ const OF_QUEUE: Record<Exclude<keyof TaskOptions, keyof JobOptions>, string> = {
   keepDead: 'keep_dead',
   schedule: 'schedule',
   latestOnly: 'latest_only',
+  strictReplay: 'strict_replay',
 };
 
 /** All other options are numbers. */
 const TYPES: Record<string, string> = {
   ...Object.fromEntries(['uniqueKey', 'onRepeat', 'serialKey', 'tenant', 'schedule'].map((name) => [name, 'string'])),
-  ...Object.fromEntries(['attemptsPerStep', 'blocking', 'fair', 'latestOnly'].map((name) => [name, 'boolean'])),
+  ...Object.fromEntries(['attemptsPerStep', 'blocking', 'fair', 'latestOnly', 'strictReplay'].map((name) => [name, 'boolean'])),
   rate: 'pair',
 };
 

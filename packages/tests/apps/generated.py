@@ -12,7 +12,7 @@ import esker
 DAY = 86_400
 
 app = esker.App(os.environ["DATABASE_URL"])
-OPTIONS = {"keep_done": DAY}
+OPTIONS = {"keep_done": DAY, "strict_replay": True}
 
 
 def is_first_time(name):
@@ -29,6 +29,7 @@ class Interpreter:
         self.job = job.using(max_attempts=2, backoff_base_s=0)
         self.is_async = isinstance(job, esker.AsyncJob)
         self.faults = faults
+        self.change = faults["change"] if Path(f"deployed {job.id}").exists() else None
 
     def log(self, name, line):
         with open(name, "a") as file:
@@ -40,6 +41,10 @@ class Interpreter:
             self.log("faults", fault)
             if fault == "kill":
                 os.kill(os.getpid(), signal.SIGKILL)
+            if fault == "fatal":
+                raise esker.Fail("fatal")
+            if fault == "deploy":
+                Path(f"deployed {self.job.id}").touch()
             raise esker.Snooze(0) if fault == "snooze" else esker.Retry("disturbed", delay=0)
 
     def work(self, place, fails):
@@ -60,7 +65,10 @@ class Interpreter:
         job = self.job
         match statement:
             case ["step", fails]:
-                return await self.value(job.step(place, self.work, place, fails))
+                if self.change == f"insert {place}":
+                    await self.value(job.step("new", self.work, place, False))
+                name = "new" if self.change == f"rename {place}" else place
+                return await self.value(job.step(name, self.work, place, fails))
             case ["io"]:
                 await self.value((asyncio.sleep if self.is_async else time.sleep)(random.random() / 200))
                 return self.disturb(place)
@@ -75,6 +83,9 @@ class Interpreter:
                 try:
                     return await self.block(body, f"{place}.try")
                 except esker.StepError as error:
+                    if error.message == "fatal":
+                        await self.value(job.step(f"{place}.undo{error.step}", int))
+                        raise
                     Path(f"failed {job.id} {error.step}").touch()
                     return [error.message, await self.block(handler, f"{place}.except")]
             case ["both", left, right]:

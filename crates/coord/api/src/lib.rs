@@ -57,6 +57,7 @@ mod owners;
 mod payload;
 mod queue;
 mod repair;
+mod replay_notes;
 mod retry_warning;
 mod rewind;
 mod schedule;
@@ -145,6 +146,7 @@ pub mod internal {
         old_snapshot::{HeldSnapshot, old_snapshot},
         owners::{Owners, Setting, SettingOwners, SettingsEdit},
         repair::StepReset,
+        replay_notes::replay_warning,
         retry_warning::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings},
         rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
         scheduler::fire_due_schedules,

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use crate::{
-    Phase, Queue, Result, Step, details::JobList, step_attempts::StepHistory, work::result::RESULT_STEP,
+    Phase, Queue, Result, Step, details::JobList, replay_notes::decode_patch, step_attempts::StepHistory,
+    work::result::RESULT_STEP,
 };
 
 /// The most dead jobs that are checked before all are redriven. Each costs a statement.
@@ -74,7 +75,7 @@ impl fmt::Display for RetryWarning {
 /// Sleeps, waits and signals change nothing outside the job.
 fn is_work(step: &Step) -> bool {
     let is_result = step.value.is_some() && step.deadline.is_none() && !step.is_signal();
-    step.children.is_some() || is_result && step.name != RESULT_STEP
+    step.children.is_some() || is_result && step.name != RESULT_STEP && decode_patch(step).is_none()
 }
 
 /// The warnings for the dead jobs of a queue.

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::{Step, Timer};
+use crate::{Step, Timer, replay_notes::replay_warning};
 
 /// The longest name of a workflow's step. It leaves room for the suffixes.
 pub(crate) const MAX_NAME_BYTES: usize = 160;
@@ -62,8 +62,7 @@ impl Note {
 
     /// If a stored step is a note, returns it with the name of its attempt.
     pub(crate) fn decode(step: &Step) -> Option<(Self, &str)> {
-        let is_unasked = step.answer_order.is_none() && step.signal_order.is_none();
-        if !is_unasked || step.value.as_ref()?.as_bytes() != b"true" {
+        if step.unasked_value()?.as_bytes() != b"true" {
             return None;
         }
 
@@ -199,7 +198,7 @@ impl StepHistory {
         for name in shortest_first {
             if ungrouped
                 .get(name)
-                .is_some_and(|step| Note::decode(step).is_none())
+                .is_some_and(|step| Note::decode(step).is_none() && replay_warning(step).is_none())
             {
                 groups.insert(name, Self::collect(name, &mut ungrouped));
             }

@@ -130,6 +130,17 @@ impl Step {
         self.answer_order.or(is_old.then_some(0))
     }
 
+    /// True if it is a signal that no wait has asked for.
+    pub(crate) fn is_unread_signal(&self) -> bool {
+        self.begin_order.is_none() && self.signal_order.is_some()
+    }
+
+    /// Returns its value, unless that is a signal or an answer. Notes have such values.
+    pub(crate) fn unasked_value(&self) -> Option<&Payload> {
+        let is_unasked = self.answer_order.is_none() && self.signal_order.is_none();
+        self.value.as_ref().filter(|_| is_unasked)
+    }
+
     /// True if it is a timeout of the calls with this name.
     pub(crate) fn is_timeout_of(&self, name: &str) -> bool {
         self.timer == Some(Timer::Timeout) && self.name.starts_with(&timeout_of(name))

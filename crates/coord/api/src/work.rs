@@ -2,6 +2,8 @@
 
 mod alarms;
 mod attempt;
+mod catch_up;
+mod changes;
 mod children;
 mod claim_loop;
 pub(crate) mod dispatcher;
@@ -21,6 +23,7 @@ mod spawned;
 mod start;
 mod steps;
 mod turns;
+mod unreached;
 pub(crate) mod upkeep;
 mod verdict;
 mod waits;

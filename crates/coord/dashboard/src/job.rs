@@ -3,7 +3,9 @@
 use axum::http::StatusCode;
 use esker_coord_api::{
     JobChange, Phase, Queue,
-    internal::{JobDetails, JobList, Reason, RetryWarning, StepHistory, engine_of, queue_reasons},
+    internal::{
+        JobDetails, JobList, Reason, RetryWarning, StepHistory, engine_of, queue_reasons, replay_warning,
+    },
 };
 use maud::{Markup, html};
 
@@ -33,6 +35,9 @@ pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
         @if let Some(details) = &details {
             @let steps = queue.steps(id).await?;
             @let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
+            @for warning in steps.iter().filter_map(replay_warning) {
+                p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), LONG)) "." }
+            }
             @let steps = StepHistory::group(steps);
             @if details.job.died_at.is_some() {
                 (retry::notice(RetryWarning::of_steps(&steps, None).as_ref()))

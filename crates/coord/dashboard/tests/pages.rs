@@ -479,6 +479,23 @@ async fn ci_15_a_step_is_one_entry_with_its_attempts() {
 }
 
 #[tokio::test]
+async fn cp_17_the_page_of_a_job_warns_of_a_changed_workflow() {
+    let (store, queue, mut browser) = open("orders").await;
+    let id = dead_order(&store, Order::GiveUp).await;
+    assert!(queue.redrive(id).await.unwrap());
+    let renamed =
+        Worker::new(&store).workflow(async |_: Order, job| job.sleep("<b>new", Duration::MAX).await);
+    renamed.run_ready().await.unwrap();
+
+    let warning = [
+        "new step &quot;&lt;b&gt;new&quot;",
+        "saved step &quot;charge&quot;",
+    ];
+    let page = browser.sees("?queue=orders&job=1", &warning).await;
+    assert!(!page.contains("(changed)"), "{page}");
+}
+
+#[tokio::test]
 async fn ci_16_each_retry_asks_first_if_a_step_ran_after_the_failed_one() {
     const WARNING: &str = "The step &quot;&lt;b&gt;refund&quot; finished after &quot;ship&quot; had failed.";
     let (store, _queue, mut browser) = open("orders").await;

@@ -57,6 +57,10 @@ pub(super) enum OfRun {
         call: u64,
         name: String,
     },
+    Patched {
+        call: u64,
+        name: String,
+    },
     Sleep {
         call: u64,
         name: String,
@@ -100,6 +104,8 @@ pub(super) enum OfRun {
         seen: u64,
         #[serde(default)]
         awake: bool,
+        #[serde(default)]
+        blocked: bool,
     },
     Stuck {
         stack: String,

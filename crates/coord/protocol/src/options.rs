@@ -107,6 +107,7 @@ impl JobOptions {
 /// A queue whose jobs the program handles.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "they are fields of the protocol")]
 pub(super) struct QueueSpec {
     pub(super) name: String,
     #[serde(default)]
@@ -115,6 +116,8 @@ pub(super) struct QueueSpec {
     threaded: bool,
     #[serde(default)]
     pub(super) workflow: bool,
+    #[serde(default)]
+    pub(super) strict_replay: bool,
     #[serde(default)]
     pub(super) prefetch: usize,
     pub(super) timeout: Option<f64>,
@@ -155,6 +158,12 @@ pub(super) enum QueueKind {
 impl QueueSpec {
     /// The settings that it names, and its schedules.
     pub(super) fn declaration(&self, store: &Store) -> anyhow::Result<QueueDeclaration> {
+        anyhow::ensure!(
+            self.workflow || !self.strict_replay,
+            "the queue {:?} has strict_replay, but is not a workflow",
+            self.name
+        );
+
         let mut change = SettingsChange::new();
         change = self.concurrency.map_or(change, |jobs| change.concurrency(jobs));
         change = self

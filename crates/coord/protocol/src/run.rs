@@ -64,7 +64,7 @@ impl Forwarder<'_> {
             payload,
         });
         if queue.workflow {
-            Remote::await_recorded_order(job);
+            Remote::detect_changes(job, queue.strict_replay);
         }
 
         let run = Run {
@@ -106,7 +106,12 @@ impl Forwarder<'_> {
                 run.note_stack(&stack);
             }
         }
-        match ended? {
+
+        let end = ended?;
+        if matches!(end, OfRun::Done { .. }) {
+            Remote::admit_completion(job).await?;
+        }
+        match end {
             OfRun::Done {
                 result_error: Some(error),
                 ..
@@ -239,9 +244,10 @@ impl Run<'_> {
     /// Deals with a message, or gives it back if it ends the run.
     fn take<'r>(&'r self, message: OfRun, calls: &mut Calls<'r>) -> Result<Option<OfRun>, JobError> {
         match message {
-            OfRun::Idle { seen, awake } => {
+            OfRun::Idle { seen, awake, blocked } => {
                 self.is_busy.set(seen != self.answers.get());
                 Remote::keep_awake(self.job, awake);
+                Remote::expect_hidden_work(self.job, self.workflow.is_some() && !blocked);
             }
             OfRun::Stuck { stack } => self.note_stack(&stack),
             OfRun::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
@@ -276,6 +282,7 @@ impl Run<'_> {
             }
             OfRun::Step { call, .. }
             | OfRun::Saved { call, .. }
+            | OfRun::Patched { call, .. }
             | OfRun::Sleep { call, .. }
             | OfRun::Wait { call, .. }
             | OfRun::Receive { call, .. }
@@ -343,6 +350,7 @@ impl Run<'_> {
             } => self.step(call, &name).await?,
             OfRun::Step { .. } => return Err(broken("only the steps of a workflow have their own attempts")),
             OfRun::Saved { name, .. } => job.saved(&name).await?,
+            OfRun::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
             OfRun::Sleep { name, seconds, .. } => job.sleep(&name, whole(seconds)).await.map(|()| None)?,
             OfRun::Wait { name, seconds, .. } => job.wait(&name, whole(seconds)).await?,
             OfRun::Receive { name, seconds, .. } => job.receive(&name, whole(seconds)).await?,

@@ -325,6 +325,13 @@ class Job(_Base):
         """The value of a step, or `default` if it is not saved."""
         return self._ask("saved", name=name).get("value", default)
 
+    def patched(self, name: str) -> bool:
+        """False if the job had passed this point before the call was added to the code, and otherwise true.
+
+        The answer is saved, so each call with this name returns the same.
+        """
+        return bool(self._ask("patched", name=name)["value"])
+
     def report(self, value: Any) -> None:
         """Sets the `progress` in the job's status, and adds the value to the queue's journal if it keeps one."""
         self._ask("report", value=value)
@@ -353,7 +360,7 @@ class Job(_Base):
             run.calls[call] = answers.put
         if run.interruption or run.has_ended:
             raise Interrupted
-        run.send(*messages.values(), run.idle())
+        run.send(*messages.values(), run.blocked())
         if (answer := answers.get()) is CANCEL:
             raise Interrupted
         return answer
@@ -436,6 +443,9 @@ class AsyncJob(_Base):
 
     async def saved(self, name: str, default: Any = None) -> Any:
         return (await self._ask("saved", name=name)).get("value", default)
+
+    async def patched(self, name: str) -> bool:
+        return bool((await self._ask("patched", name=name))["value"])
 
     async def report(self, value: Any) -> None:
         await self._ask("report", value=value)

@@ -41,6 +41,8 @@ class TaskOptions(JobOptions, total=False):
     keep_dead: Duration
     schedule: str
     latest_only: bool
+    strict_replay: bool
+    """A workflow's job becomes dead before a new step runs, if the code no longer matches its saved steps."""
     retry_on: RetryOn
     """Only these exceptions, `Retry`, timeouts and crashes are retried. Others make the job dead."""
     pool: Literal["processes", "threads"]
@@ -88,8 +90,8 @@ def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
             given[name] = _exception_types(value)
         elif name == "pool" and value not in ("processes", "threads"):
             raise ValueError(f"the option pool must be 'processes' or 'threads', not {value!r}")
-        elif name == "fail_on_crash" and not isinstance(value, bool):
-            raise TypeError(f"the option fail_on_crash must be True or False, not {options[name]!r}")
+        elif name in ("fail_on_crash", "strict_replay") and not isinstance(value, bool):
+            raise TypeError(f"the option {name} must be True or False, not {options[name]!r}")
         elif not isinstance(value, str if name in TEXTS else list if name == "rate" else int | float):
             expected = "a text" if name in TEXTS else "(starts, seconds)" if name == "rate" else "a number"
             raise TypeError(f"the option {name} must be {expected}, not {options[name]!r}")

@@ -78,6 +78,12 @@ class Run:
     def idle(self, awake: bool = False) -> Outgoing:
         return ("idle", f'{{"seen":{self.seen},"awake":true}}' if awake else f'{{"seen":{self.seen}}}')
 
+    def blocked(self) -> Outgoing:
+        """The `idle` of a synchronous call. Unless an event loop makes calls too, no other can follow it."""
+        if self.task._is_workflow and not self.async_job:
+            return ("idle", f'{{"seen":{self.seen},"blocked":true}}')
+        return self.idle()
+
     def on_settled(self) -> None:
         """Tells Esker that an asynchronous handler has reacted to its answers."""
         if self.calls and self.async_job and not self.interruption:

@@ -47,6 +47,8 @@ class Task(Generic[P, R_co]):
         self._retry_on: RetryOn | None = given.pop("retry_on", None)
         if is_workflow:
             given.setdefault("attempts_per_step", True)
+        elif given.get("strict_replay"):
+            raise TypeError(f"the task {self.name} has `strict_replay`, which needs `@app.workflow`")
         self._options = {name: given.pop(name) for name in given.keys() & JobOptions.__optional_keys__}
         self._settings = given
         if "schedule" in given:

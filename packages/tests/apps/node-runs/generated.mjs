@@ -1,4 +1,5 @@
 // Workflows generated from a seed. `expect COUNT` prints what undisturbed runs do, and `work` runs them with suspensions, retries and kills.
+// Replay is strict, so a job dies if a change is reported. A job's `change` is in effect while the file `deployed` exists.
 import { appendFileSync, existsSync, writeFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { App, Fail, Retry } from '../../../node/dist/index.js';
@@ -25,12 +26,13 @@ function generate(seed) {
 async function interpret(node, path, world) {
   const { job } = world;
   const inner = (child, name) => interpret(child, `${path}.${name}`, world);
-  const step = () => job.step(path, async ({ attempt }) => {
+  const step = (name = world.change === `rename ${path}` ? 'new' : path) => job.step(name, async ({ attempt }) => {
     world.effect(`step ${path} ${attempt}`);
     await world.io(node.milliseconds);
     if (attempt > node.failures) return `${path} after ${attempt}`;
     throw node.isPermanent ? new Fail(path) : new Retry(path, { delay: node.pause });
   }, { maxAttempts: 2 });
+  if (world.change === `insert ${path}`) await step('new');
   switch (node.kind) {
     case 'step':
       return step();
@@ -75,6 +77,7 @@ async function runProgram(seed, world) {
     values.push(await interpret(node, `${seed}.${index}`, world));
     world.mayFail(index);
   }
+  await world.finish?.();
   return values;
 }
 
@@ -101,8 +104,24 @@ function isFirstTime(name) {
 const app = new App(url, { logger: { warn: String, error: console.error } });
 const signal = app.task('signal', ({ id, name }) => generated.job(id).signal(name, name), { maxAttempts: 1000, backoffBase: 1 });
 let effectsUntilKill = Number(process.env.EFFECTS_PER_PROCESS);
-const generated = app.workflow('generated', ({ seed }, job) => runProgram(seed, {
+const generated = app.workflow('generated', ({ seed, change }, job) => runProgram(seed, {
   job,
+  change: existsSync('deployed') ? change : undefined,
+  // A job with a change first dies of a step, beside a slow branch and with a compensation.
+  async finish() {
+    if (!change) return;
+    await Promise.all([
+      sleep(2500).then(() => job.step('pack', () => true)),
+      job.step('ship', async () => {
+        while ((await job.saved('pack')) === undefined) await sleep(100);
+        if (isFirstTime(`died ${seed}`)) throw new Fail('fatal');
+      }),
+    ]).catch(async (error) => {
+      await job.step('refund', () => true);
+      throw error;
+    });
+    await job.step('mail', () => true);
+  },
   effect(line) {
     appendFileSync('log', `${line}\n`);
     if (!line.startsWith('step') || --effectsUntilKill !== 0) return;
@@ -115,7 +134,7 @@ const generated = app.workflow('generated', ({ seed }, job) => runProgram(seed, 
   mayFail(index) {
     if (index === seed % 3 && isFirstTime(`failed ${seed}`)) throw new Retry('a disturbance', { delay: 0 });
   },
-}), KEPT);
+}), { ...KEPT, strictReplay: true });
 
 const [command, count] = process.argv.slice(2);
 if (command === 'work') await app.work();

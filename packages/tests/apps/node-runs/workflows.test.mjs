@@ -244,3 +244,29 @@ test('CP-15 a run that a redrive covers is not logged, and its error is freed', 
   runInNewContext('gc')();
   assert.equal(thrown[1].deref(), undefined);
 });
+
+test('WORK-25 a patch applies to the jobs that have not passed it, and old code does not finish those', async (context) => {
+  const { app, runDays } = await testApp(context);
+  assert.throws(() => app.task('plain', () => undefined, { strictReplay: true }), /app\.workflow/);
+
+  let hasPatch = false;
+  const task = app.workflow('patched', async ({ rests }, job) => {
+    const name = hasPatch && (await job.patched('v2')) ? 'pay' : 'charge';
+    if (rests || name === 'pay') await job.sleep(`before ${name}`, DAY);
+    else await job.saved('receipt');
+    return name;
+  }, { ...KEPT, strictReplay: true });
+  const old = await task.enqueue({ rests: true });
+  await runDays(1);
+
+  hasPatch = true;
+  const recent = await task.enqueue({ rests: false });
+  await runDays(1);
+  hasPatch = false;
+  await runDays(1);
+  assert.deepEqual([await outcome(old), await outcome(recent)], ['charge', 'pending']);
+
+  hasPatch = true;
+  await runDays(1);
+  assert.equal(await outcome(recent), 'pay');
+});

@@ -58,7 +58,9 @@ pub struct Attempt {
     timeout_at: Mutex<Option<Instant>>,
     /// The call that puts the job to sleep.
     pub(super) sleep: OnceLock<Box<StepCall>>,
-    /// Tells of a change to the last two.
+    /// An error that ends the run without reaching the handler.
+    abort_error: Mutex<Option<JobError>>,
+    /// Tells of a change to the last three.
     changed: Notify,
     pub(super) has_timed_out: AtomicBool,
     pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
@@ -84,6 +86,7 @@ pub struct Attempt {
 pub(super) enum Interruption {
     Timeout,
     Sleep(Box<StepCall>),
+    Abort(JobError),
 }
 
 impl Attempt {
@@ -105,6 +108,7 @@ impl Attempt {
             retries_undecodable: AtomicBool::new(false),
             timeout_at: Mutex::default(),
             sleep: OnceLock::new(),
+            abort_error: Mutex::default(),
             changed: Notify::new(),
             has_timed_out: AtomicBool::new(false),
             observer: OnceLock::new(),
@@ -133,7 +137,9 @@ impl Attempt {
     /// A handler that has asked for the [`cancellation`](Self::cancellation) gets the worker's
     /// [grace period](crate::WorkOptions::grace) to clean up.
     pub fn set_timeout(&self, timeout: Duration) {
-        *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now().checked_add(timeout);
+        let timeout_at = Instant::now().checked_add(timeout);
+        *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner) = timeout_at;
+        self.sequencer.catch_up(|state| state.timeout_at = timeout_at);
         self.changed.notify_one();
     }
 
@@ -344,9 +350,23 @@ impl Attempt {
         self.changed.notify_one();
     }
 
+    /// Asks the worker to drop the handler, and to store this error.
+    pub(super) fn abort(&self, error: JobError) {
+        *self.abort_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+        self.changed.notify_one();
+    }
+
     /// Resolves when the handler must end.
     pub(super) async fn interrupted(&self) -> Interruption {
         loop {
+            let abort_error = self
+                .abort_error
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .take();
+            if let Some(error) = abort_error {
+                return Interruption::Abort(error);
+            }
             if let Some(call) = self.sleep.get() {
                 return Interruption::Sleep(call.clone());
             }

@@ -31,6 +31,7 @@ impl Attempt {
                 Some(step) if step.children.is_none() => return Err(other_use(&name)),
                 Some(step) => call.turn(Rank::Recorded(step.begin_order.unwrap_or(0))).await,
                 None => {
+                    self.admit_new_step(&call, &name).await?;
                     call.turn(Rank::Start).await;
                     let live = jobs.len() as u64;
                     let mut transaction =
@@ -64,6 +65,7 @@ impl Attempt {
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<(), JobError> {
         let (call, name) = self.begin_call(name)?;
+        self.refuse_nesting(&call, &name)?;
         let jobs = checked(queue, jobs)?;
         let mut hash = DefaultHasher::new();
         for job in &jobs {

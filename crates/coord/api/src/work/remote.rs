@@ -6,7 +6,8 @@ use std::{
 };
 
 use super::{
-    Attempt, JobError, error::FailureAction, executors::ExecutorSlot, sequencer::Call, steps::step_name,
+    Attempt, JobError, changes::OnChange, error::FailureAction, executors::ExecutorSlot, sequencer::Call,
+    steps::step_name,
 };
 use crate::JobFailure;
 
@@ -25,6 +26,10 @@ pub struct Remote<'a> {
 impl<'a> Remote<'a> {
     /// The process is idle at first.
     pub fn new(attempt: &'a Attempt) -> Self {
+        // The protocol has no nested steps.
+        attempt
+            .sequencer
+            .catch_up(|state| state.unreached.needs_all_results = true);
         Self { attempt, busy: None }
     }
 
@@ -61,9 +66,20 @@ impl<'a> Remote<'a> {
         attempt.sequencer.keep_awake(stays_awake);
     }
 
-    /// Makes a replay wait briefly for a call that an earlier run had first. The process may be doing I/O on its way there.
-    pub fn await_recorded_order(attempt: &Attempt) {
-        attempt.sequencer.expect_hidden_work();
+    /// Says whether the process may be doing I/O on its way to a call that an earlier run had first. A replay
+    /// then waits for that call.
+    pub fn expect_hidden_work(attempt: &Attempt, is_possible: bool) {
+        attempt.sequencer.expect_hidden_work(is_possible);
+    }
+
+    /// Makes the run of a workflow check its replay (CP-17, CP-18).
+    pub fn detect_changes(attempt: &Attempt, is_strict: bool) {
+        attempt.detect_changes(if is_strict { OnChange::Fail } else { OnChange::Warn });
+    }
+
+    /// Fails if the handler has returned, but the job needs newer code (CP-20).
+    pub async fn admit_completion(attempt: &Attempt) -> Result<(), JobError> {
+        attempt.admit_completion().await
     }
 
     /// True if the run ends because its job falls asleep.

@@ -6,6 +6,7 @@ use super::JobError;
 use crate::{Name, Step, signals::numbered_name};
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Replay {
     /// `None` until they are read.
     steps: Option<BTreeMap<String, Step>>,
@@ -17,6 +18,8 @@ pub(super) struct Replay {
     pub(super) has_progressed: bool,
     /// True if a call was repeated, so that a save may have found its own value.
     pub(super) has_retried: bool,
+    /// True if the run has warned of a changed workflow (CP-17).
+    pub(super) has_warned: bool,
     last_order: i64,
     /// The names that calls of this run have reserved.
     used: BTreeMap<Name, User>,
@@ -69,6 +72,11 @@ impl Replay {
     /// Notes a write whose result is not known yet.
     pub(super) fn doubt(&mut self, name: &Name) {
         self.doubtful.insert(name.clone());
+    }
+
+    /// The names of those writes.
+    pub(super) fn doubtful_names(&self) -> Vec<Name> {
+        self.doubtful.iter().cloned().collect()
     }
 
     /// True if the store may know more about a step.

@@ -20,7 +20,8 @@ use esker_db_api::sleep;
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
-use crate::{BoxFuture, Name};
+use super::catch_up::{OtherWork, ReplayProgress};
+use crate::{BoxFuture, Name, Step, replay_notes::CHANGE_NOTE};
 
 /// How long a decision waits for a handler that awaits something other than steps.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -39,14 +40,27 @@ const POLLS_WHEN_BLOCKING: u32 = 100;
 pub(super) enum Rank {
     /// Reading the job's steps, which only the first call has to do.
     Load,
+    /// Passing on the saved error of a workflow's step, whose answer has just had its turn.
+    SavedError,
     /// Returning the answer with this number.
     Recorded(i64),
+    /// Deciding whether a patch applies (CP-19).
+    Patch,
+    /// Deciding whether a step that is not saved shows a change of the code (CP-17).
+    NewStep,
     /// Returning an answer that the handler has not had yet: its time, and its place among the job's signals.
     Arrived(i64, i64),
     /// Returning an error, which would make `try_join!` drop the other steps.
     Failure,
     /// Starting work. A step that has lost a `select!` is dropped before it gets this turn again.
     Start,
+}
+
+impl Rank {
+    /// True if the turn has no place in the order of the answers.
+    fn is_decision(self) -> bool {
+        matches!(self, Self::Patch | Self::NewStep)
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -91,8 +105,58 @@ struct Calls {
     changes: u64,
     /// The numbers of the answers that earlier runs have had, and this one has not.
     expected: BTreeSet<i64>,
+    /// The order of the last step that earlier runs have begun.
+    last_saved_order: Option<i64>,
+    catch_up: ReplayProgress,
     /// The waker of the task that runs the handler, once the handler has its own.
     task: Option<Waker>,
+}
+
+impl Calls {
+    /// The calls that want a turn: the rank and id of each, and whether it then fails.
+    fn ready(&self) -> impl Iterator<Item = (Rank, u64, bool)> {
+        self.entries.iter().filter_map(|(id, entry)| match entry.state {
+            State::Ready { rank, fails } => Some((rank, *id, fails)),
+            _ => None,
+        })
+    }
+
+    /// The call whose turn is next. A patch goes first if an earlier step may lie behind it.
+    fn next(&self) -> Option<(Rank, u64, bool)> {
+        let lowest = self.ready().min()?;
+        let unreached = self.catch_up.unreached.first_order();
+        if unreached.is_some_and(|order| Rank::Recorded(order) < lowest.0) {
+            return self
+                .ready()
+                .find(|(rank, ..)| *rank == Rank::Patch)
+                .or(Some(lowest));
+        }
+        Some(lowest)
+    }
+
+    /// Gives a call its turn. All calls that start work share one.
+    fn give_turn(&mut self, rank: Rank, id: u64, work: OtherWork) {
+        self.catch_up.note_turn(rank, work);
+        while !rank.is_decision()
+            && self
+                .expected
+                .first()
+                .is_some_and(|first| Rank::Recorded(*first) <= rank)
+        {
+            self.expected.pop_first();
+        }
+
+        let starts = State::Ready {
+            rank: Rank::Start,
+            fails: false,
+        };
+        for (own, entry) in &mut self.entries {
+            if *own == id || rank == Rank::Start && entry.state == starts {
+                entry.state = State::Busy;
+                entry.wake();
+            }
+        }
+    }
 }
 
 /// The calls of one run.
@@ -126,9 +190,38 @@ impl Sequencer {
         Call { sequencer: self, id }
     }
 
-    /// Notes the numbers of the answers that earlier runs have had.
-    pub(super) fn expect(&self, orders: impl Iterator<Item = i64>) {
-        self.calls().expected = orders.collect();
+    /// Notes the steps of earlier runs.
+    pub(super) fn expect(&self, steps: &[Step]) {
+        let mut calls = self.calls();
+        calls.expected = steps.iter().filter_map(|step| step.answer_order).collect();
+        calls.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
+        calls.catch_up.unreached.load(steps);
+        calls.catch_up.has_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
+    }
+
+    /// Notes that the handler has asked for a step.
+    pub(super) fn reach(&self, name: &str) {
+        self.calls().catch_up.unreached.reach(name);
+    }
+
+    /// Notes that the handler gets the answer of a step with these orders.
+    pub(super) fn note_answer(&self, begin_order: Option<i64>, answer_order: i64) {
+        let mut calls = self.calls();
+        calls.catch_up.unreached.pass(answer_order);
+
+        // A new step that wants its turn may stand in the place of a skipped result.
+        let has_new_step = calls.ready().any(|(rank, ..)| rank == Rank::NewStep);
+        if let Some(order) = begin_order
+            && begin_order <= calls.last_saved_order
+            && !has_new_step
+        {
+            calls.catch_up.unreached.excuse_results_before(order);
+        }
+    }
+
+    /// Reads or changes the progress of the replay.
+    pub(super) fn catch_up<T>(&self, access: impl FnOnce(&mut ReplayProgress) -> T) -> T {
+        access(&mut self.calls().catch_up)
     }
 
     /// Returns `true` if the caller is part of a step's work.
@@ -136,8 +229,8 @@ impl Sequencer {
         self.calls().current.is_some()
     }
 
-    pub(super) fn expect_hidden_work(&self) {
-        self.has_hidden_work.store(true, SeqCst);
+    pub(super) fn expect_hidden_work(&self, is_possible: bool) {
+        self.has_hidden_work.store(is_possible, SeqCst);
     }
 
     pub(super) fn keep_awake(&self, stays_awake: bool) {
@@ -147,6 +240,16 @@ impl Sequencer {
     /// A waker that polls the handler, and whose clones do not count as work that keeps the job awake.
     pub(super) fn task(&self) -> Option<Waker> {
         self.calls().task.clone()
+    }
+
+    fn other_work(&self, has_other_futures: bool) -> OtherWork {
+        if has_other_futures || self.stays_awake.load(SeqCst) {
+            OtherWork::Seen
+        } else if self.has_hidden_work.load(SeqCst) {
+            OtherWork::Possible
+        } else {
+            OtherWork::None
+        }
     }
 
     fn calls(&self) -> MutexGuard<'_, Calls> {
@@ -168,6 +271,15 @@ impl Call<'_> {
             let _current = self.become_current(cx.waker());
             body.as_mut().poll(cx)
         })
+    }
+
+    /// True if the work of a step has made this call.
+    pub(super) fn is_nested(&self) -> bool {
+        let calls = self.sequencer.calls();
+        calls
+            .entries
+            .get(&self.id)
+            .is_some_and(|entry| entry.parent.is_some())
     }
 
     /// Counts as a poll of a call that has no body.
@@ -376,17 +488,14 @@ impl<'s> Driver<'s> {
 
     fn decide(&mut self, waker: &Waker, clones: usize) -> Decision {
         let mut calls = self.sequencer.calls();
+        let next = calls.next();
         let Calls {
             entries,
             changes,
             expected,
+            catch_up,
             ..
         } = &mut *calls;
-        let ready = entries.iter().filter_map(|(id, entry)| match entry.state {
-            State::Ready { rank, fails } => Some((rank, *id, fails)),
-            _ => None,
-        });
-        let next = ready.min();
         let is_waiting = entries
             .values()
             .any(|entry| matches!(entry.state, State::Waiting(_)));
@@ -413,16 +522,23 @@ impl<'s> Driver<'s> {
 
         // Another branch may be on its way to a step: to any before the job sleeps, or to one that an earlier run had first.
         let is_early = next.is_none_or(|(rank, ..)| {
-            expected
-                .first()
-                .is_some_and(|first| Rank::Recorded(*first) < rank)
+            !rank.is_decision()
+                && expected
+                    .first()
+                    .is_some_and(|first| Rank::Recorded(*first) < rank)
         });
         let of_calls = entries
             .values()
             .flat_map(|entry| &entry.waker)
             .filter(|own| own.data() == waker.data());
+        let has_other_futures = clones > of_calls.count();
+        let work = self.sequencer.other_work(has_other_futures);
+        if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {
+            return Decision::Wait(Some(delay));
+        }
+
         let has_other_work =
-            clones > of_calls.count() || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
+            has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
         if is_early && running.is_none() && has_other_work {
             let since = self.patient_since.filter(|(seen, _)| seen == changes);
             let waited = self
@@ -452,23 +568,7 @@ impl<'s> Driver<'s> {
             return Decision::Sleep(steps.collect());
         };
         self.stalled_since = None;
-        while expected
-            .first()
-            .is_some_and(|first| Rank::Recorded(*first) <= rank)
-        {
-            expected.pop_first();
-        }
-        let starts = State::Ready {
-            rank: Rank::Start,
-            fails: false,
-        };
-        for (_, entry) in entries
-            .iter_mut()
-            .filter(|(own, entry)| **own == id || rank == Rank::Start && entry.state == starts)
-        {
-            entry.state = State::Busy;
-            entry.wake();
-        }
+        calls.give_turn(rank, id, work);
         Decision::PollAgain
     }
 

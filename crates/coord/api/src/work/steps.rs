@@ -61,6 +61,7 @@ impl Attempt {
                 Some(step) if step.is_signal() => return Err(taken_by_signal(&name)),
                 Some(step) => self.answer(&call, step, 0, None).await?,
                 None => {
+                    self.admit_new_step(&call, &name).await?;
                     call.turn(Rank::Start).await;
                     if self.stopping.is_cancelled() {
                         return Err(JobError::release());
@@ -208,11 +209,17 @@ impl Attempt {
         {
             let steps = self.stored_steps().await?;
             if !is_loaded {
-                self.sequencer
-                    .expect(steps.iter().filter_map(|step| step.answer_order));
+                self.sequencer.expect(&steps);
+
+                // This run has written these itself, in a transaction.
+                let written = self.replay().doubtful_names();
+                for name in written {
+                    self.sequencer.reach(name.as_str());
+                }
             }
             self.replay().load(steps, name);
         }
+        self.sequencer.reach(name.as_str());
         Ok(self.replay().get(name))
     }
 

@@ -48,6 +48,7 @@ impl Verdict {
                 Self::NotDone(JobError::retry(last_error::TIMED_OUT), FailureCause::Timeout)
             }
             Interruption::Sleep(call) => Self::Sleep(call),
+            Interruption::Abort(error) => Self::NotDone(error, FailureCause::Error),
         }
     }
 

@@ -110,6 +110,9 @@ impl Attempt {
         let call = self.sequencer.enter();
         let body = async {
             let step = self.find(&call, name).await?;
+            if step.as_ref().is_none_or(Step::is_unread_signal) {
+                self.admit_new_step(&call, name).await?;
+            }
             let step = step.unwrap_or_else(|| Step {
                 name: name.to_string(),
                 ..Step::default()
@@ -137,6 +140,7 @@ impl Attempt {
         let name = Name::trusted(step.name.as_str());
         if let (Some(order), Some(value), false) = (step.recorded_as(), &step.value, step.is_unreadable) {
             call.turn(Rank::Recorded(order)).await;
+            self.sequencer.note_answer(step.begin_order, order);
             return Ok(value.clone());
         }
         loop {
@@ -155,7 +159,8 @@ impl Attempt {
                 step.value = Some(value.clone());
                 step.children = step.children.map(|_| (value.decode().unwrap_or_default(), 0));
                 if rank.is_some() {
-                    step.answer_order.get_or_insert(order);
+                    let answer_order = *step.answer_order.get_or_insert(order);
+                    self.sequencer.note_answer(step.begin_order, answer_order);
                     self.replay().remember(&name, step);
                     return Ok(value);
                 }

@@ -24,6 +24,7 @@ pub use workflow::{StepError, StepOptions, WorkflowContext};
 
 use super::{
     Attempt, JobError, WorkOptions, WorkReport,
+    changes::OnChange,
     dispatcher::{Execution, Placement, dispatch},
     run::Ending,
 };
@@ -127,7 +128,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             async move {
                 let running = handler(job.task()?, job.clone());
                 job.hold_result(&running.await?);
-                Ok(())
+                job.admit_completion().await
             }
             .boxed()
         };
@@ -140,6 +141,9 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
     /// Registers the handler of a task with [steps](WorkflowContext::step) that are retried one by one.
     /// Each saved step gives the job its attempts back (CP-11).
+    ///
+    /// If the code no longer matches a job's saved steps, the job continues with a warning (CP-17).
+    /// [`strict_workflow`](Self::strict_workflow) stops it instead.
     pub fn workflow<T, R, F>(
         self,
         handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
@@ -149,7 +153,36 @@ impl<S: Send + Sync + 'static> Worker<S> {
         R: Serialize + 'static,
         F: Future<Output = Result<R, JobError>> + Send + 'static,
     {
+        self.add_workflow(handler, OnChange::Warn)
+    }
+
+    /// Like [`workflow`](Self::workflow), with strict replay: if the code no longer matches a job's saved
+    /// steps, the job becomes dead before a new step runs (CP-18). Guard the change with
+    /// [`patched`](Attempt::patched), and redrive the job.
+    pub fn strict_workflow<T, R, F>(
+        self,
+        handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        T: Task + 'static,
+        R: Serialize + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
+        self.add_workflow(handler, OnChange::Fail)
+    }
+
+    fn add_workflow<T, R, F>(
+        self,
+        handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
+        on_change: OnChange,
+    ) -> Self
+    where
+        T: Task + 'static,
+        R: Serialize + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
         self.task(move |task: T, job: JobContext<S>| {
+            job.detect_changes(on_change);
             let workflow = WorkflowContext::new(job);
             let running = handler(task, workflow.share());
             workflow.run(running)

@@ -136,6 +136,9 @@ impl WorkflowRun {
             }
 
             let redrive = redrive_order(job, &stored_name);
+            if redrive.is_none() {
+                job.admit_saved_error().await;
+            }
             let failure = FinalFailure {
                 last_attempt: stored_name,
                 call,
@@ -155,7 +158,10 @@ impl WorkflowRun {
         let mut number = 1;
         loop {
             match job.saved::<Json>(&attempt_name(name, number)).await? {
-                Some(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => number += 1,
+                Some(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => {
+                    job.sequencer.reach(&backoff_name(name, number));
+                    number += 1;
+                }
                 value => return Ok(value),
             }
         }

@@ -1,5 +1,6 @@
 //! The workflows of a typed worker: retried steps, saved errors, redrives and crashes.
 
+mod changes;
 mod generated;
 
 use std::{

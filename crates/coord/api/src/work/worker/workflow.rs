@@ -36,7 +36,7 @@ use crate::{
 /// Durations are rounded up to whole seconds.
 ///
 /// It dereferences to the [`JobContext`], which has the other calls, such as
-/// [`spawn`](crate::Attempt::spawn) and [`join`](crate::Attempt::join).
+/// [`spawn`](crate::Attempt::spawn), [`join`](crate::Attempt::join) and [`patched`](crate::Attempt::patched).
 pub struct WorkflowContext<S = ()> {
     job: JobContext<S>,
     run: Arc<RunState>,
@@ -98,8 +98,8 @@ impl<S> WorkflowContext<S> {
     /// [`JobError`] says otherwise. Only the final error is returned. It is saved too, so each replay takes
     /// the same branch. If it leaves the handler, the job is dead, and a redrive retries the step.
     ///
-    /// A step runs at least once, and cannot contain other steps. Its error is returned once the other
-    /// running steps have ended, so `try_join!` loses no work. In a loop, number the names.
+    /// A step runs at least once, and cannot contain other steps, waits or spawns. Its error is returned once
+    /// the other running steps have ended, so `try_join!` loses no work. In a loop, number the names.
     ///
     /// ```no_run
     /// # use esker_coord_api::{JobError, WorkflowContext};

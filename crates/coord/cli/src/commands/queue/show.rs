@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use esker_coord::{ChangedTo, Child, Step, Store};
-use esker_coord_api::internal::{JobDetails, Reason, RetryWarning, StepHistory, engine_of, queue_reasons};
+use esker_coord_api::internal::{
+    JobDetails, Reason, RetryWarning, StepHistory, engine_of, queue_reasons, replay_warning,
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -27,6 +29,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
     };
     let steps = queue.steps(id).await?;
     let reasons = details.reasons(&steps, &queue_reasons(&queue).await?);
+    let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
     let mut children = BTreeMap::new();
     for step in steps.iter().filter(|step| step.children.is_some()) {
         children.insert(step.name.clone(), queue.children(id, &step.name).await?);
@@ -38,6 +41,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
             .map(|step| step_to_json(step, children.get(&step.name)))
             .collect();
         all["waits_for"] = json!(reasons);
+        all["replay_warnings"] = json!(replay_warnings);
         return Ok(output::line(format_args!("{all:#}"))?);
     }
     print_fields(&details, &reasons)?;
@@ -49,6 +53,9 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
         print_children(children.get(&step.name).map_or(&[], Vec::as_slice))?;
     }
 
+    for warning in &replay_warnings {
+        output::line(format_args!("{:<14}{}", "warning", printable(warning)))?;
+    }
     if details.job.died_at.is_some()
         && let Some(warning) = RetryWarning::of_steps(&steps, None)
     {

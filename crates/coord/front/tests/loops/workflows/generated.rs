@@ -1,5 +1,7 @@
 //! Generated workflows end as an undisturbed run would, through suspensions, retries and crashes. The
 //! statements are those of `packages/tests/test_python_generated.py`. A statement's place is its name.
+//!
+//! Replay is strict, so a job dies if a change is reported. Only the trials that change their code allow that.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +16,7 @@ use esker_coord::{
 use esker_coord_memory::{MemoryEngine, Options};
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::Notify, task::yield_now};
+use tokio::{sync::Notify, task::yield_now, time::sleep};
 
 use crate::{worker::Log, world::run};
 
@@ -24,7 +26,9 @@ enum Statement {
         fails: bool,
     },
     /// Work outside of a step.
-    Io,
+    Io {
+        milliseconds: u64,
+    },
     Wait,
     Race,
     Loop(Block),
@@ -51,7 +55,9 @@ fn generate(rng: &mut Rng, depth: u32, may_fail: bool) -> Block {
         0 | 1 => Statement::Step {
             fails: may_fail && rng.bool(),
         },
-        2 => Statement::Io,
+        2 => Statement::Io {
+            milliseconds: rng.u64(..3),
+        },
         3 => Statement::Wait,
         4 => Statement::Race,
         5 => Statement::Loop(generate(rng, depth - 1, may_fail)),
@@ -66,6 +72,8 @@ fn generate(rng: &mut Rng, depth: u32, may_fail: bool) -> Block {
 struct Undisturbed {
     effects: Vec<String>,
     io: Vec<String>,
+    signals: Vec<String>,
+    failures: Vec<String>,
 }
 
 impl Undisturbed {
@@ -79,15 +87,19 @@ impl Undisturbed {
                 Statement::Step { fails } => {
                     self.effects.push(place.clone());
                     if *fails {
+                        self.failures.push(place.clone());
                         return Err(place);
                     }
                     place
                 }
-                Statement::Io => {
+                Statement::Io { .. } => {
                     self.io.push(place.clone());
                     place
                 }
-                Statement::Wait | Statement::Race => place,
+                Statement::Wait | Statement::Race => {
+                    self.signals.push(place.clone());
+                    place
+                }
                 Statement::Loop(body) => self.run(body, &first)? + &self.run(body, &second)?,
                 Statement::Both(left, right) => self.run(left, &first)? + &self.run(right, &second)?,
                 Statement::Try(body, handler) => match self.run(body, &first) {
@@ -109,6 +121,19 @@ enum Fault {
     Retry,
     Snooze,
     Crash,
+    /// Makes the job dead, after a compensation in each enclosing `Try`.
+    Fatal,
+}
+
+const FATAL: &str = "fatal";
+
+/// What happens to a job besides retries, snoozes and crashes.
+#[derive(Clone, Copy, PartialEq)]
+enum Scenario {
+    Plain,
+    Redrives,
+    RenamedStep,
+    InsertedStep,
 }
 
 #[derive(Default)]
@@ -119,15 +144,40 @@ struct Trial {
     effects: Log,
     awaited_signals: Log,
     paths: Log,
+    /// The deployed change, and the place of its step.
+    change: Mutex<Option<(Scenario, String)>>,
+    /// The change to deploy at the start of a replay, and the source of its time and place.
+    planned_change: Mutex<Option<(Scenario, Rng)>>,
+    deaths: Log,
 }
 
 impl Trial {
+    /// Sometimes changes a step that has run.
+    fn consider_deploy(&self) {
+        let mut effects = self.effects.take();
+        for effect in &effects {
+            self.effects.add(effect);
+        }
+
+        let mut planned = self.planned_change.lock().unwrap();
+        if let Some((scenario, mut rng)) = planned.take_if(|(_, rng)| !effects.is_empty() && rng.u8(..3) == 0)
+        {
+            let place = effects.swap_remove(rng.usize(..effects.len()));
+            *self.change.lock().unwrap() = Some((scenario, place));
+        }
+    }
+
+    fn has_change(&self, scenario: Scenario, place: &str) -> bool {
+        *self.change.lock().unwrap() == Some((scenario, place.to_owned()))
+    }
+
     async fn disturb(&self, place: &str) -> Result<(), JobError> {
         let fault = self.faults.lock().unwrap().remove(place);
         match fault {
             None => Ok(()),
             Some(Fault::Retry) => Err(JobError::retry("disturbed")),
             Some(Fault::Snooze) => Err(JobError::snooze(1)),
+            Some(Fault::Fatal) => Err(JobError::fail(FATAL)),
             Some(Fault::Crash) => {
                 self.crash.notify_one();
                 pending().await
@@ -167,10 +217,19 @@ async fn run_statement(job: &Context, statement: &Statement, place: &str) -> Res
                     Ok(place.to_owned())
                 }
             };
-            job.step(place, work).await.map_err(Exit::Step)
+            if trial.has_change(Scenario::InsertedStep, place) {
+                job.step("new", work).await.map_err(Exit::Step)?;
+            }
+            let is_renamed = trial.has_change(Scenario::RenamedStep, place);
+            job.step(if is_renamed { "new" } else { place }, work)
+                .await
+                .map_err(Exit::Step)
         }
-        Statement::Io => {
-            yield_now().await;
+        Statement::Io { milliseconds } => {
+            match milliseconds {
+                0 => yield_now().await,
+                _ => sleep(Duration::from_millis(*milliseconds)).await,
+            }
             trial.disturb(place).await.map_err(Exit::Run)?;
             Ok(place.to_owned())
         }
@@ -197,6 +256,11 @@ async fn run_statement(job: &Context, statement: &Statement, place: &str) -> Res
             Ok(left + &right)
         }
         Statement::Try(body, handler) => match run_block(job, body, &first).await {
+            Err(Exit::Step(error)) if error.message() == FATAL => {
+                let undo = format!("{place} undo {}", error.step());
+                job.step(undo, async || Ok(())).await.map_err(Exit::Step)?;
+                Err(Exit::Step(error))
+            }
             Err(Exit::Step(error)) => {
                 Ok(error.message().to_owned() + &run_block(job, handler, &second).await?)
             }
@@ -211,6 +275,7 @@ async fn wait(job: &Context, name: &str) -> Result<String, Exit> {
 }
 
 async fn interpret(program: Block, job: Context) -> Result<(), JobError> {
+    job.state().consider_deploy();
     match run_block(&job, &program, "").await {
         Ok(path) => job.state().paths.add(path),
         Err(Exit::Step(error)) => return Err(error.into()),
@@ -219,11 +284,21 @@ async fn interpret(program: Block, job: Context) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Whenever the job is suspended, sends its signals and ends its delays.
+/// Whenever the job is suspended, sends its signals and ends its delays. Redrives it after an expected death.
 async fn drive_to_end(trial: &Trial, queue: &Queue, id: i64) {
     while let Some(job) = queue.get_job(id).await.unwrap() {
-        assert_eq!(job.died_at, None, "{:?}", job.last_error);
-        if job.worker.is_none() {
+        if job.died_at.is_some() {
+            let error = job.last_error.unwrap();
+            let was_changed = trial.change.lock().unwrap().take().is_some();
+            let expected = if was_changed {
+                "the workflow has changed"
+            } else {
+                FATAL
+            };
+            assert!(error.contains(expected), "{error}");
+            trial.deaths.add(error);
+            queue.redrive(id).await.unwrap();
+        } else if job.worker.is_none() {
             for name in trial.awaited_signals.take() {
                 queue.signal(id, &name, &name).await.unwrap();
             }
@@ -231,11 +306,12 @@ async fn drive_to_end(trial: &Trial, queue: &Queue, id: i64) {
                 queue.run_now(id).await.unwrap();
             }
         }
-        yield_now().await;
+        sleep(Duration::from_millis(1)).await;
     }
 }
 
-async fn check_program(seed: u64) {
+/// Returns how often the job has died.
+async fn check_program(seed: u64, scenario: Scenario) -> usize {
     let mut rng = Rng::with_seed(seed);
     let program = generate(&mut rng, 2, false);
     let mut expected = Undisturbed::default();
@@ -245,15 +321,23 @@ async fn check_program(seed: u64) {
     for place in expected.effects.iter().chain(&expected.io) {
         if let Some(fault) = [Fault::Retry, Fault::Snooze, Fault::Crash].get(rng.usize(..8)) {
             trial.faults.lock().unwrap().insert(place.clone(), *fault);
+        } else if scenario == Scenario::Redrives && rng.bool() {
+            trial.faults.lock().unwrap().insert(place.clone(), Fault::Fatal);
         }
+    }
+    if matches!(scenario, Scenario::RenamedStep | Scenario::InsertedStep) {
+        *trial.planned_change.lock().unwrap() = Some((scenario, rng.fork()));
     }
 
     let clock = Clock::manual(0);
     let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
     let programs = store.tasks::<Block>().unwrap();
     let id = programs.enqueue(&program).await.unwrap();
+    for early in expected.signals.iter().filter(|_| rng.u8(..3) == 0) {
+        programs.queue().signal(id, early, early).await.unwrap();
+    }
     loop {
-        let worker = Worker::with_state(&store, Arc::clone(&trial)).workflow(interpret);
+        let worker = Worker::with_state(&store, Arc::clone(&trial)).strict_workflow(interpret);
         tokio::select! {
             report = worker.run_until(drive_to_end(&trial, programs.queue(), id)) => {
                 assert_eq!(report.unwrap().panicked, 0);
@@ -265,6 +349,10 @@ async fn check_program(seed: u64) {
 
     let mut effects = trial.effects.take();
     effects.sort();
+    if scenario == Scenario::Redrives {
+        // A redrive also retries a parallel failure that the handler had not reacted to yet.
+        effects.dedup_by(|later, earlier| later == earlier && expected.failures.contains(earlier));
+    }
     expected.effects.sort();
     assert_eq!(
         (trial.paths.take(), effects),
@@ -272,11 +360,34 @@ async fn check_program(seed: u64) {
         "seed {seed}: {program:?}"
     );
     assert!(trial.faults.lock().unwrap().is_empty());
+    assert!(
+        trial.change.lock().unwrap().is_none(),
+        "seed {seed}: the change was not reported"
+    );
+    trial.deaths.take().len()
+}
+
+fn count_deaths(programs: u64, scenario: Scenario) -> usize {
+    let mut deaths = 0;
+    for seed in 0..programs {
+        run(async { deaths += check_program(seed, scenario).await });
+    }
+    deaths
 }
 
 #[test]
 fn work_14_generated_rust_workflows_end_as_an_undisturbed_run_would() {
-    for seed in 0..60 {
-        run(check_program(seed));
+    assert_eq!(count_deaths(60, Scenario::Plain), 0);
+}
+
+#[test]
+fn cp_17_generated_workflows_report_no_change_after_redrives() {
+    assert!(count_deaths(40, Scenario::Redrives) >= 20);
+}
+
+#[test]
+fn cp_18_generated_workflows_repeat_no_effect_after_a_change() {
+    for scenario in [Scenario::RenamedStep, Scenario::InsertedStep] {
+        assert!(count_deaths(30, scenario) >= 5);
     }
 }
