@@ -9,6 +9,9 @@ use tantivy::{
 const MOST_DOCUMENTS: u32 = 1_000_000;
 /// A segment is rewritten once more than this share of its documents was removed.
 const MOST_REMOVED: f32 = 0.5;
+/// Smaller segments count as equally large. A relay commits a few documents each second, so with tantivy's
+/// default of 10,000, it would rewrite about that many documents every eight seconds.
+const SMALLEST_LEVEL: u32 = 500;
 
 /// Merges segments of similar sizes, as far as they fit into [`MOST_DOCUMENTS`].
 #[derive(Debug)]
@@ -18,6 +21,7 @@ impl MergePolicy for BoundedMerges {
     fn compute_merge_candidates(&self, segments: &[SegmentMeta]) -> Vec<MergeCandidate> {
         let mut similar = LogMergePolicy::default();
         similar.set_max_docs_before_merge(MOST_DOCUMENTS as usize / 2);
+        similar.set_min_layer_size(SMALLEST_LEVEL);
         similar.set_del_docs_ratio_before_merge(MOST_REMOVED);
         let mut merges = similar.compute_merge_candidates(segments);
         for MergeCandidate(inputs) in &mut merges {
@@ -56,6 +60,30 @@ mod tests {
         assert_eq!(inputs(200, 30_000, 0), [33]);
         assert_eq!(inputs(8, 500_000, 0), [2]);
         assert!(inputs(8, 500_001, 0).is_empty());
+    }
+
+    #[test]
+    fn store_s08_small_commits_rewrite_each_document_a_few_times_and_leave_few_segments() {
+        let index = Index::create_in_ram(Schema::builder().build());
+        let segment = |documents| index.new_segment_meta(SegmentId::generate_random(), documents);
+        let commits = 1_000;
+
+        for per_commit in [20, 100, 1_000] {
+            let mut segments = Vec::new();
+            let mut rewritten = 0;
+            for _ in 0..commits {
+                segments.push(segment(per_commit));
+                while let Some(MergeCandidate(ids)) = BoundedMerges.compute_merge_candidates(&segments).pop()
+                {
+                    let merged = segments.extract_if(.., |segment| ids.contains(&segment.id()));
+                    let documents: u32 = merged.map(|segment| segment.num_docs()).sum();
+                    rewritten += documents;
+                    segments.push(segment(documents));
+                }
+                assert!(segments.len() <= 28, "{} segments", segments.len());
+            }
+            assert!(rewritten <= 5 * commits * per_commit, "{per_commit}: {rewritten}");
+        }
     }
 
     #[test]

@@ -345,9 +345,12 @@ pub async fn rebuild(
         writer.clear()?;
     }
     let end = store.log().end().await?.offset();
-    catch_up(writer, &mut tail(store), |at| {
+    let writer = catch_up(writer, &mut tail(store), |at| {
         report(at.offset(), end.max(at.offset()));
     })
     .await?;
+
+    // Otherwise the relay would do these merges after its first write, while it serves clients.
+    writer.finish_merges().await?;
     Ok(true)
 }

@@ -131,6 +131,11 @@ impl Writer {
         Ok(())
     }
 
+    /// Waits until no segments are left to merge. Dropping the writer would discard the running merges.
+    pub(crate) async fn finish_merges(self) -> Result<(), Error> {
+        blocking(move || self.documents.wait_merging_threads().map_err(failed)).await
+    }
+
     /// Makes the changes visible to searches, unless there are none.
     pub(crate) async fn commit(mut self) -> Result<Self, Error> {
         let state = self.at.map(|at| State {
