@@ -36,6 +36,7 @@
 //! # Code map
 //!
 //! - `database.rs`: the handle. `connections.rs`: the pool, which `idle.rs` shrinks.
+//! - `liveness.rs`: pings for idle connections.
 //! - `conninfo.rs`: libpq's parameters. `target.rs`: the choice of a server. `tls/`: certificates.
 //! - `batch.rs`: calls that share a statement and a commit. `eager.rs` lets a caller start its batch itself.
 //! - `listener.rs` and `wakes.rs`: notifications. `commits.rs` sends them after an application's commits.
@@ -56,6 +57,7 @@ mod error;
 mod idle;
 mod indexes;
 mod listener;
+mod liveness;
 mod migrator;
 mod notification;
 mod options;
@@ -92,6 +94,7 @@ pub use transaction::HeldTransaction;
 pub mod internal {
     pub use crate::{
         advice::{MIGRATE_ADVICE, grant_advice},
+        liveness::ping_idle_connections,
         migrator::Migrator,
     };
 }

@@ -13,6 +13,7 @@ use futures_util::FutureExt as _;
 use crate::{
     Error, Planner,
     idle::{PoolLoad, UseGuard},
+    liveness::{Checkout, Liveness},
     switch_over::SwitchOver,
     target::Target,
     timeouts::{self, Scope},
@@ -70,6 +71,7 @@ pub(crate) struct Connection {
     /// The statements that follow each `BEGIN` behind a pooler, where the session cannot keep settings.
     pub(crate) timeouts: String,
     generation: u64,
+    checkout: Checkout,
 }
 
 impl Connection {
@@ -97,6 +99,7 @@ pub(crate) struct Manager {
     operation_timeout: Duration,
     pub(crate) switch_over: SwitchOver,
     pub(crate) load: Arc<PoolLoad>,
+    pub(crate) liveness: Liveness,
 }
 
 impl Manager {
@@ -114,6 +117,7 @@ impl Manager {
             operation_timeout,
             switch_over: SwitchOver::default(),
             load: PoolLoad::new(),
+            liveness: Liveness::default(),
         }
     }
 
@@ -158,6 +162,7 @@ impl managed::Manager for Manager {
         Ok(Connection {
             timeouts,
             generation,
+            checkout: self.liveness.checkout(),
             client,
             planner: Planner::Usual,
         })
@@ -168,8 +173,11 @@ impl managed::Manager for Manager {
             Err(RecycleError::message("the connection is closed"))
         } else if client.generation != self.switch_over.generation() {
             Err(RecycleError::message("the primary has moved"))
-        } else {
+        } else if self.liveness.is_alive(&client.client, client.checkout).await {
+            client.checkout = self.liveness.checkout();
             Ok(())
+        } else {
+            Err(RecycleError::message("the connection does not answer"))
         }
     }
 }
