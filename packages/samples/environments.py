@@ -18,6 +18,15 @@ VERSIONS = {"python": {"oldest": "3.11", "newest": "3.14"}, "node": {"oldest": "
 
 COMMAND_TIMEOUT = 900
 
+# These keep Next.js and pm2 from sending telemetry and looking for updates.
+OFFLINE = {
+    "NEXT_TELEMETRY_DISABLED": "1",
+    "NEXT_IGNORE_INCORRECT_LOCKFILE": "1",
+    "PM2_DISCRETE_MODE": "true",
+    "PM2_DISABLE_VERSION_CHECK": "true",
+    "PM2_NO_INTERACTION": "true",
+}
+
 
 @dataclass(frozen=True)
 class Sample:
@@ -33,16 +42,23 @@ class Sample:
             _run(*command, cwd=self.folder, env=self.environment | {"DATABASE_URL": url})
 
 
-def install(source: Path, age: str, folder: Path) -> Sample:
+def install(source: Path, age: str, folder: Path, builds: bool = True) -> Sample:
     """Copies the app into `folder`. `age` is `oldest` or `newest`."""
     language = source.parent.name
     manifest = json.loads((source / "sample.json").read_text())
     version = (VERSIONS[language] | manifest.get("versions", {}))[age]
     shutil.copytree(source.parent, folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("node_modules"))
     installer = _install_python if language == "python" else _install_node
-    environment = {"HOME": str(folder), "RELEASE": "1", **installer(folder, version)}
+    # Next.js refuses a project that contains the home folder.
+    home = folder.with_name(f"{folder.name}-home")
+    home.mkdir()
+    environment = {"HOME": str(home), "RELEASE": "1", **installer(folder, version)}
+    if manifest.get("copy_modules"):
+        _replace_link_by_copy(folder / "node_modules")
+
     sample = Sample(folder / source.name, manifest, environment)
-    sample.run("build", "postgresql:///unused")
+    if builds:
+        sample.run("build", "postgresql:///unused")
     return sample
 
 
@@ -72,14 +88,23 @@ def _install_node(project: Path, version: str) -> dict[str, str]:
     cache = _cached("node", project / "package-lock.json", create)
     modules = project / "node_modules"
     modules.symlink_to(cache / "node_modules")
-    environment = {"PATH": f"{_runtime('nodejs', version)}:{modules / '.bin'}:{os.defpath}"}
+    environment = OFFLINE | {"PATH": f"{_runtime('nodejs', version)}:{modules / '.bin'}:{os.defpath}"}
     package = modules / "esker"
     shutil.rmtree(package, ignore_errors=True)
     if tarball := os.environ.get("ESKER_TARBALL"):
         _run("npm", "install", "--no-save", "--ignore-scripts", "--no-audit", "--no-fund", tarball, cwd=cache)
         return environment
     shutil.copytree(PACKAGES / "node", package, ignore=shutil.ignore_patterns("node_modules", "src", "bin"))
-    return environment | _program()
+    _run("node", "pack.mjs", cwd=package, env=environment | _program())
+    return environment
+
+
+def _replace_link_by_copy(link: Path) -> None:
+    """Turbopack follows no link that leaves the project."""
+    source = link.resolve()
+    link.unlink()
+    can_hard_link = source.stat().st_dev == link.parent.stat().st_dev
+    _run("cp", "-al" if can_hard_link else "-a", source, link)
 
 
 def _program() -> dict[str, str]:

@@ -34,6 +34,14 @@ def query(url: str, statement: str) -> list[tuple[Any, ...]]:
         return [] if cursor.description is None else cursor.fetchall()
 
 
+def wait_until(condition: Callable[[], object], check: Callable[[], None] = lambda: None) -> None:
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        check()
+        assert time.monotonic() < deadline, "the condition never held"
+        time.sleep(POLL_INTERVAL)
+
+
 class Postgres:
     """A server in a temporary folder."""
 
@@ -92,11 +100,7 @@ class Release:
                 return 0
 
     def run_until(self, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + TIMEOUT
-        while not condition():
-            self._check_alive()
-            assert time.monotonic() < deadline, "the condition never held"
-            time.sleep(POLL_INTERVAL)
+        wait_until(condition, self._check_alive)
 
     def stop(self) -> None:
         self._check_alive()
@@ -104,7 +108,8 @@ class Release:
             process.terminate()
         for role, process in self._processes.items():
             code = process.wait(TIMEOUT)
-            assert code == 0 or (role == "web" and code == -signal.SIGTERM), f"the {role} process exited with {code}"
+            is_terminated = code in (-signal.SIGTERM, 128 + signal.SIGTERM)
+            assert code == 0 or (role == "web" and is_terminated), f"the {role} process exited with {code}"
 
     def close(self) -> None:
         for process in self._processes.values():

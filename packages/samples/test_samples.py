@@ -5,17 +5,11 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 from environments import SAMPLES, install
-from services import Load, Postgres, Release, query
+from services import Load, Release, query
 
 TASKS = 20
 MAX_BACKLOG = 8 * TASKS
 APPS = [(file.parent, age) for file in sorted(SAMPLES.glob("*/*/sample.json")) for age in ("oldest", "newest")]
-
-
-@pytest.fixture(scope="module")
-def postgres():
-    with closing(Postgres()) as server:
-        yield server
 
 
 @pytest.fixture(scope="module", params=APPS, ids=lambda app: f"{app[0].name}-{app[1]}")

@@ -3,12 +3,14 @@ import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { type Channel, Helper } from './channel.js';
 import { EskerError } from './errors.js';
+import { findProgram } from './find-program.js';
 import type { Job } from './job.js';
 import type { Jsonified, WithJsonPayload } from './json.js';
 import { withLock } from './lock.js';
 import { type Failure, type Logger, type Middleware, Observers } from './observers.js';
-import { type Fields, type JobOptions, type TaskOptions, finite, translate } from './options.js';
-import { environment, findProgram } from './program.js';
+import { type Fields, type JobOptions, type TaskOptions, booleanOption, finite, translate } from './options.js';
+import { environment } from './program.js';
+import { IS_NEXT, IS_NEXT_DEV, TaskNames, replaceWorker, sharedHelper } from './reloading.js';
 import { type AppParts, type Definition, Runner } from './runner.js';
 import { IS_WORKER, connectToWorker } from './serve.js';
 import * as sql from './sql.js';
@@ -52,6 +54,8 @@ export interface WorkOptions {
   excludeQueues?: string[];
   /** Runs the store's schedules even if no task has one. */
   runSchedules?: boolean;
+  /** Only for `work`. If false, an unhandled rejection is logged, and the jobs continue. Default: true. */
+  exitOnUnhandledRejection?: boolean;
 }
 
 /** The options of a worker in the app's process. */
@@ -69,23 +73,27 @@ export class App {
   readonly #testRunner: Runner;
   readonly #store: Store;
   readonly #name: string | undefined;
-  #opened?: Channel;
+  readonly #taskNames: TaskNames;
+  readonly #hotReload: boolean;
+  /** The processes that serve the listeners and locks from before `work`. */
+  readonly #draining: Helper[] = [];
+  #helper?: Helper;
+  #workerChannel?: Channel;
   #flags: string[] = [];
 
   /**
    * `url` is the path of a SQLite file, or a URL such as `postgres://app@db/app`.
    * `name` tells the app's schedules and settings from those of other apps in the store. `removeUndeclared` needs it.
    * `logger` gets a warning for each failed attempt, and an error for each dead job. Default: `console`.
+   * `hotReload` is for a development server that evaluates edited modules again. Tasks and workers then
+   * replace their earlier versions, and the apps of one store share a process. Default: true in `next dev`.
    */
-  constructor(url: string, { name, logger = console }: { name?: string; logger?: Logger } = {}) {
+  constructor(url: string, options: { name?: string; logger?: Logger; hotReload?: boolean } = {}) {
+    const { name, logger = console, hotReload } = options;
     this.#name = name;
-    const channel = (): Channel => {
-      if (!this.#opened || this.#opened.hasEnded) {
-        this.#opened = new Helper(this.#store.url, ['connect', ...this.#flags], this.#testRunner);
-      }
-      return this.#opened;
-    };
-    this.#store = { ...locate(url), now: null, channel };
+    this.#hotReload = booleanOption('hotReload', hotReload ?? IS_NEXT_DEV);
+    this.#taskNames = new TaskNames(hotReload ?? IS_NEXT);
+    this.#store = { ...locate(url), now: null, channel: () => this.#channel() };
     this.#parts = { store: this.#store, tasks: this.#tasks, observers: new Observers(logger) };
     this.#testRunner = new Runner(this.#parts);
   }
@@ -125,12 +133,17 @@ export class App {
   }
 
   /** Runs the tasks in other processes until SIGTERM or Ctrl-C. There, it serves jobs and does not return. */
-  async work({ capacity, ...options }: WorkOptions = {}): Promise<void> {
+  async work({ capacity, exitOnUnhandledRejection, ...options }: WorkOptions = {}): Promise<void> {
     const hello = this.#hello('work', capacity, options.queues);
-    await this.close();
+    const exitsOnRejection = booleanOption('exitOnUnhandledRejection', exitOnUnhandledRejection ?? true);
+    if (this.#helper?.takesRequests) {
+      this.#draining.push(this.#helper);
+      await this.#helper.drain();
+    }
+
     if (!this.isWorker) return workInProcesses(this.#store.url, options);
-    this.#opened = connectToWorker(this.#parts);
-    await this.#opened.ask('hello', hello);
+    this.#workerChannel = connectToWorker(this.#parts, exitsOnRejection);
+    await this.#workerChannel.ask('hello', hello);
     return forever();
   }
 
@@ -138,8 +151,16 @@ export class App {
    * Starts a worker that runs the tasks in this process, and keeps it alive until `stop`. It installs no signal handlers, so call `stop`
    * from your own. Esker never kills this process: a task that ignores its timeout keeps its slot until it ends.
    */
-  async start({ capacity, ...options }: StartOptions = {}): Promise<Worker> {
-    return startInProcess(this.#parts, this.#hello('start', capacity, options.queues), options);
+  async start({ capacity, exitOnUnhandledRejection, ...options }: StartOptions = {}): Promise<Worker> {
+    if (exitOnUnhandledRejection !== undefined) {
+      throw new TypeError('only `work` has exitOnUnhandledRejection; listen to `unhandledRejection` instead');
+    }
+    const hello = this.#hello('start', capacity, options.queues);
+    const start = (): Promise<Worker> => startInProcess(this.#parts, hello, options);
+    if (!this.#hotReload) return start();
+
+    const key = JSON.stringify([this.#store.url, this.#name, options.queues, options.excludeQueues]);
+    return replaceWorker(key, [...this.#tasks.keys()], start);
   }
 
   /** Creates or upgrades Esker's tables. */
@@ -157,10 +178,10 @@ export class App {
 
   /** Ends the process that calls without a connection use. The next such call starts another. */
   async close(): Promise<void> {
-    const opened = this.#opened;
-    if (!(opened instanceof Helper)) return;
-    this.#opened = undefined;
-    await opened.close();
+    const helpers = this.#draining.splice(0);
+    if (this.#helper) helpers.push(this.#helper);
+    this.#helper = undefined;
+    await Promise.all(helpers.map((helper) => helper.close()));
   }
 
   /** For a test: the app uses the store at `url` and a clock that stands still, and its tasks run in this process. */
@@ -223,8 +244,8 @@ export class App {
       const channel = this.#store.channel();
       let isListening = false;
       const close = (): void => {
-        channel.forget(tag);
         channel.send(tag, 'close');
+        channel.forget(tag);
       };
       const tag = channel.open('listen', { channel: name }, (kind, { text }) => {
         const error = kind === 'ok' ? undefined : new EskerError(String(text));
@@ -242,14 +263,26 @@ export class App {
     return withLock(this.#store.channel(), { name, ttl, seconds: timeout }, work);
   }
 
+  #channel(): Channel {
+    if (this.#workerChannel?.takesRequests) return this.#workerChannel;
+    if (this.#helper?.takesRequests) return this.#helper;
+
+    const { url } = this.#store;
+    const start = (): Helper => new Helper(url, ['connect', ...this.#flags], this.#testRunner);
+    // The process of a test has its own clock.
+    const isShared = this.#hotReload && this.#flags.length === 0;
+    this.#helper = isShared ? sharedHelper(url, start) : start();
+    return this.#helper;
+  }
+
   #define<P, R>(name: string, handler: Definition['handler'], options: TaskOptions, kind: Fields = {}): Task<P, R> {
     if (typeof handler !== 'function') throw new TypeError(`the task ${name} needs a function as its second argument; options come third`);
-    if (this.#tasks.has(name)) throw new TypeError(`two tasks have the name ${name}`);
     const { job, queue } = translate(options, true);
     const { schedule: spec, latest_only, ...settings } = queue;
     if (spec === undefined && latest_only !== undefined) throw new TypeError(`the task ${name} has latestOnly, but no schedule`);
     if (settings.strict_replay && !kind.workflow) throw new TypeError(`the task ${name} has strictReplay, which needs \`app.workflow\``);
     const schedule = spec === undefined ? undefined : { spec, payload: {}, options: job, latest_only };
+    this.#taskNames.take(name);
     this.#tasks.set(name, { spec: { ...settings, ...kind, name, schedule }, handler });
     return new Task(this.#store, name, job);
   }

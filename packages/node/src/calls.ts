@@ -239,7 +239,7 @@ export class Calls implements Watcher {
 }
 
 /** A promise that follows from a wait may have no handler when its job is suspended. */
-export function unlessInterrupted(reason: unknown): void {
+function unlessInterrupted(reason: unknown): void {
   if (!(reason instanceof Interrupted)) throw reason;
 }
 

@@ -3,8 +3,9 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import type { Socket } from 'node:net';
 import type { Readable, Writable } from 'node:stream';
 import { EskerError } from './errors.js';
+import { findProgram } from './find-program.js';
 import type { Fields } from './options.js';
-import { environment, findProgram } from './program.js';
+import { environment, stopSignal } from './program.js';
 import { endOfTurn } from './timers.js';
 
 export type Receiver = (kind: string, body: Fields) => void;
@@ -24,6 +25,9 @@ const ENDED = 'the connection to the program `esker` has ended';
 /** How much of the end of the program's log is searched for its last error. */
 const LOG_TAIL_LENGTH = 8000;
 
+/** The time in which a service manager's stop signal reaches all processes. */
+const SIGNAL_SPREAD_MILLISECONDS = 1000;
+
 export function lineOf(tag: string, kind: string, body: Body): string {
   return `${tag} {"${kind}":${typeof body === 'string' ? body : JSON.stringify(body)}}\n`;
 }
@@ -32,6 +36,7 @@ export function lineOf(tag: string, kind: string, body: Body): string {
 export class Channel {
   readonly receivers = new Map<string, Receiver>();
   hasEnded = false;
+  protected readonly listenerTags = new Set<string>();
   #requests = 0;
   #unsent = '';
   #afterTurn?: (() => void)[];
@@ -50,6 +55,10 @@ export class Channel {
 
   get hasRuns(): boolean {
     return [...this.receivers.keys()].some((tag) => tag.startsWith('j'));
+  }
+
+  get takesRequests(): boolean {
+    return !this.hasEnded;
   }
 
   /** Fails all open requests and runs. */
@@ -89,6 +98,7 @@ export class Channel {
     const tag = `r${++this.#requests}`;
     this.send(tag, kind, body);
     this.receivers.set(tag, receiver);
+    if (kind === 'listen') this.listenerTags.add(tag);
     this.keepAlive(true);
     return tag;
   }
@@ -100,6 +110,7 @@ export class Channel {
 
   forget(tag: string): void {
     this.receivers.delete(tag);
+    this.listenerTags.delete(tag);
     this.keepAlive(this.receivers.size > 0);
   }
 
@@ -139,10 +150,12 @@ export class Helper extends Channel {
   /** Resolves when the process has ended and its log is read: to the reason if it has failed. */
   readonly failure: Promise<string | undefined>;
   readonly #child: ChildProcess;
+  #state: 'open' | 'draining' | 'closed' = 'open';
 
   constructor(url: string, command: string[], acceptor?: Acceptor) {
     // In a session of its own, it still releases locks after Ctrl-C.
-    const child = spawn(findProgram(), command, { env: environment(url), detached: true, windowsHide: true });
+    const options = { env: environment(url), detached: true, windowsHide: true };
+    const child = spawn(/* turbopackIgnore: true */ findProgram(), command, options);
     super(child.stdout, child.stdin, acceptor);
     this.#child = child;
     let log = '';
@@ -161,13 +174,35 @@ export class Helper extends Channel {
         });
       });
     });
-    void this.failure.then((reason) => this.end(reason));
+    void this.failure.then((reason) => {
+      if (this.#state === 'draining') this.#spareListenersAtStop();
+      this.end(reason);
+    });
     for (const pipe of [child.stdout, child.stderr]) (pipe as Socket).unref();
     this.keepAlive = (isNeeded) => child[isNeeded ? 'ref' : 'unref']();
   }
 
-  keepAliveUntilEnd(): void {
+  override get takesRequests(): boolean {
+    return !this.hasEnded && this.#state === 'open';
+  }
+
+  /**
+   * Ends the process once its open requests, locks and listeners have ended (WORK-36). From now on, the
+   * listeners do not keep this process alive, so that a script still exits after `work`.
+   */
+  async drain(): Promise<void> {
+    if (this.receivers.size === 0 || this.#state === 'closed') return this.close();
+    this.#state = 'draining';
+    this.keepAlive = (isNeeded) => {
+      if (!isNeeded) void this.close();
+      else if (this.receivers.size > this.listenerTags.size) this.#child.ref();
+      else this.#child.unref();
+    };
     this.keepAlive(true);
+  }
+
+  keepAliveUntilEnd(): void {
+    this.#child.ref();
     this.keepAlive = () => undefined;
   }
 
@@ -177,10 +212,24 @@ export class Helper extends Channel {
   }
 
   async close(): Promise<void> {
+    this.#state = 'closed';
     this.keepAliveUntilEnd();
     // Unlike `end`, this also works while a test fakes `process.nextTick`.
     if (this.#child.stdin?.writableLength === 0) this.#child.stdin.destroy();
     else this.#child.stdin?.end();
     await this.failure;
+  }
+
+  /** A stop signal to all processes also ends this one. A listener's error must not end the grace period. */
+  #spareListenersAtStop(): void {
+    for (const tag of this.listenerTags) {
+      const receiver = this.receivers.get(tag);
+      this.receivers.set(tag, (kind, body) => {
+        const report = (): void => {
+          if (!stopSignal.wasReceived && this.receivers.has(tag)) receiver?.(kind, body);
+        };
+        setTimeout(report, SIGNAL_SPREAD_MILLISECONDS).unref();
+      });
+    }
   }
 }

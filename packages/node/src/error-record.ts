@@ -34,6 +34,22 @@ export function recordError(error: unknown): ErrorRecord {
   return { ...recordOne(error), causes: chainOf(error).slice(1).map(recordOne) };
 }
 
+/** Escapes control characters and direction marks, except for line feeds and tabs (WORK-38). */
+function printable(text: string): string {
+  const escape = (character: string): string => `\\u{${character.charCodeAt(0).toString(16)}}`;
+  return text.replace(/(?![\n\t])[\p{Cc}\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]/gu, escape);
+}
+
+/** A copy for the log. An error often quotes a payload, which must not control the terminal. */
+export function printableRecord({ type, message, stack, causes }: ErrorRecord): ErrorRecord {
+  return {
+    type: printable(type),
+    message: printable(message),
+    stack: printable(stack),
+    causes: causes?.map(printableRecord),
+  };
+}
+
 /** Builds an error that has nothing but the recorded fields. */
 export function restoreError(record: ErrorRecord): Error {
   const [cause, ...causes] = record.causes ?? [];

@@ -69,3 +69,17 @@ export class StepError extends Error {
     this.stack = stack;
   }
 }
+
+// A server can load several copies of this package, and pass errors from one to another (WORK-34).
+const CLASSES = { EskerError, JobFailed, Fail, Retry, Snooze, Interrupted, StepError };
+for (const [name, errorClass] of Object.entries(CLASSES)) {
+  const brand = Symbol.for(`esker.${name}`);
+  Object.defineProperty(errorClass.prototype, brand, { value: true });
+  Object.defineProperty(errorClass, Symbol.hasInstance, {
+    value(this: unknown, value: unknown): boolean {
+      // The app's subclasses inherit this method, and have no brand of their own.
+      if (this !== errorClass) return Function.prototype[Symbol.hasInstance].call(this, value);
+      return brand in Object(value);
+    },
+  });
+}

@@ -1,5 +1,5 @@
 // The app's logger, error hooks and middleware. None of them can undo a successful job (WORK-16).
-import { formatError, recordError, restoreError } from './error-record.js';
+import { formatError, printableRecord, recordError, restoreError } from './error-record.js';
 import { EskerError, Fail, Retry, Snooze } from './errors.js';
 import type { Job } from './job.js';
 import type { Fields } from './options.js';
@@ -45,7 +45,7 @@ export class Observers {
   /** Logs a copy of the error without its other fields. If the logger fails, the console gets the entry. */
   log(level: keyof Logger, message: string, error: unknown, fields: Fields = {}): void {
     const { logger } = this;
-    const err = restoreError(recordError(error));
+    const err = restoreError(printableRecord(recordError(error)));
     const write = (): unknown => {
       if (Symbol.for('pino.serializers') in logger) return logger[level]({ ...fields, err }, message);
       // winston would drop the causes of an error.

@@ -104,6 +104,11 @@ export function translateForStep({ failOnCrash, ...options }: StepOptions): Fiel
   return { ...translate(options).job, ...(failOnCrash && { fail_on_crash: true }) };
 }
 
+export function booleanOption(name: string, value: unknown): boolean {
+  if (typeof value !== 'boolean') throw new TypeError(`the option ${name} is not a boolean`);
+  return value;
+}
+
 /** JSON has no `Infinity`. */
 export function finite(seconds: number): number {
   if (typeof seconds !== 'number' || Number.isNaN(seconds)) throw new TypeError(`a duration is a number of seconds, not ${String(seconds)}`);

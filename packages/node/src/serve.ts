@@ -3,9 +3,10 @@ import { writeSync } from 'node:fs';
 import { Socket } from 'node:net';
 import { Readable } from 'node:stream';
 import { isPromise } from 'node:util/types';
-import { unlessInterrupted } from './calls.js';
 import { Channel, lineOf } from './channel.js';
+import { Interrupted } from './errors.js';
 import type { Observers } from './observers.js';
+import { stopSignal } from './program.js';
 import { type AppParts, Runner } from './runner.js';
 import { delay, forever } from './timers.js';
 import { Watchdog } from './watchdog.js';
@@ -20,7 +21,7 @@ delete process.env.ESKER_WORKER;
 delete process.env.ESKER_WORKER_FD;
 
 /** Opens the channel to the worker. The process exits when that closes. */
-export function connectToWorker(app: AppParts): Channel {
+export function connectToWorker(app: AppParts, exitOnUnhandledRejection: boolean): Channel {
   const { observers } = app;
   const socket = new Socket({ fd: SOCKET_FD, readable: true, writable: true });
   // Even importing `node:process` would open the descriptor a second time.
@@ -31,8 +32,13 @@ export function connectToWorker(app: AppParts): Channel {
   );
   const channel = new Channel(socket, socket, new Runner(app, watchdog));
   // Service managers signal all processes, and Esker decides how long jobs may go on.
-  for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => undefined);
-  process.on('unhandledRejection', unlessInterrupted);
+  for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => (stopSignal.wasReceived = true));
+  process.on('unhandledRejection', (reason) => {
+    // A promise that follows from a wait may have no handler when its job is suspended.
+    if (reason instanceof Interrupted) return;
+    if (exitOnUnhandledRejection) throw reason;
+    observers.log('error', 'a promise was rejected, and nothing has handled that', reason);
+  });
   process.on('uncaughtExceptionMonitor', (error) => {
     if (process.listenerCount('uncaughtException') > 0 || process.hasUncaughtExceptionCaptureCallback()) return;
     // Node would print all fields of the error.

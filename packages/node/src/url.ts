@@ -1,7 +1,6 @@
 // Translates the database URLs of apps and ORMs into the program's (WORK-19).
-import { existsSync } from 'node:fs';
-import { resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { absolutePath, exists } from './files.js';
 
 /** The PostgreSQL schema of a store, or `null` on SQLite. An object stands for `public` or `esker`, and caches which one holds the store. */
 export type Schema = string | { found?: string | null } | null;
@@ -74,7 +73,7 @@ function translateTls(parameters: string[]): string[] {
 function locateFile(url: string): Location {
   const [place, parameters] = splitQuery(url);
   // A store may have a name such as `file:dev.db`, because earlier releases took that for a path.
-  if (url.startsWith('file:') && !existsSync(url)) {
+  if (url.startsWith('file:') && !exists(url)) {
     return file(place.startsWith('file://') ? fileURLToPath(place) : prismaPath(decodeURIComponent(place.slice('file:'.length))), parameters);
   }
   // As in SQLAlchemy, an absolute path makes four slashes.
@@ -88,16 +87,16 @@ function locateFile(url: string): Location {
 
 /** Before version 7, Prisma resolves a relative path from the folder of its schema. */
 function prismaPath(path: string): string {
-  const besideSchema = resolve('prisma', path);
-  return path !== '' && !existsSync(path) && existsSync(besideSchema) ? besideSchema : path;
+  const besideSchema = absolutePath(path, 'prisma');
+  return path !== '' && !exists(path) && exists(besideSchema) ? besideSchema : path;
 }
 
 function file(path: string, parameters: string[]): Location {
-  if (path === '' || (path === ':memory:' && !existsSync(path))) {
+  if (path === '' || (path === ':memory:' && !exists(path))) {
     throw new TypeError('give a SQLite file such as `app.db`: workers cannot open an in-memory database');
   }
   // Workers may change their folder.
-  const absolute = resolve(path).replace(/[%?#]/g, encodeURIComponent);
+  const absolute = absolutePath(path).replace(/[%?#]/g, encodeURIComponent);
   return { url: `sqlite:${absolute}?${['adopt=true', ...parameters].join('&')}`, schema: null };
 }
 

@@ -3,6 +3,7 @@ import type { WorkOptions } from './app.js';
 import { Helper } from './channel.js';
 import { EskerError } from './errors.js';
 import type { Fields } from './options.js';
+import { scriptInPm2Cluster } from './pm2.js';
 import { environment, runProgram } from './program.js';
 import { type AppParts, Runner } from './runner.js';
 
@@ -14,14 +15,22 @@ export interface Worker {
   stop(): Promise<void>;
 }
 
-type Flags = Omit<WorkOptions, 'capacity'>;
+type Flags = Omit<WorkOptions, 'capacity' | 'exitOnUnhandledRejection'>;
 
 /** Runs the main script again in each process of a worker, until that stops. */
 export async function workInProcesses(url: string, options: Flags): Promise<void> {
-  const script = [process.execPath, ...process.execArgv, ...process.argv.slice(1)];
+  const pm2Script = scriptInPm2Cluster();
+  const argv = pm2Script ? process.argv.with(1, pm2Script) : process.argv;
+  const script = [process.execPath, ...process.execArgv, ...argv.slice(1)];
   const command = ['worker', '--stop-with-input', '--socket-fd', ...flagsOf(options), '--exec', ...script];
-  const code = await runProgram(command, { env: environment(url), stdio: ['pipe', 'inherit', 'inherit'] });
+
+  // In a cluster, pm2 logs only what passes through `process.stdout` and `process.stderr`.
+  const output = pm2Script ? 'pipe' : 'inherit';
+  const code = await runProgram(command, { env: environment(url), stdio: ['pipe', output, output] });
+  // The cluster's channel would keep this process alive without a worker.
+  if (pm2Script) process.channel?.unref();
   if (code === 0) return;
+
   // The worker shares its standard error with the tasks, so a second connection has to find out whether the store is the reason.
   const probe = new Helper(url, ['connect']);
   await probe.close();

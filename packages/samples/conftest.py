@@ -1,0 +1,10 @@
+from contextlib import closing
+
+import pytest
+from services import Postgres
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    with closing(Postgres()) as server:
+        yield server

@@ -1,0 +1,5 @@
+import { app } from './lib/database.js';
+import './lib/newsletter.js';
+import './lib/tasks.js';
+
+await app.work({ capacity: 8 });

@@ -1,0 +1,75 @@
+// A server that evaluates the app's modules and the package again, as `next dev` does.
+import assert from 'node:assert/strict';
+import childProcess from 'node:child_process';
+import { test } from 'node:test';
+import { KEPT, gate, require, url } from './support.mjs';
+
+const NEXT_DEV = { NEXT_RUNTIME: 'nodejs', NODE_ENV: 'development' };
+const NEXT_START = { NEXT_RUNTIME: 'nodejs', NODE_ENV: 'production' };
+const PLAIN = { NEXT_RUNTIME: '', NODE_ENV: 'development' };
+
+function loadCopy(variables) {
+  Object.assign(process.env, variables);
+  for (const file of Object.keys(require.cache)) delete require.cache[file];
+  return require('./dist/index.js');
+}
+
+function newApp(context, variables, options) {
+  const { App } = loadCopy(variables);
+  const app = new App(url, options);
+  context.after(() => app.close());
+  return app;
+}
+
+for (const [name, variables, hotReload, processes, replacesTasks] of [
+  ['next dev', NEXT_DEV, undefined, 1, true],
+  ['next start', NEXT_START, undefined, 2, true],
+  ['plain Node', PLAIN, undefined, 2, false],
+  ['hotReload', PLAIN, true, 1, true],
+  ['next dev without hotReload', NEXT_DEV, false, 2, false],
+]) {
+  test(name, async (context) => {
+    const { mock } = context.mock.method(childProcess, 'spawn');
+    const app = newApp(context, variables, { hotReload });
+    const define = () => app.task('mail', String);
+    const mail = define();
+    assert.throws(define, /two tasks have the name mail/);
+
+    await mail.enqueue();
+    await newApp(context, variables, { hotReload }).queue('mail').enqueue();
+    assert.equal(mock.callCount(), processes);
+    if (replacesTasks) define();
+    else assert.throws(define, /two tasks have the name mail/);
+  });
+}
+
+test('a worker runs the newest code, and replaces only its earlier version', async (context) => {
+  const start = async (name, result) => {
+    const app = newApp(context, NEXT_DEV);
+    const task = app.task(name, () => result, KEPT);
+    const worker = await app.start();
+    context.after(() => worker.stop());
+    return { app, worker, run: async () => (await task.enqueue()).result() };
+  };
+  const unrelated = await start('unrelated', 0);
+  const first = await start('edited', 1);
+  const second = await start('edited', 2);
+  await first.worker.stopped;
+  assert.deepEqual([await unrelated.run(), await second.run()], [0, 2]);
+
+  const { Fail } = loadCopy(NEXT_DEV);
+  const failure = gate();
+  second.app.onError(failure.open);
+  await second.app.task('edited', () => Promise.reject(new Fail('from another copy'))).enqueue();
+  assert.equal((await failure).dead, true);
+});
+
+test('errors keep their classes across copies', () => {
+  const first = loadCopy(PLAIN);
+  const second = loadCopy(PLAIN);
+  class Declined extends first.Fail {}
+  assert.ok(new first.JobFailed() instanceof second.EskerError);
+  assert.ok(new Declined() instanceof second.Fail && new Declined() instanceof Declined);
+  assert.ok(!(new first.Fail() instanceof Declined));
+  for (const other of [new first.EskerError(), null, 'text']) assert.ok(!(other instanceof second.JobFailed));
+});

@@ -1,0 +1,125 @@
+"""The package for Node inside bundles, servers and process managers. packages/samples tests the real tools."""
+
+import json
+import os
+import shutil
+import signal
+
+import esker
+import pytest
+from conftest import APPS, PATIENCE, PROGRAM, ROOT, until
+
+WORKER = APPS / "node-runs/hosted.mjs"
+PNPM_FOLDER = "node_modules/.pnpm/esker@0/node_modules/esker"
+
+# Like pm2's wrapper, this cannot run a second time, and logs only what passes through `write`.
+PM2_WRAPPER = """
+process.env.pm_exec_path = JSON.parse(process.env.pm2_env);
+delete process.env.pm2_env;
+process.stdout.write = (text) => require('node:fs').appendFileSync('output', text);
+import(process.env.pm_exec_path);
+"""
+
+# The main script is far from the bundle, as the bootstrap of a serverless function is.
+LAUNCHER = """
+import { symlinkSync } from 'node:fs';
+const { App } = await import('./app/server/chunks/index.js');
+const enqueue = () => new App('app.db').queue('mail').enqueue();
+await enqueue().catch((error) => console.log(error.message));
+symlinkSync(process.argv[2], `${process.argv[3]}/esker-${process.platform}-${process.arch}`);
+console.log((await enqueue()).id, new Error('stacks work').stack.split('\\n')[0]);
+"""
+
+
+def helpers(world):
+    return [process for process, line in world.processes().items() if "connect" in line]
+
+
+@pytest.mark.parametrize("place", ["server/chunks", "node_modules/esker/bin", f"{PNPM_FOLDER}/bin"])
+def test_work_33_a_bundle_that_is_not_the_main_script_finds_the_program(on_sqlite, place):
+    app = on_sqlite.folder / "app"
+    shutil.copytree(ROOT / "packages/node/dist/module", app / "server/chunks")
+    (app / "package.json").write_text('{"type": "module"}')
+    (app / place).mkdir(parents=True, exist_ok=True)
+    if PNPM_FOLDER in place:
+        # Turbopack does this.
+        module = app / "server/chunks/find-program.js"
+        folder = f"/ROOT/{PNPM_FOLDER}/dist/module"
+        module.write_text(f"const __dirname = '{folder}', __filename = '{folder}/x.js';{module.read_text()}")
+
+    (on_sqlite.folder / "launcher.mjs").write_text(LAUNCHER)
+    del on_sqlite.environment["ESKER_PROGRAM"]
+    done = on_sqlite.run("node", "launcher.mjs", PROGRAM, app / place)
+    assert done.stdout.endswith("or set ESKER_PROGRAM\n1 Error: stacks work\n"), done.stderr
+
+
+def test_work_34_modules_can_be_evaluated_again(on_sqlite):
+    done = on_sqlite.run("node", APPS / "node-runs/reloading.test.mjs")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_work_35_a_worker_runs_the_apps_script_instead_of_pm2s_wrapper(on_sqlite):
+    (on_sqlite.folder / "ProcessContainer.js").write_text(PM2_WRAPPER)
+    on_sqlite.start("node", "ProcessContainer.js", pm2_env=json.dumps(str(WORKER)))
+    on_sqlite.enqueue("prints")
+    assert until(lambda: on_sqlite.read("output")) == ["printed"]
+
+
+def test_work_36_listeners_and_locks_outlive_the_start_of_a_worker(on_sqlite):
+    worker = on_sqlite.start("node", WORKER, pm_exec_path="inherited.js")
+    on_sqlite.enqueue("prints").result(PATIENCE)
+    on_sqlite.app.notify("prices")
+    until(lambda: set(on_sqlite.read()) == {"parent", "worker"})
+
+    assert len(helpers(on_sqlite)) == 2
+    on_sqlite.enqueue("unlistens")
+    until(lambda: len(helpers(on_sqlite)) == 1)
+
+    worker.terminate()
+    assert worker.wait(PATIENCE) == 0
+    assert set(on_sqlite.read()) == {"parent", "worker"}, "the lock was lost"
+    until(lambda: not on_sqlite.processes())
+
+
+def test_work_36_a_stop_signal_to_all_processes_is_not_an_error_for_listeners(on_sqlite):
+    worker = on_sqlite.start("node", WORKER)
+    job = on_sqlite.enqueue("lingers")
+    until(lambda: "lingering" in on_sqlite.read())
+    for process in on_sqlite.processes():
+        os.kill(process, signal.SIGTERM)
+    assert (worker.wait(PATIENCE), job.status().state) == (0, "done")
+
+
+def test_work_36_a_listener_is_told_if_its_process_dies(on_sqlite):
+    worker = on_sqlite.start("node", WORKER)
+    on_sqlite.enqueue("prints").result(PATIENCE)
+    for process in helpers(on_sqlite):
+        os.kill(process, signal.SIGKILL)
+    assert worker.wait(PATIENCE) == 1
+    assert "has exited with SIGKILL" in "".join(on_sqlite.read("stderr"))
+
+
+def test_work_37_a_stray_rejection_ends_the_process_by_default(on_sqlite):
+    on_sqlite.start("node", WORKER)
+    with pytest.raises(esker.JobFailed):
+        on_sqlite.enqueue("strays", {"max_attempts": 1}).result(PATIENCE)
+
+
+def test_work_37_a_stray_rejection_can_be_logged_instead(on_sqlite):
+    on_sqlite.start("node", WORKER, '{"exitOnUnhandledRejection": false}')
+    assert on_sqlite.enqueue("strays", {"max_attempts": 1}).result(PATIENCE) == "finished"
+    assert "status 401" in on_sqlite.read()
+    log = "".join(on_sqlite.read("stderr"))
+    assert "status 401" in log and "SECRET" not in log
+
+
+def test_work_38_a_logged_error_cannot_control_the_terminal(on_sqlite):
+    text = "é\x1b[2J\r\x9b\u202e"
+    on_sqlite.start("node", WORKER)
+    job = on_sqlite.enqueue("quotes", {"max_attempts": 1}, text=text)
+    until(lambda: "[cause]" in "".join(on_sqlite.read("stderr")))
+
+    log = (on_sqlite.folder / "stderr").read_bytes().decode()
+    assert not set(log) & set("\x1b\r\x9b\u202e")
+    assert r"é\u{1b}[2J\u{d}\u{9b}\u{202e}" + "\n\tsecond line" in log
+    assert text in job.status().last_error
