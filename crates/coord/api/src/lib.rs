@@ -28,6 +28,7 @@ mod backoff;
 mod budget;
 pub mod channels;
 mod claim_end;
+mod counters;
 mod cron;
 mod debug;
 mod declarations;
@@ -136,6 +137,7 @@ pub use work::{
 pub mod internal {
     pub use crate::{
         claim_end::{ClaimEnd, Crash},
+        counters::{LaggingCounter, check_counters},
         declarations::{Declarations, QueueDeclaration, Undeclared},
         details::{
             ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,

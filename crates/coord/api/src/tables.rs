@@ -1,6 +1,6 @@
 //! The rows of a store in a form that every engine reads and writes, for copies between engines (CX-15).
 
-use crate::{BoxFuture, Result};
+use crate::{BoxFuture, Result, counters::LaggingCounter};
 
 /// The most rows of a page.
 pub const PAGE_ROWS: usize = 2000;
@@ -224,6 +224,9 @@ pub trait Tables: Send + Sync {
 
     /// Lets all counters of the store jump, also those of its events, because it has gone back (DB-12, DB-23).
     fn jump(&self) -> BoxFuture<'_, Result<()>>;
+
+    /// Returns the counters that are below a number in use, and with `repair` moves them forward (DB-33).
+    fn check_counters(&self, repair: bool) -> BoxFuture<'_, Result<Vec<LaggingCounter>>>;
 
     /// Sets a secret, whether or not it exists.
     fn replace_secret(&self, name: String, secret: Vec<u8>) -> BoxFuture<'_, Result<()>>;

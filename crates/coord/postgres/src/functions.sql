@@ -120,6 +120,10 @@ BEGIN
         END LOOP;
         RETURN ids;
     END IF;
+    -- These ids are drawn before the insert, so its trigger would come too late (see `counters.sql`).
+    IF pg_sequence_last_value('{schema}.job_id') IS NULL THEN
+        PERFORM {schema}.resume_job_ids();
+    END IF;
     FOR i IN 1 .. cardinality(job_queues) LOOP
         ids[i] := nextval('{schema}.job_id');
     END LOOP;

@@ -14,6 +14,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/14_to_15.sql"),
         include_str!("upgrades/16_to_17.sql"),
         include_str!("upgrades/17_to_18.sql"),
+        include_str!("upgrades/17_to_18_counters.sql"),
         include_str!("upgrades/17_to_18_key_locks.sql")
     ),
     upgrades: &[
@@ -35,6 +36,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/16_to_17.sql"),
         concat!(
             include_str!("upgrades/17_to_18.sql"),
+            include_str!("upgrades/17_to_18_counters.sql"),
             include_str!("upgrades/17_to_18_key_locks.sql")
         ),
     ],
@@ -43,6 +45,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("claims.sql"),
         include_str!("streams.sql"),
         include_str!("key_locks.sql"),
+        include_str!("counters.sql"),
         include_str!("keys.sql"),
         include_str!("plain.sql"),
         include_str!("bulk.sql"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use esker_coord_api::{
     BoxFuture, Name, Result, channels,
-    internal::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+    internal::{Cell, ColumnType, LaggingCounter, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
 };
 use esker_db_postgres::{Database, Parameter, Planner};
 use tokio_postgres::types::{ToSql, Type};
@@ -57,7 +57,7 @@ fn source(table: Table) -> &'static str {
              WHERE stream = $1) c WHERE consumer > $2 ORDER BY consumer"
         }
         Table::Schedule => "{schema}.schedules WHERE name = $1",
-        Table::JobIds => "(SELECT last_value - (NOT is_called)::int AS last_id FROM {schema}.job_id) s",
+        Table::JobIds => "(SELECT {schema}.last_job_id() AS last_id) s",
         Table::Fences => "{schema}.locks WHERE name > $2 ORDER BY name",
         Table::Secrets => "{schema}.secrets WHERE name > $2 ORDER BY name",
     }
@@ -96,8 +96,9 @@ fn insert(table: Table) -> &'static str {
              FROM unnest($2, $3, $4) AS c(consumer, saved_offset, key)"
         }
         Table::Schedule => "INSERT INTO {schema}.schedules (name, {columns}) SELECT $1, * FROM r",
+        // The mark's trigger moves the sequence.
         Table::JobIds => {
-            "SELECT setval('{schema}.job_id', last_id) FROM r, {schema}.job_id WHERE last_id > last_value - (NOT is_called)::int"
+            "INSERT INTO {schema}.job_id_marks (id) SELECT * FROM r WHERE last_id > {schema}.last_job_id()"
         }
         Table::Fences => {
             "INSERT INTO {schema}.locks AS l (name, fence, expires_at) SELECT *, 0 FROM r \
@@ -130,8 +131,12 @@ const SETTLE: &str = "INSERT INTO {schema}.unsettled_keys (queue, serial_key, se
     UNION SELECT queue, tenant, 0, NULL FROM {schema}.jobs WHERE queue = $1 AND tenant IS NOT NULL \
     UNION ALL SELECT queue, '', 0, id FROM {schema}.jobs WHERE queue = $1 AND sleeps_on <> ''";
 
-const JUMP: &str =
-    "SELECT {schema}.rewind(), setval('{schema}.job_id', {schema}.resumed(last_value)) FROM {schema}.job_id";
+const JUMP: &str = "WITH marked AS (\
+    INSERT INTO {schema}.job_id_marks (id) VALUES ({schema}.resumed({schema}.last_job_id()))) \
+    SELECT {schema}.rewind()";
+
+const LAGGING_COUNTERS: &str = "SELECT * FROM {schema}.lagging_counters()";
+const REPAIR_COUNTERS: &str = "SELECT * FROM {schema}.repair_counters()";
 
 const REPLACE_SECRET: &str = "INSERT INTO {schema}.secrets (name, secret) VALUES ($1, $2) \
     ON CONFLICT (name) DO UPDATE SET secret = excluded.secret";
@@ -305,6 +310,23 @@ impl Tables for PostgresEngine {
         self.run(move |database| async move {
             database.write_waiting(JUMP, &[]).await?;
             Ok(())
+        })
+    }
+
+    fn check_counters(&self, repair: bool) -> BoxFuture<'_, Result<Vec<LaggingCounter>>> {
+        self.run(move |database| async move {
+            let rows = if repair {
+                database.write_waiting(REPAIR_COUNTERS, &[]).await?
+            } else {
+                database.read(LAGGING_COUNTERS, &[]).await?
+            };
+            let counters = rows.iter().map(|row| LaggingCounter {
+                name: row.get(0),
+                stream: row.get(1),
+                value: row.get(2),
+                used: row.get(3),
+            });
+            Ok(counters.collect())
         })
     }
 

@@ -26,8 +26,10 @@ pub(crate) async fn prune(database: &Database, queues: &[Name]) -> Result<Vec<Ne
         .collect())
 }
 
+/// It also prunes the marks of job ids, which enqueues at a strict isolation level leave behind.
 const ADD_ACTIVITY: &str = "INSERT INTO {schema}.queue_activity AS a SELECT $2, c.minute % $3, c.minute, $4, $5, $6 \
-    FROM (SELECT {schema}.clock($1) / 60 AS minute) c ON CONFLICT (queue, slot) DO UPDATE SET minute = excluded.minute, \
+    FROM (SELECT {schema}.clock($1) / 60 AS minute, {schema}.prune_job_id_marks()) c \
+    ON CONFLICT (queue, slot) DO UPDATE SET minute = excluded.minute, \
     done = (a.minute = excluded.minute)::int * a.done + $4, failed = (a.minute = excluded.minute)::int * a.failed + $5, \
     longest_wait_s = greatest((a.minute = excluded.minute)::int * a.longest_wait_s, $6)";
 

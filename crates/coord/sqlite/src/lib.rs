@@ -44,6 +44,7 @@
 #[cfg(test)]
 mod claim_cost;
 mod claims;
+mod counters;
 mod dead;
 mod deprecated;
 mod details;

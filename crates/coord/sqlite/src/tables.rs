@@ -4,7 +4,7 @@
 
 use esker_coord_api::{
     BoxFuture, Name, Result, channels,
-    internal::{Cell, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
+    internal::{Cell, LaggingCounter, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
 };
 use esker_db_sqlite::internal::jump;
 use rusqlite::{
@@ -12,7 +12,7 @@ use rusqlite::{
     types::{Null, ValueRef},
 };
 
-use crate::{Error, SqliteEngine, jobs::MOST_INLINE, journal, streams::MOST_OFFSET};
+use crate::{Error, SqliteEngine, counters, jobs::MOST_INLINE, journal, streams::MOST_OFFSET};
 
 const QUEUE: &str = "(SELECT id FROM esker_queues WHERE name = :object)";
 const STREAM: &str = "(SELECT id FROM esker_streams WHERE name = :object)";
@@ -316,6 +316,14 @@ impl Tables for SqliteEngine {
 
     fn jump(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(jump(self.database()).await.map_err(Error::from)?) })
+    }
+
+    fn check_counters(&self, repair: bool) -> BoxFuture<'_, Result<Vec<LaggingCounter>>> {
+        if repair {
+            self.write_at(|tx, _| counters::repair(tx.connection()))
+        } else {
+            self.read_at(|snapshot, _| counters::lagging(snapshot.connection()))
+        }
     }
 
     fn replace_secret(&self, name: String, secret: Vec<u8>) -> BoxFuture<'_, Result<()>> {

@@ -130,7 +130,20 @@ async fn work(
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     if store.is_jobs_only {
-        return jobs_only::check(store, &mut |report| findings.note(report)).await;
+        jobs_only::check(store, &mut |report| findings.note(report)).await?;
+        // Tables of an older release are not opened, because that would upgrade them.
+        if store.coordination().is_ok() && !findings.parts.contains_key(&Part::File) {
+            let access = if check.repair {
+                Access::Change
+            } else {
+                Access::Read
+            };
+            let jobs = store::open(&context.config, Purpose::Coordination, access).await?;
+            let checked = check_counters(&jobs, check, &mut |report| findings.note(report)).await;
+            jobs.close().await;
+            checked?;
+        }
+        return Ok(());
     }
     let store = store.events().as_ref();
     store.check(check, &mut |report| findings.note(report)).await?;
@@ -176,6 +189,17 @@ async fn work(
     Ok(())
 }
 
+/// Checks the counters of jobs and streams (DB-33).
+async fn check_counters(store: &OpenStore, check: Check, report: Reporter<'_>) -> anyhow::Result<()> {
+    let Ok(coordination) = store.coordination() else {
+        return Ok(());
+    };
+    for counter in esker_coord_api::internal::check_counters(coordination, check.repair).await? {
+        found(report, Part::Log, counter.to_string(), check.repair);
+    }
+    Ok(())
+}
+
 /// Returns the number of uploaded files.
 async fn check_relay(
     context: &Context,
@@ -197,10 +221,12 @@ async fn check_relay(
             Access::Read
         };
         let (store, relay) = administration::open_for(&context.config, access).await?;
+        let of_counters = check_counters(&store, check, report).await;
         let problems = relay.check(check.repair).await;
         let of_files = media::check(&context.config, &relay, check, sets_aside).await;
         store.close().await;
         let problems = problems.map_err(|error| anyhow::anyhow!(error))?;
+        of_counters?;
         let (count, of_files) = of_files?;
         files = count;
         for problem in problems.into_iter().chain(of_files) {

@@ -32,3 +32,14 @@ RETURNS TABLE (at bigint, id_order bigint, seq bigint, kind int, pubkey bytea)
 LANGUAGE sql STABLE SET enable_bitmapscan = on SET work_mem = '32MB' AS $$
     SELECT e.time, e.id_order, e.seq, e.kind, e.pubkey FROM {schema}.event_lists e WHERE e.entries && {schema}.list_entries(tag, of_kind)
 $$;
+
+-- Logical replication copies no sequences, so a subscriber moves this one as the rows arrive (DB-32).
+CREATE OR REPLACE FUNCTION {schema}.follow_quarantine_cursor() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM setval('{schema}.event_quarantine_cursor_seq', NEW.cursor)
+        WHERE NEW.cursor > coalesce(pg_sequence_last_value('{schema}.event_quarantine_cursor_seq'), 0);
+    RETURN NULL;
+END $$;
+CREATE OR REPLACE TRIGGER event_quarantine_follow AFTER INSERT OR UPDATE ON {schema}.event_quarantine
+    FOR EACH ROW EXECUTE FUNCTION {schema}.follow_quarantine_cursor();
+ALTER TABLE {schema}.event_quarantine ENABLE REPLICA TRIGGER event_quarantine_follow;

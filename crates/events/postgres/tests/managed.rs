@@ -5,6 +5,7 @@
 use std::{
     io,
     net::{Shutdown, TcpListener, TcpStream},
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicU16, Ordering::SeqCst},
@@ -16,7 +17,7 @@ use std::{
 use esker_coord_api::{NewJob, QueueOptions, Store};
 use esker_coord_postgres::PostgresEngine;
 use esker_db_postgres::{Channel, Database, Options, Schema, WakeMode};
-use esker_events_api::{EventStore as _, Outcome};
+use esker_events_api::{Check, CheckReport, EventStore as _, Outcome};
 use esker_events_postgres::PostgresStore;
 use esker_nostr::{Filter, Keys};
 use esker_testing::{
@@ -240,4 +241,116 @@ async fn db_16_a_store_reads_from_a_demoted_primary_until_the_name_moves() {
     poll_while!(!stores_note(&events, 2).await, sleep(MOMENT).await);
     wait_until_on(&new, events.database()).await;
     assert_eq!(events.query(notes()).await.unwrap().len(), 2);
+}
+
+/// Puts a new note into the quarantine.
+async fn quarantine_note(events: &PostgresStore, at: i64) {
+    let note = Arc::new(Keys::from_seed(2).sign(1, at, &[], ""));
+    events.quarantine().unwrap().put(1, vec![note]).await.unwrap();
+}
+
+async fn findings(events: &PostgresStore, repair: bool) -> Vec<String> {
+    let check = Check {
+        repair,
+        signatures: false,
+    };
+    let mut texts = Vec::new();
+    let mut note = |report| {
+        if let CheckReport::Found(finding) = report {
+            texts.push(finding.text);
+        }
+    };
+    events.check(check, &mut note).await.unwrap();
+    texts
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_33_a_lagging_counter_of_the_quarantine_is_found_and_repaired() {
+    let database = postgres::Database::new();
+    let events = open(&database.url(), NEVER).await;
+    quarantine_note(&events, 1).await;
+    assert!(findings(&events, false).await.is_empty());
+
+    let restart = "ALTER TABLE esker.event_quarantine ALTER cursor RESTART";
+    database.client().await.batch_execute(restart).await.unwrap();
+    for repair in [false, true] {
+        assert_eq!(
+            findings(&events, repair).await,
+            ["the counter of the quarantine is at 0, but 1 is in use"]
+        );
+    }
+    assert!(findings(&events, false).await.is_empty());
+}
+
+/// Runs a block of commands from the manual's page on major upgrades, and returns its output.
+fn run_upgrade_step(step: usize, old: &Server, new: &Server) -> String {
+    let page = include_str!("../../../../docs/reference/postgres-upgrades.md");
+    let block = page.split("```sh\n").nth(step).unwrap();
+    let (commands, _) = block.split_once("```").unwrap();
+
+    let output = Command::new("sh")
+        .args(["-ec", commands])
+        .envs([("OLD", old.admin()), ("NEW", new.admin())])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
+async fn db_32_no_number_is_used_twice_after_the_major_upgrade_of_the_manual() {
+    const POLL_INTERVAL: Duration = Duration::from_millis(200);
+    let old = Server::start_with("-c wal_level=logical", &[]);
+    let new = Server::start_with("-c wal_retrieve_retry_interval=100ms", &[]);
+    let events = open(&old.admin(), NEVER).await;
+    let write = async |at| {
+        assert!(stores_note(&events, at).await);
+        quarantine_note(&events, at).await;
+        // At this isolation level, the commit leaves its serial key unsettled.
+        old.ask(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT esker.enqueue_job('q', 'x', serial_key => 'key'); \
+            SELECT esker.enqueue_jobs('q', array_fill('x'::text, '{1499}')), esker.publish_event('s', 'x'); \
+            DELETE FROM esker.jobs WHERE serial_key IS NULL; COMMIT",
+        );
+    };
+
+    // The first rows arrive in the initial copy, and the others as changes.
+    write(1).await;
+    run_upgrade_step(1, &old, &new);
+    poll_while!(
+        run_upgrade_step(2, &old, &new) != "t\n",
+        sleep(POLL_INTERVAL).await
+    );
+    write(2).await;
+    events.database().close().await;
+    poll_while!(
+        run_upgrade_step(3, &old, &new) != "t\n",
+        sleep(POLL_INTERVAL).await
+    );
+    run_upgrade_step(4, &old, &new);
+
+    let enqueue = || new.ask("SELECT esker.enqueue_job('q', 'x')");
+    let mut ids = thread::scope(|scope| {
+        let writers = [(); 3].map(|()| scope.spawn(enqueue));
+        writers.map(|writer| writer.join().unwrap())
+    });
+    ids.sort();
+    assert_eq!(ids, ["4001", "4002", "4003"]);
+    assert_eq!(new.ask("SELECT count(*) FROM esker.lagging_counters()"), "0");
+    assert_eq!(new.ask("SELECT esker.publish_event('s', 'x') > 2"), "t");
+
+    let events = open(&new.admin(), NEVER).await;
+    assert!(stores_note(&events, 3).await);
+    quarantine_note(&events, 3).await;
+    assert_eq!(
+        new.ask("SELECT count(DISTINCT cursor) FROM esker.event_quarantine"),
+        "3"
+    );
+    assert_eq!(
+        new.ask("SELECT count(*), count(DISTINCT tag) FROM esker.event_tags"),
+        "3|1"
+    );
+    assert!(findings(&events, false).await.is_empty());
 }

@@ -216,7 +216,8 @@ async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
         WHERE funcname ~ 'ack|claim|change|end|key|settle'";
     let called: String = client.query_one(called, &[]).await.unwrap().get(0);
     assert_eq!(called, "ack ack_one claim claim_first");
-    let triggers = "SELECT FROM pg_trigger WHERE tgrelid = 'esker.jobs'::regclass";
+    let triggers = "SELECT FROM pg_trigger WHERE tgrelid = 'esker.jobs'::regclass \
+        AND tgname NOT IN ('jobs_resume_ids', 'jobs_mark_ids')";
     assert_eq!(client.execute(triggers, &[]).await.unwrap(), 0);
 }
 

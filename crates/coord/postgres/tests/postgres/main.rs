@@ -8,6 +8,7 @@
 mod clock;
 mod components;
 mod contract;
+mod counters;
 mod dispatching;
 mod failing_over;
 mod faults;

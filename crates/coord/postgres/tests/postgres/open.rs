@@ -153,6 +153,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
         "done_jobs".to_owned(),
         "history".to_owned(),
         "job_children autovacuum_vacuum_scale_factor=0.01 autovacuum_vacuum_threshold=1000".to_owned(),
+        "job_id_marks".to_owned(),
         "job_reports fillfactor=70".to_owned(),
         "job_steps autovacuum_vacuum_scale_factor=0.01 autovacuum_vacuum_threshold=1000".to_owned(),
         format!("jobs {soon} fillfactor=70 vacuum_index_cleanup=on toast {soon}"),

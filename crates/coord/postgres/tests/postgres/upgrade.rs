@@ -133,6 +133,7 @@ async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
     client.batch_execute(include_str!("version_3.sql")).await.unwrap();
     let mut version_17 = SCHEMA;
     version_17.upgrades = &SCHEMA.upgrades[..16];
+    version_17.functions = "";
     version_17.indexes = &[];
     let older_program =
         esker_coord_postgres::Database::open(&database.url(), Options::default(), &[version_17])

@@ -6,6 +6,7 @@
 )]
 
 mod costs;
+mod counters;
 mod joined;
 mod plain_sql;
 mod processes;

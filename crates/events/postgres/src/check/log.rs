@@ -1,4 +1,4 @@
-//! The change log: its counter and its removals.
+//! The counters of the change log and the quarantine, and the log's removals.
 
 use std::collections::HashMap;
 
@@ -19,6 +19,13 @@ const COUNTER: &str = "SELECT last_offset, greatest(coalesce((SELECT max(seq) FR
 
 const SET_COUNTER: &str = "UPDATE {schema}.event_log SET last_offset = greatest(last_offset, $1)";
 
+const QUARANTINE_COUNTER: &str = "SELECT value, used FROM \
+    coalesce(pg_sequence_last_value('{schema}.event_quarantine_cursor_seq'), 0) value, \
+    (SELECT max(cursor) AS used FROM {schema}.event_quarantine) newest WHERE value < used";
+
+const SET_QUARANTINE_COUNTER: &str = "SELECT setval('{schema}.event_quarantine_cursor_seq', \
+    greatest(last_value, $1)) FROM {schema}.event_quarantine_cursor_seq";
+
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT FROM {schema}.events e WHERE e.seq = r.seq) \
     FROM {schema}.event_removals r WHERE seq > $1 ORDER BY seq LIMIT 1000";
 
@@ -36,6 +43,17 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
             change(writer, SET_COUNTER, last).await?;
         }
     }
+
+    if let Some(row) = writer.database.read(QUARANTINE_COUNTER, &[]).await?.first() {
+        let value: i64 = row.get(0);
+        let used: i64 = row.get(1);
+        let text = format!("the counter of the quarantine is at {value}, but {used} is in use");
+        found(report, Part::Log, text, repair);
+        if repair {
+            change(writer, SET_QUARANTINE_COUNTER, used).await?;
+        }
+    }
+
     let mut after: i64 = 0;
     loop {
         let mut snapshot = begin(writer, false).await?;
