@@ -67,6 +67,17 @@ BEGIN
         journals[i] := keeps_journal;
     END LOOP;
     IF unique_keys IS NOT NULL THEN
+        IF cardinality(job_queues) > 64 AND {schema}.are_new_keys(queue_names, job_queues, unique_keys) THEN
+            BEGIN
+                RETURN {schema}.insert_jobs(now_s, queue_names, journals, job_queues, delays, run_ats,
+                    priorities, expiries, attempts_allowed, visibilities, backoffs, retentions, boundaries,
+                    payloads, unique_keys, repeats, serial_keys, serial_limits, trace_contexts, job_options);
+            EXCEPTION WHEN unique_violation THEN
+                -- A redrive has taken a key meanwhile, or a job outside the snapshot has one.
+                NULL;
+            END;
+        END IF;
+
         -- One by one, because each job may have the key of an earlier one. The arrays are unnested, because a
         -- subscript reads an array with texts or nulls from its start.
         FOR job IN SELECT unnest(job_queues) AS queue, unnest(delays) AS delay, unnest(run_ats) AS run_at,
@@ -120,6 +131,22 @@ BEGIN
         END LOOP;
         RETURN ids;
     END IF;
+    RETURN {schema}.insert_jobs(now_s, queue_names, journals, job_queues, delays, run_ats,
+        priorities, expiries, attempts_allowed, visibilities, backoffs, retentions, boundaries,
+        payloads, unique_keys, repeats, serial_keys, serial_limits, trace_contexts, job_options);
+END $$;
+
+-- Stores jobs in one insert, which fails if a unique key is taken. It runs with the settings of `enqueue`.
+CREATE OR REPLACE FUNCTION {schema}.insert_jobs(
+    now_s bigint, queue_names text[], journals boolean[], job_queues int[], delays bigint[], run_ats bigint[],
+    priorities bigint[], expiries bigint[], attempts_allowed bigint[], visibilities bigint[],
+    backoffs bigint[], retentions bigint[], boundaries bigint[], payloads bytea[], unique_keys text[],
+    repeats text[], serial_keys text[], serial_limits bigint[], trace_contexts text[], job_options text[]
+) RETURNS bigint[] LANGUAGE plpgsql
+AS $$
+DECLARE
+    ids bigint[];
+BEGIN
     -- These ids are drawn before the insert, so its trigger would come too late (see `counters.sql`).
     IF pg_sequence_last_value('{schema}.job_id') IS NULL THEN
         PERFORM {schema}.resume_job_ids();
@@ -129,18 +156,19 @@ BEGIN
     END LOOP;
     INSERT INTO {schema}.jobs (id, queue, state, run_at, expires_at, priority, max_attempts, visibility_timeout_s,
             backoff_base_s, dead_letter_retention_s, created_at, boundary, payload, serial_key, serial_limit, in_journal,
-            trace_context, options, tenant, tenant_limit)
+            trace_context, options, tenant, tenant_limit, unique_key, key_until_done)
         SELECT j.id, queue_names[j.queue], {schema}.first_state(j.serial_key, j.options), r.run_at,
             {schema}.after(r.run_at, j.expires), j.priority, j.attempts, j.visibility, j.backoff, j.retention, now_s,
             j.boundary, j.payload, j.serial_key, j.serial_limit,
-            journals[j.queue], j.trace_context, j.options, {schema}.tenant(j.options), {schema}.tenant_limit(j.options)
+            journals[j.queue], j.trace_context, j.options, {schema}.tenant(j.options), {schema}.tenant_limit(j.options),
+            j.unique_key, CASE WHEN j.unique_key IS NOT NULL THEN j.repeat = 'skip_until_done' END
         -- With `unnest` after FROM, the server would first copy each array into a table.
         FROM (SELECT unnest(ids), unnest(job_queues), unnest(delays), unnest(run_ats), unnest(priorities), unnest(expiries),
                 unnest(attempts_allowed), unnest(visibilities), unnest(backoffs), unnest(retentions), unnest(boundaries),
                 unnest(payloads), unnest(serial_keys), unnest(serial_limits),
-                unnest(trace_contexts), unnest(job_options))
+                unnest(trace_contexts), unnest(job_options), unnest(unique_keys), unnest(repeats))
             AS j (id, queue, delay, run_at, priority, expires, attempts, visibility, backoff, retention, boundary,
-                payload, serial_key, serial_limit, trace_context, options),
+                payload, serial_key, serial_limit, trace_context, options, unique_key, repeat),
             LATERAL (SELECT coalesce({schema}.after(now_s, j.delay), j.run_at, now_s) AS run_at) r;
     IF true = ANY (journals) THEN
         PERFORM {schema}.changed(j) FROM {schema}.jobs j WHERE j.id = ANY (ids) ORDER BY j.id;

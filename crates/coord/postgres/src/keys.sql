@@ -1,5 +1,17 @@
 -- The keys of jobs (CJ-12). The rows of the jobs decide who may run, so there is no counter that could be wrong.
 
+-- True if no unique key of a batch occurs twice or belongs to a job. It runs with the settings of `enqueue`.
+CREATE OR REPLACE FUNCTION {schema}.are_new_keys(queue_names text[], job_queues int[], keys text[])
+RETURNS boolean LANGUAGE plpgsql
+AS $$
+BEGIN
+    PERFORM FROM unnest(job_queues, keys) AS k (queue, key) WHERE k.key IS NOT NULL GROUP BY k.queue, k.key
+        HAVING count(*) > 1 OR EXISTS (
+            SELECT FROM {schema}.jobs j WHERE j.queue = queue_names[k.queue] AND j.unique_key = k.key OFFSET 0)
+        LIMIT 1;
+    RETURN NOT FOUND;
+END $$;
+
 -- Takes a unique key from a job that the next claim marks as dead.
 CREATE OR REPLACE FUNCTION {schema}.free_key(now_s bigint, queue_name text, key text) RETURNS boolean LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan

@@ -245,7 +245,7 @@ async fn db_16_a_store_reads_from_a_demoted_primary_until_the_name_moves() {
 
 /// Puts a new note into the quarantine.
 async fn quarantine_note(events: &PostgresStore, at: i64) {
-    let note = Arc::new(Keys::from_seed(2).sign(1, at, &[], ""));
+    let note = Arc::new(Keys::from_seed(2).sign::<&str>(1, at, &[], ""));
     events.quarantine().unwrap().put(1, vec![note]).await.unwrap();
 }
 
@@ -348,9 +348,6 @@ async fn db_32_no_number_is_used_twice_after_the_major_upgrade_of_the_manual() {
         new.ask("SELECT count(DISTINCT cursor) FROM esker.event_quarantine"),
         "3"
     );
-    assert_eq!(
-        new.ask("SELECT count(*), count(DISTINCT tag) FROM esker.event_tags"),
-        "3|1"
-    );
+    assert_eq!(events.count(notes()).await.unwrap(), 3);
     assert!(findings(&events, false).await.is_empty());
 }

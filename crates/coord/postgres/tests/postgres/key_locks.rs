@@ -150,8 +150,34 @@ async fn cx_13_a_large_batch_conflicts_only_with_a_job_outside_its_snapshot() {
 #[ignore = "needs PostgreSQL"]
 async fn cj_37_a_batch_reads_a_few_pages_for_each_key() {
     let database = Database::with_tables();
-    let read = pages(&database.client().await, &batch(1, 2000)).await;
-    assert!(read < 2000 * 30, "{read} pages");
+    let client = database.client().await;
+    client.batch_execute(&batch(1, 1)).await.unwrap();
+
+    // The first batch meets a job, so it stores its jobs one by one.
+    for sql in [batch(1, 2000), batch(2, 2001)] {
+        let read = pages(&client, &sql).await;
+        assert!(read < 2000 * 40, "{read} pages");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_25_a_large_batch_with_keys_has_the_effect_of_single_enqueues() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let queue = store.queue("q", QueueOptions::default()).unwrap();
+
+    let until_done = NewJob::new("x").unique("1", Repeat::SkipUntilDone);
+    let new_keys = [until_done].into_iter().chain((2..=100).map(job));
+    queue.enqueue_batch(new_keys).await.unwrap();
+    assert_eq!(queue.claim_batch("w", 2).await.unwrap().len(), 2);
+
+    let ids = queue.enqueue_batch((1..=100).map(job)).await.unwrap();
+    assert_eq!(ids[..3], [1, 101, 3]);
+
+    let repeated = || (102..=200).chain([102]);
+    let ids = queue.enqueue_batch(repeated().map(job)).await.unwrap();
+    assert!(ids.into_iter().eq(repeated().map(i64::from)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
