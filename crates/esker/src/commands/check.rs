@@ -221,8 +221,9 @@ async fn check_relay(
             Access::Read
         };
         let (store, relay) = administration::open_for(&context.config, access).await?;
-        let of_counters = check_counters(&store, check, report).await;
         let problems = relay.check(check.repair).await;
+        // The relay comes first, because it takes a lagging counter of its settings as a sign of damage.
+        let of_counters = check_counters(&store, check, report).await;
         let of_files = media::check(&context.config, &relay, check, sets_aside).await;
         store.close().await;
         let problems = problems.map_err(|error| anyhow::anyhow!(error))?;
