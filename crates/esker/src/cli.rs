@@ -197,7 +197,11 @@ impl Command {
     /// Commands other than `serve` log warnings only, unless the user sets a level.
     fn log_levels(&self, config: &Config) -> String {
         let is_chosen = matches!(self, Self::Serve(_)) || config.origins.log_level.is_chosen();
-        let levels = if is_chosen { &config.log.level } else { "warn" };
+        let levels = if is_chosen {
+            &config.log.level
+        } else {
+            logging::DEFAULT_LEVELS
+        };
         match self {
             // The command's own report says what is lost.
             Self::Restore(_) => format!("{levels},esker_db_sqlite::history=off"),

@@ -99,6 +99,13 @@ impl Program {
         then()
     }
 
+    /// Collects the exit status of each ended child that is not a `Program`, which removes its zombie.
+    /// The caller must start child processes in no other way.
+    #[cfg(target_os = "linux")]
+    pub fn reap_orphans() {
+        ProcessTree::reap_children_except(&RUNNING.lock());
+    }
+
     /// Takes its standard input and output, if both are piped.
     pub fn take_pipes(&mut self) -> Option<(ChildStdin, ChildStdout)> {
         self.child.stdin.take().zip(self.child.stdout.take())

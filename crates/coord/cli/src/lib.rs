@@ -22,6 +22,8 @@ pub mod interrupt;
 mod job_options;
 pub mod location;
 pub mod logging;
+#[cfg(target_os = "linux")]
+mod orphans;
 mod payloads;
 pub mod program;
 pub mod secrets;

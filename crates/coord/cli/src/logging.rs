@@ -6,6 +6,9 @@ use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt as _, util::
 
 use crate::{exit::Usage, secrets::Stderr};
 
+/// The levels of a command unless the user sets them: warnings, and a worker's grace period (CJ-36).
+pub const DEFAULT_LEVELS: &str = "warn,esker_coord_api::stop=info";
+
 /// Starts logging. `levels` is one level, or a list such as `warn,esker_relay=debug`.
 pub fn start(levels: &str, as_json: bool) -> Result<(), Usage> {
     let invalid = |error| Usage(format!("`{levels}` is not a valid log level: {error}"));

@@ -49,7 +49,9 @@ fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
     let variable = |name| env::var_os(name).map(|value| value.to_string_lossy().into_owned());
     let logs_json = variable("ESKER_LOG_FORMAT").is_some_and(|format| format == "json");
     logging::start(
-        variable("ESKER_LOG_LEVEL").as_deref().unwrap_or("warn"),
+        variable("ESKER_LOG_LEVEL")
+            .as_deref()
+            .unwrap_or(logging::DEFAULT_LEVELS),
         logs_json,
     )?;
     let store = store.or_else(|| variable("ESKER_STORE"));

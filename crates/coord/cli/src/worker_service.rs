@@ -57,6 +57,9 @@ impl WorkerService {
         address: Option<SocketAddr>,
         work: impl AsyncFnOnce(&Store, &Metrics) -> anyhow::Result<Exit>,
     ) -> anyhow::Result<Exit> {
+        #[cfg(target_os = "linux")]
+        crate::orphans::start_reaping()?;
+
         let routes = Router::new()
             .route("/metrics", get(metrics_page))
             .route("/healthz", get(|| async { "ok\n" }))

@@ -82,6 +82,26 @@ impl ProcessTree {
         }
     }
 
+    /// Reaps the ended children of this process, except the roots of these trees.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn reap_children_except(trees: &[std::sync::Arc<Self>]) {
+        use rustix::process::{WaitOptions, waitpid};
+
+        let roots: Vec<Pid> = trees
+            .iter()
+            .map(|tree| match &**tree {
+                Self::Group(leader) => *leader,
+                Self::Members(members) => members.lock()[0],
+            })
+            .collect();
+
+        for process in list_processes() {
+            if process.parent == Some(getpid()) && !roots.contains(&process.id) {
+                let _gone = waitpid(Some(process.id), WaitOptions::NOHANG);
+            }
+        }
+    }
+
     /// Ends the tree after its root has exited, and returns the status to report.
     pub(crate) fn exited(&self, status: ExitStatus, kill_children: bool) -> ExitStatus {
         if kill_children {

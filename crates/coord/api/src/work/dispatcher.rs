@@ -232,6 +232,7 @@ impl Dispatcher {
     fn background(&self) -> BoxFuture<'_, ()> {
         let grace = async {
             self.stopping.cancelled().await;
+            self.log_stop();
             sleep(self.options.grace).await;
             self.grace_expired.cancel();
             pending::<()>().await;
@@ -239,6 +240,22 @@ impl Dispatcher {
         let all = join3(upkeep::run(self), self.presence.keep(), grace).map(drop);
         // In a set of its own, it is polled only when it is woken, and not for each job.
         FuturesUnordered::from_iter([all]).collect().boxed()
+    }
+
+    /// Logs the grace period, once for all dispatchers of a worker (CJ-36).
+    fn log_stop(&self) {
+        // A program may have many inline workers, one for each queue.
+        if self.placement == Placement::Inline && self.group.is_idle() {
+            return;
+        }
+
+        self.group.stop_logged.call_once(|| {
+            tracing::info!(
+                target: "esker_coord_api::stop",
+                grace = ?self.options.grace,
+                "stopping; running jobs have the grace period to finish, so do not kill the worker sooner"
+            );
+        });
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {

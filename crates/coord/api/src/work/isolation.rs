@@ -7,7 +7,7 @@
 //!   and the permits of this module for the last attempts of other workers in the process.
 //! - If only one of the worker's processes has died, the job gets a process of its own.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Once, time::Duration};
 
 use esker_db_api::sleep;
 use futures_util::{FutureExt as _, select_biased};
@@ -39,6 +39,7 @@ pub struct DispatcherGroup {
     /// A running job takes one permit, and a suspect takes all.
     running: Semaphore,
     extra_processes: Semaphore,
+    pub(super) stop_logged: Once,
 }
 
 impl Default for DispatcherGroup {
@@ -46,11 +47,16 @@ impl Default for DispatcherGroup {
         Self {
             running: Semaphore::new(ALL as usize),
             extra_processes: Semaphore::new(MAX_EXTRA_PROCESSES),
+            stop_logged: Once::new(),
         }
     }
 }
 
 impl DispatcherGroup {
+    pub(super) fn is_idle(&self) -> bool {
+        self.running.available_permits() == ALL as usize
+    }
+
     /// Lets an ordinary job start, unless a suspect runs or waits.
     pub(super) fn try_enter(&self) -> Option<SemaphorePermit<'_>> {
         self.running.try_acquire().ok()

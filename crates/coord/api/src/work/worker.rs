@@ -274,7 +274,6 @@ impl<S: Send + Sync + 'static> Worker<S> {
 
         let stopping = async {
             signals.next().await;
-            tracing::info!(grace = ?self.options.grace, "stopping; running jobs have the grace period to finish");
             stop.cancel();
 
             signals.next().await;

@@ -1,0 +1,28 @@
+//! A container's first process inherits the orphans of tasks, and must reap them (WORK-29).
+
+use std::{io, time::Duration};
+
+use esker_external::internal::Program;
+use rustix::process::{Pid, getpid, getppid, set_child_subreaper};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The least time between two scans of the process table.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reaps orphans from now on, if this process or its parent is PID 1. That parent may be Node, which cannot.
+pub(crate) fn start_reaping() -> io::Result<()> {
+    let inherits_orphans = getpid().is_init()
+        || (getppid().is_some_and(Pid::is_init) && set_child_subreaper(Some(getpid())).is_ok());
+    if !inherits_orphans {
+        return Ok(());
+    }
+
+    let mut exits = signal(SignalKind::child())?;
+    tokio::spawn(async move {
+        while exits.recv().await.is_some() {
+            Program::reap_orphans();
+            tokio::time::sleep(SCAN_INTERVAL).await;
+        }
+    });
+    Ok(())
+}
