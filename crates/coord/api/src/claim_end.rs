@@ -18,6 +18,13 @@ pub enum ClaimEnd {
     Release,
     /// See [`Engine::snooze`](crate::Engine::snooze).
     Snooze(i64),
+    /// A snooze that says why its worker cannot run the job (WORK-27).
+    Decline {
+        /// The job's new last error.
+        reason: String,
+        /// The seconds until the job is ready again.
+        delay: i64,
+    },
 }
 
 /// The extent of the crash that has ended a job's previous attempt (CJ-21).

@@ -62,6 +62,24 @@ impl fmt::Display for Undeclared {
     }
 }
 
+/// Returns a warning for each setting of the queue that a worker's start will reset (WORK-32).
+pub async fn override_warnings(queue: &Queue) -> Result<Vec<String>> {
+    let mut stored = queue.engine.owners().await?;
+    let (settings, owners) = stored.queues.remove(queue.name()).unwrap_or_default();
+
+    let warnings = owners
+        .overridden()
+        .filter(|(setting, declared)| setting.value(&settings) != **declared)
+        .map(|(setting, declared)| {
+            format!(
+                "the next start of a worker resets {} to {}; to keep your value, change the app's code too",
+                setting.as_str(),
+                setting.format(declared)
+            )
+        });
+    Ok(warnings.collect())
+}
+
 /// An app, and the store's entries as it has found them.
 pub struct Declarations {
     store: Store,
@@ -92,6 +110,21 @@ impl Declarations {
         };
         let mut after = before.clone();
         after.apply(&mut gate, &edit);
+
+        for setting in Setting::named_in(&declared.settings) {
+            let old = setting.value(&settings);
+            let new = setting.value(&gate.settings);
+            if old != new && before.is_set_by_operator(setting, &settings) {
+                tracing::warn!(
+                    queue = queue.name(),
+                    "the app's code resets {} to {}, which an operator had set to {}",
+                    setting.as_str(),
+                    setting.format(&new),
+                    setting.format(&old)
+                );
+            }
+        }
+
         if gate.settings != settings || after != before {
             settings = self.store.0.edit_settings(queue.name.clone(), edit).await?;
         }

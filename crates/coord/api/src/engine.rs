@@ -404,7 +404,7 @@ pub trait Engine: Any + Send + Sync {
             ClaimEnd::Retry { error, delay } => self.retry(queue, claim, error, delay),
             ClaimEnd::Fail(error) => self.fail(queue, claim, error),
             ClaimEnd::Release => self.release(queue, claim),
-            ClaimEnd::Snooze(delay) => self.snooze(queue, claim, delay),
+            ClaimEnd::Snooze(delay) | ClaimEnd::Decline { delay, .. } => self.snooze(queue, claim, delay),
         }
     }
 

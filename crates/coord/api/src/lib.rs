@@ -138,7 +138,7 @@ pub mod internal {
     pub use crate::{
         claim_end::{ClaimEnd, Crash},
         counters::{LaggingCounter, check_counters},
-        declarations::{Declarations, QueueDeclaration, Undeclared},
+        declarations::{Declarations, QueueDeclaration, Undeclared, override_warnings},
         details::{
             ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,
             MAX_FOUND, MAX_SCANNED, Parent, Reason, engine_of, queue_reasons,
@@ -157,6 +157,7 @@ pub mod internal {
         steps::Timer,
         tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
         work::{
+            decline::decline,
             dispatcher::{Execution, Placement, dispatch},
             executors::{Executor, ExecutorId, ExecutorSlot, Executors},
             isolation::DispatcherGroup,

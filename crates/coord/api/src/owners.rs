@@ -1,4 +1,5 @@
-//! Which apps have declared a queue's settings (CD-06). Engines store that with the settings, under the name `owners`.
+//! Which apps have declared a queue's settings (CD-06). Engines store that with the settings, under the names `owners`
+//! and `overridden`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +53,12 @@ impl Setting {
         }
     }
 
+    pub(crate) fn named_in(change: &SettingsChange) -> impl Iterator<Item = Self> {
+        Self::ALL
+            .into_iter()
+            .filter(move |setting| setting.is_named_in(change))
+    }
+
     pub(crate) fn is_named_in(self, change: &SettingsChange) -> bool {
         match self {
             Self::Concurrency => change.concurrency.is_some(),
@@ -70,6 +77,18 @@ impl Setting {
             Self::Fair => json!(settings.fair.then_some(true)),
             Self::KeepDone => json!(settings.keep_done_s),
             Self::KeepDead => json!(settings.keep_dead_s),
+        }
+    }
+
+    /// Formats a [value](Self::value) as `esker queue configure` takes it.
+    pub(crate) fn format(self, value: &Value) -> String {
+        match (self, value) {
+            (Self::Fair, Value::Null) => "false".to_owned(),
+            (Self::KeepDead, Value::Null) => "forever".to_owned(),
+            (_, Value::Null) => "none".to_owned(),
+            (Self::Rate, _) => format!("{}/{}s", value["jobs"], value["seconds"]),
+            (Self::KeepDone | Self::KeepDead, _) => format!("{value}s"),
+            (Self::Concurrency | Self::Fair, _) => value.to_string(),
         }
     }
 
@@ -99,7 +118,11 @@ pub enum SettingsEdit {
 
 /// The owners of one queue's settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SettingOwners(BTreeMap<Setting, Ownership>);
+pub struct SettingOwners {
+    owned: BTreeMap<Setting, Ownership>,
+    /// The declarations that an operator has replaced. Their apps' next start restores them (WORK-32).
+    overridden: BTreeMap<Setting, Ownership>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Ownership {
@@ -111,19 +134,26 @@ struct Ownership {
 impl SettingOwners {
     /// Reads them from a queue's stored options. If those are damaged, nothing has an owner.
     pub fn from_options(options: Option<&str>, settings: &QueueSettings) -> Self {
-        let stored = members(options).remove("owners").unwrap_or_default();
-        let mut owners = Self(serde_json::from_value(stored).unwrap_or_default());
-        owners
-            .0
-            .retain(|setting, owned| owned.value == setting.value(settings));
-        owners
+        let mut stored = members(options);
+        let mut read = |name: &str| -> BTreeMap<Setting, Ownership> {
+            serde_json::from_value(stored.remove(name).unwrap_or_default()).unwrap_or_default()
+        };
+
+        let mut owned = read("owners");
+        owned.retain(|setting, declared| declared.value == setting.value(settings));
+
+        // Version 0.1.2 declares a setting without clearing its override.
+        let mut overridden = read("overridden");
+        overridden.retain(|setting, _| !owned.contains_key(setting));
+        Self { owned, overridden }
     }
 
     /// Returns stored options with these owners, or with null if there are none.
     pub fn to_options(&self, earlier: Option<&str>) -> String {
         let mut options = members(earlier);
-        let owners = (!self.0.is_empty()).then_some(&self.0);
-        options.insert("owners".to_owned(), json!(owners));
+        for (name, entries) in [("owners", &self.owned), ("overridden", &self.overridden)] {
+            options.insert(name.to_owned(), json!((!entries.is_empty()).then_some(entries)));
+        }
         Value::Object(options).to_string()
     }
 
@@ -132,34 +162,50 @@ impl SettingOwners {
         match edit {
             SettingsEdit::Configure(change) => {
                 gate.change(change);
-                self.0.retain(|setting, _| !setting.is_named_in(change));
+                for setting in Setting::named_in(change) {
+                    self.overridden.extend(self.owned.remove_entry(&setting));
+                }
             }
             SettingsEdit::Declare(app, change) => {
                 gate.change(change);
-                for setting in Setting::ALL
-                    .into_iter()
-                    .filter(|setting| setting.is_named_in(change))
-                {
-                    let owned = self.0.entry(setting).or_default();
+                self.overridden.retain(|setting, declared| {
+                    declared.apps.remove(app);
+                    !declared.apps.is_empty() && !setting.is_named_in(change)
+                });
+                for setting in Setting::named_in(change) {
+                    let owned = self.owned.entry(setting).or_default();
                     owned.value = setting.value(&gate.settings);
                     add_owner(&mut owned.apps, app);
                 }
-                self.0.retain(|_, owned| !owned.value.is_null());
+                self.owned.retain(|_, owned| !owned.value.is_null());
             }
             SettingsEdit::Retract(app, setting) => {
-                if let Some(owned) = self.0.get_mut(setting)
+                if let Some(owned) = self.owned.get_mut(setting)
                     && owned.apps.remove(app)
                     && owned.apps.is_empty()
                 {
-                    self.0.remove(setting);
+                    self.owned.remove(setting);
                     gate.change(&setting.removal());
                 }
             }
         }
     }
 
+    /// Returns `true` if the setting's current value was chosen, but not by an app's declaration.
+    pub(crate) fn is_set_by_operator(&self, setting: Setting, settings: &QueueSettings) -> bool {
+        self.overridden.contains_key(&setting)
+            || !(self.owned.contains_key(&setting) || setting.value(settings).is_null())
+    }
+
+    /// Returns the settings that an operator has taken over, with their declared values.
+    pub(crate) fn overridden(&self) -> impl Iterator<Item = (Setting, &Value)> {
+        self.overridden
+            .iter()
+            .map(|(setting, declared)| (*setting, &declared.value))
+    }
+
     pub(crate) fn of_app(&self, app: &str) -> Vec<Setting> {
-        let own = self.0.iter().filter(|(_, owned)| owned.apps.contains(app));
+        let own = self.owned.iter().filter(|(_, owned)| owned.apps.contains(app));
         own.map(|(setting, _)| *setting).collect()
     }
 }

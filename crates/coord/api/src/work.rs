@@ -6,6 +6,7 @@ mod catch_up;
 mod changes;
 mod children;
 mod claim_loop;
+pub(crate) mod decline;
 pub(crate) mod dispatcher;
 mod error;
 pub(crate) mod executors;

@@ -5,7 +5,7 @@ use esker_coord_api::{
     DeadPage, Phase, Queue, QueueSettings, Store,
     internal::{
         JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Reason, engine, engine_of, live_workers,
-        queue_reasons,
+        override_warnings, queue_reasons,
     },
 };
 use maud::{Markup, html};
@@ -114,6 +114,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
             }
         }
         @if lacks_worker(name, settings, &scans[0].1, &workers) { p.notice.problem { (NO_WORKER) } }
+        @for warning in override_warnings(&queue).await? { p.notice.warning { "Warning: " (warning) "." } }
         (chart::activity(&engine.activity(of).await?, is_day))
         (settings::form(name, settings))
         nav.bar aria-label="States" {

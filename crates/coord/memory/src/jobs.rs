@@ -176,6 +176,12 @@ impl Jobs {
             ClaimEnd::Fail(error) => self.fail(id, error, now),
             ClaimEnd::Release => self.release(id),
             ClaimEnd::Snooze(delay) => self.snooze(id, now.saturating_add(delay), String::new()),
+            ClaimEnd::Decline { reason, delay } => {
+                self.snooze(id, now.saturating_add(delay), String::new());
+                self.rows
+                    .entry(id)
+                    .and_modify(|row| row.job.last_error = Some(reason));
+            }
         }
 
         self.rows.entry(id).and_modify(|row| row.crash = crash);

@@ -201,6 +201,7 @@ pub(crate) async fn end(
         ClaimEnd::Fail(error) => ("fail", error, None),
         ClaimEnd::Release => ("release", None, None),
         ClaimEnd::Snooze(delay) => ("snooze", None, Some(delay)),
+        ClaimEnd::Decline { reason, delay } => ("snooze", Some(reason), Some(delay)),
     };
     let error = error.as_deref().map(escape);
     let more = [

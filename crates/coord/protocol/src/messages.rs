@@ -128,6 +128,12 @@ pub(super) enum OfRun {
         error: String,
         step: Option<String>,
     },
+    Decline {
+        error: String,
+        seconds: f64,
+        #[serde(default)]
+        permanent: bool,
+    },
     Snooze {
         delay: f64,
     },
@@ -142,6 +148,7 @@ impl OfRun {
             Self::Done { .. }
                 | Self::Retry { .. }
                 | Self::Fail { .. }
+                | Self::Decline { .. }
                 | Self::Snooze { .. }
                 | Self::Release {}
         )
@@ -187,6 +194,8 @@ pub(super) enum Request {
     },
     Clear {
         queue: String,
+        #[serde(default)]
+        schedules: bool,
     },
     Publish {
         stream: String,

@@ -174,7 +174,7 @@ impl Session<'_> {
                 name,
                 value,
             } => to_json(&self.queue(&queue)?.send(id, &name, &value).await?),
-            Request::Clear { queue } => to_json(&clear(&self.queue(&queue)?).await?),
+            Request::Clear { queue, schedules } => to_json(&self.clear(&queue, schedules).await?),
             Request::Publish { stream, payload, key } => to_json(
                 &store
                     .stream(&stream)?
@@ -224,6 +224,18 @@ impl Session<'_> {
                 anyhow::bail!("`hello` is the first request of a process of `esker worker`")
             }
         })
+    }
+
+    /// Empties a queue, and returns the number of its jobs. Schedules go first, so that they add no more.
+    async fn clear(&self, queue: &str, with_schedules: bool) -> anyhow::Result<u64> {
+        if with_schedules {
+            for schedule in self.store.inspect().await?.schedules {
+                if schedule.queue == queue {
+                    self.store.unschedule(&schedule.name).await?;
+                }
+            }
+        }
+        clear(&self.queue(queue)?).await
     }
 
     /// Answers once it listens, and again at each wake, until the request is closed.

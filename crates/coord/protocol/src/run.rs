@@ -8,7 +8,9 @@ use std::{
     task::{Context, Poll},
 };
 
-use esker_coord_api::internal::{Remote, StepAttempt, StepOutcome, StepPolicy, WorkflowRun, store_result};
+use esker_coord_api::internal::{
+    Remote, StepAttempt, StepOutcome, StepPolicy, WorkflowRun, decline, store_result,
+};
 use esker_coord_api::{Attempt, JobError, Store};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use serde::Serialize;
@@ -193,6 +195,18 @@ impl Run<'_> {
                 step,
             } => (JobError::retry_after(error, whole(delay)), step),
             OfRun::Fail { error, step } => (JobError::fail(error), step),
+            OfRun::Decline {
+                error,
+                seconds,
+                permanent,
+            } => match decline(self.job, &error, whole(seconds)) {
+                Some(declined) => {
+                    self.cancel_report();
+                    return declined;
+                }
+                None if permanent => (JobError::fail(error), None),
+                None => (JobError::retry(error), None),
+            },
             OfRun::Snooze { delay } => (JobError::snooze(whole(delay)), None),
             _ => (JobError::release(), None),
         };
@@ -204,17 +218,24 @@ impl Run<'_> {
             let has_failed = error.text().is_some();
             error = workflow.conclude(self.job, error).await;
 
-            // The job runs again instead, and the program must not keep its error for a report (CP-15).
-            if has_failed && error.text().is_none() && self.observer.is_some() {
-                self.line.send(&Outgoing::Cancel {
-                    reason: CancelReason::Ended,
-                });
+            // The job runs again instead (CP-15).
+            if has_failed && error.text().is_none() {
+                self.cancel_report();
             }
         }
         if let Some(text) = error.text() {
             self.note_error(Cause::Handler, text);
         }
         error
+    }
+
+    /// Tells the program that the run has not failed, so that it does not keep its error for a report.
+    fn cancel_report(&self) {
+        if self.observer.is_some() {
+            self.line.send(&Outgoing::Cancel {
+                reason: CancelReason::Ended,
+            });
+        }
     }
 
     fn cancel(&self) {

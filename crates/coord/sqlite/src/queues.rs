@@ -138,7 +138,7 @@ pub(crate) fn end_claim(
     now: i64,
 ) -> Result<bool, Error> {
     with_claimed(tx, queue, claim, now, |tx, queue_id, mut job| {
-        let snoozes = matches!(end, ClaimEnd::Snooze(_));
+        let snoozes = matches!(end, ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. });
         let mut die = |job: &Job, error: &str| {
             move_to_dead(tx.connection(), queue_id, job, error, now)?;
             wake_next_of_key(tx, queue)
@@ -154,6 +154,11 @@ pub(crate) fn end_claim(
                 job.run_at = now.saturating_add(delay);
             }
             ClaimEnd::Release => job.attempts -= 1,
+            ClaimEnd::Decline { reason, delay } => {
+                job.attempts -= 1;
+                job.last_error = Some(reason);
+                job.run_at = now.saturating_add(delay);
+            }
             ClaimEnd::Snooze(delay) => {
                 job.attempts -= 1;
                 job.run_at = now.saturating_add(delay);

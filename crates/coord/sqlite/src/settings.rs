@@ -18,7 +18,8 @@ const FIND_WITH_OWNERS: &str =
 const ALL_WITH_OWNERS: &str =
     "SELECT gate, gate -> 'settings', name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
 const STORE_OWNERS: &str = "UPDATE esker_queue_settings \
-     SET gate = json_patch(json_remove(gate, '$.settings.owners'), json_object('settings', json(?2))) WHERE queue_id = ?1";
+     SET gate = json_patch(json_remove(gate, '$.settings.owners', '$.settings.overridden'), \
+     json_object('settings', json(?2))) WHERE queue_id = ?1";
 const SCHEDULE_OPTIONS: &str = "SELECT name, options FROM esker_schedules";
 pub(crate) const VALID_CLAIMS: &str = concat!(
     "SELECT count(*), min(claim_expires_at) FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state IN (",

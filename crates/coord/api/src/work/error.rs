@@ -37,6 +37,8 @@ pub(super) enum FailureAction {
     Release,
     /// The same after this many seconds.
     Snooze(i64),
+    /// The same, and the text becomes the job's last error (WORK-27).
+    Decline(i64),
     /// Pending at once, because a workflow's next replay gets further (CP-15).
     Replay,
 }
@@ -104,7 +106,10 @@ impl JobError {
                 "retried"
             }
             FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => "dead",
-            FailureAction::Release | FailureAction::Snooze(_) | FailureAction::Replay => "released",
+            FailureAction::Release
+            | FailureAction::Snooze(_)
+            | FailureAction::Decline(_)
+            | FailureAction::Replay => "released",
         }
     }
 

@@ -130,6 +130,13 @@ impl VerdictWriter<'_> {
             FailureAction::Release | FailureAction::Replay => {
                 (ClaimEnd::Release, job.previous_crash.get().copied())
             }
+            FailureAction::Decline(delay) => {
+                let reason = error.to_string();
+                (
+                    ClaimEnd::Decline { reason, delay },
+                    job.previous_crash.get().copied(),
+                )
+            }
         };
 
         let panicked = cause == FailureCause::Panic;
@@ -137,7 +144,7 @@ impl VerdictWriter<'_> {
             ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => Ending::Retried { panicked },
             ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => Ending::Failed { panicked },
             ClaimEnd::Release if action == FailureAction::Release => Ending::Released,
-            ClaimEnd::Release | ClaimEnd::Snooze(_) => Ending::Snoozed,
+            ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => Ending::Snoozed,
         };
         let is_dead = matches!(ending, Ending::Failed { .. });
         if is_dead && let Some(step) = &error.step {

@@ -1,6 +1,7 @@
 //! `esker queue configure`, `pause` and `resume`.
 
 use esker_coord::{QueueSettings, Rate, SettingsChange, Store};
+use esker_coord_api::internal::override_warnings;
 use esker_db_api::internal::{parse_duration, parse_seconds};
 use serde_json::json;
 
@@ -151,6 +152,10 @@ pub(super) async fn change(
         output::line(format_args!("{}: no limits", printable(name)))?;
     } else {
         output::line(format_args!("{}: {settings}", printable(name)))?;
+    }
+
+    for warning in override_warnings(&queue).await? {
+        eprintln!("warning: {warning}");
     }
     Ok(())
 }
