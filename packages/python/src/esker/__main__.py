@@ -1,6 +1,7 @@
 """`python -m esker worker MODULE`. Other commands go to the package's program."""
 
 import os
+import signal
 import sys
 from contextlib import closing
 
@@ -22,6 +23,9 @@ def main(arguments: list[str]) -> None:
             sys.argv = command_line or sys.argv
             _worker.serve(target)
         case ["worker", target, *flags] if not target.startswith("-"):
+            if os.getpid() == 1:
+                # Without a handler, a container's first process would miss a stop while it imports the app.
+                signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
             _worker.become_worker(_worker.load(target), target, flags)
         case ["remove-undeclared", target] if not target.startswith("-"):
             with closing(_worker.load(target)) as app:

@@ -16,7 +16,7 @@ from ._channel import Body, Channel, Connection, Message, Request, value_of
 from ._errors import Error
 from ._failures import Failure
 from ._middleware import JobInfo, Middleware, as_middleware
-from ._options import Duration, JobOptions, TaskOptions, plain
+from ._options import Duration, JobOptions, TaskOptions, plain, seconds
 from ._run import current, refuse_if_interrupted
 from ._task import Task
 from ._write_lock import WriteLock
@@ -78,6 +78,7 @@ class App:
     A worker replaces a process after `max_jobs_per_process` runs, or when a run leaves it with more than
     `max_memory_mib` of resident memory. Its running jobs finish first.
     `convert` is the default for the option of tasks with that name.
+    `wait_for_worker` is the time for which a job waits for another worker if its arguments do not fit this one's task.
     """
 
     def __init__(
@@ -90,11 +91,15 @@ class App:
         max_jobs_per_process: int | None = None,
         max_memory_mib: int | None = None,
         convert: bool = False,
+        wait_for_worker: Duration = 3600,
     ) -> None:
         limits = {"threads": threads, "max_jobs_per_process": max_jobs_per_process, "max_memory_mib": max_memory_mib}
         for option, limit in limits.items():
             if (limit is not None or option == "threads") and not (isinstance(limit, int) and limit > 0):
                 raise ValueError(f"`{option}` must be a positive integer, not {limit!r}")
+        self._wait_for_worker = seconds(wait_for_worker)
+        if not 0 <= self._wait_for_worker < float("inf"):
+            raise ValueError(f"`wait_for_worker` must be a finite duration of 0 or more, not {wait_for_worker!r}")
         self._threads = threads
         self._max_jobs_per_process = max_jobs_per_process
         self._max_memory_mib = max_memory_mib
@@ -303,10 +308,10 @@ class App:
         return self._opening_locks.setdefault(threading.Lock, threading.Lock())
 
     def _channel(self) -> Channel:
-        if (opened := self._opened) and not opened.has_ended.is_set():
+        if (opened := self._opened) and opened.is_open():
             return opened
         with self._opening():
-            if isinstance(self._opened, Connection) and self._opened.has_ended.is_set():
+            if isinstance(self._opened, Connection) and not self._opened.is_open():
                 self._opened.close()
                 self._opened = None
             if not self._opened:

@@ -5,6 +5,7 @@ import functools
 import inspect
 import itertools
 import sys
+import traceback
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from importlib.util import find_spec
@@ -38,6 +39,7 @@ class Arguments:
         while hasattr(inner, "__wrapped__") and not inspect.ismethod(inner) and _kinds(_signature(inner)) & VARIADIC:
             self._wrappers.append(inner)
             inner = inner.__wrapped__
+        self._inner = inner
         self._signature = _signature(inner, follow_wrapped=not inspect.isfunction(inner))
         if inspect.ismethod(inner) and hasattr(inner, "__wrapped__"):
             self._wrappers.append(inner)
@@ -68,16 +70,21 @@ class Arguments:
         """Raises `Fail` for a payload that no retry would accept."""
         if not isinstance(payload, dict):
             raise Fail("the payload must be a JSON object with the task's arguments")
-        args: tuple[Any, ...] = ()
-        if (self._needs_positions or self._wrappers) and isinstance(payload.get(POSITIONAL_KEY), list):
-            payload = payload.copy()
-            args = tuple(payload.pop(POSITIONAL_KEY))
-        if not self._converter:
+        args, payload = self.split(payload)
+        # The call itself reports arguments that do not fit.
+        if not self._converter or (args and not self.may_fit(args, payload)):
             return args, payload
         try:
             return self._convert(self._converter.load, args, payload)
         except ValueError as error:
             raise Fail(str(error)) from None
+
+    def split(self, payload: dict[str, Any]) -> Call:
+        """Separates the positional arguments from the named ones."""
+        if (self._needs_positions or self._wrappers) and isinstance(payload.get(POSITIONAL_KEY), list):
+            named = payload.copy()
+            return tuple(named.pop(POSITIONAL_KEY)), named
+        return (), payload
 
     def encode_result(self, value: Any) -> Any:
         """Raises `TypeError` or `ValueError` if the value cannot be converted."""
@@ -86,6 +93,22 @@ class Arguments:
     def decode_result(self, value: Any) -> Any:
         """A job that was acknowledged in SQL has no result, so `None` is always valid."""
         return self._converter.load(RESULT, value) if self._converter and value is not None else value
+
+    def may_fit(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+        """If the function has a decorator, only the call itself shows whether the arguments fit."""
+        return bool(self._wrappers) or self._fits(args, kwargs)
+
+    def is_mismatch(self, error: BaseException, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+        """Whether a call has raised this error because of its arguments, before the function's body began."""
+        if type(error) is not TypeError:
+            return False
+        if not self._wrappers:
+            return not self._fits(args, kwargs)
+
+        function = inspect.unwrap(self._inner)
+        if not inspect.isfunction(function) or not str(error).startswith(f"{function.__qualname__}() "):
+            return False
+        return all(frame.f_code is not function.__code__ for frame, _ in traceback.walk_tb(error.__traceback__))
 
     def _hides_names(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
         """Whether it depends on a decorator which parameters get the positional arguments."""

@@ -58,6 +58,9 @@ class Channel:
         self._chunks = 0
         threading.Thread(target=self._read, name="esker", daemon=True).start()
 
+    def is_open(self) -> bool:
+        return not self.has_ended.is_set()
+
     def send(self, tag: str, *messages: Outgoing) -> None:
         for message in messages:
             self.post(tag, message)
@@ -244,6 +247,10 @@ class Connection(Channel):
         _cooperate(self._log.fileno())
         threading.Thread(target=self._forward_log, name="esker-log", daemon=True).start()
         super().__init__(self._process.stdout.fileno(), self._process.stdin.fileno(), on_job)
+
+    def is_open(self) -> bool:
+        """After a serverless host has thawed this process, the reader may not have noticed the program's end yet."""
+        return super().is_open() and self._process.poll() is None
 
     def close(self) -> None:
         assert self._process.stdin and self._process.stdout

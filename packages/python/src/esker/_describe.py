@@ -1,5 +1,7 @@
 """Turns an exception into its type, message, stack and causes. Its other fields may be secret (WORK-18)."""
 
+import logging
+import re
 import traceback
 from typing import Any
 
@@ -12,6 +14,9 @@ LONGEST_MESSAGE = 1000
 LONGEST_CAUSE = 300
 
 MAX_CAUSES = 5
+
+# The control characters except tab and line feed, and the characters that reorder text.
+UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 
 
 def as_text(error: BaseException) -> str:
@@ -39,6 +44,15 @@ def as_record(error: BaseException) -> dict[str, Any]:
 def encodable(text: str) -> str:
     """Escapes lone surrogates, which UTF-8 cannot carry."""
     return text.encode(errors="backslashreplace").decode()
+
+
+def escape_traceback(record: logging.LogRecord) -> bool:
+    """A log filter that keeps a payload's control characters from the terminal. The exception stays as it is."""
+    if record.exc_info:
+        text = logging.Formatter().formatException(record.exc_info)
+        if UNPRINTABLE.search(text):
+            record.exc_text = UNPRINTABLE.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return True
 
 
 def _message(error: BaseException) -> str:

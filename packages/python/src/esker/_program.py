@@ -1,13 +1,18 @@
 """Finds and runs the package's program: `esker` or `esker-jobs`."""
 
 import os
+import site
 import subprocess
 from functools import cache
+from pathlib import Path
 
 from ._errors import Error
 
 WORKER = "ESKER_WORKER"
 """Esker sets this variable for the processes of a worker."""
+
+ROOT = Path(__file__).absolute().parents[1]
+"""The folder or zip file that contains the package."""
 
 
 @cache
@@ -15,16 +20,18 @@ def find() -> str:
     """The program of this package's wheel, whatever PATH is. ESKER_PROGRAM names another."""
     if named := os.environ.get("ESKER_PROGRAM"):
         return named
-    from importlib import metadata
+    # The search needs modules that are slow to import.
+    from ._installation import find_program
 
-    try:
-        files = metadata.files("esker") or []
-    except metadata.PackageNotFoundError:
-        files = []
-    for file in files:
-        if file.name.removesuffix(".exe") in ("esker", "esker-jobs") and os.path.isfile(path := str(file.locate())):
-            return os.path.normpath(path)
-    raise Error("the program `esker` was not found: install the package, or name it in ESKER_PROGRAM")
+    return find_program(ROOT)
+
+
+def import_path() -> dict[str, str]:
+    """The variable with which a new interpreter finds this package, if the app has added it to `sys.path`."""
+    given = os.environ.get("PYTHONPATH", "")
+    if str(ROOT) in [*site.getsitepackages(), site.getusersitepackages(), *given.split(os.pathsep)]:
+        return {}
+    return {"PYTHONPATH": os.pathsep.join(filter(None, [given, str(ROOT)]))}
 
 
 def environment(url: str) -> dict[str, str]:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ._task import Task
 
 log = logging.getLogger("esker")
+log.addFilter(_describe.escape_traceback)
 
 Interruption = Literal["sleep", "timeout", "ended"]
 
@@ -55,6 +56,8 @@ class Run:
     """Is called in the handler's thread once `done` is sent."""
     abandoned_work: str | None = None
     """The stack of plain work for which the job no longer stays awake."""
+    mismatch: BaseException | None = None
+    """An error which shows that the job was enqueued by another version of the code."""
     _aborted_with: Exception | None = None
 
     def __init__(self, runner: "Runner", task: "Task[..., Any]", channel: Channel, tag: str, job: Body) -> None:
@@ -176,10 +179,20 @@ class Run:
             return ("snooze", {"delay": error.delay})
         self.runner.keep_error(self.tag, error)
         text = _describe.as_text(error)
+        if self.runner.wait_for_worker and self._is_mismatch(error):
+            permanent = is_permanent(error, self.retry_on)
+            return ("decline", {"error": text, "seconds": self.runner.wait_for_worker, "permanent": permanent})
         step = (error.step if isinstance(error, Fail) else None) or _failed_step(error)
         if step is not None or is_permanent(error, self.retry_on):
             return ("fail", {"error": text, "step": step})
         return ("retry", {"error": text, "delay": error.delay if isinstance(error, Retry) else None})
+
+    def _is_mismatch(self, error: BaseException) -> bool:
+        if error is self.mismatch:
+            return True
+        payload = self.job["payload"]
+        arguments = self.task._arguments
+        return isinstance(payload, dict) and arguments.is_mismatch(error, *arguments.split(payload))
 
     def _receive(self, message: Message) -> None:
         kind, body = message

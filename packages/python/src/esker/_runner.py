@@ -44,6 +44,9 @@ class Runner:
     awake_limit: float = 10
     """The seconds without an answer for which work outside of steps keeps a job awake."""
 
+    wait_for_worker: float = 0
+    """The seconds for which a job that does not fit the code waits for another worker. A test has no other."""
+
     def __init__(self, app: "App") -> None:
         self.app = app
         self.runs: queue.SimpleQueue[Run | Callable[[], object] | None] = queue.SimpleQueue()
@@ -70,7 +73,8 @@ class Runner:
         elif task := self.app._tasks.get(body["queue"]):
             self.hand_over(Run(self, task, channel, tag, body))
         else:
-            channel.send(tag, ("retry", {"error": f"this process has no task {body['queue']!r}"}))
+            error = f"this process has no task {body['queue']!r}"
+            channel.send(tag, ("decline", {"error": error, "seconds": self.wait_for_worker}))
 
     def hand_over(self, run: Run) -> None:
         if run.task._is_async:

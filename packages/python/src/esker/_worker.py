@@ -18,8 +18,8 @@ from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from . import _processes, _program, _sql
-from ._channel import Channel
+from . import _processes, _program, _queries, _sql
+from ._channel import Body, Channel, Connection
 from ._errors import Error, Interrupted
 from ._run import Interruption, Run, current
 from ._runner import Runner, Tracked
@@ -51,6 +51,7 @@ class Worker(Runner):
     def __init__(self, app: "App", main_thread: int) -> None:
         super().__init__(app)
         self.has_timed_out = False
+        self.wait_for_worker = app._wait_for_worker
         self._main_thread = main_thread
         self._threads = ThreadPoolExecutor(app._threads, "esker-task")
         self._reporter = ThreadPoolExecutor(1, "esker-report")
@@ -80,14 +81,20 @@ class Worker(Runner):
     def cancel(self, run: Run, reason: Interruption) -> None:
         if reason != "timeout" or not run.task._has_own_process:
             super().cancel(run, reason)
+            if reason == "timeout" and run.task._is_threaded and run.thread and not run.has_ended:
+                _queries.cancel(_queries.connections_of([run.thread]))
             return
         # Only the end of the process stops the task's threads.
         self.has_timed_out = True
         self._retire(run.channel)
         # The task's cleanup may end a child, which would hide the grandchildren.
         started = _processes.started_since(self._accepted_at)
+        # Unless the handler awaits something, `on_interrupt` cancels the query of the main thread.
+        threads = [each for each in sys._current_frames() if each != self._main_thread or run.is_awaiting()]
+        connections = _queries.connections_of(threads) + _queries.psycopg2_connections()
         super().cancel(run, reason)
         _processes.kill(started)
+        _queries.cancel(connections)
 
     def interrupt(self, run: Run) -> None:
         # The open call ends a suspended run.
@@ -95,13 +102,13 @@ class Worker(Runner):
         if run.task._has_own_process and not is_in_call and not run.is_awaiting():
             signal.pthread_kill(self._main_thread, signal.SIGUSR1)
 
-    def on_interrupt(self, *_: object) -> None:
+    def on_interrupt(self, _signal: int, frame: FrameType | None) -> None:
         run = self.running
         thread = threading.get_ident()
         is_unwinding = isinstance(sys.exception(), Interrupted)
         if run and run.interruption and run.thread == thread and run.channel.writer != thread and not is_unwinding:
             self.running = None
-            raise Interrupted
+            raise _queries.QueryInterrupted if _queries.connection_in(frame) else Interrupted
 
     def end(self, run: Run, result: Any, error: BaseException | None) -> None:
         if self.app._max_memory_mib and _processes.resident_mib() > self.app._max_memory_mib:
@@ -119,13 +126,21 @@ def become_worker(app: "App", target: str, flags: Sequence[str]) -> NoReturn:
         raise Error(MISSING_GUARD)
     if not app._tasks:
         raise Error("the app has no tasks; import their modules where you create it")
-    app.close()
-    sys.stdout.flush()
-    sys.stderr.flush()
     # A script may read its arguments while it is loaded.
     process = [sys.executable, "-m", "esker", "process", target, *sys.argv]
     command = [_program.find(), "worker", *flags, "--socket-fd", "--exec", *process]
-    os.execve(command[0], command, _program.environment(app._url))
+    environment = _program.environment(app._url) | _program.import_path()
+
+    # The app's threads end with this interpreter, and start again in each process. They get no error before that.
+    with app._opening():
+        opened = app._opened
+        app._opened = None
+        if isinstance(opened, Connection):
+            opened.receivers.clear()
+            opened.close()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os.execve(command[0], command, environment)
 
 
 def main_script(app: "App", caller: FrameType) -> str:
@@ -182,16 +197,31 @@ def serve(target: str) -> None:
     worker = Worker(app, main_thread)
     worker.connections = connections
     signal.signal(signal.SIGUSR1, worker.on_interrupt)
-    app.close()
-    channel = app._opened = Channel(socket, socket, worker.accept)
+    channel = Channel(socket, socket, worker.accept)
     threading.Thread(target=_end_with, args=(channel, worker), name="esker-end", daemon=True).start()
     hello = {"version": PROTOCOL, "capacity": app._capacity, "threads": app._threads, "failures": True}
-    channel.open("hello", hello | app._declaration()).forget()
+    _switch_channel(app, channel, hello | app._declaration())
     # The collector would walk through all modules again and again.
     gc.freeze()
     worker.run()
     if worker.has_timed_out:
         _exit_without_threads()
+
+
+def _switch_channel(app: "App", channel: Channel, hello: Body) -> None:
+    """Sends the app's further calls to the worker. Listeners and locks from its import keep their connection."""
+    with app._opening():
+        earlier = app._opened
+        app._opened = None
+        has_threads = any(
+            thread is not threading.main_thread() and not thread.name.startswith("esker")
+            for thread in threading.enumerate()
+        )
+        if isinstance(earlier, Connection) and not (earlier.receivers or has_threads):
+            earlier.close()
+
+        channel.open("hello", hello).forget()
+        app._opened = channel
 
 
 def _take_socket() -> int:

@@ -10,7 +10,7 @@ else:
     DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": url.path, "OPTIONS": options}}
 
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "django_tasks", "esker.django", "shop"]
-TASKS = {"default": {"BACKEND": "esker.django.backend.Backend", "OPTIONS": {"max_attempts": 1}}}
+TASKS = {"default": {"BACKEND": "esker.django.backend.Backend", "OPTIONS": {"max_attempts": 1, "wait_for_worker": 0}}}
 SECRET_KEY = "for tests"
 
 if "CONCURRENCY" in os.environ:

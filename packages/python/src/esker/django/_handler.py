@@ -1,7 +1,9 @@
 """Runs Django's tasks, and sends their signals once the outcome is stored (WORK-22)."""
 
 import contextlib
+import functools
 import inspect
+import logging
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -11,11 +13,13 @@ from django.db import OperationalError, close_old_connections, connections
 from django.utils import timezone
 
 from .. import Error, Fail, Failure, job
+from .._arguments import Arguments
+from .._describe import escape_traceback
 from .._run import Run, current
 from .._runner import _adopt
 from ._options import options_of
 from ._results import START_SIGNAL, StoredJob, changed, new_result, read_job, to_time
-from ._tasks import import_task, part_for
+from ._tasks import PACKAGES, import_task, part_for
 
 if TYPE_CHECKING:
     from .backend import Backend
@@ -23,32 +27,42 @@ if TYPE_CHECKING:
 # The seconds between the queries for a job's stored end, about 16 in all.
 END_POLL_INTERVALS = [0.002 * 1.5**number for number in range(21)]
 
+_arguments_of = functools.cache(Arguments)
+
 
 class Handler:
     def __init__(self, backend: "Backend", *, keeps_results: bool) -> None:
         self._backend = backend
         self._keeps_results = keeps_results
+        # Django logs the error of a failed task too.
+        for package in PACKAGES:
+            logging.getLogger(package).addFilter(escape_traceback)
 
     def handle(self, task: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
         run = current.get()
         # `retry_on` is about the task's errors. An unknown task, or an outage before its start, is always retried.
         retry_on = run.retry_on
         run.retry_on = None
-        found = import_task(task)
+        try:
+            found = import_task(task)
+        except Exception as error:
+            run.mismatch = error
+            raise
+
         options = options_of(found)
         with _fresh_connections():
-            result = self._start(run, found, args, kwargs)
-            self._send("task_started", result)
+            if _arguments_of(found.func).may_fit([None, *args] if found.takes_context else args, kwargs):
+                result = self._start(run, found, args, kwargs)
+                self._send("task_started", result)
+            else:
+                # The task does not start. The call below raises Python's own error.
+                result = _running_result(run, found, args, kwargs)
             if "timeout" in options:
                 job().set_timeout(options["timeout"])
             run.retry_on = options.get("retry_on", retry_on)
             if found.takes_context:
                 args = [part_for(found, "base").TaskContext(task_result=result), *args]
-            if inspect.iscoroutinefunction(found.func):
-                # Unlike `asyncio.run`, this keeps the ORM in this thread, whose connections are checked for each run.
-                value = async_to_sync(_adopt)(run, found.acall(*args, **kwargs))
-            else:
-                value = found.call(*args, **kwargs)
+            value = _call(run, found, args, kwargs)
         run.after_done = lambda: self._on_done(result, value)
         return value
 
@@ -77,9 +91,9 @@ class Handler:
         if (task.takes_context or _has_receivers(task)) and (stored := self._read(id)):
             result = stored.to_result(self._backend.alias)
         else:
-            result = new_result(task, "running", args, kwargs, attempt, to_time(run.job["created_at"]))
+            result = _running_result(run, task, args, kwargs)
         now = result.last_attempted_at or timezone.now()
-        return changed(result, id=str(id), started_at=result.started_at or now, last_attempted_at=now)
+        return changed(result, started_at=result.started_at or now, last_attempted_at=now)
 
     def _on_done(self, running: Any, value: Any) -> None:
         status = type(running.status).SUCCESSFUL
@@ -113,6 +127,23 @@ class Handler:
 
     def _send(self, signal: str, result: Any) -> None:
         getattr(part_for(result.task, "signals"), signal).send_robust(type(self._backend), task_result=result)
+
+
+def _running_result(run: Run, task: Any, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    result = new_result(task, "running", args, kwargs, run.job["attempt"], to_time(run.job["created_at"]))
+    return changed(result, id=str(run.job["id"]))
+
+
+def _call(run: Run, task: Any, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    try:
+        if inspect.iscoroutinefunction(task.func):
+            # Unlike `asyncio.run`, this keeps the ORM in this thread, whose connections are checked for each run.
+            return async_to_sync(_adopt)(run, task.acall(*args, **kwargs))
+        return task.call(*args, **kwargs)
+    except TypeError as error:
+        if _arguments_of(task.func).is_mismatch(error, args, kwargs):
+            run.mismatch = error
+        raise
 
 
 def _has_receivers(task: Any) -> bool:

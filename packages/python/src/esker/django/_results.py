@@ -15,6 +15,9 @@ STATUSES = {"pending": "READY", "running": "RUNNING", "done": "SUCCESSFUL", "dea
 START_SIGNAL = "(start of attempt {})"
 """A job that has ended keeps its signals, but not the time of its claim. A step would reset `attempts_per_step`."""
 
+WAIT_NOTE = "may wait for another worker until "
+"""The start of the last error of a job that a worker has declined. No attempt has failed with it."""
+
 QUERY = """
 SELECT s.queue, s.state, s.payload, s.attempts, s.created_at, s.ended_at, s.last_error, s.result, j.*, starts.*
 FROM (SELECT * FROM {status}) s, (
@@ -49,6 +52,7 @@ class StoredJob(NamedTuple):
         call = json.loads(bytes(self.payload))
         # Retries and sleeps move `run_at`.
         is_deferred = not self.attempts and self.first_start is None and self.run_at > self.created_at
+        error = None if (self.last_error or "").startswith(WAIT_NOTE) else self.last_error
         task = changed(
             import_task(call["task"]),
             backend=backend,
@@ -62,7 +66,7 @@ class StoredJob(NamedTuple):
             started_at=to_time(self.first_start),
             last_attempted_at=to_time(self.last_start),
             finished_at=to_time(self.ended_at),
-            errors=[_task_error(task, self.last_error)] if self.last_error else [],
+            errors=[_task_error(task, error)] if error else [],
             _return_value=json.loads(self.result or "null"),
         )
 

@@ -23,7 +23,6 @@ def part_for(task: Any, name: str) -> Any:
 
 
 def import_task(path: str) -> Any:
-    # An unknown task is retried, because it may come from a newer deploy.
     task = import_string(path)
     if not isinstance(task, part_for(task, "base").Task):
         raise Fail(f"{path} is not a task")

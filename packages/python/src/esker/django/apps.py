@@ -39,7 +39,7 @@ def _migrate(using: str, **arguments: Any) -> None:
             app.migrate()
             # Only `flush` has no plan.
             for queue in backend.queues if "plan" not in arguments else ():
-                app._channel().ask("clear", {"queue": queue})
+                app._channel().ask("clear", {"queue": queue, "schedules": True})
 
 
 def _create_in_memory(connection: Any) -> None:

@@ -24,14 +24,15 @@ from ._options import options_of
 from ._results import new_result, read_job
 from ._tasks import PACKAGES, import_task, part, part_for
 
-APP_OPTIONS = {"threads", "max_jobs_per_process", "max_memory_mib"}
+APP_OPTIONS = {"threads", "max_jobs_per_process", "max_memory_mib", "wait_for_worker"}
 
 
 class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
     """`OPTIONS` has the alias of the `database`, an `app_name`, and the options of `App.task` for all queues.
 
-    It also takes `threads`, `max_jobs_per_process` and `max_memory_mib` of `App`, and `schedules`: a name for each
-    periodic task, with its path as `task`, a `schedule`, and optionally `args`, `kwargs` and `latest_only`.
+    It also takes `threads`, `max_jobs_per_process`, `max_memory_mib` and `wait_for_worker` of `App`, and `schedules`:
+    a name for each periodic task, with its path as `task`, a `schedule`, and optionally `args`, `kwargs` and
+    `latest_only`.
     """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
