@@ -47,6 +47,12 @@ def test_work_09_the_tests_of_a_site_pass(world):
     assert (done.returncode, "Ran 4 tests" in done.stderr) == (0, True), done.stderr
 
 
+def test_work_26_a_task_derives_its_idempotency_key_from_its_arguments(on_sqlite):
+    on_sqlite.app.migrate()
+    ids = shell(on_sqlite, "[int(receipt.enqueue(order).id) for order in (7, 8, 7, None, None)]")
+    assert ids == [1, 2, 1, 3, 4]
+
+
 def test_work_09_a_check_asks_for_immediate_transactions(on_sqlite):
     assert "esker.W001" not in on_sqlite.run(*MANAGE, "check", check=True).stderr
     on_sqlite.environment["DEFERRED"] = "1"

@@ -12,6 +12,10 @@ export interface JobOptions {
   deadLetterRetention?: number;
   uniqueKey?: string;
   onRepeat?: 'skip' | 'skip_until_done' | 'replace' | 'postpone';
+  /** A later enqueue with this key returns the first job, even if that job is done. */
+  idempotencyKey?: string;
+  /** How long the key is remembered after the job is done. The default is one day. */
+  idempotencyTtl?: number;
   serialKey?: string;
   serialLimit?: number;
   tenant?: string;
@@ -51,6 +55,8 @@ const OF_JOB: Record<keyof JobOptions, string> = {
   deadLetterRetention: 'dead_letter_retention_s',
   uniqueKey: 'unique_key',
   onRepeat: 'on_repeat',
+  idempotencyKey: 'idempotency_key',
+  idempotencyTtl: 'idempotency_ttl_s',
   serialKey: 'serial_key',
   serialLimit: 'serial_limit',
   tenant: 'tenant',
@@ -76,6 +82,7 @@ const OF_QUEUE: Record<Exclude<keyof TaskOptions, keyof JobOptions>, string> = {
 const TYPES: Record<string, string> = {
   ...Object.fromEntries(['uniqueKey', 'onRepeat', 'serialKey', 'tenant', 'schedule'].map((name) => [name, 'string'])),
   ...Object.fromEntries(['attemptsPerStep', 'blocking', 'fair', 'latestOnly', 'strictReplay'].map((name) => [name, 'boolean'])),
+  idempotencyKey: 'string',
   rate: 'pair',
 };
 

@@ -353,6 +353,13 @@ pub trait Engine: Any + Send + Sync {
         Box::pin(async { Ok(NextTime::new(i64::MAX, 0)) })
     }
 
+    /// Deletes all idempotency keys of a queue (WORK-26).
+    #[doc(hidden)]
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        let _ = queue;
+        Box::pin(async { Ok(()) })
+    }
+
     /// Like [`prune`](Self::prune), for several queues.
     #[doc(hidden)]
     fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>> {

@@ -26,6 +26,12 @@ pub struct JobExtras {
     /// Each saved step gives the job its attempts back (CP-11).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub attempts_per_step: bool,
+    /// The idempotency key (CJ-32).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<String>,
+    /// The seconds for which that key outlives the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_ttl_s: Option<i64>,
     /// In a schedule: only the latest of its missed boundaries fires (CD-05).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub latest_only: bool,

@@ -41,6 +41,7 @@ mod error;
 mod exchange;
 mod extras;
 pub mod foreign;
+mod idempotency;
 mod inspect;
 mod job;
 mod job_keys;
@@ -145,6 +146,7 @@ pub mod internal {
         },
         exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
         extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
+        idempotency::MIN_KEY_CHECK_INTERVAL_S,
         old_snapshot::{HeldSnapshot, old_snapshot},
         owners::{Owners, Setting, SettingOwners, SettingsEdit},
         repair::StepReset,

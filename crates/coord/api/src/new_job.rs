@@ -104,6 +104,31 @@ impl NewJob {
         self
     }
 
+    /// Gives the job an idempotency key, so that a repeated request does not run it again (CJ-32).
+    ///
+    /// While the queue remembers the key, enqueuing with it stores nothing and returns the first job's id.
+    /// The queue remembers it while that job is pending, running or dead, and for
+    /// [a day](Self::idempotency_ttl) after that. A key has at most 2,048 bytes. It is refused in a
+    /// schedule, for a child job, and together with a [unique key](Self::unique).
+    ///
+    /// ```
+    /// # use esker_coord_api::NewJob;
+    /// let job = NewJob::new("receipt").idempotency_key("order 7");
+    /// ```
+    #[must_use]
+    pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
+        self.extras.idempotency_key = Some(key.into());
+        self
+    }
+
+    /// Sets for how many seconds the [idempotency key](Self::idempotency_key) is remembered after the job
+    /// is done (CJ-33). It must be positive. Default 86,400, which is one day.
+    #[must_use]
+    pub fn idempotency_ttl(mut self, seconds: i64) -> Self {
+        self.extras.idempotency_ttl_s = Some(seconds);
+        self
+    }
+
     /// Allows at most `limit` jobs with this key to run concurrently in the queue, in order of start time.
     ///
     /// A failed job keeps its place until it is done or dead. Jobs that use the same key with a different limit are
@@ -143,11 +168,12 @@ impl NewJob {
         self
     }
 
-    pub(crate) fn check(self, queue: QueueOptions) -> Result<FullJob> {
+    pub(crate) fn check(mut self, queue: QueueOptions) -> Result<FullJob> {
         let max_attempts = self.max_attempts.unwrap_or(queue.max_attempts);
         positive("max_attempts", max_attempts)?;
         self.keys.check()?;
         self.extras.check()?;
+        self.extras.check_idempotency(&self.keys)?;
         if let Some(traceparent) = &self.trace_context {
             Name::new(traceparent)?;
         }
@@ -198,7 +224,7 @@ pub struct CheckedJob {
 impl CheckedJob {
     /// Validates a job for a queue with these options. Returns
     /// [`Error::InvalidOption`](crate::Error::InvalidOption) if its attempts or its limit are not positive. It also fails for a
-    /// tenant or attempts per step, which this type cannot hold.
+    /// tenant, an idempotency key or attempts per step, which this type cannot hold.
     pub fn new(job: impl Into<NewJob>, queue: QueueOptions) -> Result<Self> {
         job.into().check(queue)?.into_plain()
     }

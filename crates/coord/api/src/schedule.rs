@@ -59,6 +59,8 @@ impl Queue {
         let (name, spec) = (Name::new(name)?, spec.parse()?);
         let latest_only = job.latest_only;
         let FullJob { job, mut extras } = job.check(self.options())?;
+        extras
+            .refuse_idempotency_key("a schedule cannot have one, because its later jobs would be repeats")?;
         extras.latest_only = latest_only;
         extras.declared_by = apps;
         let schedule = CheckedSchedule {

@@ -89,6 +89,8 @@ pub enum Table {
     Reports,
     /// The stored crashes of a queue's live jobs. A further column of `Jobs` would change those fingerprints.
     Crashes,
+    /// A queue's idempotency keys.
+    IdempotencyKeys,
 }
 
 impl Table {
@@ -129,6 +131,7 @@ impl Table {
             Self::Secrets => "name secret",
             Self::Reports => "job_id progress",
             Self::Crashes => "id crash",
+            Self::IdempotencyKeys => "idempotency_key job_id ttl_s has_ended due_at",
         };
         columns.split_whitespace()
     }
@@ -139,9 +142,8 @@ impl Table {
             "payload" | "value" | "secret" | "result" => ColumnType::Bytes,
             "last_error" | "worker" | "key" | "consumer" => ColumnType::Text,
             "unique_key" | "serial_key" | "former_key" | "state" | "trace_context" | "sleeps_on" | "name"
-            | "ended" | "spec" | "queue" | "keys" | "options" | "timer" | "progress" | "crash" => {
-                ColumnType::Name
-            }
+            | "ended" | "spec" | "queue" | "keys" | "options" | "timer" | "progress" | "crash"
+            | "idempotency_key" => ColumnType::Name,
             _ => ColumnType::Integer,
         })
     }
@@ -191,11 +193,21 @@ impl ObjectKind {
     /// Its tables, in the order in which they are written.
     pub fn tables(self) -> &'static [Table] {
         use Table::{
-            Children, Consumers, Crashes, DeadJobs, DoneJobs, Events, Jobs, Queue, Reports, Schedule, Steps,
-            Stream,
+            Children, Consumers, Crashes, DeadJobs, DoneJobs, Events, IdempotencyKeys, Jobs, Queue, Reports,
+            Schedule, Steps, Stream,
         };
         match self {
-            Self::Queue => &[Queue, Jobs, DeadJobs, DoneJobs, Steps, Children, Reports, Crashes],
+            Self::Queue => &[
+                Queue,
+                Jobs,
+                DeadJobs,
+                DoneJobs,
+                Steps,
+                Children,
+                Reports,
+                Crashes,
+                IdempotencyKeys,
+            ],
             Self::Stream => &[Stream, Events, Consumers],
             Self::Schedule => &[Schedule],
         }

@@ -160,6 +160,7 @@ fn fields(JobDetails { job, facts, .. }: &JobDetails) -> Markup {
             )),
         ),
         ("Unique key", facts.unique_key.clone()),
+        ("Idempotency key", options.idempotency_key),
         (
             "Serial key",
             facts.serial_key.clone().zip(facts.serial_limit).map(limited),

@@ -415,6 +415,10 @@ impl Engine for MemoryEngine {
         self.write(|state, now, _| state.jobs.run_now(&queue, id, now))
     }
 
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, _, _| state.jobs.idempotency_keys.forget(&queue))
+    }
+
     fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
         self.write(|state, now, _| {
             let (journal, kept) = (

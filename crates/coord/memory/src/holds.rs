@@ -16,6 +16,8 @@ pub(crate) enum Part {
     Stream(Name),
     /// A unique key of a queue.
     Key(Name, String),
+    /// An idempotency key of a queue.
+    IdempotencyKey(Name, String),
 }
 
 /// A transaction or a publish, and the handle that it belongs to.

@@ -1,6 +1,7 @@
 //! The jobs of all queues, dead or not.
 
 mod claims;
+mod idempotency;
 mod upkeep;
 
 use std::{
@@ -38,6 +39,7 @@ pub(crate) struct Jobs {
     pub(crate) gates: BTreeMap<Name, Gate>,
     pub(crate) owners: BTreeMap<Name, SettingOwners>,
     pub(crate) steps: Steps,
+    pub(crate) idempotency_keys: idempotency::IdempotencyKeys,
     /// The queues of the jobs that were woken since the listeners were.
     pub(crate) woken: Vec<Name>,
 }
@@ -95,11 +97,16 @@ impl Jobs {
     pub(crate) fn insert(&mut self, mut row: Row) {
         self.queues.insert(row.job.queue.clone());
         row.in_journal = self.journals.contains(&row.job.queue);
+        self.idempotency_keys.remember(&row);
         self.rows.insert(row.job.id, row);
     }
 
     /// Stores a job unless its unique key is taken (CJ-12). Returns the id of the job that stands.
     pub(crate) fn enqueue(&mut self, queue: &Name, job: FullJob, now: i64) -> i64 {
+        if let Some(first) = self.idempotency_keys.first_job(queue, &job, now) {
+            return first;
+        }
+
         let place = self.place(queue, &job, now);
         let id = match place {
             Place::New(_) => self.next_id(),
@@ -323,6 +330,9 @@ impl Jobs {
     /// Ends a job that was acknowledged.
     pub(crate) fn finish(&mut self, id: i64, now: i64) {
         let row = self.rows.remove(&id);
+        if let Some(row) = &row {
+            self.idempotency_keys.end(row, now);
+        }
         if let Some(mut row) = row.filter(|row| self.gate(&row.job.queue).settings.keep_done_s.is_some()) {
             pend(&mut row.job);
             row.job.state = JobState::Dead;

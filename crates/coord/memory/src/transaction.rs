@@ -3,7 +3,13 @@
 //! Recorded changes always succeed, whatever others do meanwhile. Therefore a transaction blocks nobody, except those who
 //! need a part of the store that it holds: the next offset of a stream (CS-04) or the offset of a consumer (CS-06).
 
-use std::{collections::BTreeMap, future::ready, mem, ops::RangeInclusive, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::ready,
+    mem,
+    ops::RangeInclusive,
+    sync::Arc,
+};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Error, Job, LocalName, Name,
@@ -123,6 +129,12 @@ impl MemoryTransaction {
     /// Records a job unless its unique key is taken, and returns the id of the job that stands.
     fn enqueue_one(&mut self, queue: &Name, job: FullJob) -> Result<i64> {
         let now = self.shared.clock.now();
+        if job.extras.idempotency_key.is_some()
+            && let Some(first) = self.view(|state| state.jobs.idempotency_keys.first_job(queue, &job, now))?
+        {
+            return Ok(first);
+        }
+
         let mut state = self.shared.state();
         let place = match job.keys.unique() {
             None => Place::New(None),
@@ -162,10 +174,17 @@ impl MemoryTransaction {
     }
 }
 
-/// The unique keys of new jobs (CJ-12).
+/// The idempotency keys of new jobs in a fixed order (CJ-34), and their unique keys (CJ-12).
 pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Part> {
     let key = |job: &FullJob| Some(Part::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
-    jobs.iter().filter_map(key).collect()
+    let sorted: BTreeSet<_> = jobs
+        .iter()
+        .filter_map(|job| job.extras.idempotency_key.clone())
+        .collect();
+    let idempotency_keys = sorted
+        .into_iter()
+        .map(|key| Part::IdempotencyKey(queue.clone(), key));
+    idempotency_keys.chain(jobs.iter().filter_map(key)).collect()
 }
 
 /// Forgets a wait when it ends, in whatever way.

@@ -19,7 +19,7 @@ BEGIN
     END IF;
     unknown := jsonb_strip_nulls(options - '{priority,delay,run_at,expires_after,max_attempts,visibility_timeout_s,backoff_base_s,
         dead_letter_retention_s,unique_key,on_repeat,serial_key,serial_limit,tenant,tenant_limit,attempts_per_step,
-        trace_context}'::text[]);
+        trace_context,idempotency_key,idempotency_ttl_s}'::text[]);
     IF unknown <> '{}' THEN
         RAISE EXCEPTION 'a job has no option "%"', (SELECT min(k) FROM jsonb_object_keys(unknown) k) USING ERRCODE = 'invalid_parameter_value';
     END IF;
@@ -59,6 +59,9 @@ BEGIN
         extras := json_strip_nulls(json_build_object('tenant', tenant, 'tenant_limit', tenant_limit,
             'attempts_per_step', nullif(attempts_per_step, false)));
     END IF;
+    IF coalesce(options -> 'idempotency_key', options -> 'idempotency_ttl_s') IS NOT NULL THEN
+        extras := {schema}.with_idempotency_key(extras, options);
+    END IF;
 END $$;
 
 -- Stores jobs and returns their ids in order. `options` is one object for all of them, or an array with one for each.
@@ -83,7 +86,7 @@ BEGIN
     IF cardinality(payloads) = 0 THEN
         RETURN '{}';
     END IF;
-    SELECT {schema}.enqueue(given_now, ARRAY[queue], array_agg(1), array_agg(o.delay), array_agg(o.run_at), array_agg(o.priority),
+    SELECT {schema}.enqueue_once(given_now, ARRAY[queue], array_agg(1), array_agg(o.delay), array_agg(o.run_at), array_agg(o.priority),
             array_agg(o.expires_after), array_agg(o.max_attempts), array_agg(o.visibility_timeout_s), array_agg(o.backoff_base_s),
             array_agg(o.dead_letter_retention_s), NULL, payloads,
             CASE WHEN count(o.unique_key) > 0 THEN array_agg(o.unique_key) END, array_agg(o.on_repeat),

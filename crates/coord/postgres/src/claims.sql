@@ -303,7 +303,8 @@ AS $$
 BEGIN
     DELETE FROM {schema}.jobs j WHERE j.id = job AND j.queue = queue_name AND j.token = claim AND j.worker = claimed_by
         AND j.claim_expires_at >= {schema}.clock(given_now) AND j.in_journal IS NOT TRUE AND j.serial_key IS NULL
-        AND j.tenant IS NULL AND j.notes_end IS NOT TRUE;
+        AND j.tenant IS NULL AND j.notes_end IS NOT TRUE
+        AND {schema}.may_have_idempotency_key(j.options) IS NOT TRUE;
     IF NOT FOUND THEN
         PERFORM {schema}.ack(given_now, ARRAY[queue_name], ARRAY[job], ARRAY[claim], ARRAY[claimed_by]);
     END IF;

@@ -346,6 +346,10 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { upkeep::cancel_with_children(&database, &queue, id).await })
     }
 
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { upkeep::forget_idempotency_keys(&database, &queue).await })
+    }
+
     fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
         Box::pin(async move { Ok(self.prune_queues(vec![queue]).await?[0]) })
     }

@@ -34,8 +34,12 @@ macro_rules! dead_columns {
 
 /// The call that stores jobs, with the parameters of [`NewJobs`].
 macro_rules! enqueue {
-    () => {
-        "{schema}.enqueue($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)"
+    ($function:literal) => {
+        concat!(
+            "{schema}.",
+            $function,
+            "($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)"
+        )
     };
 }
 
@@ -105,14 +109,17 @@ pub(crate) struct NewJobs<'a> {
 }
 
 impl<'a> NewJobs<'a> {
-    pub(crate) const SQL: &'static str = concat!("SELECT ", enqueue!());
+    pub(crate) const SQL: &'static str = concat!("SELECT ", enqueue!("enqueue_once"));
 
     /// As [`SQL`](Self::SQL), but without a wait: null if another transaction has locked one of the unique keys.
     pub(crate) const UNLESS_HELD: &'static str = concat!(
         "SELECT CASE WHEN $14::text[] IS NULL OR {schema}.try_keys($2, $3, $14) THEN ",
-        enqueue!(),
+        enqueue!("enqueue"),
         " END"
     );
+
+    /// As [`UNLESS_HELD`](Self::UNLESS_HELD), for jobs of which some have idempotency keys.
+    pub(crate) const ONCE_UNLESS_HELD: &'static str = concat!("SELECT ", enqueue!("try_enqueue_once"));
 
     /// No jobs yet. `now` is the time of a test's clock, or of an earlier statement.
     pub(crate) fn new(now: Option<i64>) -> Self {

@@ -33,6 +33,9 @@ BEGIN
     IF job.serial_key IS NOT NULL OR job.tenant IS NOT NULL THEN
         PERFORM {schema}.leave_key(job);
     END IF;
+    IF state = 'done' AND {schema}.may_have_idempotency_key(job.options) THEN
+        PERFORM {schema}.end_idempotency_key(job, now_s);
+    END IF;
     IF job.notes_end THEN
         INSERT INTO {schema}.done_jobs (id, queue, done_at, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s,
                 created_at, last_error, unique_key, serial_key, serial_limit, options, payload)
@@ -61,6 +64,7 @@ AS $$ SELECT CASE WHEN job.in_journal THEN {schema}.note_change(job) ELSE job.id
 CREATE OR REPLACE FUNCTION {schema}.ended(job {schema}.jobs, state text, error text DEFAULT NULL, now_s bigint DEFAULT NULL)
 RETURNS bigint LANGUAGE sql
 AS $$ SELECT CASE WHEN job.in_journal OR job.serial_key IS NOT NULL OR job.tenant IS NOT NULL OR job.notes_end
+        OR {schema}.may_have_idempotency_key(job.options)
     THEN {schema}.note_end(job, state, error, now_s) ELSE job.id END $$;
 
 -- Lets new jobs of a queue be in its journal, or not.

@@ -54,7 +54,7 @@ AS $$
 DECLARE
     ids bigint[];
 BEGIN
-    SELECT {schema}.enqueue(given_now, ARRAY[queue_name], array_agg(1), array_agg(j.delay), array_agg(j.run_at),
+    SELECT {schema}.enqueue_once(given_now, ARRAY[queue_name], array_agg(1), array_agg(j.delay), array_agg(j.run_at),
             array_agg(j.priority), array_agg(j.expires_after), array_agg(j.max_attempts),
             array_agg(j.visibility_timeout_s), array_agg(j.backoff_base_s), array_agg(j.dead_letter_retention_s),
             array_agg(NULL::bigint), array_agg(decode(j.payload, 'hex')),
@@ -111,7 +111,7 @@ DECLARE
     ids bigint[];
 BEGIN
     PERFORM {schema}.check_name('queue', regexp_replace(queue, '^__alkstore_outbox:', '')), {schema}.check_payload(payload);
-    ids := {schema}.enqueue(given_now, ARRAY[queue], ARRAY[1], ARRAY[o.delay], ARRAY[o.run_at], ARRAY[o.priority],
+    ids := {schema}.enqueue_once(given_now, ARRAY[queue], ARRAY[1], ARRAY[o.delay], ARRAY[o.run_at], ARRAY[o.priority],
         ARRAY[o.expires_after], ARRAY[o.max_attempts], ARRAY[o.visibility_timeout_s], ARRAY[o.backoff_base_s],
         ARRAY[o.dead_letter_retention_s], NULL, ARRAY[payload],
         CASE WHEN o.unique_key IS NOT NULL THEN ARRAY[o.unique_key] END, ARRAY[o.on_repeat],

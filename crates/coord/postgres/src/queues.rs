@@ -42,7 +42,7 @@ impl Call for Enqueue {
         Ok(Self::answers(database, calls, one(&rows)?))
     }
 
-    /// If a transaction holds one of the unique keys, the calls with such keys go to their lanes.
+    /// If a transaction holds a unique key or an idempotency key, the calls with such keys go to their lanes.
     async fn run_unless_held(
         database: &Database,
         calls: &[&Self],
@@ -55,7 +55,12 @@ impl Call for Enqueue {
             return Ok(vec![Some(vec![id])]);
         }
         let jobs = Self::jobs(database, calls);
-        let rows = database.write(NewJobs::UNLESS_HELD, &jobs.parameters()).await?;
+        let statement = if calls.iter().any(|call| call.idempotency_key().is_some()) {
+            NewJobs::ONCE_UNLESS_HELD
+        } else {
+            NewJobs::UNLESS_HELD
+        };
+        let rows = database.write(statement, &jobs.parameters()).await?;
         if let Some(ids) = one::<Option<Vec<i64>>>(&rows)? {
             return Ok(Self::answers(database, calls, ids)
                 .into_iter()
@@ -75,12 +80,20 @@ impl Call for Enqueue {
 
     /// Each queue has keys of its own.
     fn lane(&self) -> Option<Cow<'_, str>> {
-        let key = self.jobs.iter().find_map(|job| job.keys.unique_key.as_deref())?;
+        let unique_key = self.jobs.iter().find_map(|job| job.keys.unique_key.as_deref());
+        let key = unique_key.or_else(|| self.idempotency_key())?;
         Some(format!("{}\n{key}", self.queue.as_str()).into())
     }
 }
 
 impl Enqueue {
+    /// The first idempotency key among the jobs.
+    fn idempotency_key(&self) -> Option<&str> {
+        self.jobs
+            .iter()
+            .find_map(|job| job.extras.idempotency_key.as_deref())
+    }
+
     fn jobs<'a>(database: &Database, calls: &[&'a Self]) -> NewJobs<'a> {
         let mut jobs = NewJobs::new(database.now());
         for call in calls {

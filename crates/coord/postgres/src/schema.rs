@@ -15,7 +15,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/16_to_17.sql"),
         include_str!("upgrades/17_to_18.sql"),
         include_str!("upgrades/17_to_18_counters.sql"),
-        include_str!("upgrades/17_to_18_key_locks.sql")
+        include_str!("upgrades/17_to_18_key_locks.sql"),
+        include_str!("upgrades/17_to_18_idempotency.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -37,7 +38,8 @@ pub const SCHEMA: Schema = Schema {
         concat!(
             include_str!("upgrades/17_to_18.sql"),
             include_str!("upgrades/17_to_18_counters.sql"),
-            include_str!("upgrades/17_to_18_key_locks.sql")
+            include_str!("upgrades/17_to_18_key_locks.sql"),
+            include_str!("upgrades/17_to_18_idempotency.sql")
         ),
     ],
     functions: concat!(
@@ -47,6 +49,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("key_locks.sql"),
         include_str!("counters.sql"),
         include_str!("keys.sql"),
+        include_str!("idempotency.sql"),
         include_str!("plain.sql"),
         include_str!("bulk.sql"),
         include_str!("journal.sql"),

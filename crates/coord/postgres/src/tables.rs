@@ -21,7 +21,7 @@ const IN_QUEUE: &str = "(EXISTS (SELECT FROM {schema}.jobs j WHERE j.id = job_id
     OR EXISTS (SELECT FROM {schema}.done_jobs d WHERE d.id = job_id AND d.queue = $1))";
 
 /// The columns of type `boolean`.
-const FLAGS: [&str; 8] = [
+const FLAGS: [&str; 9] = [
     "keeps_journal",
     "paused",
     "fair",
@@ -29,6 +29,7 @@ const FLAGS: [&str; 8] = [
     "key_until_done",
     "in_journal",
     "has_children",
+    "has_ended",
     "is_unreadable",
 ];
 
@@ -48,6 +49,9 @@ fn source(table: Table) -> &'static str {
         Table::Children => "{schema}.job_children WHERE child_id > $2 AND {in_queue} ORDER BY child_id",
         Table::Reports => "{schema}.job_reports WHERE job_id > $2 AND {in_queue} ORDER BY job_id",
         Table::Crashes => "{schema}.jobs WHERE queue = $1 AND id > $2 AND crash IS NOT NULL ORDER BY id",
+        Table::IdempotencyKeys => {
+            "{schema}.idempotency_keys WHERE queue = $1 AND idempotency_key > $2 ORDER BY idempotency_key"
+        }
         Table::Stream => "{schema}.streams WHERE name = $1",
         Table::Events => {
             "{schema}.stream_events WHERE stream = $1 AND event_offset > $2 ORDER BY event_offset"
@@ -81,6 +85,9 @@ fn insert(table: Table) -> &'static str {
         Table::Steps => "INSERT INTO {schema}.job_steps ({columns}) SELECT * FROM r",
         Table::Children => "INSERT INTO {schema}.job_children ({columns}) SELECT * FROM r",
         Table::Reports => "INSERT INTO {schema}.job_reports ({columns}) SELECT * FROM r",
+        Table::IdempotencyKeys => {
+            "INSERT INTO {schema}.idempotency_keys (queue, {columns}) SELECT $1, * FROM r"
+        }
         Table::Crashes => "UPDATE {schema}.jobs j SET crash = r.crash FROM r WHERE j.id = r.id",
         Table::Stream => {
             "INSERT INTO {schema}.streams (name, last_offset) SELECT $1, * FROM r \
@@ -114,6 +121,7 @@ fn delete(kind: ObjectKind) -> &'static str {
             "WITH steps AS (DELETE FROM {schema}.job_steps WHERE {in_queue}), \
              children AS (DELETE FROM {schema}.job_children WHERE {in_queue}), \
              reports AS (DELETE FROM {schema}.job_reports WHERE coalesce({schema}.queue_of(job_id), $1) = $1), \
+             keys AS (DELETE FROM {schema}.idempotency_keys WHERE queue = $1), \
              live AS (DELETE FROM {schema}.jobs WHERE queue = $1), dead AS (DELETE FROM {schema}.dead_jobs WHERE queue = $1), \
              done AS (DELETE FROM {schema}.done_jobs WHERE queue = $1) \
              DELETE FROM {schema}.queue_settings WHERE queue = $1"

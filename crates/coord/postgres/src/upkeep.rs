@@ -26,6 +26,15 @@ pub(crate) async fn prune(database: &Database, queues: &[Name]) -> Result<Vec<Ne
         .collect())
 }
 
+const FORGET_IDEMPOTENCY_KEYS: &str = "DELETE FROM {schema}.idempotency_keys WHERE queue = $1";
+
+pub(crate) async fn forget_idempotency_keys(database: &Database, queue: &Name) -> Result<(), Error> {
+    database
+        .write_waiting(FORGET_IDEMPOTENCY_KEYS, &[(&queue.as_str(), Type::TEXT)])
+        .await?;
+    Ok(())
+}
+
 /// It also prunes the marks of job ids, which enqueues at a strict isolation level leave behind.
 const ADD_ACTIVITY: &str = "INSERT INTO {schema}.queue_activity AS a SELECT $2, c.minute % $3, c.minute, $4, $5, $6 \
     FROM (SELECT {schema}.clock($1) / 60 AS minute, {schema}.prune_job_id_marks()) c \

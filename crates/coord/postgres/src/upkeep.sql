@@ -35,6 +35,7 @@ BEGIN
         DELETE FROM {schema}.stream_events e WHERE e.stream = journal AND e.event_offset = ANY (changes);
     END IF;
     pruned := greatest(cardinality(done), cardinality(dead), cardinality(changes));
+    pruned := greatest(pruned, {schema}.sweep_idempotency_keys(now_s, queue_name, most));
 END $$;
 
 -- As `redrive` for one job, whose steps change as `StepReset` in Rust says.

@@ -33,6 +33,8 @@ pub(super) struct JobOptions {
     dead_letter_retention_s: Option<f64>,
     unique_key: Option<String>,
     on_repeat: Option<String>,
+    idempotency_key: Option<String>,
+    idempotency_ttl_s: Option<f64>,
     serial_key: Option<String>,
     serial_limit: Option<i64>,
     tenant: Option<String>,
@@ -71,6 +73,12 @@ impl JobOptions {
         }
         if let Some(key) = &self.unique_key {
             job = job.unique(key, self.repeat()?);
+        }
+        if let Some(key) = &self.idempotency_key {
+            job = job.idempotency_key(key);
+        }
+        if let Some(seconds) = self.idempotency_ttl_s {
+            job = job.idempotency_ttl(whole(seconds));
         }
         if let Some(key) = &self.serial_key {
             job = job.serial(key, self.serial_limit.unwrap_or(1));

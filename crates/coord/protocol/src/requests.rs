@@ -327,8 +327,11 @@ async fn read(
     Ok(to_json(&events.iter().map(Event::of).collect::<Vec<_>>()))
 }
 
-/// Deletes the live and the dead jobs, and returns their number.
+/// Deletes the idempotency keys and the live and dead jobs, and returns the number of jobs.
 async fn clear(queue: &Queue) -> anyhow::Result<u64> {
+    let (engine, name) = esker_coord_api::internal::engine_of(queue);
+    engine.forget_idempotency_keys(name).await?;
+
     let (mut page, mut deleted) = (JobPage::default(), 0);
     loop {
         let jobs = queue.jobs(page).await?;

@@ -420,6 +420,10 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
     }
 
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, _| Ok(crate::idempotency::forget(tx.connection(), &queue)?))
+    }
+
     fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
         Box::pin(async move {
             let of = queue.clone();

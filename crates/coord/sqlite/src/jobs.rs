@@ -10,7 +10,7 @@ use esker_coord_api::{
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{
-    Error,
+    Error, idempotency,
     state::{State, state},
     steps,
 };
@@ -164,6 +164,12 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
     let mut ids: Vec<i64> = (last - count + 1..=last).collect();
     let mut insert = conn.prepare_cached(INSERT)?;
     for (job, id) in jobs.iter().zip(&mut ids) {
+        if let Some(key) = job.extras.idempotency()
+            && let Some(first) = idempotency::take(conn, queue, key, *id, now)?
+        {
+            *id = first;
+            continue;
+        }
         let unique = job.keys.unique();
         if let Some((key, _)) = unique
             && let Some(standing) = take_key(conn, queue, key, Some(&job.job), now)?

@@ -26,12 +26,13 @@ const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
 
 const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
      visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
-     serial_limit, trace_context, tenant, tenant_limit, options) \
+     serial_limit, trace_context, tenant, tenant_limit, options, idempotency_key, idempotency_ttl_s) \
      SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
      value ->> 'expires_after', value ->> 'max_attempts', value ->> 'visibility_timeout_s', value ->> 'backoff_base_s', \
      value ->> 'dead_letter_retention_s', CAST(?3 AS INTEGER), value ->> 'unique_key', value ->> 'on_repeat', \
      value ->> 'serial_key', iif(value ->> 'serial_key' IS NULL, NULL, value ->> 'serial_limit'), value ->> 'trace_context', \
-     value ->> 'options' ->> 'tenant', value ->> 'options' ->> 'tenant_limit', value ->> 'options' \
+     value ->> 'options' ->> 'tenant', value ->> 'options' ->> 'tenant_limit', value ->> 'options', \
+     value ->> 'options' ->> 'idempotency_key', value ->> 'options' ->> 'idempotency_ttl_s' \
      FROM json_each(?2) ORDER BY key";
 const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
 const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
@@ -144,8 +145,9 @@ impl EngineEffects for Joined<'_> {
 
     fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
-            // A job whose unique key is taken gets the id of another, so each of them asks for its own.
-            let parts = jobs.chunk_by(|one, next| one.keys.unique().or(next.keys.unique()).is_none());
+            // A job whose key is taken gets the id of another, so each of them asks for its own.
+            let is_new = |job: &FullJob| job.keys.unique().is_none() && job.extras.idempotency().is_none();
+            let parts = jobs.chunk_by(|one, next| is_new(one) && is_new(next));
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
                 let json = full_jobs_to_json(part);

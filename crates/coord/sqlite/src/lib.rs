@@ -52,6 +52,7 @@ mod effects;
 mod engine;
 mod error;
 mod exchange;
+mod idempotency;
 mod inspect;
 mod jobs;
 mod joined;

@@ -21,6 +21,7 @@ END;
 -- The newest job. In the transaction that has enqueued one, it is that job, or the one that has its unique key.
 CREATE VIEW esker_newest_job (id) AS SELECT ifnull(standing_id, last_id) FROM esker_job_ids;
 
+-- enqueue.sql replaces this view and its trigger.
 CREATE VIEW esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, visibility_timeout_s,
     backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, serial_limit, trace_context,
     tenant, tenant_limit, attempts_per_step, options)

@@ -8,7 +8,7 @@ use esker_coord_api::{
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{
-    Error, Savepoint,
+    Error, Savepoint, idempotency,
     jobs::{
         DELETE_PAYLOAD, HasMore, claimed_state, delete, find_claimed, find_dead, find_live, find_queue,
         has_more, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live, rejoin_tenant,
@@ -19,8 +19,10 @@ use crate::{
     steps,
 };
 
+/// Leaves a job with an idempotency key to [`idempotency::ack`], so that the others need only this statement.
 pub(crate) const ACK: &str = "DELETE FROM esker_jobs \
-     WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5";
+     WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5 \
+     AND (options IS NULL OR NOT instr(options, '\"idempotency_key\"'))";
 pub(crate) const IS_CLAIMED: &str =
     "SELECT worker IS NOT NULL FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
 /// The state tells the journal why the job is deleted.
@@ -112,7 +114,7 @@ pub(crate) fn delete_claimed(
         if settings.keep_done_s.is_some() {
             conn.prepare_cached(KEEP_DONE)?.execute(values)?;
         }
-        let deleted = ack.execute(values)? > 0;
+        let deleted = ack.execute(values)? > 0 || idempotency::ack(conn, values)?;
         if deleted && payloads {
             delete_payload.execute([claim.id])?;
         }

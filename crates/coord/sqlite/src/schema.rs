@@ -37,7 +37,11 @@ pub const SCHEMA: Schema = Schema {
         to_version_12!(),
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/13_to_14.sql"),
-        include_str!("upgrades/14_to_15.sql"),
+        concat!(
+            include_str!("upgrades/14_to_15.sql"),
+            include_str!("enqueue.sql"),
+            include_str!("idempotency.sql")
+        ),
     ],
 };
 
@@ -182,7 +186,7 @@ const TABLES: &str = concat!(
     to_version_12!(),
     include_str!("upgrades/12_to_13.sql"),
     include_str!("upgrades/13_to_14.sql"),
-    include_str!("upgrades/14_to_15.sql")
+    include_str!("upgrades/14_to_15.sql"), include_str!("enqueue.sql"), include_str!("idempotency.sql")
 );
 
 /// The tables in memory, with those of the database handle.

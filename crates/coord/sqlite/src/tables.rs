@@ -62,6 +62,10 @@ fn select(table: Table) -> &'static str {
             "SELECT {columns} FROM esker_jobs WHERE id > :first AND +queue_id = {queue} AND crash IS NOT NULL \
              ORDER BY id"
         }
+        Table::IdempotencyKeys => {
+            "SELECT {columns} FROM esker_idempotency_keys WHERE queue_id = {queue} \
+             AND idempotency_key > :first ORDER BY idempotency_key"
+        }
         Table::Stream => "SELECT last_offset FROM esker_streams WHERE name = :object",
         Table::Events => {
             "SELECT stream_and_offset & {mask}, created_at, key, payload, job_id FROM esker_stream_events \
@@ -115,6 +119,7 @@ fn inserts(table: Table) -> &'static [&'static str] {
         Table::Steps => &["INSERT INTO esker_job_steps ({columns}) VALUES ({:columns})"],
         Table::Children => &["INSERT INTO esker_job_children ({columns}) VALUES ({:columns})"],
         Table::Reports => &["INSERT INTO esker_job_reports VALUES (:job_id, random(), :progress)"],
+        Table::IdempotencyKeys => &["INSERT INTO esker_idempotency_keys VALUES ({queue}, {:columns})"],
         Table::Crashes => &["UPDATE esker_jobs SET crash = :crash WHERE id = :id"],
         Table::Stream => &[
             "INSERT INTO esker_streams (name, last_offset) VALUES (:object, :last_offset) \
@@ -147,6 +152,7 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
             "DELETE FROM esker_jobs WHERE queue_id = {queue}",
             "DELETE FROM esker_dead_jobs WHERE queue_id = {queue}",
             "DELETE FROM esker_done_jobs WHERE queue_id = {queue}",
+            "DELETE FROM esker_idempotency_keys WHERE queue_id = {queue}",
             "DELETE FROM esker_queue_settings WHERE queue_id = {queue}",
         ],
         ObjectKind::Stream => &[

@@ -8,7 +8,7 @@ use esker_coord_api::{
 };
 use rusqlite::{Connection, params};
 
-use crate::{Error, jobs::find_queue, settings};
+use crate::{Error, idempotency, jobs::find_queue, settings};
 
 // These select the keys of what has ended by the time `?2`.
 pub(crate) const OLD_DONE: &str =
@@ -84,7 +84,8 @@ fn find_old(
 pub(crate) fn next_if_tidy(conn: &Connection, queue: &Name, now: i64) -> Result<Option<NextTime>, Error> {
     let is_tidy = find_old(conn, queue, 1, now)?
         .iter()
-        .all(|(_, keys)| keys.is_empty());
+        .all(|(_, keys)| keys.is_empty())
+        && !idempotency::is_sweep_due(conn, queue, now)?;
     Ok(is_tidy.then(|| next_pruning(0, now)))
 }
 
@@ -97,6 +98,7 @@ pub(crate) fn prune(conn: &Connection, queue: &Name, now: i64) -> Result<NextTim
             delete.execute([key])?;
         }
     }
+    most = most.max(idempotency::sweep(conn, queue, now)?);
     Ok(next_pruning(most, now))
 }
 

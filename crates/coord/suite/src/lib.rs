@@ -57,6 +57,7 @@ pub mod documented;
 pub mod dying;
 pub mod engine;
 pub mod handlers;
+pub mod idempotency;
 pub mod inspecting;
 pub mod joining;
 pub mod journals;
@@ -289,6 +290,17 @@ macro_rules! all_rules {
                 cj_18_jobs_that_are_claimed_ahead_wait_for_a_handler_and_return_at_the_stop,
                 cj_18_jobs_that_are_claimed_ahead_start_in_order,
                 cj_18_a_job_that_is_cancelled_while_it_waits_does_not_start,
+            ],
+            idempotency: [
+                cj_32_concurrent_requests_before_during_and_after_a_job_run_it_once,
+                cj_32_an_idempotency_key_that_cannot_work_is_refused,
+                cj_33_a_key_is_remembered_for_its_time_after_the_job_is_done,
+                cj_33_a_dead_job_keeps_its_key_for_a_redrive,
+                cj_33_the_time_of_a_deleted_job_starts_at_a_sweep,
+                cj_33_keys_are_swept_in_slices,
+                cj_34_a_batch_skips_stored_keys_and_its_own_repeats,
+                cj_34_a_key_commits_and_rolls_back_with_its_transaction,
+                cj_35_keys_are_among_the_rows_of_their_queue,
             ],
             keys: [
                 cj_12_a_job_is_skipped_while_another_with_its_key_waits,

@@ -69,6 +69,7 @@ fn no_rule_is_left_out_of_the_suite() {
         ("inspecting", include_str!("../src/inspecting.rs")),
         ("combining", include_str!("../src/combining.rs")),
         ("journals", include_str!("../src/journals.rs")),
+        ("idempotency", include_str!("../src/idempotency.rs")),
         ("keys", include_str!("../src/keys.rs")),
         ("repairing", include_str!("../src/repairing.rs")),
         ("operating", include_str!("../src/operating.rs")),

@@ -22,6 +22,10 @@ class JobOptions(TypedDict, total=False):
     dead_letter_retention_s: Duration
     unique_key: str
     on_repeat: Literal["skip", "skip_until_done", "replace", "postpone"]
+    idempotency_key: str
+    """A later enqueue with this key returns the first job, even if that job is done."""
+    idempotency_ttl_s: Duration
+    """How long the key is remembered after the job is done. The default is one day."""
     serial_key: str
     serial_limit: int
     tenant: str
@@ -60,7 +64,17 @@ class StepOptions(TypedDict, total=False):
     `OutcomeUnknown`. By default, that crash makes the job dead, so no compensation can run."""
 
 
-TEXTS = {"unique_key", "on_repeat", "serial_key", "tenant", "name", "schedule", "trace_context", "pool"}
+TEXTS = {
+    "unique_key",
+    "on_repeat",
+    "idempotency_key",
+    "serial_key",
+    "tenant",
+    "name",
+    "schedule",
+    "trace_context",
+    "pool",
+}
 
 
 def seconds(duration: Duration) -> float:

@@ -2,6 +2,7 @@ import esker
 from django.contrib.auth.models import Group
 from django.db import connection, transaction
 from django_tasks import task
+from esker.django import options
 
 
 @task(takes_context=True)
@@ -13,6 +14,12 @@ def found(context, name):
             job.save_in(connection, "group")
     job.sleep("rest", 1)
     return [context.attempt, Group.objects.count()]
+
+
+@task
+@options(idempotency_key_from=lambda order: f"receipt {order}" if order else None)
+def receipt(order):
+    return order
 
 
 @task

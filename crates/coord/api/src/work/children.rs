@@ -181,5 +181,10 @@ fn checked(
             "a child must not have a unique key, because another job could take its place",
         ));
     }
+    if jobs.iter().any(|job| job.extras.idempotency_key.is_some()) {
+        return Err(JobError::fail(
+            "a child must not have an idempotency key, because another job could take its place",
+        ));
+    }
     Ok(jobs)
 }

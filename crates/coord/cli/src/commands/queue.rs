@@ -139,6 +139,12 @@ struct EnqueueArgs {
         conflicts_with = "lines"
     )]
     unique: Option<String>,
+    /// Skip the job if another had this key, even one that is done, and print that job's id
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["lines", "unique"])]
+    idempotency_key: Option<String>,
+    /// How long the idempotency key is remembered after the job is done [default: 1d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds::<i64>, requires = "idempotency_key")]
+    idempotency_ttl: Option<i64>,
     /// Run jobs with this key in order
     #[arg(long, value_name = "KEY")]
     serial: Option<String>,
@@ -201,6 +207,12 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
                 let mut job = args.options.job(payload).start(start);
                 if let Some(key) = &args.unique {
                     job = job.unique(key, Repeat::Skip);
+                }
+                if let Some(key) = &args.idempotency_key {
+                    job = job.idempotency_key(key);
+                }
+                if let Some(seconds) = args.idempotency_ttl {
+                    job = job.idempotency_ttl(seconds);
                 }
                 if let Some(key) = &args.serial {
                     job = job.serial(key, args.serial_limit.unwrap_or(1));

@@ -54,7 +54,7 @@ impl Jobs {
         family
     }
 
-    /// Deletes old done and dead jobs, and returns the greater number.
+    /// Deletes old done jobs, dead jobs and idempotency keys, and returns the greatest number.
     pub(crate) fn prune(&mut self, queue: &Name, now: i64) -> usize {
         let settings = self.gate(queue).settings;
         let is_over = |ended: i64, kept: i64| ended.saturating_add(kept) <= now;
@@ -72,7 +72,9 @@ impl Jobs {
                     .is_some_and(|(died_at, kept)| is_over(died_at, kept))
         };
         let done = self.done.extract_if(.., is_old_done).take(MAX_PRUNED).count();
-        done.max(self.rows.extract_if(.., is_old_dead).take(MAX_PRUNED).count())
+        let dead = self.rows.extract_if(.., is_old_dead).take(MAX_PRUNED).count();
+        let keys = self.idempotency_keys.sweep(queue, &self.rows, now);
+        done.max(dead).max(keys)
     }
 
     pub(crate) fn add_activity(&mut self, queue: Name, activity: Activity, now: i64) {

@@ -12,6 +12,7 @@ mod counters;
 mod dispatching;
 mod failing_over;
 mod faults;
+mod idempotency;
 mod inspect;
 mod isolation;
 mod joining;

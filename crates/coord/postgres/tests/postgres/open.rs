@@ -152,6 +152,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
         "dead_jobs".to_owned(),
         "done_jobs".to_owned(),
         "history".to_owned(),
+        "idempotency_keys".to_owned(),
         "job_children autovacuum_vacuum_scale_factor=0.01 autovacuum_vacuum_threshold=1000".to_owned(),
         "job_id_marks".to_owned(),
         "job_reports fillfactor=70".to_owned(),

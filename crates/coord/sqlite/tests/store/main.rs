@@ -7,6 +7,7 @@
 
 mod costs;
 mod counters;
+mod idempotency;
 mod joined;
 mod plain_sql;
 mod processes;

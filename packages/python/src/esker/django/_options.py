@@ -11,6 +11,8 @@ T = TypeVar("T")
 class Options(JobOptions, total=False):
     timeout: Duration
     retry_on: tuple[type[BaseException], ...]
+    idempotency_key_from: Callable[..., str | None]
+    """Gets the arguments of `enqueue`, and returns the job's idempotency key, or `None` for no key."""
 
 
 def options(**given: Unpack[Options]) -> Callable[[T], T]:
@@ -20,7 +22,13 @@ def options(**given: Unpack[Options]) -> Callable[[T], T]:
     """
     if "priority" in given:
         raise TypeError("pass `priority` to Django's `@task`")
+
+    key_from = given.pop("idempotency_key_from", None)
     valid = checked(given, Options)
+    if key_from is not None:
+        if not callable(key_from):
+            raise TypeError(f"the option idempotency_key_from must be a function, not {key_from!r}")
+        valid["idempotency_key_from"] = key_from
 
     def decorate(task: T) -> T:
         function: Any = getattr(task, "func", task)

@@ -71,9 +71,12 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         self.validate_task(task)
         result = new_result(task, "pending", args, kwargs, 0, timezone.now())
         payload = _payload(task, result.args, result.kwargs)
+        options = self._job_options(task)
+        if key_from := options_of(task).get("idempotency_key_from"):
+            options |= checked({"idempotency_key": key_from(*args, **kwargs)}, JobOptions)
         # A test may have stopped the clock of the app. Each run has its own context, and so its own backends.
         app = run.app if (run := current.get(None)) else self._app
-        operation = _sql.enqueue(task.queue_name, payload, traced(self._job_options(task)), app._now if app else None)
+        operation = _sql.enqueue(task.queue_name, payload, traced(options), app._now if app else None)
         object.__setattr__(result, "id", str(_sql.run(connections[self.database], operation, "esker")))
         object.__setattr__(result, "backend", self.alias)
         part_for(task, "signals").task_enqueued.send(type(self), task_result=result)

@@ -91,6 +91,7 @@ fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> 
                 .map(|parent| format!("job {} in {}, step {}", parent.id, parent.queue, parent.step)),
         ),
         ("unique key", facts.unique_key.clone()),
+        ("idempotency", options.idempotency_key),
         (
             "serial key",
             facts.serial_key.clone().zip(facts.serial_limit).map(limited),
@@ -212,6 +213,7 @@ pub(super) fn details_to_json(details: &JobDetails) -> Value {
         ("state", json!(state_of(details))),
         ("done_at", json!(facts.done_at)),
         ("unique_key", json!(facts.unique_key)),
+        ("idempotency_key", json!(options.idempotency_key)),
         ("serial_key", json!(facts.serial_key)),
         (
             "serial_limit",

@@ -1,0 +1,82 @@
+//! Idempotency keys (CJ-32). The module of this name in `esker-coord-api` explains their fields.
+
+use std::collections::BTreeMap;
+
+use esker_coord_api::{
+    Name,
+    internal::{FullJob, MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S},
+};
+
+use super::Row;
+
+/// The keys of all queues.
+#[derive(Clone, Default)]
+pub(crate) struct IdempotencyKeys(BTreeMap<(Name, String), StoredKey>);
+
+#[derive(Clone)]
+struct StoredKey {
+    job_id: i64,
+    ttl_s: i64,
+    has_ended: bool,
+    due_at: i64,
+}
+
+impl StoredKey {
+    fn new(job_id: i64, ttl_s: i64, has_ended: bool, now: i64) -> Self {
+        let shortest = if has_ended { 0 } else { MIN_KEY_CHECK_INTERVAL_S };
+        Self {
+            job_id,
+            ttl_s,
+            has_ended,
+            due_at: now.saturating_add(ttl_s.max(shortest)),
+        }
+    }
+}
+
+impl IdempotencyKeys {
+    /// The id of the job that a new job repeats.
+    pub(crate) fn first_job(&self, queue: &Name, job: &FullJob, now: i64) -> Option<i64> {
+        let key = job.extras.idempotency_key.clone()?;
+        let stored = self.0.get(&(queue.clone(), key))?;
+        (!stored.has_ended || stored.due_at > now).then_some(stored.job_id)
+    }
+
+    /// Stores the key of a new job, if it has one.
+    pub(super) fn remember(&mut self, row: &Row) {
+        if let Some((key, ttl_s)) = row.extras.idempotency() {
+            let stored = StoredKey::new(row.job.id, ttl_s, false, row.job.created_at);
+            self.0.insert((row.job.queue.clone(), key.to_owned()), stored);
+        }
+    }
+
+    /// Starts the time for which the key of a done job is remembered.
+    pub(super) fn end(&mut self, row: &Row, now: i64) {
+        if let Some((key, ttl_s)) = row.extras.idempotency()
+            && let Some(stored) = self.0.get_mut(&(row.job.queue.clone(), key.to_owned()))
+            && stored.job_id == row.job.id
+        {
+            *stored = StoredKey::new(row.job.id, ttl_s, true, now);
+        }
+    }
+
+    /// Deletes or checks a slice of the keys that are due, and returns their number.
+    pub(super) fn sweep(&mut self, queue: &Name, jobs: &BTreeMap<i64, Row>, now: i64) -> usize {
+        let due = self
+            .0
+            .extract_if(.., |key, stored| key.0 == *queue && stored.due_at <= now);
+        let due: Vec<_> = due.take(MAX_PRUNED).collect();
+        let swept = due.len();
+
+        for (key, stored) in due.into_iter().filter(|(_, stored)| !stored.has_ended) {
+            let has_ended = !jobs.contains_key(&stored.job_id);
+            self.0
+                .insert(key, StoredKey::new(stored.job_id, stored.ttl_s, has_ended, now));
+        }
+        swept
+    }
+
+    /// Deletes all keys of a queue.
+    pub(crate) fn forget(&mut self, queue: &Name) {
+        self.0.retain(|key, _| key.0 != *queue);
+    }
+}

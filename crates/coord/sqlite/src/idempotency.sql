@@ -1,0 +1,60 @@
+
+-- Idempotency keys (CJ-32), a part of version 15. What plain.sql says of its views holds here too.
+
+CREATE TABLE esker_idempotency_keys (
+    queue_id INTEGER NOT NULL,
+    idempotency_key TEXT NOT NULL,
+    job_id INTEGER NOT NULL,
+    -- How long the key outlives its job.
+    ttl_s INTEGER NOT NULL,
+    has_ended INTEGER NOT NULL,
+    -- When the key expires if its job has ended, and otherwise when a worker checks that the job exists.
+    due_at INTEGER NOT NULL
+) STRICT;
+CREATE UNIQUE INDEX esker_idempotency_keys_key ON esker_idempotency_keys (queue_id, idempotency_key);
+CREATE INDEX esker_idempotency_keys_due ON esker_idempotency_keys (queue_id, due_at);
+CREATE INDEX esker_idempotency_keys_job ON esker_idempotency_keys (job_id) WHERE NOT has_ended;
+
+-- Stores a job with a key, unless it is a repeat. The view's other trigger checks and stores the job itself.
+CREATE TRIGGER esker_enqueue_job_once INSTEAD OF INSERT ON esker_enqueue_job
+WHEN NEW.idempotency_key IS NOT NULL
+BEGIN
+    INSERT INTO esker_check_name VALUES (NEW.idempotency_key, true);
+    SELECT RAISE(ABORT, 'a job cannot have both an idempotency key and a unique key')
+        WHERE NEW.unique_key IS NOT NULL;
+
+    UPDATE esker_job_ids SET standing_id = (SELECT job_id FROM esker_idempotency_keys
+        WHERE queue_id = (SELECT id FROM esker_queues WHERE name = NEW.queue)
+            AND idempotency_key = NEW.idempotency_key
+            AND (NOT has_ended OR due_at > ifnull(NEW.created_at, CAST(strftime('%s', 'now') AS INTEGER))));
+    INSERT INTO esker_enqueue_job
+        SELECT NEW.queue, NEW.payload, NEW.priority, NEW.delay, NEW.run_at, NEW.expires_after,
+            NEW.max_attempts, NEW.visibility_timeout_s, NEW.backoff_base_s, NEW.dead_letter_retention_s,
+            NEW.created_at, NULL, NEW.on_repeat, NEW.serial_key, NEW.serial_limit, NEW.trace_context,
+            NEW.tenant, NEW.tenant_limit, NEW.attempts_per_step, NEW.options, NULL, NEW.idempotency_ttl_s
+        FROM esker_job_ids WHERE standing_id IS NULL;
+
+    INSERT INTO esker_idempotency_keys
+        SELECT queue_id, NEW.idempotency_key, id, ttl_s, false, CAST(created_at + max(ttl_s, 3600) AS INTEGER)
+        FROM esker_jobs, (SELECT ifnull((NEW.idempotency_ttl_s | 0)
+            + (NEW.idempotency_ttl_s > NEW.idempotency_ttl_s | 0), 86400) | 0 AS ttl_s)
+        WHERE id = (SELECT last_id FROM esker_job_ids WHERE standing_id IS NULL)
+        ON CONFLICT DO UPDATE
+            SET job_id = excluded.job_id, ttl_s = excluded.ttl_s, has_ended = false, due_at = excluded.due_at;
+
+    -- The options of a joined transaction have the key already.
+    UPDATE esker_jobs SET options = ifnull(rtrim(options, '}') || ',', '{')
+            || '"idempotency_key":"' || replace(replace(NEW.idempotency_key, '\', '\\'), '"', '\"')
+            || '","idempotency_ttl_s":'
+            || (SELECT ttl_s FROM esker_idempotency_keys WHERE job_id = id AND NOT has_ended) || '}'
+        WHERE NEW.options IS NULL AND id = (SELECT last_id FROM esker_job_ids WHERE standing_id IS NULL);
+END;
+
+-- If the claim is not valid, the view's other trigger aborts the whole statement.
+CREATE TRIGGER esker_ack_job_end_key INSTEAD OF INSERT ON esker_ack_job
+WHEN EXISTS (SELECT 1 FROM esker_idempotency_keys WHERE job_id = NEW.id AND NOT has_ended)
+BEGIN
+    UPDATE esker_idempotency_keys
+        SET has_ended = true, due_at = CAST(ifnull(NEW.acked_at, strftime('%s', 'now')) + ttl_s AS INTEGER)
+        WHERE job_id = NEW.id AND NOT has_ended;
+END;

@@ -1,0 +1,67 @@
+//! Idempotency keys in the views, and what they cost other jobs (CJ-33 to CJ-35).
+
+use esker_coord_api::{Clock, NewJob};
+use esker_coord_sqlite::{Join, Settings, rusqlite::Connection};
+use esker_coord_suite::idempotency::cost::run_jobs_without_the_table;
+use tokio::task::block_in_place;
+
+use crate::support::Fixture;
+
+fn connect(fixture: &Fixture) -> Connection {
+    Connection::open(fixture.folder.path().join("coord.db")).unwrap()
+}
+
+#[tokio::test]
+async fn cj_33_the_views_remember_a_key_for_its_time() {
+    let fixture = Fixture::with(Settings {
+        clock: Clock::manual(100),
+        ..Settings::default()
+    });
+    let conn = connect(&fixture);
+    let enqueue_at = |now: i64| {
+        let insert = "INSERT INTO esker_enqueue_job (queue, payload, idempotency_key, idempotency_ttl_s, \
+            created_at) VALUES ('jobs', 'x', 'key', 9.5, ?1)";
+        conn.execute(insert, [now]).unwrap();
+        fixture.ask("SELECT id FROM esker_newest_job")
+    };
+    assert_eq!(enqueue_at(100), 1);
+
+    let claimed = fixture.queue().claim_one("w").await.unwrap().unwrap();
+    let ack = "INSERT INTO esker_ack_job VALUES (1, ?1, 200)";
+    assert!(conn.execute(ack, [0]).is_err());
+    assert_eq!(enqueue_at(1_000_000), 1);
+
+    conn.execute(ack, [claimed.token()]).unwrap();
+    assert_eq!([209, 210, 1_000_000].map(enqueue_at), [1, 2, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cj_34_a_joined_batch_gets_the_ids_of_the_first_jobs() {
+    let fixture = Fixture::new();
+    let queue = fixture.queue();
+    let plain = || NewJob::new("x");
+    let keyed = || plain().idempotency_key("key");
+
+    let ids = block_in_place(|| {
+        let mut conn = connect(&fixture);
+        let transaction = conn.transaction().unwrap();
+        let ids = fixture.store.join(&transaction, async |effects| {
+            queue
+                .enqueue_batch_in(effects, [plain(), keyed(), plain(), keyed(), plain()])
+                .await
+        });
+        transaction.commit().unwrap();
+        ids.unwrap()
+    });
+    assert_eq!(ids, [1, 2, 3, 2, 4]);
+    assert_eq!(queue.enqueue(keyed()).await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn cj_35_jobs_without_a_key_run_no_statement_on_keys() {
+    let fixture = Fixture::new();
+    connect(&fixture)
+        .execute_batch("DROP TABLE esker_idempotency_keys")
+        .unwrap();
+    run_jobs_without_the_table(&fixture.queue()).await;
+}
