@@ -5,10 +5,12 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 from environments import SAMPLES, install
+from returns import Returns
 from services import Load, Release, query
 
 TASKS = 20
 MAX_BACKLOG = 8 * TASKS
+ORDER_EFFECTS = "(SELECT * FROM effects WHERE task NOT LIKE 'return.%') effects"
 APPS = [(file.parent, age) for file in sorted(SAMPLES.glob("*/*/sample.json")) for age in ("oldest", "newest")]
 
 
@@ -25,7 +27,7 @@ def url(sample, postgres):
 
 
 def missing_effects(url):
-    done = "SELECT count(DISTINCT (order_id, task)) FROM effects"
+    done = f"SELECT count(DISTINCT (order_id, task)) FROM {ORDER_EFFECTS}"
     return query(url, f"SELECT {TASKS} * count(*) - ({done}) FROM orders")[0][0]
 
 
@@ -52,12 +54,16 @@ def test_work_07_effects_happen_once_through_a_deploy_and_a_database_restart(sam
         old = start("1")
         load = stack.enter_context(closing(Load(old, lambda: is_saturated(url))))
         old.run_until(lambda: query(url, "SELECT FROM effects LIMIT 1"))
+        returns = Returns(url)
+        returns.begin_before_deploy(old)
 
         sample.run("migrate", url)
         new = load.release = start("2")
         load.wait_for_orders(2)
+        returns.run_side_by_side(new)
         old.stop()
-        new.run_until(lambda: query(url, "SELECT FROM effects WHERE release = '2' LIMIT 1"))
+        returns.finish_after_deploy(new)
+        new.run_until(lambda: query(url, f"SELECT FROM {ORDER_EFFECTS} WHERE release = '2' LIMIT 1"))
         load.wait_for_orders(3)
         assert load.failed == []
 
@@ -79,6 +85,6 @@ def test_work_07_effects_happen_once_through_a_deploy_and_a_database_restart(sam
     orders = {order for (order,) in query(url, "SELECT id FROM orders")}
     assert load.rolled_back
     assert orders - set(load.failed) == set(load.accepted)
-    effects = query(url, "SELECT order_id, count(*), count(DISTINCT task) FROM effects GROUP BY 1 ORDER BY 1")
+    effects = query(url, f"SELECT order_id, count(*), count(DISTINCT task) FROM {ORDER_EFFECTS} GROUP BY 1 ORDER BY 1")
     assert effects == [(order, TASKS, TASKS) for order in sorted(orders)]
     print(f"{len(orders) * TASKS} effects happened once")

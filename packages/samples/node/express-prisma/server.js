@@ -2,6 +2,7 @@
 const { once } = require('node:events');
 const express = require('express');
 const { app, prisma } = require('./database');
+const { takeBack } = require('./returns');
 const { placeOrder } = require('./tasks');
 
 class Declined extends Error {}
@@ -19,6 +20,10 @@ web.post('/orders/:id', async (request, response) => {
     if (!(error instanceof Declined)) throw error;
     response.sendStatus(409);
   }
+});
+web.post('/returns/:id', async (request, response) => {
+  await takeBack.enqueue(Number(request.params.id));
+  response.sendStatus(201);
 });
 
 async function main() {

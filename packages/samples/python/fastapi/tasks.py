@@ -8,6 +8,7 @@ from typing import Any
 from uuid import UUID
 
 import esker
+import returns  # noqa: F401 - the worker needs its tasks
 from database import Effect, app, sessions
 from pydantic import BaseModel
 from sqlalchemy.ext.asyncio import AsyncSession

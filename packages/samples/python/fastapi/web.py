@@ -6,6 +6,7 @@ from uuid import uuid4
 import uvicorn
 from database import Order, request_session
 from fastapi import FastAPI, HTTPException
+from returns import take_back
 from tasks import Payment, checkout
 
 api = FastAPI()
@@ -28,6 +29,11 @@ async def place_order(order: int, rollback: bool = False) -> int:
     finally:
         await request_session.remove()
     return job.id
+
+
+@api.post("/returns/{order}", status_code=201)
+async def return_order(order: int) -> int:
+    return (await take_back.aenqueue(order)).id
 
 
 if __name__ == "__main__":

@@ -1,14 +1,19 @@
 import { createServer } from 'node:http';
 import { TransactionRollbackError } from 'drizzle-orm';
 import { db } from './database.js';
+import { takeBack } from './returns.js';
 import { placeOrder } from './tasks.js';
 import { inSpan } from './tracing.js';
 
 async function respond({ pathname, searchParams }: URL): Promise<number> {
   if (pathname === '/health') return 200;
-  const id = /^\/orders\/(\d+)$/.exec(pathname)?.[1];
+  const [, resource, id] = /^\/(orders|returns)\/(\d+)$/.exec(pathname) ?? [];
   if (id === undefined) return 404;
   try {
+    if (resource === 'returns') {
+      await takeBack.enqueue(Number(id));
+      return 201;
+    }
     await db.transaction(async (tx) => {
       await placeOrder(tx, Number(id));
       if (searchParams.has('rollback')) tx.rollback();

@@ -15,7 +15,7 @@ DATABASES = {
 TASKS = {
     "default": {
         "BACKEND": "esker.django.backend.Backend",
-        "QUEUES": ["default", "mails"],
+        "QUEUES": ["default", "mails", "returns"],
         "OPTIONS": {
             "max_attempts": 20,
             "backoff_base_s": 1,

@@ -3,6 +3,7 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import path
 
 from shop.models import Order
+from shop.returns import take_back
 from shop.tasks import FIRST_TASKS
 
 
@@ -17,4 +18,13 @@ def place_order(request: HttpRequest, order: int) -> HttpResponse:
     return HttpResponse(status=201)
 
 
-urlpatterns = [path("health", lambda request: HttpResponse()), path("orders/<int:order>", place_order)]
+def return_order(request: HttpRequest, order: int) -> HttpResponse:
+    take_back.enqueue(order)
+    return HttpResponse(status=201)
+
+
+urlpatterns = [
+    path("health", lambda request: HttpResponse()),
+    path("orders/<int:order>", place_order),
+    path("returns/<int:order>", return_order),
+]
