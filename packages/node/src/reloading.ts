@@ -2,8 +2,11 @@
 import type { Helper } from './channel.js';
 import type { Worker } from './worker.js';
 
+/** The standalone server does not set NEXT_RUNTIME, which only bundled code then sees. */
+const IS_NEXT_STANDALONE = Boolean(process.env.__NEXT_PRIVATE_STANDALONE_CONFIG);
+
 /** Even in production, Next.js evaluates a module once for its pages and once for its route handlers. */
-export const IS_NEXT = process.env.NEXT_RUNTIME === 'nodejs';
+export const IS_NEXT = process.env.NEXT_RUNTIME === 'nodejs' || IS_NEXT_STANDALONE;
 export const IS_NEXT_DEV = IS_NEXT && process.env.NODE_ENV === 'development';
 
 interface StartedWorker {

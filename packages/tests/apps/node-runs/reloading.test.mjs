@@ -6,10 +6,11 @@ import { KEPT, gate, require, url } from './support.mjs';
 
 const NEXT_DEV = { NEXT_RUNTIME: 'nodejs', NODE_ENV: 'development' };
 const NEXT_START = { NEXT_RUNTIME: 'nodejs', NODE_ENV: 'production' };
-const PLAIN = { NEXT_RUNTIME: '', NODE_ENV: 'development' };
+const STANDALONE = { __NEXT_PRIVATE_STANDALONE_CONFIG: '{}', NODE_ENV: 'production' };
+const PLAIN = { NEXT_RUNTIME: '', __NEXT_PRIVATE_STANDALONE_CONFIG: '', NODE_ENV: 'development' };
 
 function loadCopy(variables) {
-  Object.assign(process.env, variables);
+  Object.assign(process.env, PLAIN, variables);
   for (const file of Object.keys(require.cache)) delete require.cache[file];
   return require('./dist/index.js');
 }
@@ -24,6 +25,7 @@ function newApp(context, variables, options) {
 for (const [name, variables, hotReload, processes, replacesTasks] of [
   ['next dev', NEXT_DEV, undefined, 1, true],
   ['next start', NEXT_START, undefined, 2, true],
+  ['standalone output', STANDALONE, undefined, 2, true],
   ['plain Node', PLAIN, undefined, 2, false],
   ['hotReload', PLAIN, true, 1, true],
   ['next dev without hotReload', NEXT_DEV, false, 2, false],
