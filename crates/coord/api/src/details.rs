@@ -63,7 +63,27 @@ pub struct JobScan {
     pub is_cut: bool,
 }
 
+/// A [`JobScan`] with the number of its jobs instead of their ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JobCount {
+    /// The number of jobs.
+    pub jobs: u64,
+    /// The age of the oldest job, if this is the list of ready ones.
+    pub oldest_ready_s: Option<i64>,
+    /// True if the list may be longer.
+    pub is_cut: bool,
+}
+
 impl JobScan {
+    /// Counts the jobs.
+    pub fn count(&self) -> JobCount {
+        JobCount {
+            jobs: self.ids.len() as u64,
+            oldest_ready_s: self.oldest_ready_s,
+            is_cut: self.is_cut,
+        }
+    }
+
     /// Takes the jobs of a list from the entries that were read, each an id and a start. Those of ready and scheduled jobs may be mixed.
     pub fn of(list: JobList, entries: impl IntoIterator<Item = (i64, i64)>, now: i64) -> Self {
         let mut scan = Self::default();

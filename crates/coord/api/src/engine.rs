@@ -8,14 +8,15 @@ use crate::{
     ReadFrom, Result, SettingsChange, Step, StepCall, StepReply, StreamEvent, WakeReceiver,
     claim_end::{ClaimEnd, Crash},
     details::{
-        ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,
-        MAX_SCANNED,
+        ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList,
+        JobScan, MAX_SCANNED,
     },
     exchange::{Exchange, ExchangeReply, QueuePoll},
     extras::{FullJob, JobExtras},
     old_snapshot::HeldSnapshot,
     owners::{Owners, SettingsEdit},
     repair::StepReset,
+    slices::engine::SliceEngine,
 };
 
 /// The answer of an engine that was written before an operation existed.
@@ -331,6 +332,12 @@ pub trait Engine: Any + Send + Sync {
         lacking("redrive from a step")
     }
 
+    /// The calls for bulk operations in slices (CX-16). Without them, such an operation is one atomic call.
+    #[doc(hidden)]
+    fn slices(&self) -> Option<&dyn SliceEngine> {
+        None
+    }
+
     /// Moves the start of a pending job from the future to now, and so the deadlines of the sleeps that it is in (CI-05).
     #[doc(hidden)]
     fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
@@ -485,6 +492,21 @@ pub trait Engine: Any + Send + Sync {
                 jobs.iter().map(|job| (job.id, job.run_at)),
                 Clock::system().now(),
             ))
+        })
+    }
+
+    /// Counts what [`scan_jobs`](Self::scan_jobs) finds: for each queue in turn, in each list of
+    /// [`JobList::ALL`] (CI-19).
+    #[doc(hidden)]
+    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
+        Box::pin(async move {
+            let mut counts = Vec::new();
+            for queue in queues {
+                for list in JobList::ALL {
+                    counts.push(self.scan_jobs(queue.clone(), list).await?.count());
+                }
+            }
+            Ok(counts)
         })
     }
 

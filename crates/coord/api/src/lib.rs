@@ -20,6 +20,7 @@
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
 //! - `steps.rs`: the engines' side of steps. `work/steps.rs`: the handlers' side, and `work/sequencer.rs`: their order.
 //! - `extras.rs`: the options that share one column. `details.rs` and `repair.rs`: what operators see and do.
+//! - `slices.rs`: redrives, purges, sweeps and trims that let other writers in.
 //! - `scheduler.rs` runs schedules. `spec.rs` and `cron.rs` compute their due times.
 //! - `declarations.rs`: the settings and schedules in an app's code. `owners.rs`: which apps have declared them.
 //! - `rewind.rs`: what a clock that is set back leaves behind. `tables.rs`: the rows that a copy moves between engines.
@@ -67,6 +68,7 @@ mod scheduler;
 mod serialize;
 mod settings;
 mod signals;
+mod slices;
 mod spec;
 mod step_attempts;
 mod steps;
@@ -118,6 +120,7 @@ pub use queue::{DeadPage, JobHandle, Queue};
 pub use schedule::{CheckedSchedule, MAX_FIRED, Schedule};
 pub use scheduler::SchedulerOptions;
 pub use settings::{Controls, Gate, MAX_TURNS_PER_CLAIM, QueueSettings, Rate, SettingsChange};
+pub use slices::BulkOperation;
 pub use spec::{CatchUp, MAX_REPLAYED, Spec};
 use steps::Timer;
 pub use steps::{Child, Joined, MAX_STEP_BYTES, Step, StepAction, StepCall, StepReply};
@@ -141,8 +144,8 @@ pub mod internal {
         counters::{LaggingCounter, check_counters},
         declarations::{Declarations, QueueDeclaration, Undeclared, override_warnings},
         details::{
-            ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,
-            MAX_FOUND, MAX_SCANNED, Parent, Reason, engine_of, queue_reasons,
+            ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList,
+            JobScan, MAX_FOUND, MAX_SCANNED, Parent, Reason, engine_of, queue_reasons,
         },
         exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
         extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
@@ -155,6 +158,7 @@ pub mod internal {
         rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
         scheduler::fire_due_schedules,
         signals::numbered,
+        slices::engine::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine},
         step_attempts::{AttemptFailure, ErrorRecord, StepHistory, redrive_note},
         steps::Timer,
         tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},

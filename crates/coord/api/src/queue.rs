@@ -145,6 +145,8 @@ impl Queue {
     /// number of jobs marked as dead (CQ-06).
     ///
     /// The store never sweeps automatically. A claim only marks the expired jobs that it encounters.
+    ///
+    /// This is one transaction. For many jobs, use [`sweep_in_slices`](Self::sweep_in_slices).
     pub async fn sweep_expired(&self) -> Result<u64> {
         self.engine.sweep_expired(self.name.clone()).await
     }
@@ -187,11 +189,15 @@ impl Queue {
     }
 
     /// [Redrives](Self::redrive) all dead jobs and returns how many are pending again (CI-02).
+    ///
+    /// This is one transaction. For many jobs, use [`redrive_in_slices`](Self::redrive_in_slices).
     pub async fn redrive_all(&self) -> Result<u64> {
         self.engine.redrive_all(self.name.clone()).await
     }
 
     /// Deletes all dead jobs and returns how many there were (CI-02).
+    ///
+    /// This is one transaction. For many jobs, use [`purge_in_slices`](Self::purge_in_slices).
     pub async fn purge_dead(&self) -> Result<u64> {
         self.engine.purge_dead(self.name.clone()).await
     }

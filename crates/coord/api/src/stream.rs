@@ -117,8 +117,8 @@ pub enum ReadFrom {
 /// A handle to a stream. Cloning is cheap.
 #[derive(Clone)]
 pub struct Stream {
-    engine: Arc<dyn Engine>,
-    name: Name,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) name: Name,
 }
 
 impl Stream {
@@ -206,6 +206,8 @@ impl Stream {
 
     /// Deletes the events up to and including `horizon`, and returns how many were deleted (CS-08). Later events
     /// and all saved offsets are unaffected. A subscription that had not read them yet [reports](EventReceiver::missed) that.
+    ///
+    /// This is one transaction. For many events, use [`trim_in_slices`](Self::trim_in_slices).
     pub async fn trim_to(&self, horizon: i64) -> Result<u64> {
         self.engine.trim_to(self.name.clone(), horizon).await
     }

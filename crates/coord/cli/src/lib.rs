@@ -14,6 +14,7 @@ macro_rules! eprintln {
     }};
 }
 
+mod bulk;
 pub mod commands;
 pub mod context;
 pub mod exit;

@@ -5,9 +5,16 @@
 #[cfg(feature = "postgres")]
 mod hosted;
 
-use std::{process::Command, time::Duration};
+use std::{
+    io::{BufRead as _, BufReader},
+    process::{Command, Stdio},
+    time::Duration,
+};
 
-use esker_coord::{JobError, StepOptions, Task, Worker, WorkflowContext};
+use esker_coord::{JobError, StepOptions, Store, Task, Worker, WorkflowContext};
+use esker_dashboard::internal as dashboard;
+use esker_db_sqlite::rusqlite::Connection;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::{TempDir, tempdir};
@@ -239,4 +246,136 @@ async fn ci_16_show_and_redrive_warn_of_later_steps() {
         assert_eq!(found.count(), warnings, "{line}: {output}");
     }
     assert_eq!(ok("queue dead orders --json").trim(), "[]");
+}
+
+/// A folder whose `esker.db` has 1,001 dead jobs in the queue `q`, and a connection to that file.
+async fn with_many_dead_jobs() -> (TempDir, Connection) {
+    let folder = tempdir().unwrap();
+    let path = folder.path().join("esker.db");
+    let store = esker_coord::open(path.to_str().unwrap()).await.unwrap();
+    let queue = store.inspected_queue("q").unwrap();
+    queue.enqueue_batch(vec!["x"; 1001]).await.unwrap();
+    store.close().await;
+
+    let conn = Connection::open(path).unwrap();
+    conn.execute_batch("UPDATE esker_jobs SET expires_at = 1")
+        .unwrap();
+    assert_eq!(
+        run(&folder, None, &["queue", "sweep", "q"]),
+        (0, "moved 1001\n".to_owned())
+    );
+    (folder, conn)
+}
+
+#[tokio::test]
+async fn ci_18_a_failed_purge_says_how_far_it_came() {
+    let (folder, conn) = with_many_dead_jobs().await;
+    let refuse = "CREATE TRIGGER refuse AFTER DELETE ON esker_dead_jobs WHEN OLD.id = 600 \
+        BEGIN SELECT RAISE(ABORT, 'refused'); END";
+    conn.execute_batch(refuse).unwrap();
+    let (code, output) = run(&folder, None, &["queue", "purge", "q"]);
+    assert!(
+        code == 1 && output.contains("500 deleted so far, 501 left"),
+        "{output}"
+    );
+
+    conn.execute_batch("DROP TRIGGER refuse").unwrap();
+    assert_eq!(
+        run(&folder, None, &["queue", "purge", "q"]),
+        (0, "deleted 501\n".to_owned())
+    );
+}
+
+#[tokio::test]
+async fn ci_18_an_interrupted_redrive_prints_its_exact_count() {
+    let (folder, conn) = with_many_dead_jobs().await;
+    conn.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let mut child = Command::new(env!("CARGO_BIN_EXE_esker-jobs"))
+        .current_dir(&folder)
+        .args(["queue", "redrive", "q", "--all", "--json", "--store", "esker.db"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    let mut wait_for = |text: &str| assert!(lines.any(|line| line.unwrap().contains(text)), "{text}");
+
+    // The signal arrives before the first slice, or while that waits for the write lock.
+    wait_for("dead jobs were checked");
+    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+    wait_for("stopping");
+    conn.execute_batch("COMMIT").unwrap();
+    wait_for("run the command again");
+
+    let output = child.wait_with_output().unwrap();
+    let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let pending: i64 = conn
+        .query_one("SELECT count(*) FROM esker_jobs", [], |row| row.get(0))
+        .unwrap();
+    assert_eq!(output.status.code(), Some(130));
+    assert!(printed["redriven"] == pending && pending <= 250, "{printed}");
+}
+
+/// The fewest statements or reads that the overview and the metrics take. Background work can only add some.
+async fn cost_of_overview(store: &Store, counter: &str) -> u64 {
+    let read_counter = || {
+        let counters = esker_coord_api::internal::engine(store).counters();
+        counters.iter().find(|(name, _)| *name == counter).unwrap().1
+    };
+    let mut fewest = u64::MAX;
+    for _ in 0..3 {
+        let before = read_counter();
+        dashboard::show(store, "").await.unwrap();
+        assert!(
+            dashboard::Metrics::new(store.clone())
+                .respond()
+                .await
+                .status()
+                .is_success()
+        );
+        fewest = fewest.min(read_counter() - before);
+    }
+    fewest
+}
+
+async fn overview_has_a_fixed_cost(url: &str, counter: &str) {
+    let store = esker_coord::open(url).await.unwrap();
+    let queue = store.inspected_queue("first").unwrap();
+    queue.enqueue("x").await.unwrap();
+    let with_one = cost_of_overview(&store, counter).await;
+
+    for number in 0..30 {
+        store
+            .inspected_queue(&number.to_string())
+            .unwrap()
+            .enqueue("x")
+            .await
+            .unwrap();
+    }
+    let with_many = cost_of_overview(&store, counter).await;
+    assert!(
+        (1..with_one + 30).contains(&with_many),
+        "{with_one}, then {with_many}"
+    );
+
+    for (added, shown) in [(9999, ">10,000<"), (1, ">10,000+<")] {
+        queue.enqueue_batch(vec!["x"; added]).await.unwrap();
+        let page = dashboard::show(&store, "").await.unwrap();
+        assert!(page.body.into_string().contains(shown), "{shown}");
+    }
+    store.close().await;
+}
+
+#[tokio::test]
+async fn ci_19_the_overview_takes_no_read_for_each_queue() {
+    let folder = tempdir().unwrap();
+    overview_has_a_fixed_cost(folder.path().join("esker.db").to_str().unwrap(), "reads").await;
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn ci_19_the_overview_sends_no_statement_for_each_queue() {
+    let database = esker_testing::postgres::Database::new();
+    overview_has_a_fixed_cost(&database.url(), "statements").await;
 }

@@ -9,6 +9,7 @@ use axum::{
 use esker_coord_api::{Queue, Store};
 
 use crate::{
+    bulk::{self, BulkAnswer},
     page::{Problem, Query, link},
     retry, settings,
 };
@@ -55,10 +56,15 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
         ("resume", None) => store.inspected_queue(name)?.resume().await?,
         ("pause_schedule", None) => unless(store.pause_schedule(name).await?, "The schedule was removed.")?,
         ("resume_schedule", None) => unless(store.resume_schedule(name).await?, "The schedule was removed.")?,
-        ("retry" | "retry_or_ask", None) => unless(
-            store.inspected_queue(name)?.redrive_all().await? > 0,
-            "No job is dead, or others have their unique keys.",
-        )?,
+        ("retry" | "retry_or_ask", None) => {
+            let operation = store.inspected_queue(name)?.redrive_in_slices().await?;
+            match bulk::start(name, "retried", operation).await? {
+                BulkAnswer::Running { progress_link } => return Ok(progress_link),
+                BulkAnswer::Finished { changed } => {
+                    unless(changed > 0, "No job is dead, or others have their unique keys.")?;
+                }
+            }
+        }
         ("retry" | "retry_or_ask", Some(job)) => unless(
             store.inspected_queue(name)?.redrive(job).await?,
             "The job is not dead, or another has its unique key.",
@@ -95,7 +101,12 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
                 .configure(settings::read(&form)?)
                 .await?,
         ),
-        ("delete", None) => drop(store.inspected_queue(name)?.purge_dead().await?),
+        ("delete", None) => {
+            let operation = store.inspected_queue(name)?.purge_in_slices().await?;
+            if let BulkAnswer::Running { progress_link } = bulk::start(name, "deleted", operation).await? {
+                return Ok(progress_link);
+            }
+        }
         _ => return Err(Problem::bad(format!("There is no action {action:?}."))),
     }
     // A cancelled job has no page any more.

@@ -86,7 +86,7 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
             return retry::ask_about_all(queue).await;
         }
         let (engine, of) = engine_of(queue);
-        let dead = count(&engine.scan_jobs(of, JobList::In(Phase::Dead)).await?);
+        let dead = count(engine.scan_jobs(of, JobList::In(Phase::Dead)).await?.count());
         let what = html! { p { "Dead jobs in " (queue_name(name)) ": " b { (dead) } } };
         return Ok(question(
             "Delete all dead jobs?",

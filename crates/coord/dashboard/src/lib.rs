@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 
 mod actions;
+mod bulk;
 mod chart;
 mod django;
 mod job;

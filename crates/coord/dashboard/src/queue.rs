@@ -4,14 +4,14 @@ use axum::http::StatusCode;
 use esker_coord_api::{
     DeadPage, Phase, Queue, QueueSettings, Store,
     internal::{
-        JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Reason, engine, engine_of, live_workers,
-        override_warnings, queue_reasons,
+        JobCount, JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Reason, engine, engine_of,
+        live_workers, override_warnings, queue_reasons,
     },
 };
 use maud::{Markup, html};
 
 use crate::{
-    chart, django,
+    bulk, chart, django,
     job::{job_button, reason},
     page::{
         Problem, Query, SHORT, View, button, duration, excerpt, link, number, queue_name, search_form, table,
@@ -24,7 +24,7 @@ use crate::{
 const PER_PAGE: usize = 50;
 
 /// The start of each of a queue's lists, in the order of [`JobList::ALL`].
-pub(crate) async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, Problem> {
+async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, Problem> {
     let ((engine, name), mut scans) = (engine_of(queue), Vec::new());
     for list in JobList::ALL {
         scans.push((list, engine.scan_jobs(name.clone(), list).await?));
@@ -33,8 +33,8 @@ pub(crate) async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, P
 }
 
 /// The number of jobs in a list, with a plus if there may be more.
-pub(crate) fn count(scan: &JobScan) -> String {
-    number(scan.ids.len() as u64) + if scan.is_cut { "+" } else { "" }
+pub(crate) fn count(count: JobCount) -> String {
+    number(count.jobs) + if count.is_cut { "+" } else { "" }
 }
 
 pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
@@ -113,12 +113,13 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
                 @for (own, label) in [("hour", "Hour"), ("day", "Day")] { a href=(page(*shown, own)) aria-current=[(own == charted).then_some("page")] { (label) } }
             }
         }
-        @if lacks_worker(name, settings, &scans[0].1, &workers) { p.notice.problem { (NO_WORKER) } }
+        @if let Some(id) = query.get("progress") { (bulk::notice(id)) }
+        @if lacks_worker(name, settings, scans[0].1.count(), &workers) { p.notice.problem { (NO_WORKER) } }
         @for warning in override_warnings(&queue).await? { p.notice.warning { "Warning: " (warning) "." } }
         (chart::activity(&engine.activity(of).await?, is_day))
         (settings::form(name, settings))
         nav.bar aria-label="States" {
-            @for (list, scan) in &scans { a href=(page(*list, charted)) aria-current=[(list == shown).then_some("page")] { (count(scan)) " " (list.as_str()) } }
+            @for (list, scan) in &scans { a href=(page(*list, charted)) aria-current=[(list == shown).then_some("page")] { (count(scan.count())) " " (list.as_str()) } }
             @if is_dead && !ids.is_empty() { (button("Retry all", "retry_or_ask", name, None)) a href=(link(name, &[("ask", &"delete")])) { "Delete all…" } }
         }
         (jobs_table(&rows, none))

@@ -2,14 +2,14 @@
 
 use esker_coord_api::{
     Controls, Inspection, Name, Phase, QueueSettings, Store,
-    internal::{Activity, JobList, JobScan, LiveWorker, engine, is_unserved},
+    internal::{Activity, JobCount, JobList, LiveWorker, engine, is_unserved},
 };
 use maud::{Markup, html};
 
 use crate::{
     chart::{SPARKLINE_MINUTES, sparkline, total},
     page::{Problem, duration, link, queue_name, table},
-    queue::{count, pause_button, scan_all},
+    queue::{count, pause_button},
 };
 
 /// A queue is behind once a job has been ready for this long. `doctor` warns at the same age.
@@ -60,10 +60,10 @@ pub(crate) const NO_WORKER: &str = "No known worker serves this queue.";
 pub(crate) fn lacks_worker(
     queue: &str,
     settings: QueueSettings,
-    ready: &JobScan,
+    ready: JobCount,
     workers: &[LiveWorker],
 ) -> bool {
-    !settings.paused && !ready.ids.is_empty() && is_unserved(queue, workers)
+    !settings.paused && ready.jobs > 0 && is_unserved(queue, workers)
 }
 
 pub(crate) async fn queue_table(
@@ -72,19 +72,20 @@ pub(crate) async fn queue_table(
     controls: &Controls,
     workers: &[LiveWorker],
 ) -> Result<Markup, Problem> {
-    let names = found
+    let names: Vec<Name> = found
         .queues
         .iter()
         .map(|queue| Name::trusted(queue.name.as_str()))
         .collect();
+    let counts = engine(store).count_jobs(names.clone()).await?;
     let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
 
     let mut rows = Vec::new();
-    for queue in &found.queues {
+    for (queue, counts) in found.queues.iter().zip(counts.chunks(JobList::ALL.len())) {
         let summary = QueueSummary {
             name: &queue.name,
             settings: controls.of_queue(&queue.name),
-            scans: scan_all(&store.inspected_queue(&queue.name)?).await?,
+            counts: JobList::ALL.into_iter().zip(counts.iter().copied()).collect(),
             activity: activity.remove(&queue.name).unwrap_or_default(),
         };
         let concerns = summary.concerns(workers);
@@ -100,14 +101,14 @@ pub(crate) async fn queue_table(
 struct QueueSummary<'a> {
     name: &'a str,
     settings: QueueSettings,
-    scans: Vec<(JobList, JobScan)>,
+    counts: Vec<(JobList, JobCount)>,
     activity: Vec<(i64, Activity)>,
 }
 
 impl QueueSummary<'_> {
-    fn jobs(&self, phase: Phase) -> &JobScan {
-        let found = self.scans.iter().find(|(list, _)| *list == JobList::In(phase));
-        &found.expect("each list was scanned").1
+    fn jobs(&self, phase: Phase) -> JobCount {
+        let found = self.counts.iter().find(|(list, _)| *list == JobList::In(phase));
+        found.expect("each list was counted").1
     }
 
     fn concerns(&self, workers: &[LiveWorker]) -> Vec<Concern> {
@@ -121,7 +122,7 @@ impl QueueSummary<'_> {
         let checks = [
             (Concern::NoWorker, has_no_worker),
             (Concern::Failing, is_failing),
-            (Concern::DeadJobs, !self.jobs(Phase::Dead).ids.is_empty()),
+            (Concern::DeadJobs, self.jobs(Phase::Dead).jobs > 0),
             (Concern::Behind, is_behind),
             (Concern::Paused, self.settings.paused),
         ];
@@ -145,20 +146,20 @@ impl QueueSummary<'_> {
                     div.small { (other_settings) }
                 }
                 td.queue-chart { (sparkline(&self.activity)) }
-                @for (list, scan) in &self.scans { (self.count_cell(*list, scan)) }
+                @for (list, found) in &self.counts { (self.count_cell(*list, *found)) }
                 td.number.time data-label="oldest" { (oldest_ready.unwrap_or_default()) }
                 td.queue-button { (pause_button(self.name, self.settings)) }
             }
         }
     }
 
-    fn count_cell(&self, list: JobList, scan: &JobScan) -> Markup {
-        let is_zero = scan.ids.is_empty() && !scan.is_cut;
+    fn count_cell(&self, list: JobList, found: JobCount) -> Markup {
+        let is_zero = found.jobs == 0 && !found.is_cut;
         let is_alarming = list == JobList::In(Phase::Dead) && !is_zero;
         html! {
             td.number.zero[is_zero].alarm[is_alarming] data-label=(list.as_str()) {
                 @if list != JobList::Done || self.settings.keep_done_s.is_some() {
-                    a href=(link(self.name, &[("state", &list.as_str())])) { (count(scan)) }
+                    a href=(link(self.name, &[("state", &list.as_str())])) { (count(found)) }
                 }
             }
         }

@@ -263,6 +263,38 @@ async fn ci_04_cancelling_and_deleting_ask_first() {
     assert_eq!(queue.purge_dead().await.unwrap(), 0);
 }
 
+#[tokio::test]
+async fn ci_18_a_long_bulk_action_leads_to_its_progress() {
+    for (action, count, notice) in [
+        ("delete", 2000, None),
+        ("delete", 2001, Some("Finished: 2,001 deleted.")),
+        ("retry", 2001, Some("Finished: 2,001 retried.")),
+    ] {
+        let clock = Clock::manual(1000);
+        let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
+        let queue = store.inspected_queue("q").unwrap();
+        queue
+            .enqueue_batch(vec![NewJob::new("x").expires_after(1); count])
+            .await
+            .unwrap();
+        clock.advance(1);
+        queue.sweep_expired().await.unwrap();
+        let mut browser = Browser {
+            app: Router::new().nest("/jobs", pages(store)),
+            cookie: String::new(),
+        };
+
+        // The memory engine never yields, so the task has ended when the request continues.
+        let form = format!("action={action}&name=q");
+        let (status, next) = browser.send("?queue=q", Some(&form), &[]).await;
+        assert_eq!((status, next.contains("progress=")), (303, notice.is_some()));
+        browser.sees(&next, notice.as_slice()).await;
+        browser
+            .sees("?queue=q&progress=0", &["The progress is unknown", ">0 dead"])
+            .await;
+    }
+}
+
 /// The fields that a browser sends if the form for a queue's settings is saved as it is.
 fn settings_form(page: &str) -> String {
     let (_, form) = page.split_once("Edit limits and retention").expect("the form");

@@ -49,12 +49,15 @@ impl MemoryEngine {
         Self { shared, number, hub }
     }
 
-    fn view<T: Send + 'static>(&self, view: impl FnOnce(&State, i64) -> T) -> BoxFuture<'static, Result<T>> {
+    pub(crate) fn view<T: Send + 'static>(
+        &self,
+        view: impl FnOnce(&State, i64) -> T,
+    ) -> BoxFuture<'static, Result<T>> {
         self.write(|state, now, _| view(state, now))
     }
 
     /// Runs an operation, then wakes the listeners that it names.
-    fn write<T: Send + 'static>(
+    pub(crate) fn write<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut State, i64, &mut Vec<Channel>) -> T,
     ) -> BoxFuture<'static, Result<T>> {
@@ -469,7 +472,7 @@ impl Engine for MemoryEngine {
 
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, now, wakes| {
-            let moved = state.jobs.sweep(&queue, now);
+            let moved = state.jobs.sweep(&queue, now, |_| true);
             if moved > 0 {
                 wakes.extend([channels::taken(&queue), channels::queue(&queue)]);
             }
@@ -530,6 +533,10 @@ impl Engine for MemoryEngine {
 
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
         self.view(|state, _| state.jobs.dead(&queue, page))
+    }
+
+    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
+        Some(self)
     }
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {

@@ -12,7 +12,7 @@ use std::{
 use esker_coord_api::{
     Budget, ChangedTo, Claim, DeadPage, Gate, Job, JobChange, JobPage, JobState, Name, Phase, Repeat,
     clamp_limit, death_reason,
-    internal::{Activity, ClaimEnd, Crash, FullJob, JobExtras, SettingOwners, StepReset},
+    internal::{Activity, ClaimEnd, Crash, FullJob, ItemSize, JobExtras, SettingOwners, StepReset},
     is_claim_expired, last_attempt_error, last_error,
 };
 
@@ -364,14 +364,24 @@ impl Jobs {
         (job.queue == *queue).then_some(job)
     }
 
-    pub(crate) fn sweep(&mut self, queue: &Name, now: i64) -> u64 {
-        let moved = self.move_to_dead(queue, now, true, usize::MAX);
-        self.rows.retain(|_, Row { job, .. }| {
-            let kept_until = job
-                .died_at
-                .zip(job.options.dead_letter_retention_s)
-                .map(|(died_at, retention)| died_at.saturating_add(retention));
-            job.queue != *queue || kept_until.is_none_or(|until| until > now)
+    /// The size of a job with its steps and children (CX-17).
+    pub(crate) fn size(&self, id: i64) -> ItemSize {
+        let results = self.steps.result_sizes(id);
+        let own_bytes = self.rows.get(&id).map_or(0, |Row { job, .. }| {
+            job.payload.as_bytes().len() + job.last_error.as_ref().map_or(0, String::len)
+        });
+        ItemSize {
+            key: id,
+            rows: results.len() as u64,
+            bytes: (own_bytes + results.iter().sum::<usize>()) as u64,
+        }
+    }
+
+    /// Sweeps those jobs of the queue whose id is wanted.
+    pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
+        let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted);
+        self.rows.retain(|id, Row { job, .. }| {
+            !(job.queue == *queue && wanted(*id) && is_past_retention(job, now))
         });
         moved
     }
@@ -568,11 +578,18 @@ impl Jobs {
     }
 
     /// Moves jobs to dead that have a reason for it, at most `limit` for each reason, and returns their number.
-    fn move_to_dead(&mut self, queue: &Name, now: i64, sweep: bool, limit: usize) -> u64 {
+    fn move_to_dead(
+        &mut self,
+        queue: &Name,
+        now: i64,
+        sweep: bool,
+        limit: usize,
+        wanted: impl Fn(i64) -> bool,
+    ) -> u64 {
         let (mut expired, mut exhausted) = (0, 0);
         let live = self
             .of(queue)
-            .filter(|row| !row.is_held && row.job.state != JobState::Dead);
+            .filter(|row| !row.is_held && row.job.state != JobState::Dead && wanted(row.job.id));
         for Row { job, .. } in live {
             let (count, error) = match death_reason(job, now, sweep) {
                 None => {
@@ -592,6 +609,12 @@ impl Jobs {
         }
         (expired + exhausted) as u64
     }
+}
+
+/// True if the job is dead, and its own retention is over.
+pub(crate) fn is_past_retention(job: &Job, now: i64) -> bool {
+    let times = job.died_at.zip(job.options.dead_letter_retention_s);
+    times.is_some_and(|(died_at, retention)| died_at.saturating_add(retention) <= now)
 }
 
 impl Row {

@@ -32,6 +32,7 @@ mod jobs;
 mod locks;
 mod presence;
 mod schedules;
+mod slices;
 mod state;
 mod steps;
 mod streams;

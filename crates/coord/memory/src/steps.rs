@@ -60,6 +60,16 @@ impl Steps {
             .collect()
     }
 
+    /// The size of the result of each step and each child of a job.
+    pub(crate) fn result_sizes(&self, job: i64) -> Vec<usize> {
+        let children = self.children.values().filter(|(step, _)| step.0 == job);
+        self.of(job)
+            .map(|step| &step.value)
+            .chain(children.map(|(_, child)| &child.result))
+            .map(|result| result.as_ref().map_or(0, |result| result.as_bytes().len()))
+            .collect()
+    }
+
     pub(crate) fn set_result(&mut self, child: i64, result: Payload) {
         self.children
             .entry(child)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use esker_coord_api::{
     Name,
-    internal::{FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
+    internal::{FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
 };
 use esker_db_postgres::{Database, Planner};
 use tokio_postgres::types::Type;
@@ -55,6 +55,42 @@ pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Re
     let now = one(&rows)?;
     let (ids, starts): (Vec<i64>, Vec<i64>) = (rows[0].get(1), rows[0].get(2));
     Ok(JobScan::of(list, ids.into_iter().zip(starts), now))
+}
+
+/// Counts as [`JobScan::of`] does, so that no ids are sent.
+const COUNT: &str = "SELECT c.now_s, counted.* FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c, \
+    unnest($2) WITH ORDINALITY q (name, place), unnest($3) WITH ORDINALITY l (name, place), \
+    LATERAL (SELECT count(*) FILTER (WHERE is_listed), \
+            min(run_at) FILTER (WHERE is_listed AND l.name = 'ready'), count(*) > $4 \
+        FROM (SELECT s.run_at, s.ordinality <= $4 AND CASE l.name WHEN 'ready' THEN s.run_at <= c.now_s \
+                WHEN 'scheduled' THEN s.run_at > c.now_s ELSE true END AS is_listed \
+            FROM {schema}.scan_jobs(c.now_s, q.name, l.name, $4 + 1) WITH ORDINALITY s) entries) counted \
+    ORDER BY q.place, l.place";
+
+pub(crate) async fn count(database: &Database, queues: &[Name]) -> Result<Vec<JobCount>, Error> {
+    let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
+    let lists = JobList::ALL.map(JobList::as_str).to_vec();
+    let most = i64::try_from(MAX_SCANNED).expect("the limit is small");
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queues as _, Type::TEXT_ARRAY),
+        (&lists as _, Type::TEXT_ARRAY),
+        (&most as _, Type::INT8),
+    ];
+    let rows = database
+        .read_planned(Planner::ByIndex, Duration::MAX, COUNT, &parameters)
+        .await?;
+
+    let counts = rows.iter().map(|row| {
+        let now: i64 = row.get(0);
+        let oldest: Option<i64> = row.get(2);
+        JobCount {
+            jobs: row.get::<_, i64>(1).unsigned_abs(),
+            oldest_ready_s: oldest.map(|since| now.saturating_sub(since)),
+            is_cut: row.get(3),
+        }
+    });
+    Ok(counts.collect())
 }
 
 pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {

@@ -9,7 +9,8 @@ use esker_coord_api::{
     StepReply, StreamEvent, WakeReceiver, channels,
     internal::{
         Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob,
-        HeldSnapshot, JobDetails, JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
+        HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit,
+        StepReset,
     },
     sleep,
 };
@@ -309,6 +310,10 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { queues::dead(&database, &queue, page).await })
     }
 
+    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
+        Some(self)
+    }
+
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.run(move |database| async move { queues::redrive_all(&database, &queue).await })
     }
@@ -372,6 +377,10 @@ impl Engine for PostgresEngine {
 
     fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
         self.run(move |database| async move { details::scan(&database, &queue, list).await })
+    }
+
+    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
+        self.run(move |database| async move { details::count(&database, &queues).await })
     }
 
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {

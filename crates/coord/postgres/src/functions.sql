@@ -346,20 +346,22 @@ BEGIN
 END $$;
 
 -- Makes a dead job pending again, or all of a queue if `job` is null. Returns their ids. A job stays dead while another has
--- its unique key.
-CREATE OR REPLACE FUNCTION {schema}.revive(given_now bigint, queue_name text, job bigint) RETURNS bigint[]
+-- its unique key. `among` restricts the jobs to these ascending ids.
+CREATE OR REPLACE FUNCTION {schema}.revive(given_now bigint, queue_name text, job bigint,
+    among bigint[] DEFAULT NULL) RETURNS bigint[]
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     now_s bigint := {schema}.clock(given_now);
-    -- Bounds on the index, so that one plan serves both cases.
-    lowest bigint := coalesce(job, -9223372036854775807 - 1);
-    highest bigint := coalesce(job, 9223372036854775807);
+    -- Bounds on the index, so that one plan serves all cases.
+    lowest bigint := coalesce(job, among[1], -9223372036854775807 - 1);
+    highest bigint := coalesce(job, among[cardinality(among)], 9223372036854775807);
     ids bigint[];
 BEGIN
     PERFORM {schema}.free_key(now_s, queue_name, d.unique_key) FROM {schema}.dead_jobs d
-        WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND d.unique_key IS NOT NULL;
+        WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND d.unique_key IS NOT NULL
+            AND (among IS NULL OR d.id = ANY (among));
     WITH pending AS (INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, priority, max_attempts, visibility_timeout_s,
                 backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, payload, serial_key, serial_limit,
                 in_journal, unique_key, key_until_done, options, tenant, tenant_limit, notes_end)
@@ -369,7 +371,8 @@ BEGIN
                 r.options, {schema}.tenant(r.options), {schema}.tenant_limit(r.options),
                 coalesce((SELECT true FROM {schema}.job_steps s WHERE s.job_id = r.id LIMIT 1),
                     (SELECT true FROM {schema}.job_children c WHERE c.child_id = r.id))
-            FROM {schema}.dead_jobs r WHERE r.queue = queue_name AND r.id BETWEEN lowest AND highest ORDER BY r.id FOR UPDATE OF r
+            FROM {schema}.dead_jobs r WHERE r.queue = queue_name AND r.id BETWEEN lowest AND highest
+                AND (among IS NULL OR r.id = ANY (among)) ORDER BY r.id FOR UPDATE OF r
             ON CONFLICT DO NOTHING RETURNING {schema}.changed(j) AS id, j.serial_key, j.serial_limit, j.tenant),
         keys AS (INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
             SELECT DISTINCT queue_name, p.serial_key, p.serial_limit FROM pending p WHERE p.serial_key IS NOT NULL

@@ -51,6 +51,7 @@ mod schedules;
 mod schema;
 mod secrets;
 mod settings;
+mod slices;
 mod snapshots;
 mod step_batches;
 mod steps;

@@ -199,7 +199,7 @@ pub(crate) fn delete_one(conn: &Connection, queue: &Name, id: i64) -> Result<boo
     }
 }
 
-fn delete(conn: &Connection, queue: i64, ids: &RangeInclusive<i64>) -> rusqlite::Result<u64> {
+pub(crate) fn delete(conn: &Connection, queue: i64, ids: &RangeInclusive<i64>) -> rusqlite::Result<u64> {
     let deleted = conn
         .prepare_cached(DELETE)?
         .execute([queue, *ids.start(), *ids.end()])?;

@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Name, Phase,
-    internal::{FoundJobs, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
+    internal::{FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
 };
 use rusqlite::{Connection, OptionalExtension, params, types::Type};
 
@@ -142,6 +142,16 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
         _ => read(ALL_DONE, &[id])?,
     };
     Ok(JobScan::of(list, entries, now))
+}
+
+pub(crate) fn count(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<JobCount>, Error> {
+    let mut counts = Vec::new();
+    for queue in queues {
+        for list in JobList::ALL {
+            counts.push(scan(conn, queue, list, now)?.count());
+        }
+    }
+    Ok(counts)
 }
 
 pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {

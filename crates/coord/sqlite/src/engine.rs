@@ -8,12 +8,13 @@ use esker_coord_api::{
     NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepAction, StepCall,
     StepReply, StreamEvent, WakeReceiver, channels,
     internal::{
-        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
-        JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
+        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobCount,
+        JobDetails, JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
     },
 };
 use esker_db_sqlite::{
-    Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration, internal::SeenWake,
+    Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration,
+    internal::{SeenWake, write_alone},
 };
 
 use crate::{
@@ -131,6 +132,16 @@ impl SqliteEngine {
     {
         let clock = self.clock.clone();
         Box::pin(async move { Ok(self.database.write(move |tx| work(tx, clock.now())).await?) })
+    }
+
+    /// Like [`write_at`](Self::write_at), for a write that may change many jobs (CX-18).
+    pub(crate) fn write_alone_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
+    where
+        F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
+        T: Send + 'static,
+    {
+        let clock = self.clock.clone();
+        Box::pin(async move { Ok(write_alone(&self.database, move |tx| work(tx, clock.now())).await?) })
     }
 
     pub(crate) fn read_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
@@ -285,7 +296,7 @@ impl Engine for SqliteEngine {
     }
 
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.write_at(move |tx, now| {
+        self.write_alone_at(move |tx, now| {
             let moved = dead::sweep_expired(tx.connection(), &queue, now)?;
             if moved > 0 {
                 tx.wake(&channels::taken(&queue));
@@ -383,12 +394,16 @@ impl Engine for SqliteEngine {
         self.read_at(move |snapshot, _| dead::page(snapshot.connection(), &queue, page))
     }
 
+    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
+        Some(self)
+    }
+
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.write_at(move |tx, now| dead::redrive(tx, &queue, &dead::ALL, None, now))
+        self.write_alone_at(move |tx, now| dead::redrive(tx, &queue, &dead::ALL, None, now))
     }
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
-        self.write_at(move |tx, _| dead::purge(tx.connection(), &queue))
+        self.write_alone_at(move |tx, _| dead::purge(tx.connection(), &queue))
     }
 
     fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
@@ -417,7 +432,7 @@ impl Engine for SqliteEngine {
     }
 
     fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        self.write_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
+        self.write_alone_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
     }
 
     fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
@@ -456,6 +471,10 @@ impl Engine for SqliteEngine {
 
     fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
         self.read_at(move |snapshot, now| details::scan(snapshot.connection(), &queue, list, now))
+    }
+
+    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
+        self.read_at(move |snapshot, now| details::count(snapshot.connection(), &queues, now))
     }
 
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {

@@ -68,6 +68,7 @@ mod schedules;
 mod schema;
 mod secrets;
 mod settings;
+mod slices;
 mod state;
 mod steps;
 mod streams;

@@ -3,8 +3,8 @@
 use rusqlite::{Connection, params_from_iter};
 
 use crate::{
-    claims, dead, details, inspect, jobs, locks, queues, schedules, schema::in_memory, settings, streams,
-    upkeep,
+    claims, dead, details, inspect, jobs, locks, queues, schedules, schema::in_memory, settings, slices,
+    streams, upkeep,
 };
 
 fn database() -> Connection {
@@ -205,6 +205,12 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         settings::FIND,
         settings::VALID_CLAIMS,
         settings::WITHOUT_TURN,
+        slices::EXPIRED,
+        slices::OUT_OF_ATTEMPTS,
+        slices::LIVE,
+        slices::DELETE_IF_OLD,
+        slices::COUNT_DEAD,
+        slices::EVENT_SIZES,
         streams::INSERT,
         streams::SAVE,
     ] {

@@ -169,7 +169,7 @@ pub(crate) fn trim_to(conn: &Connection, stream: &Name, horizon: i64) -> Result<
     Ok(u64::try_from(trimmed).unwrap_or(u64::MAX))
 }
 
-fn find(conn: &Connection, stream: &Name) -> rusqlite::Result<Option<i64>> {
+pub(crate) fn find(conn: &Connection, stream: &Name) -> rusqlite::Result<Option<i64>> {
     conn.prepare_cached(FIND)?
         .query_one([stream.as_str()], |row| row.get(0))
         .optional()

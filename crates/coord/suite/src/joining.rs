@@ -199,6 +199,10 @@ impl<E: Engine> Engine for Joining<E> {
         self.engine.kind()
     }
 
+    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
+        self.engine.slices()
+    }
+
     fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
         self.engine.secret(name, new)
     }

@@ -74,6 +74,7 @@ pub mod repairing;
 pub mod reviving;
 pub mod schedules;
 pub mod settings;
+pub mod slices;
 pub mod steps;
 pub mod streams;
 pub mod subscribing;
@@ -337,6 +338,17 @@ macro_rules! all_rules {
                 cp_15_a_redrive_notes_each_fatal_error_once,
                 cp_15_a_redrive_from_a_step_notes_only_the_errors_that_stay,
                 cp_15_a_step_that_only_looks_like_a_fatal_error_gets_no_note,
+            ],
+            slices: [
+                cx_16_redrive_and_purge_take_only_jobs_that_were_dead_and_still_are,
+                cx_16_a_redrive_keeps_the_order_and_takes_no_job_twice,
+                cx_16_a_redrive_counts_the_jobs_whose_unique_keys_are_taken,
+                cx_16_a_sweep_takes_only_jobs_that_were_due_and_still_are,
+                cx_16_a_trim_keeps_later_events,
+                cx_17_a_slice_of_jobs_is_bounded_in_number_and_bytes,
+                cx_17_steps_and_children_count_towards_a_slice,
+                cx_17_a_slice_of_events_is_bounded_in_number_and_bytes,
+                ci_19_the_counts_of_all_queues_equal_their_scans,
             ],
             reviving: [
                 cj_12_a_job_that_is_over_keeps_no_other_out,

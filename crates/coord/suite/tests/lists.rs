@@ -61,6 +61,7 @@ fn no_rule_is_left_out_of_the_suite() {
         ("working", include_str!("../src/working.rs")),
         ("settings", include_str!("../src/settings.rs")),
         ("recovering", include_str!("../src/recovering.rs")),
+        ("slices", include_str!("../src/slices.rs")),
         ("reviving", include_str!("../src/reviving.rs")),
         ("handlers", include_str!("../src/handlers.rs")),
         ("steps", include_str!("../src/steps.rs")),

@@ -12,9 +12,16 @@ use esker_db_api::{Channel, WakeReceiver};
 use tokio::sync::oneshot;
 
 use crate::{
-    Error, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, backup, epoch, files::log_path,
-    handle::Handle, log_mark, open::file_path, read::read, requests::Request, shared::Shared, space, wakes,
-    watcher, write::write,
+    Error, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, backup, epoch,
+    files::log_path,
+    handle::Handle,
+    log_mark,
+    open::file_path,
+    read::read,
+    requests::Request,
+    shared::Shared,
+    space, wakes, watcher,
+    write::{new_write, write},
 };
 
 /// The time budget of a read that looks at one row.
@@ -283,6 +290,21 @@ impl fmt::Debug for Database {
             .field("path", &self.path())
             .finish_non_exhaustive()
     }
+}
+
+/// Like [`Database::write`], but in a transaction of its own, and therefore without a savepoint.
+///
+/// Use it for a write with many statements. Within a savepoint, SQLite keeps the changed pages in a linked
+/// list, and walks that list after each statement that has a trigger. That takes quadratic time.
+pub async fn write_alone<T, E, F>(database: &Database, work: F) -> Result<T, E>
+where
+    F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
+    T: Send + 'static,
+    E: From<Error> + Send + 'static,
+{
+    let (write, answer) = new_write(work, true);
+    database.handle.submit(Request::Write(write)).await?;
+    answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@ use crate::{Error, Savepoint};
 pub(crate) trait Write: Send {
     /// Runs the closure in a savepoint, once, and keeps its result. Returns `false` when the savepoint was rolled back.
     fn run(&mut self, savepoint: &mut Savepoint<'_>) -> bool;
+    /// Returns `true` if the write needs a transaction of its own, because it runs without a savepoint.
+    fn is_alone(&self) -> bool;
     /// Replaces a success by this error. An error stays, because that write was undone already.
     fn fail(&mut self, error: &Error);
     /// Returns `true` if the result says that the disk is full. This works only if the closure's error type is
@@ -26,6 +28,7 @@ pub(crate) trait Write: Send {
 /// One allocation holds the closure and its result.
 struct Closure<T, E, F> {
     work: Option<F>,
+    is_alone: bool,
     result: Option<Result<T, E>>,
     caller: oneshot::Sender<Result<T, E>>,
 }
@@ -37,10 +40,21 @@ where
     T: Send + 'static,
     E: From<Error> + Send + 'static,
 {
+    new_write(work, false)
+}
+
+/// Like [`write()`], with the choice of [`Write::is_alone`].
+pub(crate) fn new_write<T, E, F>(work: F, is_alone: bool) -> (Box<dyn Write>, oneshot::Receiver<Result<T, E>>)
+where
+    F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
+    T: Send + 'static,
+    E: From<Error> + Send + 'static,
+{
     let (caller, answer) = oneshot::channel();
     (
         Box::new(Closure {
             work: Some(work),
+            is_alone,
             result: None,
             caller,
         }),
@@ -58,11 +72,23 @@ where
         let Some(work) = self.work.take() else {
             return false;
         };
-        let result = catch_unwind(AssertUnwindSafe(|| savepoint.savepoint(work)))
+        let is_alone = self.is_alone;
+        let run = || {
+            if is_alone {
+                work(savepoint)
+            } else {
+                savepoint.savepoint(work)
+            }
+        };
+        let result = catch_unwind(AssertUnwindSafe(run))
             .unwrap_or_else(|panic| Err(Error::Panicked(panic_message(&*panic).to_owned()).into()));
         let kept = result.is_ok();
         self.result = Some(result);
         kept
+    }
+
+    fn is_alone(&self) -> bool {
+        self.is_alone
     }
 
     fn fail(&mut self, error: &Error) {

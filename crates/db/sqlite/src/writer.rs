@@ -156,12 +156,12 @@ impl Writer {
         self.shared.writes.take_waiting(&mut self.pending, most);
     }
 
-    /// The next pending write, unless a held transaction comes before it.
+    /// The next pending write, unless the next request needs a transaction of its own.
     fn next_write(&mut self) -> Option<Box<dyn Write>> {
         match self.pending.pop_front()? {
-            Request::Write(write) => Some(write),
-            begin @ Request::Begin(_) => {
-                self.pending.push_front(begin);
+            Request::Write(write) if !write.is_alone() => Some(write),
+            request => {
+                self.pending.push_front(request);
                 None
             }
         }
@@ -172,6 +172,7 @@ impl Writer {
         let most = self.shared.options.max_batch;
         let mut done: Vec<Box<dyn Write>> = Vec::with_capacity(self.pending.len() + 1);
         let mut after = AfterCommit::default();
+        let is_alone = first.is_alone();
         let mut next = Some(first);
         let full_at = self.db.conn.total_changes() + MANY_ROWS;
         let result = self.begin().and_then(|()| {
@@ -180,7 +181,7 @@ impl Writer {
                 let result = self.run_write(&mut *write, &mut after);
                 done.push(write);
                 result?;
-                if self.db.conn.total_changes() >= full_at {
+                if is_alone || self.db.conn.total_changes() >= full_at {
                     break;
                 }
                 // Writes that arrived in the meantime join this commit.
@@ -257,12 +258,15 @@ impl Writer {
         }
     }
 
-    /// Runs one write in its savepoint. An error means that SQLite rolled back the whole transaction.
+    /// Runs one write in its savepoint. An error means that the whole transaction was rolled back.
     fn run_write(&self, write: &mut dyn Write, after: &mut AfterCommit) -> Result<(), Error> {
         let counters = &self.shared.counters;
         counters.writes.increment();
         if !write.run(&mut Savepoint::new(&self.db.conn, after)) {
             counters.writes_undone.increment();
+            if write.is_alone() {
+                roll_back(&self.db.conn);
+            }
         }
         if self.db.conn.is_autocommit() {
             counters.rollbacks.increment();

@@ -13,6 +13,7 @@ use esker_support::time::parse_time;
 use serde_json::json;
 
 use crate::{
+    bulk,
     context::Context,
     exit::Exit,
     job_options::JobOptions,
@@ -163,10 +164,21 @@ pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exi
         Command::List | Command::Show(_) | Command::Dead(_) | Command::Jobs { .. } => Access::Read,
         _ => Access::Change,
     };
-    store::run(&context, access, async |store| {
-        context
-            .interruptible(execute(store, args.command, &context))
-            .await
+    store::run(&context, access, async |store| match args.command {
+        Command::Redrive(args) if args.is_for_all() => repair::redrive_all(store, &args, &context).await,
+        Command::Purge(args) => {
+            let queue = store.inspected_queue(&args.queue)?;
+            let outcome = bulk::run(&context, "deleted", queue.purge_in_slices()).await?;
+            report(store, &args.queue, "deleted", outcome.changed, context.json).await?;
+            Ok(outcome.exit)
+        }
+        Command::Sweep(args) => {
+            let queue = store.inspected_queue(&args.queue)?;
+            let outcome = bulk::run(&context, "moved", queue.sweep_in_slices()).await?;
+            report(store, &args.queue, "moved", outcome.changed, context.json).await?;
+            Ok(outcome.exit)
+        }
+        command => context.interruptible(execute(store, command, &context)).await,
     })
     .await
 }
@@ -224,10 +236,6 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
         Command::Show(args) => show::show(store, &args.queue, args.id, json).await?,
         Command::Dead(args) => jobs::list(store, args, Some(JobList::In(Phase::Dead)), json).await?,
         Command::Redrive(args) => repair::redrive(store, args, json).await?,
-        Command::Purge(args) => {
-            let deleted = queue(&args.queue)?.purge_dead().await?;
-            report(store, &args.queue, "deleted", deleted, json).await?;
-        }
         Command::Cancel { jobs: args, children } => {
             let queue = queue(&args.queue)?;
             let changed = if children {
@@ -238,10 +246,7 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
             let words = ("cancelled", "pending or processing");
             changed.report(store, &args.queue, words, json).await?;
         }
-        Command::Sweep(args) => {
-            let moved = queue(&args.queue)?.sweep_expired().await?;
-            report(store, &args.queue, "moved", moved, json).await?;
-        }
+        Command::Purge(_) | Command::Sweep(_) => unreachable!("bulk commands handle interrupts themselves"),
     }
     Ok(Exit::Done)
 }

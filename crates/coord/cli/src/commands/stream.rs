@@ -12,6 +12,7 @@ use seek::Seek;
 use serde_json::json;
 
 use crate::{
+    bulk,
     context::Context,
     exit::{Exit, Usage},
     output::{self, printable},
@@ -138,10 +139,9 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
         Command::Trim(_) | Command::Seek(_) => Access::Change,
     };
     let is_endless = matches!(args.command, Command::Tail(_));
-    let work = async |store: &Store| {
-        context
-            .interruptible(execute(store, args.command, context.json))
-            .await
+    let work = async |store: &Store| match args.command {
+        Command::Trim(args) => trim(store, &args.stream, args.offset, &context).await,
+        command => context.interruptible(execute(store, command, context.json)).await,
     };
     if is_endless {
         store::run_when_available(&context, access, work).await
@@ -179,21 +179,7 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             ended = tail(store, args, json) => ended?,
             () = output::closed() => {}
         },
-        Command::Trim(args) => {
-            let deleted = store.stream(&args.stream)?.trim_to(args.offset).await?;
-            let stream = find(store, &args.stream).await?;
-            for consumer in stream
-                .consumers
-                .iter()
-                .filter(|consumer| deleted > 0 && stream.missed(consumer) > 0)
-            {
-                let (name, missed) = (printable(&consumer.name), stream.missed(consumer));
-                eprintln!(
-                    "warning: the consumer `{name}` had not read all deleted events; it misses {missed}"
-                );
-            }
-            output::result(json, json!({ "deleted": deleted }), format!("deleted {deleted}"))?;
-        }
+        Command::Trim(_) => unreachable!("a trim handles interrupts itself"),
         Command::Offsets(args) => {
             store.stream(&args.stream)?;
             list_consumers(&find(store, &args.stream).await?, json)?;
@@ -201,6 +187,27 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
         Command::Seek(args) => seek::run(store, args, json).await?,
     }
     Ok(Exit::Done)
+}
+
+async fn trim(store: &Store, name: &str, horizon: i64, context: &Context) -> anyhow::Result<Exit> {
+    let outcome = bulk::run(context, "deleted", store.stream(name)?.trim_in_slices(horizon)).await?;
+    let deleted = outcome.changed;
+
+    let stream = find(store, name).await?;
+    for consumer in &stream.consumers {
+        let missed = stream.missed(consumer);
+        if deleted > 0 && missed > 0 {
+            let name = printable(&consumer.name);
+            eprintln!("warning: the consumer `{name}` had not read all deleted events; it misses {missed}");
+        }
+    }
+
+    output::result(
+        context.json,
+        json!({ "deleted": deleted }),
+        format!("deleted {deleted}"),
+    )?;
+    Ok(outcome.exit)
 }
 
 async fn publish(store: &Store, args: PublishArgs) -> anyhow::Result<()> {

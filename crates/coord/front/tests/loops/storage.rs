@@ -179,3 +179,24 @@ fn cs_07_a_subscription_pauses_between_reads_that_fail() {
         assert!(next.await.unwrap().is_err());
     });
 }
+
+#[test]
+fn cx_16_an_engine_without_slices_gets_one_atomic_call() {
+    run(async {
+        let world = World::new();
+        let queue = world.queue();
+        let stream = world.store.stream("s").unwrap();
+        stream.publish_batch(["x"; 3]).await.unwrap();
+
+        for (call, operation, changed) in [
+            ("sweep_expired", queue.sweep_in_slices().await, 0),
+            ("redrive_all", queue.redrive_in_slices().await, 0),
+            ("purge_dead", queue.purge_in_slices().await, 0),
+            ("trim_to", stream.trim_in_slices(2).await, 2),
+        ] {
+            assert_eq!(world.script.calls(call), 0);
+            assert_eq!(operation.unwrap().finish().await.unwrap(), changed);
+            assert_eq!(world.script.calls(call), 1);
+        }
+    });
+}

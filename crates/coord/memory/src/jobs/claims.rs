@@ -21,7 +21,7 @@ impl Jobs {
         now: i64,
     ) -> ClaimReply {
         let queue = &request.queue;
-        self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM);
+        self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM, |_| true);
         self.settle_steps(now);
         self.rewind(queue, now);
         let gate = self.gate(queue);

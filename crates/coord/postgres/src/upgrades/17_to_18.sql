@@ -3,8 +3,9 @@
 -- The crash that was stored with the end of the job's previous claim: 'process' or 'worker' (CJ-21).
 ALTER TABLE {schema}.jobs ADD COLUMN crash text;
 
--- Its new argument has a default, so the calls of older programs keep working.
+-- Their new arguments have defaults, so the calls of older programs keep working.
 DROP FUNCTION IF EXISTS {schema}.end_claim(bigint, text, bigint, bigint, text, text, text, bigint);
+DROP FUNCTION IF EXISTS {schema}.revive(bigint, text, bigint);
 
 -- Older workers wrote the note of a redrive only when they replayed the job. They took a first attempt that
 -- already had an error for a redrive, so the jobs that are before or in such an attempt get their notes here.

@@ -13,6 +13,7 @@ mod plain_sql;
 mod processes;
 mod schedules;
 mod sharing;
+mod slices;
 mod support;
 mod upgrade;
 mod wakes;

@@ -1,12 +1,12 @@
 //! `esker queue redrive`, `signal` and `send`.
 
 use anyhow::Context as _;
-use esker_coord::{Phase, Queue, Store};
+use esker_coord::{BulkOperation, Queue, Store};
 use esker_coord_api::internal::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings};
 use serde_json::Value;
 
 use super::{BulkChange, JobAddress, ensure_queue_exists, report};
-use crate::{output::printable, table};
+use crate::{bulk, context::Context, exit::Exit, output::printable, table};
 
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "esker queue redrive [OPTIONS] <QUEUE> <ID...|--all>")]
@@ -18,6 +18,12 @@ pub(super) struct Redrive {
     /// Do this step again, and all after it; later signals are kept
     #[arg(long, value_name = "STEP", conflicts_with = "all")]
     from: Option<String>,
+}
+
+impl Redrive {
+    pub(super) fn is_for_all(&self) -> bool {
+        self.which.all
+    }
 }
 
 #[derive(Debug, clap::Args)]
@@ -52,12 +58,7 @@ pub(super) async fn redrive(
     json: bool,
 ) -> anyhow::Result<()> {
     let queue = store.inspected_queue(&name)?;
-    let changed = if which.all {
-        BulkChange {
-            count: redrive_all(&queue).await?,
-            missing: Vec::new(),
-        }
-    } else if let Some(step) = &from {
+    let changed = if let Some(step) = &from {
         anyhow::ensure!(
             which.ids.len() == 1,
             crate::exit::Usage("--from takes one job at a time".into())
@@ -66,17 +67,6 @@ pub(super) async fn redrive(
     } else {
         BulkChange::each(&which.ids, async |id| redrive_one(&queue, id, None).await).await?
     };
-    let left = if which.all {
-        queue
-            .jobs(esker_coord::JobPage::default().phase(Phase::Dead).limit(1))
-            .await?
-    } else {
-        Vec::new()
-    };
-    if !left.is_empty() {
-        report(store, &name, "redriven", changed.count, json).await?;
-        anyhow::bail!("some jobs are still dead; a job stays dead while another has its unique key");
-    }
     for &id in &changed.missing {
         if queue.get_job(id).await?.is_some_and(|job| job.died_at.is_some()) {
             report(store, &name, "redriven", changed.count, json).await?;
@@ -103,7 +93,20 @@ async fn redrive_one(queue: &Queue, id: i64, from: Option<&str>) -> esker_coord:
     Ok(is_redriven)
 }
 
-async fn redrive_all(queue: &Queue) -> esker_coord::Result<u64> {
+pub(super) async fn redrive_all(store: &Store, args: &Redrive, context: &Context) -> anyhow::Result<Exit> {
+    let queue = store.inspected_queue(&args.queue)?;
+    let outcome = bulk::run(context, "redriven", prepare_redrive(&queue)).await?;
+    report(store, &args.queue, "redriven", outcome.changed, context.json).await?;
+
+    if outcome.blocked > 0 && outcome.exit == Exit::Done {
+        anyhow::bail!("some jobs are still dead; a job stays dead while another has its unique key");
+    }
+    Ok(outcome.exit)
+}
+
+async fn prepare_redrive(queue: &Queue) -> esker_coord::Result<BulkOperation> {
+    let operation = queue.redrive_in_slices().await?;
+
     let warnings = RetryWarnings::of_queue(queue).await?;
     for (id, warning) in &warnings.jobs {
         warn(*id, warning);
@@ -113,7 +116,7 @@ async fn redrive_all(queue: &Queue) -> esker_coord::Result<u64> {
         eprintln!("warning: only {checked} dead jobs were checked for steps that ran after a failed one");
     }
 
-    queue.redrive_all().await
+    Ok(operation)
 }
 
 fn warn(id: i64, warning: &RetryWarning) {

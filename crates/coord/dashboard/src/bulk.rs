@@ -1,0 +1,137 @@
+//! "Retry all" and "Delete all". They run in a task of their own, because a browser or a proxy may not wait
+//! for their end (CI-18).
+
+use std::{
+    collections::VecDeque,
+    hash::{BuildHasher as _, RandomState},
+    sync::{Mutex, PoisonError},
+};
+
+use axum::http::StatusCode;
+use esker_coord_api::BulkOperation;
+use maud::{Markup, html};
+use tokio::{runtime::Handle, sync::watch};
+
+use crate::page::{Problem, link, number};
+
+/// A request waits for an operation with at most this many slices.
+const AWAITED_SLICES: usize = 8;
+
+/// The number of long operations whose progress a process remembers.
+const MAX_REMEMBERED: usize = 100;
+
+/// The latest long operations, each with the random id in the link to its progress.
+static LONG_OPERATIONS: Mutex<VecDeque<(String, watch::Receiver<Progress>)>> = Mutex::new(VecDeque::new());
+
+/// The state of an operation when its request is answered.
+pub(crate) enum BulkAnswer {
+    Finished { changed: u64 },
+    Running { progress_link: String },
+}
+
+#[derive(Clone, Default)]
+struct Progress {
+    slices: usize,
+    changed: u64,
+    /// The counts, as a sentence.
+    summary: String,
+    /// The result, once the operation has ended.
+    result: Option<Result<(), String>>,
+}
+
+/// Starts an operation, and waits for it if it is short. `verb` names its change, as in "deleted".
+pub(crate) async fn start(
+    queue: &str,
+    verb: &'static str,
+    operation: BulkOperation,
+) -> Result<BulkAnswer, Problem> {
+    let (sender, mut receiver) = watch::channel(Progress::default());
+    let work = run(verb, operation, sender);
+    match Handle::try_current() {
+        Ok(runtime) => drop(runtime.spawn(work)),
+        Err(_) => work.await,
+    }
+
+    let unavailable = |reason| Problem(StatusCode::SERVICE_UNAVAILABLE, reason);
+    let progress = receiver
+        .wait_for(|progress| progress.result.is_some() || progress.slices > AWAITED_SLICES)
+        .await
+        .map_err(|_| unavailable("The operation has stopped early.".to_owned()))?
+        .clone();
+
+    if let Some(Err(reason)) = progress.result {
+        return Err(unavailable(reason));
+    }
+    if progress.slices <= AWAITED_SLICES {
+        return Ok(BulkAnswer::Finished {
+            changed: progress.changed,
+        });
+    }
+    let id = remember(receiver);
+    Ok(BulkAnswer::Running {
+        progress_link: link(queue, &[("progress", &id)]),
+    })
+}
+
+async fn run(verb: &str, mut operation: BulkOperation, sender: watch::Sender<Progress>) {
+    let mut progress = Progress::default();
+    while progress.result.is_none() {
+        let committed = operation.next_slice().await;
+        progress.changed = operation.changed();
+        progress.summary = summary(verb, &operation);
+
+        match committed {
+            Ok(true) => progress.slices += 1,
+            Ok(false) => progress.result = Some(Ok(())),
+            Err(error) => {
+                let reason = format!("Stopped early: {} Cause: {}", progress.summary, error.report());
+                progress.result = Some(Err(reason));
+            }
+        }
+        sender.send_replace(progress.clone());
+    }
+}
+
+fn summary(verb: &str, operation: &BulkOperation) -> String {
+    let mut parts = vec![format!("{} {verb}", number(operation.changed()))];
+    if let Some(remaining @ 1..) = operation.remaining() {
+        parts.push(format!("{} left", number(remaining)));
+    }
+    if let blocked @ 1.. = operation.blocked() {
+        parts.push(format!(
+            "{} still dead because other jobs have their unique keys",
+            number(blocked)
+        ));
+    }
+    parts.join(", ") + "."
+}
+
+fn remember(progress: watch::Receiver<Progress>) -> String {
+    let id = format!("{:016x}", RandomState::new().hash_one(0));
+    let mut operations = LONG_OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    operations.push_front((id.clone(), progress));
+    operations.truncate(MAX_REMEMBERED);
+    id
+}
+
+/// The notice about the operation with this id.
+pub(crate) fn notice(id: &str) -> Markup {
+    let operations = LONG_OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some((_, receiver)) = operations.iter().find(|(known, _)| known == id) else {
+        return html! {
+            p.notice.warning {
+                "The progress is unknown: the server has restarted, or another one runs the operation. "
+                "If dead jobs remain, start it again."
+            }
+        };
+    };
+
+    let progress = receiver.borrow().clone();
+    html! {
+        @match progress.result {
+            None => p.notice { "In progress: " (progress.summary) " You can leave this page." },
+            Some(Ok(())) => p.notice { "Finished: " (progress.summary) },
+            Some(Err(reason)) => p.notice.problem { (reason) },
+        }
+    }
+}

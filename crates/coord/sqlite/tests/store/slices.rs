@@ -1,0 +1,131 @@
+//! Bulk operations on SQLite: their transactions, their pauses, and failures in their middle.
+
+use std::time::{Duration, Instant};
+
+use esker_coord_api::{Clock, NewJob};
+use esker_coord_sqlite::{Error, Settings, rusqlite::Connection};
+use esker_db_sqlite::internal::write_alone;
+
+use crate::support::{Fixture, engine};
+
+const DEAD: &str = "SELECT count(*) FROM esker_dead_jobs";
+
+async fn with_expired(job: NewJob, count: usize) -> Fixture {
+    let clock = Clock::manual(1000);
+    let fx = Fixture::with(Settings {
+        clock: clock.clone(),
+        ..Settings::default()
+    });
+    fx.queue()
+        .enqueue_batch(vec![job.expires_after(1); count])
+        .await
+        .unwrap();
+    clock.advance(1);
+    fx
+}
+
+/// Makes the death of a job fail, until the trigger `refuse` is dropped.
+fn refuse_death(fx: &Fixture, id: i64) -> Connection {
+    let conn = Connection::open(fx.folder.path().join("coord.db")).unwrap();
+    let trigger = format!(
+        "CREATE TRIGGER refuse AFTER INSERT ON esker_dead_jobs WHEN NEW.id = {id} \
+         BEGIN SELECT RAISE(ABORT, 'refused'); END"
+    );
+    conn.execute_batch(&trigger).unwrap();
+    conn
+}
+
+#[tokio::test]
+async fn cx_16_a_failed_slice_is_undone_and_can_be_repeated() {
+    let fx = with_expired("x".into(), 253).await;
+    let conn = refuse_death(&fx, 253);
+
+    let mut sweep = fx.queue().sweep_in_slices().await.unwrap();
+    assert!(sweep.finish().await.is_err());
+    assert_eq!(
+        (sweep.changed(), sweep.remaining(), fx.ask(DEAD)),
+        (250, Some(3), 250)
+    );
+
+    conn.execute_batch("DROP TRIGGER refuse").unwrap();
+    assert_eq!((sweep.finish().await.unwrap(), fx.ask(DEAD)), (253, 253));
+}
+
+#[tokio::test]
+async fn cx_17_keys_make_slices_smaller() {
+    let job = || NewJob::new("x");
+    for (keyed, expected) in [
+        (job().serial("k", 1), 50),
+        (job().serial("k", 200), 25),
+        (job().tenant("t", 1000), 10),
+    ] {
+        let fx = with_expired(keyed, 51).await;
+        let mut sweep = fx.queue().sweep_in_slices().await.unwrap();
+        assert!(sweep.next_slice().await.unwrap());
+        assert_eq!(sweep.changed(), expected);
+
+        fx.queue().sweep_expired().await.unwrap();
+        let mut redrive = fx.queue().redrive_in_slices().await.unwrap();
+        assert!(redrive.next_slice().await.unwrap());
+        assert_eq!(redrive.changed(), expected);
+    }
+}
+
+#[tokio::test]
+async fn cx_17_a_pause_follows_a_burst() {
+    let fx = with_expired("x".into(), 251).await;
+    let mut sweep = fx.queue().sweep_in_slices().await.unwrap();
+    assert!(sweep.next_slice().await.unwrap());
+
+    // Both times are lower bounds, which no load can break.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let began = Instant::now();
+    assert!(sweep.next_slice().await.unwrap());
+    assert!(began.elapsed() >= Duration::from_millis(120));
+}
+
+#[tokio::test]
+async fn cx_18_a_failed_sweep_changes_nothing_and_spares_other_writes() {
+    let fx = with_expired("x".into(), 3).await;
+    let jobs = fx.queue();
+    refuse_death(&fx, 3);
+
+    // The calls wait behind the transaction, so they could share a commit.
+    let held = fx.store.begin().await.unwrap();
+    let (before, swept, after, ()) = tokio::join!(
+        jobs.enqueue("x"),
+        jobs.sweep_expired(),
+        jobs.enqueue("x"),
+        async { drop(held) }
+    );
+    assert!(before.is_ok() && after.is_ok());
+    assert!(swept.unwrap_err().report().contains("refused"));
+    assert_eq!((fx.ask(DEAD), fx.ask("SELECT count(*) FROM esker_jobs")), (0, 5));
+}
+
+#[tokio::test]
+async fn cx_18_a_bulk_call_has_its_own_transaction_and_no_savepoint() {
+    let fx = with_expired("x".into(), 3).await;
+    let jobs = fx.queue();
+    let held = fx.store.begin().await.unwrap();
+    let commits = fx.stats().commits;
+    let release = async {
+        drop(held);
+        Ok(())
+    };
+    tokio::try_join!(
+        jobs.sweep_expired(),
+        jobs.enqueue("x"),
+        jobs.redrive_all(),
+        jobs.enqueue("x"),
+        jobs.purge_dead(),
+        release
+    )
+    .unwrap();
+    assert_eq!(fx.stats().commits, commits + 5);
+
+    let has_savepoint = write_alone(engine(&fx.store).database(), |tx| {
+        Ok::<_, Error>(tx.connection().execute_batch("ROLLBACK TO esker").is_ok())
+    });
+    assert!(!has_savepoint.await.unwrap());
+}
