@@ -19,6 +19,12 @@ pub fn queue(name: &Name) -> Channel {
     Channel::new(format!("{RESERVED}queue:{name}"))
 }
 
+/// The channel on which a worker announces that this queue has nothing to do (CW-10). It sorts before
+/// [`queue`], so of two notifications that are sent together, the announcement arrives first.
+pub(crate) fn idle(queue: &Name) -> Channel {
+    Channel::new(format!("{RESERVED}idle:{queue}"))
+}
+
 /// The channel that wakes when claimed jobs of this queue were taken from their workers (CJ-14).
 pub fn taken(queue: &Name) -> Channel {
     Channel::new(format!("{RESERVED}taken:{queue}"))
@@ -50,6 +56,7 @@ mod tests {
             notify(&orders),
             stream(&orders),
             queue(&orders),
+            idle(&orders),
             taken(&orders),
             ended(1),
             schedules(),

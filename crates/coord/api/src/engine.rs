@@ -597,6 +597,16 @@ pub trait Engine: Any + Send + Sync {
         None
     }
 
+    /// Returns `true` if idle workers should leave a wake to one of them (CW-10).
+    #[doc(hidden)]
+    fn shares_wakes(&self) -> bool {
+        false
+    }
+
+    /// Wakes the listeners of other handles, if the engine shares wakes. All get them in the same order.
+    #[doc(hidden)]
+    fn wake_others(&self, _channel: Channel) {}
+
     /// Counts a lost wake: a read after the safety interval found something (CW-05).
     fn note_lost_wake(&self) {}
 

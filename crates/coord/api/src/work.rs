@@ -21,6 +21,7 @@ mod run;
 mod sequencer;
 mod slots;
 mod spawned;
+mod standby;
 mod start;
 mod steps;
 mod turns;

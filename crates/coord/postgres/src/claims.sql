@@ -38,9 +38,11 @@ END $$;
 
 -- Changes the jobs of a queue whose claim or time has expired, at most `max_jobs` of each kind. Expired jobs, and those
 -- without attempts left, become dead jobs. The others can be claimed again, and the first `wanted` of them are among those
--- that are changed. Returns the number of jobs that died.
-CREATE OR REPLACE FUNCTION {schema}.expire_claims(now_s bigint, queue_name text, max_jobs bigint, wanted bigint)
-RETURNS bigint
+-- that are changed. Returns the number of jobs that died. The last two arguments come from a bookmark.
+CREATE OR REPLACE FUNCTION {schema}.expire_claims(
+    now_s bigint, queue_name text, max_jobs bigint, wanted bigint,
+    first_deadline bigint DEFAULT -9223372036854775808, first_expiry bigint DEFAULT -9223372036854775808
+) RETURNS bigint
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
@@ -53,6 +55,7 @@ BEGIN
         INTO expired, others
         FROM (SELECT j.id, j.expires_at IS NOT NULL AND j.expires_at <= now_s AS is_expired FROM {schema}.jobs j
             WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
+                AND j.claim_expires_at >= first_deadline
             ORDER BY j.claim_expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED) c;
     IF expired IS NOT NULL THEN
         died := died + {schema}.move_to_dead(now_s, expired, 'expired');
@@ -68,6 +71,7 @@ BEGIN
         INTO expired, others
         FROM (SELECT j.id, j.expires_at IS NOT NULL AND j.expires_at <= now_s AS is_expired FROM {schema}.jobs j
             WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
+                AND j.claim_expires_at >= first_deadline
             ORDER BY j.claim_expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED) c;
     IF expired IS NOT NULL THEN
         died := died + {schema}.move_to_dead(now_s, expired, 'expired');
@@ -77,7 +81,7 @@ BEGIN
     END IF;
     expired := ARRAY(SELECT j.id FROM {schema}.jobs j
         WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting', 'tenant_waiting')
-            AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
+            AND j.expires_at BETWEEN first_expiry AND now_s
             AND (j.token IS NULL OR j.claim_expires_at < now_s)
         ORDER BY j.expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED);
     IF cardinality(expired) > 0 THEN
@@ -97,6 +101,21 @@ AS $$ SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'pr
     UNION ALL SELECT 2 FROM {schema}.queue_settings s WHERE s.queue = queue_name
         AND (s.paused OR s.concurrency IS NOT NULL OR s.rate_jobs IS NOT NULL OR s.fair OR NOT s.isolate OR {schema}.keeps_done(s.options)) $$;
 
+-- True if a claim may take a job. The planner puts the text of this function and the next into the statement.
+CREATE OR REPLACE FUNCTION {schema}.is_ready(job {schema}.jobs, now_s bigint) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+AS $$ SELECT job.state IN ('pending', 'expired_claim') AND job.run_at <= now_s
+    AND (job.expires_at IS NULL OR job.expires_at > now_s)
+    AND (job.token IS NULL OR job.claim_expires_at < now_s) $$;
+
+-- The id of a job, the size of its payload, its risk, its priority and its visibility timeout.
+CREATE OR REPLACE FUNCTION {schema}.pick(job {schema}.jobs, crash text, isolate boolean) RETURNS bigint[]
+LANGUAGE sql IMMUTABLE
+AS $$ SELECT ARRAY[job.id, octet_length(job.payload),
+    CASE WHEN job.attempts + 1 < job.max_attempts THEN 0 WHEN NOT isolate THEN 1
+        WHEN job.token IS NOT NULL OR crash = 'worker' THEN 2 ELSE 1 END,
+    job.priority, job.visibility_timeout_s] $$;
+
 -- Claims jobs for several requests. The requests must be sorted by queue; those for one queue share its jobs, and the first
 -- request gets the first jobs in the order of claims. It has enough when it has its number of jobs, or `max_bytes` of their
 -- payloads. Within a priority the due jobs come first in the index. Each priority is therefore read from its first job to the
@@ -105,10 +124,14 @@ AS $$ SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'pr
 --
 -- A request ends before a job below its minimum priority, or above its maximum risk. A last attempt has the risk 1, or 2 if it must run
 -- alone. The request then gets a row without an id, whose state is `last_attempt` or `suspect`.
+--
+-- With `request_bookmarks`, the searches start at those (`bookmarks.sql`). Each queue then has a row for
+-- request -2, with its first request as the `rank` and its new bookmark as the `state`.
 CREATE OR REPLACE FUNCTION {schema}.claim(
     given_now bigint, request_queues text[], request_workers text[], request_tokens bigint[], request_counts bigint[],
     max_expired bigint, max_bytes bigint, request_isolates boolean[] DEFAULT NULL,
-    request_min_priorities bigint[] DEFAULT NULL, request_max_risks int[] DEFAULT NULL
+    request_min_priorities bigint[] DEFAULT NULL, request_max_risks int[] DEFAULT NULL,
+    request_bookmarks text[] DEFAULT NULL
 ) RETURNS TABLE (
     request int, rank bigint, id bigint, state text, payload bytea, priority bigint, run_at bigint,
     attempts bigint, max_attempts bigint, visibility_timeout_s bigint, backoff_base_s bigint,
@@ -130,7 +153,9 @@ DECLARE
     reason int;
     gate {schema}.queue_settings;
     alone bigint[];
-    -- The id of each job, the size of its payload, its risk, its priority and its visibility timeout.
+    mark {schema}.bookmark;
+    has_bookmark boolean := false;
+    -- The result of `pick` for each job.
     due bigint[];
     picked bigint[];
     picked_count int;
@@ -154,13 +179,30 @@ BEGIN
             lowest := least(lowest, request_min_priorities[next_request]);
             next_request := next_request + 1;
         END LOOP;
-        SELECT o INTO reason FROM {schema}.overdue(now_s, queue_name) o LIMIT 1;
-        IF reason IS NOT NULL OR gate.queue IS NOT NULL THEN
+        IF request_bookmarks IS NOT NULL THEN
+            -- The gate comes first, so that the bookmark counts the jobs of the claim that has just left it.
             gate := {schema}.enter_gate(queue_name);
+            mark := request_bookmarks[current_request]::{schema}.bookmark;
+            mark := {schema}.advance_bookmark(now_s, queue_name, mark, gate.concurrency IS NOT NULL);
+            has_bookmark := mark.origin IS NOT NULL;
+            reason := CASE WHEN NOT has_bookmark OR {schema}.has_overdue(now_s, mark) THEN 1 END;
+        ELSE
+            SELECT o INTO reason FROM {schema}.overdue(now_s, queue_name) o LIMIT 1;
+            IF reason IS NOT NULL OR gate.queue IS NOT NULL THEN
+                gate := {schema}.enter_gate(queue_name);
+            END IF;
         END IF;
         IF reason = 1 THEN
-            rank := {schema}.expire_claims(now_s, queue_name, max_expired, wanted);
-            PERFORM {schema}.settle_changed_keys(), {schema}.settle_keys(now_s, queue_name);
+            IF has_bookmark THEN
+                rank := {schema}.expire_claims(
+                    now_s, queue_name, max_expired, wanted, mark.first_deadline, mark.first_expiry);
+                PERFORM {schema}.settle_changed_keys(),
+                    {schema}.settle_keys(now_s, queue_name, mark.first_unsettled);
+                mark := {schema}.advance_bookmark(now_s, queue_name, mark, gate.concurrency IS NOT NULL);
+            ELSE
+                rank := {schema}.expire_claims(now_s, queue_name, max_expired, wanted);
+                PERFORM {schema}.settle_changed_keys(), {schema}.settle_keys(now_s, queue_name);
+            END IF;
             IF rank > 0 THEN
                 request := 0;
                 RETURN NEXT;
@@ -170,20 +212,30 @@ BEGIN
             IF {schema}.is_ahead(now_s, gate) THEN
                 gate := {schema}.rewind_gate(now_s, gate);
             END IF;
-            wanted := {schema}.open_gate(now_s, gate, wanted);
+            wanted := {schema}.open_gate(now_s, gate, wanted, cardinality(mark.running));
+            -- A fair gate moves jobs.
+            IF has_bookmark AND gate.fair THEN
+                mark := {schema}.advance_bookmark(now_s, queue_name, mark, gate.concurrency IS NOT NULL);
+            END IF;
         END IF;
         picked := '{}';
         picked_count := 0;
         below := 9223372036854775807;
-        WHILE picked_count < wanted LOOP
-            SELECT f.priority, ARRAY(SELECT ARRAY[j.id, octet_length(j.payload),
-                        CASE WHEN j.attempts + 1 < j.max_attempts THEN 0 WHEN NOT gate.isolate THEN 1
-                            WHEN j.token IS NOT NULL OR j.crash = 'worker' THEN 2 ELSE 1 END,
-                        j.priority, j.visibility_timeout_s] FROM {schema}.jobs j
-                    WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim')
-                        AND j.priority = f.priority AND j.run_at <= now_s AND (j.run_at, j.turn, j.id) >= (f.run_at, f.turn, f.id)
-                        AND (j.expires_at IS NULL OR j.expires_at > now_s)
-                        AND (j.token IS NULL OR j.claim_expires_at < now_s)
+        IF request_bookmarks IS NOT NULL THEN
+            has_bookmark := mark.origin IS NOT NULL;
+            IF has_bookmark THEN
+                picked := {schema}.pick_from_bookmark(now_s, queue_name, mark, wanted, lowest, gate.isolate);
+                picked_count := cardinality(picked) / 5;
+            END IF;
+            request := -2;
+            rank := current_request;
+            state := mark::text;
+            RETURN NEXT;
+        END IF;
+        WHILE picked_count < wanted AND NOT has_bookmark LOOP
+            SELECT f.priority, ARRAY(SELECT {schema}.pick(j, j.crash, gate.isolate) FROM {schema}.jobs j
+                    WHERE j.queue = queue_name AND j.priority = f.priority AND {schema}.is_ready(j, now_s)
+                        AND (j.run_at, j.turn, j.id) >= (f.run_at, f.turn, f.id)
                     ORDER BY j.run_at, j.turn, j.id LIMIT wanted - picked_count FOR UPDATE SKIP LOCKED)
                 INTO level, due
                 FROM (SELECT j.priority, j.run_at, j.turn, j.id FROM {schema}.jobs j
@@ -235,6 +287,7 @@ BEGIN
                     attempts = j.attempts + 1, token = request_tokens[p.request],
                     worker = request_workers[p.request], claimed_at = now_s,
                     claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
+                    written_by = pg_current_xact_id(),
                     unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key),
                     notes_end = j.notes_end OR nullif(gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options), false)
                 FROM unnest(ids, requests) WITH ORDINALITY AS p (id, request, rank)
@@ -262,6 +315,7 @@ BEGIN
     UPDATE {schema}.jobs j SET state = CASE WHEN j.attempts + 1 < j.max_attempts THEN 'processing' ELSE 'final_attempt' END,
             attempts = j.attempts + 1, token = claim, worker = claimed_by, claimed_at = now_s,
             claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
+            written_by = pg_current_xact_id(),
             unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key)
         WHERE NOT EXISTS (SELECT FROM {schema}.overdue(now_s, queue_name)) AND j.ctid = (SELECT c.ctid FROM {schema}.jobs c
             WHERE c.run_at <= now_s AND c.token IS NULL AND c.crash IS NULL AND c.ctid = (SELECT f.ctid FROM {schema}.jobs f

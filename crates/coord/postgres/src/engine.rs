@@ -1,6 +1,6 @@
 //! The engine: each operation of the contract as calls on the database handle.
 
-use std::{any::Any, future::Future, ops::RangeInclusive, time::Duration};
+use std::{any::Any, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
@@ -14,11 +14,13 @@ use esker_coord_api::{
     },
     sleep,
 };
-use esker_db_postgres::{Batcher, Call, Database, HeldTransaction, Options};
+use esker_db_postgres::{Batcher, Call, Database, HeldTransaction, Options, WakeMode};
 use tokio_postgres::types::Type;
 
 use crate::{
-    Error, SCHEMA, details,
+    Error, SCHEMA,
+    bookmarks::SnapshotWatch,
+    details,
     exchange::{self, ExchangeCall},
     inspect, job,
     joined::Joined,
@@ -38,6 +40,7 @@ pub struct PostgresEngine {
     publishes: Batcher<Publish>,
     enqueues: Batcher<Enqueue>,
     exchanges: Batcher<ExchangeCall>,
+    snapshots: Arc<SnapshotWatch>,
     acks: Batcher<Ack>,
     saves: Batcher<Save>,
     loads: Batcher<Load>,
@@ -58,6 +61,7 @@ impl PostgresEngine {
             publishes: Batcher::new(&database),
             enqueues: Batcher::new(&database),
             exchanges: Batcher::new(&database),
+            snapshots: Arc::default(),
             acks: Batcher::new(&database),
             saves: Batcher::new(&database),
             loads: Batcher::new(&database),
@@ -115,6 +119,17 @@ impl Engine for PostgresEngine {
         self.database.wake_here(channel);
     }
 
+    fn shares_wakes(&self) -> bool {
+        true
+    }
+
+    fn wake_others(&self, channel: Channel) {
+        // A worker that gets no notifications cannot answer for the wakes that it would cancel.
+        if self.database.wake_mode() != WakeMode::Polling {
+            self.database.wake_others(channel);
+        }
+    }
+
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         share(&self.publishes, Publish { stream, events })
     }
@@ -164,11 +179,13 @@ impl Engine for PostgresEngine {
     }
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
-        share(&self.exchanges, ExchangeCall(exchange))
+        let snapshots = Arc::clone(&self.snapshots);
+        share(&self.exchanges, ExchangeCall { exchange, snapshots })
     }
 
     fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
-        self.run(move |database| async move { exchange::poll(&database, &queues).await })
+        let snapshots = Arc::clone(&self.snapshots);
+        self.run(move |database| async move { exchange::poll(&database, &snapshots, &queues).await })
     }
 
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {

@@ -1,6 +1,6 @@
 //! Claims, the acknowledgements that share their statement, and polls of many queues (CQ-20).
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use esker_coord_api::{
     Claimed, MAX_EXPIRED_PER_CLAIM, Name,
@@ -10,7 +10,9 @@ use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
-    Error, alone, job,
+    Error, alone,
+    bookmarks::{Bookmarks, SnapshotWatch},
+    job,
     queues::{Claims, next_time},
     streams::MAX_BYTES,
     text::escape,
@@ -22,7 +24,7 @@ use crate::{
 /// the generic one, and the server plans each claim of an idle worker again.
 const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
     FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
-    UNION ALL SELECT * FROM {schema}.claim($1, $6, $7, $8, $9, $10, $11, $12, $13, $14)";
+    UNION ALL SELECT * FROM {schema}.claim($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
 
 /// The columns of its rows that precede a job's, and two of those.
 const REQUEST: usize = 0;
@@ -30,8 +32,15 @@ const RANK: usize = 1;
 const STATE: usize = 3;
 const VISIBILITY_TIMEOUT: usize = 9;
 
+/// The request of a row that has a queue's new bookmark.
+const BOOKMARK_ROW: i32 = -2;
+
 /// One caller's exchange.
-pub(crate) struct ExchangeCall(pub(crate) Exchange);
+pub(crate) struct ExchangeCall {
+    pub(crate) exchange: Exchange,
+    /// The same for all calls of a store.
+    pub(crate) snapshots: Arc<SnapshotWatch>,
+}
 
 impl Call for ExchangeCall {
     type Answer = ExchangeReply;
@@ -40,13 +49,19 @@ impl Call for ExchangeCall {
     const IN_FLIGHT: usize = 1;
 
     fn weight(&self) -> usize {
-        self.0.claims.iter().map(|request| request.count).sum()
+        self.exchange.claims.iter().map(|request| request.count).sum()
     }
 
     /// A batch that finds no job writes nothing, so that nothing is flushed.
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<ExchangeReply>, DatabaseError> {
-        let mut replies: Vec<ExchangeReply> = calls.iter().map(|call| call.0.empty_reply()).collect();
+        let mut replies: Vec<ExchangeReply> = calls.iter().map(|call| call.exchange.empty_reply()).collect();
+        let wanted = calls
+            .iter()
+            .map(|call| call.weight())
+            .fold(0, usize::saturating_add);
+        let bookmarks = calls[0].snapshots.bookmarks(database, wanted).await;
         if let [call] = calls
+            && bookmarks.is_none()
             && let Some(claimed) = call.claim_alone(database).await?
         {
             database.note_dead_rows("jobs", 1);
@@ -56,12 +71,12 @@ impl Call for ExchangeCall {
         let requests = Requests::new(calls);
         let acks = calls
             .iter()
-            .flat_map(|call| &call.0.acks)
+            .flat_map(|call| &call.exchange.acks)
             .map(|(queue, claim)| (queue, claim));
         let acks = Claims::new(database.now(), acks);
-        let mut rows = requests.send(database, &acks).await?;
+        let mut rows = requests.send(database, &acks, bookmarks.as_deref()).await?;
         rows.sort_by_cached_key(|row| row.get::<_, i64>(RANK));
-        let mut acked = vec![false; calls.iter().map(|call| call.0.acks.len()).sum()];
+        let mut acked = vec![false; calls.iter().map(|call| call.exchange.acks.len()).sum()];
         let mut dead_rows = rows.len() as u64;
         for row in &rows {
             let rank: i64 = row.get(RANK);
@@ -70,7 +85,7 @@ impl Call for ExchangeCall {
                 Ok(0) => dead_rows += rank.unsigned_abs(),
                 Ok(request) => {
                     let (call, claim) = requests.origins[request - 1];
-                    let exchange = &calls[call].0;
+                    let exchange = &calls[call].exchange;
                     read_row(
                         row,
                         &exchange.claims[claim].queue,
@@ -83,7 +98,7 @@ impl Call for ExchangeCall {
         database.note_dead_rows("jobs", dead_rows);
         let mut acked = acked.into_iter();
         for (call, reply) in calls.iter().zip(&mut replies) {
-            reply.acked.extend(acked.by_ref().take(call.0.acks.len()));
+            reply.acked.extend(acked.by_ref().take(call.exchange.acks.len()));
         }
         Ok(replies)
     }
@@ -97,7 +112,7 @@ impl ExchangeCall {
             claims,
             worker,
             token,
-        } = &self.0;
+        } = &self.exchange;
         match &claims[..] {
             [
                 ClaimRequest {
@@ -152,12 +167,12 @@ impl<'a> Requests<'a> {
         let mut all = Self::default();
         for (position, call) in calls.iter().enumerate() {
             all.origins
-                .extend((0..call.0.claims.len()).map(|claim| (position, claim)));
+                .extend((0..call.exchange.claims.len()).map(|claim| (position, claim)));
         }
         all.origins
-            .sort_by_key(|&(call, claim)| &calls[call].0.claims[claim].queue);
+            .sort_by_key(|&(call, claim)| &calls[call].exchange.claims[claim].queue);
         for &(call, claim) in &all.origins {
-            let exchange = &calls[call].0;
+            let exchange = &calls[call].exchange;
             let request = &exchange.claims[claim];
             all.queues.push(request.queue.as_str());
             all.workers.push(escape(exchange.worker.as_str()));
@@ -174,8 +189,14 @@ impl<'a> Requests<'a> {
         all
     }
 
-    async fn send(&self, database: &Database, acks: &Claims<'_>) -> Result<Vec<Row>, DatabaseError> {
+    async fn send(
+        &self,
+        database: &Database,
+        acks: &Claims<'_>,
+        bookmarks: Option<&Bookmarks>,
+    ) -> Result<Vec<Row>, DatabaseError> {
         let max_expired = i64::try_from(MAX_EXPIRED_PER_CLAIM).expect("the limit is small");
+        let known = bookmarks.map(|bookmarks| bookmarks.get(&self.queues));
         let mut parameters = acks.parameters().to_vec();
         parameters.extend([
             (&self.queues as _, Type::TEXT_ARRAY),
@@ -187,21 +208,50 @@ impl<'a> Requests<'a> {
             (&self.isolates as _, Type::BOOL_ARRAY),
             (&self.min_priorities as _, Type::INT8_ARRAY),
             (&self.max_risks as _, Type::INT4_ARRAY),
+            (&known as _, Type::TEXT_ARRAY),
         ]);
-        database.write(EXCHANGE, &parameters).await
+        let mut rows = database.write(EXCHANGE, &parameters).await?;
+
+        if let Some(bookmarks) = bookmarks {
+            for row in rows.extract_if(.., |row| row.get::<_, i32>(REQUEST) == BOOKMARK_ROW) {
+                let rank: i64 = row.get(RANK);
+                let request = usize::try_from(rank - 1).expect("positions are counted from 1");
+                bookmarks.set(self.queues[request], row.get(STATE));
+            }
+        }
+        Ok(rows)
     }
 }
 
 const POLL: &str = "SELECT ready_at, wait_ms, top_priority FROM {schema}.poll_queues($1, $2)";
+const POLL_BOOKMARKS: &str =
+    "SELECT ready_at, wait_ms, top_priority, bookmark FROM {schema}.poll_bookmarks($1, $2, $3)";
 
-pub(crate) async fn poll(database: &Database, queues: &[Name]) -> Result<Vec<QueuePoll>, Error> {
+pub(crate) async fn poll(
+    database: &Database,
+    snapshots: &SnapshotWatch,
+    queues: &[Name],
+) -> Result<Vec<QueuePoll>, Error> {
     let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
-    let rows = database
-        .read(
-            POLL,
-            &[(&database.now(), Type::INT8), (&queues, Type::TEXT_ARRAY)],
-        )
-        .await?;
+    let rows = if let Some(bookmarks) = snapshots.bookmarks(database, 0).await {
+        let parameters = [
+            (&database.now() as _, Type::INT8),
+            (&queues as _, Type::TEXT_ARRAY),
+            (&bookmarks.get(&queues) as _, Type::TEXT_ARRAY),
+        ];
+        let rows = database.read(POLL_BOOKMARKS, &parameters).await?;
+        for (queue, row) in queues.iter().zip(&rows) {
+            bookmarks.set(queue, row.get(3));
+        }
+        rows
+    } else {
+        let parameters = [
+            (&database.now() as _, Type::INT8),
+            (&queues as _, Type::TEXT_ARRAY),
+        ];
+        database.read(POLL, &parameters).await?
+    };
+
     Ok(rows
         .iter()
         .map(|row| QueuePoll::new(next_time(row.get(0), row.get(1)), row.get(2)))

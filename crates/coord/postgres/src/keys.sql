@@ -190,7 +190,9 @@ ALTER TABLE {schema}.changed_keys ENABLE ALWAYS TRIGGER changed_keys_settle;
 
 -- Settles the keys and steps of a queue that commits have left, at most 250 at a time, so that no claim pays for many.
 -- Each key may take an advisory lock, so a transaction that claims from many queues stops after 1,000 keys.
-CREATE OR REPLACE FUNCTION {schema}.settle_keys(now_s bigint, queue_name text) RETURNS void LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION {schema}.settle_keys(
+    now_s bigint, queue_name text, first_id bigint DEFAULT -9223372036854775808
+) RETURNS void LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
@@ -203,7 +205,7 @@ BEGIN
 
     FOR changed IN WITH taken AS (DELETE FROM {schema}.unsettled_keys u
                 WHERE u.ctid = ANY (ARRAY(SELECT k.ctid FROM {schema}.unsettled_keys k WHERE k.queue = queue_name
-                    ORDER BY k.id LIMIT 250 FOR UPDATE SKIP LOCKED))
+                    AND k.id >= first_id ORDER BY k.id LIMIT 250 FOR UPDATE SKIP LOCKED))
                 RETURNING u.serial_key, u.serial_limit, u.job_id)
             SELECT DISTINCT t.serial_key, t.serial_limit, t.job_id FROM taken t
     LOOP

@@ -16,7 +16,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/17_to_18.sql"),
         include_str!("upgrades/17_to_18_counters.sql"),
         include_str!("upgrades/17_to_18_key_locks.sql"),
-        include_str!("upgrades/17_to_18_idempotency.sql")
+        include_str!("upgrades/17_to_18_idempotency.sql"),
+        include_str!("upgrades/17_to_18_stamps.sql")
     ),
     upgrades: &[
         include_str!("upgrades/1_to_2.sql"),
@@ -39,11 +40,13 @@ pub const SCHEMA: Schema = Schema {
             include_str!("upgrades/17_to_18.sql"),
             include_str!("upgrades/17_to_18_counters.sql"),
             include_str!("upgrades/17_to_18_key_locks.sql"),
-            include_str!("upgrades/17_to_18_idempotency.sql")
+            include_str!("upgrades/17_to_18_idempotency.sql"),
+            include_str!("upgrades/17_to_18_stamps.sql")
         ),
     ],
     functions: concat!(
         include_str!("functions.sql"),
+        include_str!("bookmarks.sql"),
         include_str!("claims.sql"),
         include_str!("streams.sql"),
         include_str!("key_locks.sql"),

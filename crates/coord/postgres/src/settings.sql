@@ -58,7 +58,10 @@ BEGIN
 END $$;
 
 -- Returns the number of jobs that a claim may get. In a fair queue, jobs that have gained the place of their serial key get in line.
-CREATE OR REPLACE FUNCTION {schema}.open_gate(now_s bigint, gate {schema}.queue_settings, wanted bigint) RETURNS bigint LANGUAGE plpgsql
+-- `running` is the number of held claims, if a bookmark has them.
+CREATE OR REPLACE FUNCTION {schema}.open_gate(
+    now_s bigint, gate {schema}.queue_settings, wanted bigint, running bigint DEFAULT NULL
+) RETURNS bigint LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 BEGIN
@@ -67,7 +70,8 @@ BEGIN
     END IF;
     wanted := least(wanted, (gate.rate_jobs - {schema}.first_place(now_s, gate) + gate.rate_seconds - 1) / gate.rate_seconds);
     IF gate.concurrency IS NOT NULL THEN
-        wanted := least(wanted, gate.concurrency - (SELECT count(*) FROM {schema}.held_claims(gate.queue)));
+        running := coalesce(running, (SELECT count(*) FROM {schema}.held_claims(gate.queue)));
+        wanted := least(wanted, gate.concurrency - running);
     END IF;
     IF gate.fair AND wanted > 0 THEN
         UPDATE {schema}.jobs j SET run_at = now_s, turn = gate.round + 1 WHERE j.id = ANY (ARRAY(SELECT n.id FROM {schema}.jobs n
@@ -97,7 +101,10 @@ BEGIN
 END $$;
 
 -- The time from which the settings let a job be claimed that is ready at a time, or null.
-CREATE OR REPLACE FUNCTION {schema}.allowed_from(now_s bigint, queue_name text, ready_at bigint) RETURNS bigint LANGUAGE plpgsql
+-- A caller that gives the number of held claims as `running` must watch their deadlines itself.
+CREATE OR REPLACE FUNCTION {schema}.allowed_from(
+    now_s bigint, queue_name text, ready_at bigint, running bigint DEFAULT NULL
+) RETURNS bigint LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
@@ -106,9 +113,9 @@ BEGIN
     SELECT * INTO gate FROM {schema}.queue_settings s WHERE s.queue = queue_name;
     IF {schema}.is_ahead(now_s, gate) THEN
         RETURN now_s;
-    ELSIF gate.paused OR ready_at IS NULL THEN
+    ELSIF gate.paused OR ready_at IS NULL OR running >= gate.concurrency THEN
         RETURN NULL;
-    ELSIF gate.concurrency IS NOT NULL THEN
+    ELSIF gate.concurrency IS NOT NULL AND running IS NULL THEN
         ready_at := greatest(ready_at, (SELECT {schema}.after(min(deadline), 1) FROM {schema}.held_claims(queue_name) deadline
             WHERE deadline >= now_s HAVING count(*) >= gate.concurrency));
     END IF;

@@ -38,8 +38,10 @@ pub(super) async fn listen(engine: &dyn Engine, channels: Vec<Channel>) -> Resul
 }
 
 pub(super) enum Alarm {
-    /// The queue at this position was woken, or its time has come.
-    Queue(usize),
+    /// The queue at this position was woken.
+    Wake(usize),
+    /// The time of the queue at this position has come.
+    Timer(usize),
     /// The safety interval has passed, so any queue may have missed a wake.
     Safety,
 }
@@ -86,7 +88,7 @@ impl Alarms {
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Alarm>> {
         while let Poll::Ready(Some(timer)) = self.timers.poll_next_unpin(cx) {
             if let Ok(queue) = timer {
-                return Poll::Ready(Ok(Alarm::Queue(queue)));
+                return Poll::Ready(Ok(Alarm::Timer(queue)));
             }
         }
         if self.safety.poll_unpin(cx).is_ready() {
@@ -95,6 +97,6 @@ impl Alarms {
         }
         self.wakes
             .poll_next_unpin(cx)
-            .map(|queue| queue.map(Alarm::Queue).ok_or(Error::Closed))
+            .map(|queue| queue.map(Alarm::Wake).ok_or(Error::Closed))
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use esker_db_api::{Backoff, sleep};
-use futures_util::future::select;
+use futures_util::future::{select, try_join};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -19,6 +19,7 @@ use super::{
     dispatcher::{Assignment, ClaimedJob, Dispatcher},
     isolation::{self, Permits},
     slots::Slots,
+    standby::Standby,
     turns::{Readiness, Turn, Turns},
     upkeep,
 };
@@ -44,9 +45,9 @@ pub(super) fn run(
         let stopping = &dispatcher.stopping;
         let _stop = stopping.drop_guard_ref();
         let mut backoff = Backoff::default();
-        let alarms = loop {
+        let (alarms, standby) = loop {
             match stopping.run_until_cancelled(prepare(dispatcher)).await {
-                Some(Ok(alarms)) => break alarms,
+                Some(Ok(prepared)) => break prepared,
                 Some(Err(error)) => back_off(dispatcher, error, &mut backoff).await?,
                 None => return Ok(()),
             }
@@ -56,6 +57,7 @@ pub(super) fn run(
             slots,
             jobs,
             alarms,
+            standby,
             turns: Turns::new(dispatcher.queues.len(), dispatcher.engine.longest_turn()),
             histories: vec![QueueHistory::default(); dispatcher.queues.len()],
             is_waiting: false,
@@ -66,6 +68,7 @@ pub(super) fn run(
                 Ok(true) => backoff.reset(),
                 Ok(false) => {}
                 Err(error) => {
+                    claims.standby.hand_over_all();
                     claims
                         .slots
                         .pause_for(back_off(dispatcher, error, &mut backoff))
@@ -78,17 +81,22 @@ pub(super) fn run(
 }
 
 /// Listens before the first claim, so that no enqueue is missed between them.
-async fn prepare(dispatcher: &Dispatcher) -> Result<Alarms> {
+async fn prepare(dispatcher: &Dispatcher) -> Result<(Alarms, Standby)> {
     let channels = dispatcher
         .queues
         .iter()
         .map(|queue| channels::queue(&queue.name))
         .collect();
-    let wakes = alarms::listen(&*dispatcher.engine, channels).await?;
+    let names = dispatcher.queues.iter().map(|queue| queue.name.clone()).collect();
+    let (wakes, standby) = try_join(
+        alarms::listen(&*dispatcher.engine, channels),
+        Standby::listen(dispatcher.engine.clone(), names),
+    )
+    .await?;
     if dispatcher.queues.iter().any(|queue| queue.may_prefetch()) {
         upkeep::read_settings(dispatcher).await?;
     }
-    Ok(Alarms::new(dispatcher.engine.clone(), wakes))
+    Ok((Alarms::new(dispatcher.engine.clone(), wakes), standby))
 }
 
 /// Pauses after a transient error, and returns any other.
@@ -132,6 +140,7 @@ struct ClaimLoop<'d> {
     slots: Slots,
     jobs: mpsc::UnboundedSender<Vec<ClaimedJob>>,
     alarms: Alarms,
+    standby: Standby,
     turns: Turns,
     histories: Vec<QueueHistory>,
     /// True if nothing can be claimed before the next alarm or free slot.
@@ -166,7 +175,14 @@ impl ClaimLoop<'_> {
         } else if self.recheck_urgent_queues() {
             self.exchange(&[], Admission::All, None).await?;
         } else if let Some(suspect) = self.claim(&turns).await? {
+            self.standby.hand_over_all();
             self.isolate(suspect).await?;
+        }
+
+        for (queue, _) in self.turns.candidates() {
+            if self.is_waiting || self.room(queue) == 0 {
+                self.standby.hand_over(queue);
+            }
         }
         Ok(has_room)
     }
@@ -190,15 +206,14 @@ impl ClaimLoop<'_> {
     /// Takes note of ended jobs and alarms.
     fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.is_waiting &= !self.slots.receive(cx);
+
+        let mut woken = Vec::new();
         while let Poll::Ready(alarm) = self.alarms.poll_next(cx) {
-            self.is_waiting = false;
             match alarm? {
-                Alarm::Queue(queue) => {
-                    self.turns.queues[queue] = Readiness::Woken;
-                    self.histories[queue].lacks_wake = false;
-                    self.histories[queue].empty_claim = None;
-                }
+                Alarm::Wake(queue) => woken.push(queue),
+                Alarm::Timer(queue) => self.wake(queue, Readiness::Woken),
                 Alarm::Safety => {
+                    self.is_waiting = false;
                     for (readiness, history) in self.turns.queues.iter_mut().zip(&mut self.histories) {
                         if *readiness == Readiness::Idle {
                             *readiness = Readiness::Drained;
@@ -208,11 +223,32 @@ impl ClaimLoop<'_> {
                 }
             }
         }
+
+        self.standby.receive(cx);
+        for queue in woken {
+            if self.standby.note_wake(queue) {
+                self.wake(queue, Readiness::Woken);
+            }
+        }
+        // A job in a deferred queue may be more urgent than those that the worker is about to claim (CQ-19).
+        let has_other_work = self.turns.candidates().next().is_some();
+        for queue in self.standby.take_due(cx, has_other_work) {
+            self.wake(queue, Readiness::Drained);
+        }
+
         if self.is_waiting {
             Poll::Pending
         } else {
             Poll::Ready(Ok(()))
         }
+    }
+
+    /// Makes the next step look at a queue.
+    fn wake(&mut self, queue: usize, readiness: Readiness) {
+        self.is_waiting = false;
+        self.turns.queues[queue] = readiness;
+        self.histories[queue].lacks_wake = false;
+        self.histories[queue].empty_claim = None;
     }
 
     /// The number of jobs that may be claimed from a queue.
@@ -227,7 +263,9 @@ impl ClaimLoop<'_> {
                 .iter()
                 .map(|queue| self.dispatcher.queues[*queue].name.clone())
                 .collect();
+            let asked = Instant::now();
             let polls = self.dispatcher.engine.poll_queues(names).await?;
+            self.standby.round_trip = asked.elapsed();
             for (queue, poll) in queues.into_iter().zip(polls) {
                 self.turns.queues[queue] = self.note_poll(queue, poll);
             }
@@ -261,6 +299,7 @@ impl ClaimLoop<'_> {
                         .check_clock(self.dispatcher.queues[queue].name.clone());
                 }
                 self.alarms.set_at(queue, time);
+                self.standby.note_idle(queue, time);
                 Readiness::Idle
             }
         }
@@ -389,6 +428,7 @@ impl ClaimLoop<'_> {
             let history = &mut self.histories[turn.queue];
             let readiness = &mut self.turns.queues[turn.queue];
             if let Some(last) = reply.jobs.last() {
+                self.standby.note_job(turn.queue);
                 history.contention.reset();
                 if take(&mut history.lacks_wake) {
                     self.dispatcher.engine.note_lost_wake();
@@ -399,6 +439,7 @@ impl ClaimLoop<'_> {
             }
             if let Some(last_attempt) = reply.risky.filter(|job| !job.is_suspect) {
                 *readiness = Readiness::Idle;
+                self.standby.hand_over(turn.queue);
                 self.alarms.set_after(turn.queue, history.contention.pause());
                 self.last_attempts_wait_until
                     .get_or_insert_with(|| Instant::now() + last_attempt.longest_wait());

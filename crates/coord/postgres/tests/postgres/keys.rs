@@ -213,11 +213,11 @@ async fn cj_15_jobs_without_keys_and_journal_call_no_function_of_those() {
         SELECT esker.claim(NULL, '{q}', '{w}', '{7}', '{2}', 1000, 1000); SELECT esker.ack(NULL, '{q}', '{2}', '{7}', '{w}')";
     client.batch_execute(work).await.unwrap();
     let called = "SELECT string_agg(funcname, ' ' ORDER BY funcname) FROM pg_stat_xact_user_functions \
-        WHERE funcname ~ 'ack|claim|change|end|key|settle'";
+        WHERE funcname ~ 'ack|claim|change|end|key|settle|stamp'";
     let called: String = client.query_one(called, &[]).await.unwrap().get(0);
     assert_eq!(called, "ack ack_one claim claim_first");
     let triggers = "SELECT FROM pg_trigger WHERE tgrelid = 'esker.jobs'::regclass \
-        AND tgname NOT IN ('jobs_resume_ids', 'jobs_mark_ids')";
+        AND tgname NOT IN ('jobs_resume_ids', 'jobs_mark_ids', 'jobs_stamp')";
     assert_eq!(client.execute(triggers, &[]).await.unwrap(), 0);
 }
 

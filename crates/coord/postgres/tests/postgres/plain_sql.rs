@@ -130,7 +130,7 @@ async fn cj_04_real_numbers_are_accepted_and_seconds_are_rounded_up() {
         let id = first(&client, &format!("SELECT esker.{call}, given_now => 1000)"))
             .await
             .unwrap();
-        let row = format!("SELECT to_jsonb(j) - 'id' FROM esker.jobs j WHERE id = {id}");
+        let row = format!("SELECT to_jsonb(j) - 'id' - 'written_by' FROM esker.jobs j WHERE id = {id}");
         first(&client, &row).await.unwrap()
     };
     for (real, whole) in [

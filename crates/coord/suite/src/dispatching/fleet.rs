@@ -2,6 +2,9 @@
 //!
 //! Handlers run until the test ends them. After each action, the fleet must settle: every claim has a running handler, and no worker has a
 //! free slot while one of its queues has a job that could start.
+//!
+//! If an open transaction does not stop other writers, workers are on two hosts and jobs commit late. Every
+//! second fleet then runs under an old snapshot (CQ-22, CW-11).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +13,8 @@ use std::{
 };
 
 use esker_coord_api::{
-    Attempt, CancellationToken, Job, JobError, JobPage, Queue, SettingsChange, Start, WorkOptions,
+    Attempt, CancellationToken, Job, JobError, JobPage, Queue, SettingsChange, Start, Store, Transaction,
+    WorkOptions,
     internal::{Execution, dispatch, without_isolation},
 };
 use esker_testing::{histories, poll_while, random::Random, thorough::sample};
@@ -21,7 +25,7 @@ use tokio::{
 
 use crate::{
     Engine, World, block_on,
-    world::{dead, important, options},
+    world::{dead, important, options, queue},
 };
 
 const ACTIONS: usize = 24;
@@ -78,12 +82,31 @@ impl Worker {
 }
 
 struct Fleet {
+    /// Stays open, and so holds back the vacuum.
+    long_transaction: Option<Transaction>,
+    /// Has enqueued jobs, which others overtake before it commits.
+    late_transaction: Option<Transaction>,
+    hosts: Vec<Store>,
     world: World,
     random: Random,
     queues: Vec<Queue>,
     workers: Vec<Worker>,
     enqueued: BTreeSet<i64>,
     log: Arc<Mutex<Log>>,
+}
+
+/// Begins a long transaction, and lets each host claim often enough to notice it (CQ-21).
+async fn hold_snapshot(hosts: &[Store]) -> Transaction {
+    let mut transaction = hosts[0].begin().await.unwrap();
+    transaction.publish("long", "x").await.unwrap();
+    hosts[0].stream("later").unwrap().publish("x").await.unwrap();
+
+    for host in hosts {
+        for _ in 0..20 {
+            assert!(queue(host, "q0").claim_batch("w", 100).await.unwrap().is_empty());
+        }
+    }
+    transaction
 }
 
 impl Fleet {
@@ -107,7 +130,19 @@ impl Fleet {
             };
             queue.configure(change).await.unwrap();
         }
+
+        let mut hosts = vec![world.store().clone()];
+        let mut long_transaction = None;
+        if !world.writers_wait() {
+            hosts.push(world.second().await);
+            if seed.is_multiple_of(2) {
+                long_transaction = Some(hold_snapshot(&hosts).await);
+            }
+        }
         Self {
+            long_transaction,
+            late_transaction: None,
+            hosts,
             world,
             random,
             queues,
@@ -125,6 +160,7 @@ impl Fleet {
                 self.settle().await;
                 self.act().await;
             }
+            self.commit_late().await;
             self.settle().await;
             for worker in self.workers.drain(..) {
                 worker.crash().await;
@@ -143,6 +179,7 @@ impl Fleet {
                 let _crashed = run.end.send(Ok(()));
             }
         });
+        drop(self.long_transaction.take());
         self.check_history().await;
     }
 
@@ -170,7 +207,11 @@ impl Fleet {
                 });
                 ended.await.unwrap()
             };
-            let served = queues.iter().map(|queue| (prepare(queue.clone()), 0)).collect();
+            let host = self.random.pick(&self.hosts);
+            let served = queues
+                .iter()
+                .map(|served| (prepare(queue(&host, served.name())), 0))
+                .collect();
             let stop = CancellationToken::new();
             let stopped = stop.clone();
             let task = tokio::spawn(async move {
@@ -189,7 +230,7 @@ impl Fleet {
     }
 
     async fn act(&mut self) {
-        match self.random.below(12) {
+        match self.random.below(if self.world.writers_wait() { 12 } else { 15 }) {
             0 => self.workers.swap_remove(self.random.below(3)).crash().await,
             1 => {
                 let worker = self.workers.swap_remove(self.random.below(3));
@@ -216,7 +257,28 @@ impl Fleet {
                     run.end.send(result).unwrap();
                 }
             }
-            _ => self.enqueue().await,
+            8..=11 => self.enqueue().await,
+            _ => {
+                self.commit_late().await;
+                self.enqueue_late().await;
+            }
+        }
+    }
+
+    async fn enqueue_late(&mut self) {
+        let mut transaction = self.world.store().begin().await.unwrap();
+        for _ in 0..3 {
+            let job = important("x", self.random.pick(&[0, 100]));
+            let queue = self.random.pick(&self.queues);
+            self.enqueued
+                .insert(queue.enqueue_in(&mut transaction, job).await.unwrap());
+        }
+        self.late_transaction = Some(transaction);
+    }
+
+    async fn commit_late(&mut self) {
+        if let Some(transaction) = self.late_transaction.take() {
+            transaction.commit().await.unwrap();
         }
     }
 

@@ -1,0 +1,128 @@
+//! Notices an old snapshot, and keeps the bookmarks of queues while it lasts (CQ-21, CQ-24).
+//!
+//! `bookmarks.sql` explains them. Here they are only text that one statement returns and the next one gets.
+//! Any earlier bookmark of a queue is still right, so concurrent calls may overwrite each other's.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use esker_db_postgres::Database;
+use tokio_postgres::types::Type;
+
+/// The number of small claims and polls from one check for an old snapshot to the next.
+const CALLS_PER_CHECK: usize = 100;
+
+/// A claim counts as one more call for each so many jobs that it asks for, up to [`MAX_WEIGHT`] in all.
+const JOBS_PER_CALL: usize = 10;
+const MAX_WEIGHT: usize = 10;
+
+/// Bookmarks are made anew after this time. That limits the delay of jobs that no stamp reveals: rows that
+/// were loaded with their old stamps, or written after a crash of the server that a pooler has hidden.
+const LIFETIME: Duration = Duration::from_mins(5);
+
+/// Returns the next transaction id, and whether the vacuum is still held back before the id `$1`.
+///
+/// Every role may read these columns. This statement's own snapshot accounts for open and prepared writers.
+/// Sessions without a database report for standbys.
+const CHECK: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::xid::text, \
+    (greatest((SELECT max(age(xmin)) FROM pg_replication_slots), \
+        (SELECT max(age(backend_xmin)) FROM pg_stat_activity \
+            WHERE coalesce(datname = current_database(), true) \
+            AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum))) > age($1::xid)) IS TRUE";
+
+/// The bookmarks of one store.
+pub(crate) struct Bookmarks {
+    by_queue: Mutex<BTreeMap<String, String>>,
+    created: Instant,
+    /// The listener's reconnects at that time. A further one may mean that the server has lost commits.
+    reconnects: u64,
+}
+
+impl Bookmarks {
+    pub(crate) fn get(&self, queues: &[&str]) -> Vec<Option<String>> {
+        let by_queue = lock(&self.by_queue);
+        queues.iter().map(|queue| by_queue.get(*queue).cloned()).collect()
+    }
+
+    /// Keeps the result of a committed statement.
+    pub(crate) fn set(&self, queue: &str, bookmark: Option<String>) {
+        match bookmark {
+            Some(bookmark) => lock(&self.by_queue).insert(queue.to_owned(), bookmark),
+            None => lock(&self.by_queue).remove(queue),
+        };
+    }
+}
+
+/// Decides whether claims use bookmarks. Without an old snapshot, a search from the head is cheaper.
+#[derive(Default)]
+pub(crate) struct SnapshotWatch(Mutex<WatchState>);
+
+#[derive(Default)]
+struct WatchState {
+    calls_since_check: usize,
+    /// The next transaction id at the last check. A snapshot from before that check counts as old.
+    checked_at: Option<String>,
+    has_old_snapshot: bool,
+    bookmarks: Option<Arc<Bookmarks>>,
+}
+
+impl SnapshotWatch {
+    /// Counts a call that asks for so many jobs, and returns the bookmarks if it should use them.
+    pub(crate) async fn bookmarks(&self, database: &Database, jobs: usize) -> Option<Arc<Bookmarks>> {
+        if self.count_call(jobs) {
+            self.check(database).await;
+        }
+
+        let mut state = lock(&self.0);
+        if !state.has_old_snapshot {
+            state.bookmarks = None;
+            return None;
+        }
+
+        let reconnects = database.stats().reconnects;
+        state
+            .bookmarks
+            .take_if(|kept| kept.reconnects != reconnects || kept.created.elapsed() > LIFETIME);
+        let bookmarks = state.bookmarks.get_or_insert_with(|| {
+            Arc::new(Bookmarks {
+                by_queue: Mutex::default(),
+                created: Instant::now(),
+                reconnects,
+            })
+        });
+        Some(Arc::clone(bookmarks))
+    }
+
+    /// Returns whether a check is due.
+    fn count_call(&self, jobs: usize) -> bool {
+        let mut state = lock(&self.0);
+        state.calls_since_check += (1 + jobs / JOBS_PER_CALL).min(MAX_WEIGHT);
+
+        let is_due = state.calls_since_check >= CALLS_PER_CHECK;
+        if is_due {
+            state.calls_since_check = 0;
+        }
+        is_due
+    }
+
+    async fn check(&self, database: &Database) {
+        let checked_at = lock(&self.0).checked_at.clone();
+        let rows = database.read(CHECK, &[(&checked_at, Type::TEXT)]).await;
+
+        let mut state = lock(&self.0);
+        if let Ok([row]) = rows.as_deref() {
+            state.checked_at = row.get(0);
+            state.has_old_snapshot = row.get(1);
+        } else {
+            // An administrator may have hidden the views. Bookmarks are right in either case.
+            state.has_old_snapshot = true;
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
