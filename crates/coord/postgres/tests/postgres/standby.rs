@@ -131,6 +131,8 @@ async fn cw_11_workers_that_stand_by_replace_a_dead_or_busy_one_and_share_a_burs
 
     let dead = hosts.run("x").await;
     hosts.workers[dead].abort();
+    // A claim that is under way goes on (CX-10), and would take the next job with it.
+    hosts.stores[dead].close().await;
     let busy = hosts.run(ENDLESS).await;
 
     hosts.queue.enqueue_batch([ENDLESS; 3]).await.unwrap();
