@@ -76,11 +76,11 @@ impl Client {
     pub(crate) fn add_key(&self, key: PublicKey) -> bool {
         let mut keys = self.keys.write();
         let added: SortedList<_> = keys.iter().copied().chain([key]).collect();
-        let has_room = added.len() <= KEYS_MAX;
-        if has_room {
+        let fits = added.len() <= KEYS_MAX;
+        if fits {
             *keys = added;
         }
-        has_room
+        fits
     }
 
     /// The text that the client signs to prove that it holds a key.
@@ -89,21 +89,21 @@ impl Client {
     }
 
     /// Sends the challenge.
-    pub(crate) fn ask_for_key(&self, outbound: &Outbound) {
+    pub(crate) fn send_challenge(&self, outbound: &Outbound) {
         outbound.push(Frame::Text(RelayMessage::Auth(&self.challenge()).to_json()));
     }
 
     /// Sends the challenge, unless this connection already has one.
     pub(crate) fn ensure_challenged(&self, outbound: &Outbound) {
         if self.challenge.get().is_none() {
-            self.ask_for_key(outbound);
+            self.send_challenge(outbound);
         }
     }
 
     /// Sends the challenge before a refusal that asks for a key.
     pub(crate) fn ask_before(&self, reason: &str, outbound: &Outbound) {
         if ReasonPrefix::of(reason) == Some(ReasonPrefix::AuthRequired) {
-            self.ask_for_key(outbound);
+            self.send_challenge(outbound);
         }
     }
 }

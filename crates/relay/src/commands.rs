@@ -221,7 +221,7 @@ impl Administration {
     /// Brings back the events that the settings keep again, and removes those that they do not. A dry run only counts the latter.
     pub async fn prune(&self, only_count: bool) -> Result<Pruned, ServiceError> {
         let pruned = self.0.prune_once(only_count).await?;
-        while !only_count && let Some(purge) = self.0.make_room().await? {
+        while !only_count && let Some(purge) = self.0.reclaim_space().await? {
             self.carry_out(purge).await?;
         }
         Ok(pruned)

@@ -2,8 +2,8 @@
 
 mod lists;
 pub(crate) mod members;
+mod provisional_lists;
 pub(crate) mod rooms;
-mod settling;
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) fn services(node: &Arc<Node>) -> Vec<Service> {
     rooms::service::services(node)
         .into_iter()
         .chain([
-            settling::service(),
+            provisional_lists::service(),
             rooms::held::service(),
             rooms::orphans::service(node),
         ])

@@ -5,15 +5,15 @@
 //! Each module uses only those above it in this list. Rule ids (`RELAY-…`) name the contract in `docs/contracts/relay.md`.
 //!
 //! - `settings` is one snapshot of the configuration and the operators' changes, with the four decisions made from it.
-//!   They are in `writing.rs`, `reading.rs`, `keeping.rs` and `rights.rs`.
+//!   They are in `writing.rs`, `reading.rs`, `retention.rs` and `rights.rs`.
 //! - `node` follows the store, swaps in each next snapshot, and remembers the latest arrivals. `extensions.rs` has the traits
 //!   through which all of the above know the features.
 //! - [`policy`] has the rules for writing and reading, which ask the settings.
 //! - `handlers` decide about events inside a write turn.
 //! - `net` accepts and limits connections. It has the WebSocket codec and server-sent events.
 //! - `protocol` answers the messages of each connection. Committed events reach subscribers through [`esker_live`].
-//!   `session/` has the messages of one client, and `ingest/` leads from an offer to its `OK`.
-//!   `fair_queue.rs` and `query_turns.rs` share the relay among busy clients.
+//!   `session/` has the messages of one client, and `ingest/` leads from an incoming event to its `OK`.
+//!   `fair_queue.rs` and `query_permits.rs` share the relay among busy clients.
 //! - `services` run in the background: moderation, retention and others.
 //! - `state` has the core's parts of the relay's state, and the work on all parts: a copy, a restore, a merge and a new key.
 //! - `http` has the routes, the information document and the console.

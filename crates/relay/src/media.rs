@@ -3,7 +3,7 @@
 //! - `catalog.rs` has what the store knows of them, and `storage.rs` their bytes. `cache.rs` keeps the small ones in memory.
 //! - `routes.rs` finds the request; `upload.rs` and `download.rs` answer the two large ones. `token.rs` tells who asks, and
 //!   `types.rs` what a browser may show.
-//! - An upload passes `offer.rs` (headers), `reservation.rs` (quotas), `spooling.rs` (body) and, for `/media`, `cleaning.rs`.
+//! - An upload passes `upload_request.rs` (headers), `reservation.rs` (quotas), `spooling.rs` (body) and, for `/media`, `cleaning.rs`.
 //! - `upkeep.rs` removes bytes that nothing refers to, and the files of bans that can no longer be undone.
 //!   `heartbeat.rs` tells it which uploads a crash has ended.
 //! - `part.rs`, `recovery.rs`, `check.rs` and `mirror.rs` take them through copies, restores, checks and backups.
@@ -16,7 +16,6 @@ mod cleaning;
 mod download;
 mod heartbeat;
 mod mirror;
-mod offer;
 mod page;
 mod part;
 #[cfg(test)]
@@ -31,6 +30,7 @@ mod token;
 mod types;
 mod upkeep;
 mod upload;
+mod upload_request;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -147,7 +147,7 @@ impl Media {
             at: Instant::now(),
             is_of_reading: action == "read",
             is_of_writing: action == "write",
-            needs_upload: refusal == Refusal::NO_ROOM,
+            needs_upload: refusal == Refusal::NO_SPACE,
             text: text.clone(),
         });
         if before.is_none_or(|before| before.at.elapsed() > Duration::from_secs(1)) {
@@ -167,7 +167,7 @@ impl Media {
         self.failure.lock().take_if(|failure| !failure.is_of_reading);
     }
 
-    fn lack_of_room(&self, usage: &str) -> Finding {
+    fn lack_of_space(&self, usage: &str) -> Finding {
         match &self.storage {
             Storage::Folder(_) => Level::Problem
                 .of(
@@ -210,7 +210,7 @@ impl Media {
                     Storage::Folder(_) => FOLDER_REMEDY,
                     Storage::Bucket(_) => BUCKET_REMEDY,
                 }),
-            None if self.storage.room() == Some(0) => self.lack_of_room(&found),
+            None if self.storage.usable_space() == Some(0) => self.lack_of_space(&found),
             None if is_nearly_full => Level::Warning
                 .of(CHECK, format!("{found}, which is near the limit"))
                 .remedy("raise `media.total_bytes`"),

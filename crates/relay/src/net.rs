@@ -6,4 +6,4 @@ pub(crate) mod listen;
 pub(crate) mod proxies;
 pub(crate) mod socket;
 pub(crate) mod transport;
-pub(crate) mod turn;
+pub(crate) mod yield_budget;

@@ -177,7 +177,7 @@ impl Node {
         self.store.log().save_state(name.to_owned(), Some(blob)).await
     }
 
-    /// True if the store has no room for new events.
+    /// True if the store has no space for new events.
     pub(crate) async fn is_full(&self) -> bool {
         let is_full = matches!(
             self.store.check_writable().await,

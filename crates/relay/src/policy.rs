@@ -9,7 +9,7 @@ mod rate;
 mod reading;
 mod signers;
 mod strangers;
-mod vanishing;
+mod vanish_requests;
 
 use std::{
     borrow::Cow,
@@ -27,7 +27,7 @@ use self::{
     protected::ProtectedEvents,
     rate::AuthorRate,
     strangers::StrangerLimits,
-    vanishing::HonourableVanishRequests,
+    vanish_requests::HonourableVanishRequests,
 };
 pub use self::{
     demands::{MaxAge, NoWords},

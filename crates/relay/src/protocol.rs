@@ -3,10 +3,10 @@
 mod authentication;
 pub(crate) mod connection;
 pub(crate) mod fair_queue;
-mod in_place;
 mod ingest;
-mod query_turns;
+mod query_permits;
 mod reply;
+mod repoll;
 mod session;
 pub(crate) mod slow_queries;
 
@@ -16,7 +16,7 @@ use esker_events_api::Observing;
 use esker_live::{Budget, Dispatcher, Options};
 use tokio::sync::watch;
 
-use self::{ingest::Ingest, query_turns::QueryTurns, slow_queries::SlowQueries};
+use self::{ingest::Ingest, query_permits::QueryPermits, slow_queries::SlowQueries};
 use crate::{
     error::Error,
     handlers::Handlers,
@@ -44,7 +44,7 @@ pub(crate) struct Relay {
     ingest: Ingest,
     #[cfg(feature = "media")]
     pub(crate) policies: Arc<Policies>,
-    pub(crate) query_turns: Arc<QueryTurns>,
+    pub(crate) query_permits: Arc<QueryPermits>,
     read_policies: Vec<Arc<dyn ReadPolicy>>,
     pub(crate) slow_queries: SlowQueries,
     pub(crate) phase: watch::Sender<Phase>,
@@ -75,7 +75,7 @@ impl Relay {
             policies: Arc::clone(&policies),
             ingest: Ingest::start(&limits, policies, handlers)?,
             // Twice as many as the readers, so that each finds its next query when it has answered one.
-            query_turns: QueryTurns::new(2 * node.store.readers()),
+            query_permits: QueryPermits::new(2 * node.store.readers()),
             node,
             limits,
             dispatcher,

@@ -3,8 +3,8 @@
 pub(crate) mod activity;
 pub(crate) mod arrivals;
 pub(crate) mod groups;
-pub(crate) mod lapses;
 pub(crate) mod leader;
+pub(crate) mod membership_expiry;
 pub(crate) mod moderation;
 pub(crate) mod retention;
 pub(crate) mod status;

@@ -15,11 +15,11 @@ mod grants;
 mod groups;
 mod history;
 mod info;
-mod keeping;
 mod membership;
 mod methods;
 mod reading;
 mod record;
+mod retention;
 mod rights;
 mod rules;
 pub(crate) mod signers;
@@ -36,10 +36,10 @@ pub(crate) use self::{
     document::Kinds,
     groups::{Circle, Followed},
     history::HistoryEntry,
-    keeping::{DAY, Hold, RetentionDecision, is_withdrawal},
     methods::{Call, METHODS},
     reading::{Access, may_gain_by_auth},
     record::{Cause, MemberRecord, Record},
+    retention::{DAY, Hold, RetentionDecision, is_withdrawal},
     rights::Action,
     stored::{Annex, Stored, Target},
     writing::Write,
@@ -47,7 +47,7 @@ pub(crate) use self::{
 pub use self::{
     change::{Change, Operator, Subject, Value, author, event},
     info::Info,
-    keeping::retention_warnings,
+    retention::retention_warnings,
     rules::{Configured, Creators, Demands, Group, Keep, List, Lists, Retention, Rules},
     stored::Effect,
 };

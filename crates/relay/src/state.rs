@@ -3,13 +3,13 @@
 mod access;
 mod copy;
 mod grants;
-mod honoured;
 mod quarantine;
 mod restore;
 mod restrictions;
 mod rotation;
 mod settings;
 mod vanish;
+mod vanish_requests;
 
 pub use self::{
     access::AccessRule,

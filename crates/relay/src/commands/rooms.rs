@@ -16,7 +16,7 @@ use super::Administration;
 use crate::{
     community::rooms::{
         Edit, Edits, Room, RoomDraft, RoomEvents, RoomImport, Rooms, Standing, VALUES_AT_ONCE, deletion,
-        operating, orphans, room_of,
+        operator_actions, orphans, room_of,
     },
     kinds::{
         CREATE_INVITE, DELETE_EVENT, JOIN_ROOM, LEAVE_ROOM, PUT_USER, REMOVE_USER, ROOM_CONTROL, ROOM_LISTS,
@@ -139,7 +139,7 @@ impl Administration {
             created_at: invite.created_at(),
             expires: invite.expiration(),
         };
-        Ok(operating::invites(&self.0, id)
+        Ok(operator_actions::invites(&self.0, id)
             .await?
             .into_iter()
             .map(listed)
@@ -149,7 +149,7 @@ impl Administration {
     /// Ends a code. Those who have used it stay members.
     pub async fn revoke_code(&self, id: &str, code: &str) -> Result<(), ServiceError> {
         self.read_rooms().await?;
-        Ok(operating::revoke(&self.0, id, code).await?)
+        Ok(operator_actions::revoke(&self.0, id, code).await?)
     }
 
     /// The number of stored events that name a room.
@@ -164,7 +164,7 @@ impl Administration {
     /// Deletes a room, and frees its place. The relay then removes its events.
     pub async fn delete_room(&self, id: &str) -> Result<(), ServiceError> {
         self.read_rooms().await?;
-        Ok(operating::delete(&self.0, id).await?)
+        Ok(operator_actions::delete(&self.0, id).await?)
     }
 
     /// Brings back a deleted room that is not purged yet.
@@ -187,7 +187,7 @@ impl Administration {
         is_public: bool,
     ) -> Result<ListedRoom, ServiceError> {
         self.index_rooms().await?;
-        operating::adopt(&self.0, id, admin, is_public).await?;
+        operator_actions::adopt(&self.0, id, admin, is_public).await?;
         let mut rooms = self.rooms().await?.into_iter();
         Ok(rooms
             .find(|room| room.id == id)
@@ -197,7 +197,7 @@ impl Administration {
     /// The same with the members and flags of the stored lists that a former relay has signed with the key `origin`.
     pub async fn adopt_from(&self, id: &str, origin: PublicKey) -> Result<ListedRoom, ServiceError> {
         self.index_rooms().await?;
-        operating::check_orphaned(&self.0, id).await?;
+        operator_actions::check_orphaned(&self.0, id).await?;
         if !self.describers(id).await?.contains(&origin) {
             return Err("the store has no metadata of this room that this key has signed".into());
         }

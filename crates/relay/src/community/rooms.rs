@@ -1,9 +1,8 @@
 //! Rooms, which NIP-29 calls groups: their state, and the decisions about it (RELAY-55 to 60).
 //!
-//! `room.rs` and `deciding.rs` do no I/O and read no clock. `state.rs` follows the records, and `handler.rs` adds to them.
+//! `room.rs` and `permissions.rs` do no I/O and read no clock. `state.rs` follows the records, and `handler.rs` adds to them.
 
 pub(super) mod answers;
-mod deciding;
 pub(crate) mod deletion;
 mod draft;
 mod events;
@@ -13,10 +12,11 @@ mod health;
 pub(super) mod held;
 mod import;
 mod loading;
-pub(crate) mod operating;
+pub(crate) mod operator_actions;
 pub(crate) mod orphans;
 pub(super) mod page;
 mod part;
+mod permissions;
 pub(super) mod references;
 mod republishing;
 mod restore;
@@ -31,10 +31,10 @@ use esker_events_api::audience;
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
 pub(crate) use self::{
-    deciding::Request,
     draft::RoomDraft,
     events::RoomEvents,
     import::RoomImport,
+    permissions::Request,
     room::{Edit, Flag, Rank, Room, Standing},
     state::Rooms,
     visibility::RoomVisibility,

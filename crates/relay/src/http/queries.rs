@@ -58,9 +58,9 @@ impl<'r> ConsoleQueries<'r> {
         self.access.restrict(&mut filter);
         let mut pager = Pager::new((!filter.matches_nothing()).then(|| Query::new([filter])));
         while pager.has_more() {
-            let turn = self.relay.query_turns.next(&share).await;
+            let permit = self.relay.query_permits.acquire(&share).await;
             let page = pager.page(&self.store).await?;
-            turn.complete();
+            permit.complete();
             let events = page.into_iter().flat_map(|page| page.events);
             events.flat_map(Event::from_canonical).for_each(&mut look);
         }

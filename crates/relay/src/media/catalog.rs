@@ -7,9 +7,9 @@
 //! | `media.deleted.DIGEST` | a [`tombstone`]: the time of an upload that was deleted |
 //! | `media.lost.DIGEST` | a [`loss`]: `true` for an upload that `check --set-aside` gave up |
 //! | `media.usage` | the [`Usage`] |
-//! | `media.loose` | the [`Loose`] bytes |
+//! | `media.loose` | the [`Unreferenced`] bytes |
 //!
-//! Bytes get their entry as loose before they are written, and keep it until a file has them or they are gone. So no crash leaves any
+//! Bytes get their entry as unreferenced before they are written, and keep it until a file has them or they are gone. So no crash leaves any
 //! behind, and nobody has to list the storage.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(super) const OWNERS: &str = "media.owner.";
 pub(super) const TOMBSTONES: &str = "media.deleted.";
 const LOSSES: &str = "media.lost.";
 pub(super) const USAGE: &str = "media.usage";
-pub(super) const LOOSE: &str = "media.loose";
+pub(super) const UNREFERENCED: &str = "media.loose";
 
 /// The uploads that the console lists.
 const LATEST: usize = 30;
@@ -69,7 +69,7 @@ pub(super) struct Usage {
 }
 
 /// Bytes that no file has, by their names. They are those of a running upload, or else are to be removed.
-pub(super) type Loose = BTreeMap<String, Option<Reservation>>;
+pub(super) type Unreferenced = BTreeMap<String, Option<Reservation>>;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Reservation {
@@ -137,8 +137,10 @@ pub(super) async fn usage(node: &Node) -> Result<Usage, Error> {
     Ok(read(&*node.store, USAGE.to_owned()).await?.unwrap_or_default())
 }
 
-pub(super) async fn loose(node: &Node) -> Result<Loose, Error> {
-    Ok(read(&*node.store, LOOSE.to_owned()).await?.unwrap_or_default())
+pub(super) async fn unreferenced(node: &Node) -> Result<Unreferenced, Error> {
+    Ok(read(&*node.store, UNREFERENCED.to_owned())
+        .await?
+        .unwrap_or_default())
 }
 
 pub(super) async fn owned(node: &Node, owner: &str) -> Result<Vec<Owned>, Error> {
@@ -182,7 +184,7 @@ impl<'s> Records<'s> {
 pub(super) struct Edit<'n> {
     turn: Turn<'n>,
     pub(super) usage: Usage,
-    pub(super) loose: Loose,
+    pub(super) unreferenced: Unreferenced,
     /// The lists that it has read.
     owners: BTreeMap<String, Vec<Owned>>,
     changes_files: bool,
@@ -195,7 +197,7 @@ impl<'n> Edit<'n> {
         Ok(Self {
             turn: node.begin().await?,
             usage: usage(node).await?,
-            loose: loose(node).await?,
+            unreferenced: unreferenced(node).await?,
             owners: BTreeMap::new(),
             changes_files: false,
             leaves_tombstones: true,
@@ -230,7 +232,7 @@ impl<'n> Edit<'n> {
     pub(super) async fn set(&mut self, hash: &str, file: &File) -> Result<(), TurnError> {
         let before = self.file(hash).await?;
         if let Some(before) = &before {
-            self.loose.insert(before.name.clone(), None);
+            self.unreferenced.insert(before.name.clone(), None);
             self.usage.files = self.usage.files.saturating_sub(1);
             self.usage.bytes = self.usage.bytes.saturating_sub(before.size);
         }
@@ -256,7 +258,7 @@ impl<'n> Edit<'n> {
         }
         let kept = Some(file).filter(|file| !file.owners.is_empty());
         if kept.is_some() {
-            self.loose.remove(&file.name);
+            self.unreferenced.remove(&file.name);
             self.usage.files += 1;
             self.usage.bytes += file.size;
         } else {
@@ -305,8 +307,8 @@ impl<'n> Edit<'n> {
         }
         save(
             &mut self.turn,
-            LOOSE,
-            Some(&self.loose).filter(|loose| !loose.is_empty()),
+            UNREFERENCED,
+            Some(&self.unreferenced).filter(|unreferenced| !unreferenced.is_empty()),
         )
         .await?;
         self.turn.commit().await
@@ -325,9 +327,9 @@ pub(super) async fn save<T: Serialize>(
 /// Takes from an author the files that they have uploaded up to a time, and ends the uploads that had begun by then.
 pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(), TurnError> {
     let is_own = |upload: &Reservation| upload.owner == owner && upload.began <= until;
-    if loose(node).await?.values().flatten().any(is_own) {
+    if unreferenced(node).await?.values().flatten().any(is_own) {
         let mut edit = Edit::begin(node).await?;
-        for upload in edit.loose.values_mut() {
+        for upload in edit.unreferenced.values_mut() {
             upload.take_if(|upload| is_own(upload));
         }
         edit.commit().await?;

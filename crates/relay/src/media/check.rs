@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     Storage,
-    catalog::{self, Edit, FILES, File, LOOSE, Loose, OWNERS, Owned, Records, USAGE, Usage},
+    catalog::{self, Edit, FILES, File, OWNERS, Owned, Records, UNREFERENCED, USAGE, Unreferenced, Usage},
     storage::is_name,
 };
 use crate::{
@@ -73,9 +73,9 @@ pub(crate) async fn check(
         Some(Storage::Folder(folder)) => Some(&*folder.path),
         _ => None,
     };
-    // In this order, the bytes of an upload that ends meanwhile are found as loose or in its file.
+    // In this order, the bytes of an upload that ends meanwhile are found as unreferenced or in its file.
     let mut stray = folder.map(names_in).transpose()?.unwrap_or_default();
-    let (loose, usage) = (blob(LOOSE).await?, blob(USAGE).await?);
+    let (unreferenced, usage) = (blob(UNREFERENCED).await?, blob(USAGE).await?);
     let (mut problems, mut expected, mut lost) = (Vec::new(), Expected::default(), Vec::new());
     let mut records = Records::new(&*node.store, FILES);
     while let Some(page) = records.next().await? {
@@ -103,9 +103,9 @@ pub(crate) async fn check(
         }
     }
     problems.extend(check_records(node, &expected, usage, how).await?);
-    for loose in [loose, blob(LOOSE).await?].into_iter().flatten() {
-        let loose: Loose = serde_json::from_slice(&loose).unwrap_or_default();
-        stray.retain(|name| !loose.contains_key(name));
+    for unreferenced in [unreferenced, blob(UNREFERENCED).await?].into_iter().flatten() {
+        let unreferenced: Unreferenced = serde_json::from_slice(&unreferenced).unwrap_or_default();
+        stray.retain(|name| !unreferenced.contains_key(name));
     }
     stray.retain(|name| !expected.names.contains(name));
     problems.extend(
@@ -156,7 +156,7 @@ async fn check_lost(
             }
             edit.leaves_tombstones = false;
             edit.disown(&hash, |_| true).await?;
-            edit.loose.remove(&name);
+            edit.unreferenced.remove(&name);
             edit.commit().await?;
             if let Storage::Folder(folder) = storage
                 && fault != FileFault::Missing
@@ -237,7 +237,7 @@ async fn check_records(
         .map_or(Some(Usage::default()), |usage| serde_json::from_slice(usage).ok());
     let is_counted =
         counted.is_some_and(|own| (own.files, own.bytes) == (expected.usage.files, expected.usage.bytes));
-    let is_loose_damaged = catalog::loose(node).await.is_err();
+    let is_unreferenced_damaged = catalog::unreferenced(node).await.is_err();
     let damaged = expected.damaged.iter().map(|name| Problem {
         text: format!(
             "the record `{name}` is damaged; restore a backup, or give the file up with --set-aside"
@@ -252,7 +252,7 @@ async fn check_records(
         turn.save_state(name, None).await?;
         turn.commit().await?;
     }
-    if wrong.is_empty() && is_counted && !is_loose_damaged {
+    if wrong.is_empty() && is_counted && !is_unreferenced_damaged {
         return Ok(problems);
     }
     let mut turn = if how.repairs {
@@ -267,8 +267,8 @@ async fn check_records(
         for (name, owned) in &wrong {
             catalog::save(&mut turn, name, owned.as_ref()).await?;
         }
-        if is_loose_damaged {
-            turn.save_state(LOOSE, None).await?;
+        if is_unreferenced_damaged {
+            turn.save_state(UNREFERENCED, None).await?;
         }
         let usage = Usage {
             version: fastrand::u64(..),

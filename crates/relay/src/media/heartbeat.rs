@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     Media,
-    catalog::{Edit, Loose},
+    catalog::{Edit, Unreferenced},
 };
 use crate::node::Node;
 
@@ -23,7 +23,7 @@ impl Media {
         }
         let mut edit = Edit::begin(node).await?;
         for name in &names {
-            if let Some(Some(reservation)) = edit.loose.get_mut(name) {
+            if let Some(Some(reservation)) = edit.unreferenced.get_mut(name) {
                 reservation.heartbeat = Some(fastrand::u32(..));
             }
         }
@@ -36,8 +36,8 @@ impl Media {
 pub(super) struct HeartbeatMonitor(HashMap<String, (u32, Instant)>);
 
 impl HeartbeatMonitor {
-    pub(super) fn observe(&mut self, loose: &Loose) {
-        self.0 = loose
+    pub(super) fn observe(&mut self, unreferenced: &Unreferenced) {
+        self.0 = unreferenced
             .iter()
             .filter_map(|(name, reservation)| {
                 let heartbeat = reservation.as_ref()?.heartbeat?;

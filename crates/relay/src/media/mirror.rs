@@ -103,7 +103,11 @@ impl FileMirror {
     }
 
     fn copy(&self, from: &Path, to: &Path, size: u64) -> io::Result<()> {
-        if self.folder.room().is_some_and(|room| room < size) {
+        if self
+            .folder
+            .usable_space()
+            .is_some_and(|free_space| free_space < size)
+        {
             return Err(io::Error::other(
                 "they would leave less than 512 MiB free; make room, and run this again",
             ));

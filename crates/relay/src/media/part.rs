@@ -6,7 +6,7 @@ use esker_db_api::BoxFuture;
 use esker_events_api::Error;
 
 use super::{
-    catalog::{self, ALL, File, LOOSE, Records, USAGE},
+    catalog::{self, ALL, File, Records, UNREFERENCED, USAGE},
     recovery,
 };
 use crate::{
@@ -81,7 +81,7 @@ impl Copier for Files {
                 return Ok(());
             }
             if usage == copied {
-                return take_loose(source, target, Vec::new()).await;
+                return take_unreferenced(source, target, Vec::new()).await;
             }
             let log = target.store.log();
             log.save_state(COPIED.to_owned(), Some(Vec::new())).await?;
@@ -95,13 +95,13 @@ impl Copier for Files {
 
 /// Gives a store the records of another in place of its own.
 async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
-    let mut names = HashSet::from([LOOSE.to_owned()]);
+    let mut names = HashSet::from([UNREFERENCED.to_owned()]);
     let mut dropped = Vec::new();
     let bytes_of = |record: &[u8]| serde_json::from_slice(record).ok().map(|file: File| file.name);
     let mut records = Records::new(&*source.store, ALL);
     while let Some(page) = records.next().await? {
         let mut turn = target.begin().await?;
-        for (name, record) in page.into_iter().filter(|(name, _)| name != LOOSE) {
+        for (name, record) in page.into_iter().filter(|(name, _)| name != UNREFERENCED) {
             let own = turn.state(&name).await?;
             if own.as_ref() != Some(&record) {
                 let bytes = own.as_deref().and_then(bytes_of);
@@ -119,18 +119,18 @@ async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
             target.store.log().save_state(name, None).await?;
         }
     }
-    take_loose(source, target, dropped).await
+    take_unreferenced(source, target, dropped).await
 }
 
-/// Gives a store the loose bytes of another, and those of the files that it has `dropped`. It still removes those that it meant to.
-async fn take_loose(source: &Node, target: &Node, dropped: Vec<String>) -> Result<(), ServiceError> {
-    let mut loose = catalog::loose(target).await.unwrap_or_default();
-    loose.retain(|_, upload| upload.is_none());
-    loose.extend(catalog::loose(source).await?);
+/// Gives a store the unreferenced bytes of another, and those of the files that it has `dropped`. It still removes those that it meant to.
+async fn take_unreferenced(source: &Node, target: &Node, dropped: Vec<String>) -> Result<(), ServiceError> {
+    let mut unreferenced = catalog::unreferenced(target).await.unwrap_or_default();
+    unreferenced.retain(|_, upload| upload.is_none());
+    unreferenced.extend(catalog::unreferenced(source).await?);
     // The source's uploads may still be running, and their heartbeats do not reach the copy.
-    for reservation in loose.values_mut().flatten() {
+    for reservation in unreferenced.values_mut().flatten() {
         reservation.heartbeat = None;
     }
-    loose.extend(dropped.into_iter().map(|name| (name, None)));
-    Ok(target.save_blob(LOOSE, &loose).await?)
+    unreferenced.extend(dropped.into_iter().map(|name| (name, None)));
+    Ok(target.save_blob(UNREFERENCED, &unreferenced).await?)
 }

@@ -26,7 +26,7 @@ pub(super) const UNREADABLE: &str = "unreadable records of files";
 pub(super) async fn carry_over(restore: &Restore) -> Result {
     repeat_all_deletions(restore, false).await?;
     let mut unused = add_files(restore, false).await?;
-    unused.extend(catalog::loose(&restore.previous).await?.into_keys());
+    unused.extend(catalog::unreferenced(&restore.previous).await?.into_keys());
     remove_unused(&restore.node, unused).await
 }
 
@@ -202,6 +202,7 @@ async fn remove_unused(node: &Node, mut names: HashSet<String>) -> Result {
         return Ok(());
     }
     let mut edit = Edit::begin(node).await?;
-    edit.loose.extend(names.into_iter().map(|name| (name, None)));
+    edit.unreferenced
+        .extend(names.into_iter().map(|name| (name, None)));
     Ok(edit.commit().await?)
 }

@@ -28,7 +28,7 @@ pub(super) enum Reason {
     Incomplete,
     Malformed,
     Method,
-    NoRoom,
+    NoSpace,
     NotAllowed,
     NotFound,
     Quota,
@@ -51,7 +51,7 @@ impl Reason {
             Self::Incomplete => (StatusCode::BAD_REQUEST, "incomplete"),
             Self::Malformed => (StatusCode::BAD_REQUEST, "malformed"),
             Self::Method => (StatusCode::METHOD_NOT_ALLOWED, "method"),
-            Self::NoRoom => (StatusCode::INSUFFICIENT_STORAGE, "no_room"),
+            Self::NoSpace => (StatusCode::INSUFFICIENT_STORAGE, "no_room"),
             Self::NotAllowed => (StatusCode::FORBIDDEN, "not_allowed"),
             Self::NotFound => (StatusCode::NOT_FOUND, "not_found"),
             Self::Quota => (StatusCode::PAYLOAD_TOO_LARGE, "quota"),
@@ -71,8 +71,8 @@ pub(super) struct Refusal(Reason, Cow<'static, str>, Option<PublicKey>);
 
 impl Refusal {
     pub(super) const NOT_FOUND: Self = Self(Reason::NotFound, Cow::Borrowed("there is no such file"), None);
-    pub(super) const NO_ROOM: Self = Self(
-        Reason::NoRoom,
+    pub(super) const NO_SPACE: Self = Self(
+        Reason::NoSpace,
         Cow::Borrowed("this relay has no room for more files"),
         None,
     );
@@ -94,7 +94,7 @@ impl Refusal {
 
     pub(super) fn of_storage(error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NO_ROOM,
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NO_SPACE,
             _ => Self::new(
                 Reason::Storage,
                 "the relay cannot reach its files; try again later",
@@ -170,7 +170,7 @@ impl From<TurnError> for Refusal {
             "the store failed in a request about a file"
         );
         match error {
-            TurnError::Events(esker_events_api::Error::DiskFull) => Self::NO_ROOM,
+            TurnError::Events(esker_events_api::Error::DiskFull) => Self::NO_SPACE,
             _ => Self::new(
                 Reason::Unavailable,
                 "the relay's store has failed; try again later",

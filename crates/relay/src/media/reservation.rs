@@ -6,9 +6,9 @@ use tokio::task::spawn_blocking;
 
 use super::{
     Media, Reason, Refusal, Storage,
-    catalog::{self, Edit, Loose, Owned, Reservation, Usage},
-    offer::{Endpoint, Offer},
+    catalog::{self, Edit, Owned, Reservation, Unreferenced, Usage},
     storage::new_name,
+    upload_request::{Endpoint, UploadRequest},
 };
 use crate::{http::html::bytes, node::Node};
 
@@ -27,19 +27,19 @@ pub(super) struct ReservationGuard<'a> {
     pub(super) name: String,
     /// The size up to which the upload may grow before the limits are checked again.
     checked_size: u64,
-    /// True if the local disk had room for the upload when it began.
+    /// True if the local disk had space for the upload when it began.
     pub(super) fits_on_disk: bool,
     is_armed: bool,
 }
 
 impl<'a> ReservationGuard<'a> {
-    /// Checks the limits, and reserves the size of the offer.
+    /// Checks the limits, and reserves the size of the upload.
     pub(super) async fn acquire(
         media: &'a Arc<Media>,
         node: &'a Node,
-        offer: &Offer,
+        request: &UploadRequest,
     ) -> Result<Self, Refusal> {
-        let room = media.check_unlocked(node, offer).await?;
+        let free_space = media.check_unlocked(node, request).await?;
         // The guard exists before the commit, which can take effect although it returns an error.
         let mut guard = Self {
             media,
@@ -51,8 +51,8 @@ impl<'a> ReservationGuard<'a> {
         };
         media.running_reservations.lock().insert(guard.name.clone());
         let edit = Edit::begin(node).await?;
-        guard.fits_on_disk = fits(incoming_bytes(offer, &edit.loose), room);
-        guard.commit(edit, offer, node.clock.now(), room).await?;
+        guard.fits_on_disk = fits(incoming_bytes(request, &edit.unreferenced), free_space);
+        guard.commit(edit, request, node.clock.now(), free_space).await?;
         Ok(guard)
     }
 
@@ -61,40 +61,40 @@ impl<'a> ReservationGuard<'a> {
         size <= self.checked_size
     }
 
-    /// Checks the limits for an offer whose size or hash has changed, and reserves its new size.
-    pub(super) async fn update(&mut self, offer: &Offer) -> Result<(), Refusal> {
+    /// Checks the limits for an upload whose size or hash has changed, and reserves its new size.
+    pub(super) async fn update(&mut self, request: &UploadRequest) -> Result<(), Refusal> {
         let mut edit = Edit::begin(self.node).await?;
-        let Some(previous) = edit.loose.remove(&self.name).flatten() else {
+        let Some(previous) = edit.unreferenced.remove(&self.name).flatten() else {
             // The bytes may have been created after the leader had removed their entry.
-            edit.loose.insert(self.name.clone(), None);
+            edit.unreferenced.insert(self.name.clone(), None);
             edit.commit().await?;
             return Err(Refusal::EXPIRED);
         };
         // The spool checks the free space as it grows.
-        self.commit(edit, offer, previous.began, None).await
+        self.commit(edit, request, previous.began, None).await
     }
 
     async fn commit(
         &mut self,
         mut edit: Edit<'_>,
-        offer: &Offer,
+        request: &UploadRequest,
         began: i64,
-        room: Option<u64>,
+        free_space: Option<u64>,
     ) -> Result<(), Refusal> {
-        let owner = offer.owner.to_string();
+        let owner = request.owner.to_string();
         let files = edit.owned(&owner).await?.clone();
-        let headroom = self
-            .media
-            .check_limits(offer, &files, &edit.usage, &edit.loose, room)?;
+        let headroom =
+            self.media
+                .check_limits(request, &files, &edit.usage, &edit.unreferenced, free_space)?;
         let reservation = Reservation {
             owner,
-            size: offer.size,
+            size: request.size,
             began,
             heartbeat: Some(fastrand::u32(..)),
         };
-        edit.loose.insert(self.name.clone(), Some(reservation));
+        edit.unreferenced.insert(self.name.clone(), Some(reservation));
         edit.commit().await?;
-        self.checked_size = offer.size + headroom.min(UPDATE_INTERVAL);
+        self.checked_size = request.size + headroom.min(UPDATE_INTERVAL);
         Ok(())
     }
 
@@ -121,102 +121,107 @@ impl Drop for ReservationGuard<'_> {
 }
 
 impl Media {
-    /// Checks the limits without making others wait, and returns the room in the storage.
+    /// Checks the limits without making others wait, and returns the free space in the storage.
     pub(super) async fn check_unlocked(
         self: &Arc<Self>,
         node: &Node,
-        offer: &Offer,
+        request: &UploadRequest,
     ) -> Result<Option<u64>, Refusal> {
         let media = Arc::clone(self);
-        let room = spawn_blocking(move || media.storage.room())
+        let free_space = spawn_blocking(move || media.storage.usable_space())
             .await
             .unwrap_or_default();
         let usage = catalog::usage(node).await?;
-        let loose = catalog::loose(node).await?;
-        let files = catalog::owned(node, &offer.owner.to_string()).await?;
-        self.check_limits(offer, &files, &usage, &loose, room)?;
-        Ok(room)
+        let unreferenced = catalog::unreferenced(node).await?;
+        let files = catalog::owned(node, &request.owner.to_string()).await?;
+        self.check_limits(request, &files, &usage, &unreferenced, free_space)?;
+        Ok(free_space)
     }
 
-    /// Returns the bytes by which the offer can still grow. `files` are its owner's, and `loose` has only the other uploads.
+    /// Returns the bytes by which the upload can still grow. `files` are its owner's, and `unreferenced` has only the other uploads.
     fn check_limits(
         &self,
-        offer: &Offer,
+        request: &UploadRequest,
         files: &[Owned],
         usage: &Usage,
-        loose: &Loose,
-        room: Option<u64>,
+        unreferenced: &Unreferenced,
+        free_space: Option<u64>,
     ) -> Result<u64, Refusal> {
-        let file_limit = match offer.endpoint {
+        let file_limit = match request.endpoint {
             Endpoint::Upload => self.options.file_bytes,
             Endpoint::Media => self.options.file_bytes.min(esker_pictures::MAX_BYTES as u64),
         };
-        let file_headroom = file_limit.checked_sub(offer.size).ok_or_else(|| {
+        let file_headroom = file_limit.checked_sub(request.size).ok_or_else(|| {
             let text = format!("the file is too large: the limit is {}", bytes(file_limit));
             Refusal::new(Reason::FileSize, text)
         })?;
-        let owner = offer.owner.to_string();
-        let own = || loose.values().flatten().filter(|upload| upload.owner == owner);
+        let owner = request.owner.to_string();
+        let own = || {
+            unreferenced
+                .values()
+                .flatten()
+                .filter(|upload| upload.owner == owner)
+        };
         if own().count() >= RUNNING_MAX {
             return Err(Refusal::new(
                 Reason::Rate,
                 "you have too many uploads at once; try again later",
             ));
         }
-        let coming = incoming_bytes(offer, loose);
+        let coming = incoming_bytes(request, unreferenced);
         let can_skip_disk = matches!(self.storage, Storage::Bucket(_))
-            && offer.endpoint == Endpoint::Upload
-            && offer.has_length;
-        if !fits(coming, room) && !can_skip_disk {
-            return Err(Refusal::NO_ROOM);
+            && request.endpoint == Endpoint::Upload
+            && request.has_length;
+        if !fits(coming, free_space) && !can_skip_disk {
+            return Err(Refusal::NO_SPACE);
         }
         // A file that its owner uploads again needs no further quota.
         let known = files
             .iter()
-            .find(|Owned(hash, ..)| Some(hash) == offer.hash.as_ref());
-        if let Some(remaining) = known.and_then(|Owned(_, size, _)| size.checked_sub(offer.size)) {
+            .find(|Owned(hash, ..)| Some(hash) == request.hash.as_ref());
+        if let Some(remaining) = known.and_then(|Owned(_, size, _)| size.checked_sub(request.size)) {
             return Ok(remaining.min(file_headroom));
         }
-        let stored_with_offer = files
+        let stored_with_request = files
             .iter()
             .map(|file| file.1)
-            .fold(offer.size, u64::saturating_add);
+            .fold(request.size, u64::saturating_add);
         let author_usage = own()
             .map(|upload| upload.size)
-            .fold(stored_with_offer, u64::saturating_add);
+            .fold(stored_with_request, u64::saturating_add);
         let quota = self.options.author_bytes.unwrap_or(u64::MAX);
-        let remedy = if stored_with_offer <= quota && files.len() < FILES_MAX {
+        let remedy = if stored_with_request <= quota && files.len() < FILES_MAX {
             "unfinished uploads count too, so try again later"
         } else {
             "delete some first"
         };
         let author_headroom = quota.checked_sub(author_usage).ok_or_else(|| {
             let text = format!("your files would take more than {}; {remedy}", bytes(quota));
-            Refusal::of_quota(offer.owner, text)
+            Refusal::of_quota(request.owner, text)
         })?;
         if files.len() + own().count() >= FILES_MAX {
             let text = format!("you have {FILES_MAX} files, which is the limit; {remedy}");
-            return Err(Refusal::of_quota(offer.owner, text));
+            return Err(Refusal::of_quota(request.owner, text));
         }
         let total_limit = self.options.total_bytes.unwrap_or(u64::MAX);
         let total_headroom = total_limit
             .checked_sub(usage.bytes.saturating_add(coming))
-            .ok_or(Refusal::NO_ROOM)?;
+            .ok_or(Refusal::NO_SPACE)?;
         Ok(file_headroom.min(author_headroom).min(total_headroom))
     }
 }
 
-/// The size of an offer together with all running uploads.
-fn incoming_bytes(offer: &Offer, loose: &Loose) -> u64 {
-    loose
+/// The size of an upload together with all running uploads.
+fn incoming_bytes(request: &UploadRequest, unreferenced: &Unreferenced) -> u64 {
+    unreferenced
         .values()
         .flatten()
         .map(|upload| upload.size)
-        .fold(offer.size, u64::saturating_add)
+        .fold(request.size, u64::saturating_add)
 }
 
-fn fits(size: u64, room: Option<u64>) -> bool {
-    room.is_none_or(|room| room > 0 && size <= room)
+fn fits(size: u64, free_space: Option<u64>) -> bool {
+    free_space.is_none_or(|free_space| free_space > 0 && size <= free_space)
 }
 
 #[cfg(test)]
@@ -248,8 +253,8 @@ mod tests {
         (Media::new(options, storage), node)
     }
 
-    fn offer(size: u64) -> Offer {
-        Offer {
+    fn request(size: u64) -> UploadRequest {
+        UploadRequest {
             endpoint: Endpoint::Upload,
             owner: Keys::from_seed(1).public(),
             size,
@@ -261,28 +266,34 @@ mod tests {
     #[tokio::test]
     async fn relay_176_a_task_that_panics_leaves_no_reservation() {
         let (media, node) = relay(|_| None);
-        let _running = ReservationGuard::acquire(&media, &node, &offer(3)).await.unwrap();
+        let _running = ReservationGuard::acquire(&media, &node, &request(3))
+            .await
+            .unwrap();
         let task = tokio::spawn({
             let media = Arc::clone(&media);
             let node = Arc::clone(&node);
             async move {
-                let _guard = ReservationGuard::acquire(&media, &node, &offer(7)).await.unwrap();
+                let _guard = ReservationGuard::acquire(&media, &node, &request(7))
+                    .await
+                    .unwrap();
                 panic!("a bug in an upload");
             }
         });
         assert!(task.await.is_err());
-        assert!(media.check_unlocked(&node, &offer(1)).await.is_err());
+        assert!(media.check_unlocked(&node, &request(1)).await.is_err());
         media.release_dropped(&node).await.unwrap();
-        assert!(media.check_unlocked(&node, &offer(7)).await.is_ok());
-        assert!(media.check_unlocked(&node, &offer(8)).await.is_err());
+        assert!(media.check_unlocked(&node, &request(7)).await.is_ok());
+        assert!(media.check_unlocked(&node, &request(8)).await.is_err());
     }
 
     #[tokio::test]
     async fn relay_176_a_quota_that_unfinished_uploads_fill_advises_waiting() {
         let (media, node) = relay(|_| None);
-        let _running = ReservationGuard::acquire(&media, &node, &offer(3)).await.unwrap();
+        let _running = ReservationGuard::acquire(&media, &node, &request(3))
+            .await
+            .unwrap();
         for (size, remedy) in [(10, "try again later"), (11, "delete some first")] {
-            let refusal = media.check_unlocked(&node, &offer(size)).await.unwrap_err();
+            let refusal = media.check_unlocked(&node, &request(size)).await.unwrap_err();
             assert!(format!("{refusal:?}").contains(remedy), "{refusal:?}");
         }
     }
@@ -290,22 +301,24 @@ mod tests {
     #[tokio::test]
     async fn relay_176_an_update_does_not_revive_a_cancelled_upload() {
         let (media, node) = relay(|_| None);
-        let mut guard = ReservationGuard::acquire(&media, &node, &offer(0)).await.unwrap();
-        assert_eq!(guard.update(&offer(1)).await, Ok(()));
-        catalog::disown_all(&node, &offer(0).owner.to_string(), i64::MAX)
+        let mut guard = ReservationGuard::acquire(&media, &node, &request(0))
             .await
             .unwrap();
-        assert_eq!(guard.update(&offer(2)).await, Err(Refusal::EXPIRED));
+        assert_eq!(guard.update(&request(1)).await, Ok(()));
+        catalog::disown_all(&node, &request(0).owner.to_string(), i64::MAX)
+            .await
+            .unwrap();
+        assert_eq!(guard.update(&request(2)).await, Err(Refusal::EXPIRED));
     }
 
     #[tokio::test]
     async fn relay_176_an_upload_of_unknown_length_does_not_begin_on_a_full_disk() {
         let (media, node) = relay(|_| Some(512 << 20));
         assert_eq!(
-            media.check_unlocked(&node, &offer(0)).await,
-            Err(Refusal::NO_ROOM)
+            media.check_unlocked(&node, &request(0)).await,
+            Err(Refusal::NO_SPACE)
         );
         let (media, node) = relay(|_| Some((512 << 20) + 1));
-        assert_eq!(media.check_unlocked(&node, &offer(0)).await, Ok(Some(1)));
+        assert_eq!(media.check_unlocked(&node, &request(0)).await, Ok(Some(1)));
     }
 }

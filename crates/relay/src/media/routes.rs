@@ -24,9 +24,9 @@ use super::{
     Media, Reason, Refusal,
     catalog::{self, Edit, File, Owned},
     download::is_hidden,
-    offer::Endpoint,
     token::Token,
     types,
+    upload_request::Endpoint,
 };
 use crate::{
     http::{Front, Peer, Site, html::field, response::with_type},

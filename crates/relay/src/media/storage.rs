@@ -60,7 +60,7 @@ impl Storage {
         }
     }
 
-    /// Creates the spool for an upload. `name` must be noted as loose, because in a folder the spool already is that file.
+    /// Creates the spool for an upload. `name` must be noted as unreferenced, because in a folder the spool already is that file.
     pub(super) async fn spool(&self, name: &str) -> io::Result<Spool> {
         let mut spool = match self {
             Self::Folder(folder) => folder.create(name).await?,
@@ -125,11 +125,11 @@ impl Storage {
     }
 
     /// The bytes that uploads may still take on the disk of their spools, if that is known. It may block.
-    pub(super) fn room(&self) -> Option<u64> {
+    pub(super) fn usable_space(&self) -> Option<u64> {
         match self {
-            Self::Folder(folder) => folder.room(),
+            Self::Folder(folder) => folder.usable_space(),
             Self::Bucket(bucket) if bucket.spool_folder.temporary_file().is_err() => Some(0),
-            Self::Bucket(bucket) => bucket.spool_folder.room(),
+            Self::Bucket(bucket) => bucket.spool_folder.usable_space(),
         }
     }
 }

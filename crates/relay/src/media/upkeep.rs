@@ -17,14 +17,14 @@ use crate::{
     settings::{Hold, Target},
 };
 
-/// The time between two looks at the loose bytes, and at the age of bans.
+/// The time between two looks at the unreferenced bytes, and at the age of bans.
 const LOOK: Duration = Duration::from_secs(2);
 const LOOK_AT_BANS: Duration = Duration::from_mins(10);
 
 /// The time between two looks at the usage, and between two log entries about a storage that fails.
 const WATCH: Duration = Duration::from_secs(30);
 
-/// The loose bytes that are removed for one commit.
+/// The unreferenced bytes that are removed for one commit.
 const SLICE: usize = 100;
 
 impl Media {
@@ -157,16 +157,16 @@ impl Media {
         }
     }
 
-    /// Removes some of the loose bytes that no running upload has, and returns whether there were any.
+    /// Removes some of the unreferenced bytes that no running upload has, and returns whether there were any.
     async fn remove_slice(&self, node: &Node, monitor: &mut HeartbeatMonitor) -> Result<bool, ServiceError> {
-        let (loose, now) = (catalog::loose(node).await?, node.clock.now());
-        monitor.observe(&loose);
+        let (unreferenced, now) = (catalog::unreferenced(node).await?, node.clock.now());
+        monitor.observe(&unreferenced);
         let is_over = |upload: &Option<Reservation>| {
             upload
                 .as_ref()
                 .is_none_or(|upload| (now - upload.began).abs() > LONGEST)
         };
-        let names: Vec<_> = loose
+        let names: Vec<_> = unreferenced
             .into_iter()
             .filter(|(name, upload)| is_over(upload) || monitor.has_timed_out(name))
             .map(|(name, _)| name)
@@ -187,11 +187,11 @@ impl Media {
                 .inspect_err(|error| drop(self.failed("remove", error)))?;
         }
         let mut edit = Edit::begin(node).await?;
-        edit.loose.retain(|name, _| !names.contains(name));
+        edit.unreferenced.retain(|name, _| !names.contains(name));
         Ok(edit.commit().await?)
     }
 
-    /// Removes bytes that are known to be loose. If that fails, the leader does it later.
+    /// Removes bytes that are known to be unreferenced. If that fails, the leader does it later.
     pub(super) async fn remove_soon(&self, node: &Node, name: &str) {
         let _left = self.remove(node, vec![name.to_owned()]).await;
     }
@@ -210,7 +210,7 @@ impl Media {
 /// Makes sure that no upload can store these bytes any more, and returns those that none has stored.
 async fn give_up(node: &Node, mut names: Vec<String>) -> Result<Vec<String>, TurnError> {
     let mut edit = Edit::begin(node).await?;
-    names.retain(|name| edit.loose.get_mut(name).map(Option::take).is_some());
+    names.retain(|name| edit.unreferenced.get_mut(name).map(Option::take).is_some());
     edit.commit().await?;
     Ok(names)
 }
@@ -257,9 +257,9 @@ mod tests {
     use crate::{
         media::{
             ByLink, Folder, MediaOptions, Storage,
-            offer::{Endpoint, Offer},
             reservation::ReservationGuard,
             storage::new_name,
+            upload_request::{Endpoint, UploadRequest},
         },
         settings::{Fixed, Rules, Settings},
     };
@@ -283,8 +283,8 @@ mod tests {
         Node::in_memory(store, Settings::new(Fixed::default(), Rules::default()))
     }
 
-    fn offer() -> Offer {
-        Offer {
+    fn request() -> UploadRequest {
+        UploadRequest {
             endpoint: Endpoint::Upload,
             owner: Keys::from_seed(1).public(),
             size: 1,
@@ -300,8 +300,10 @@ mod tests {
         let alive = media_in(folder.path());
         let crashed = media_in(folder.path());
         let uploads = [
-            ReservationGuard::acquire(&alive, &node, &offer()).await.unwrap(),
-            ReservationGuard::acquire(&crashed, &node, &offer())
+            ReservationGuard::acquire(&alive, &node, &request())
+                .await
+                .unwrap(),
+            ReservationGuard::acquire(&crashed, &node, &request())
                 .await
                 .unwrap(),
         ];
@@ -313,9 +315,9 @@ mod tests {
             advance(Duration::from_secs(seconds)).await;
             alive.send_heartbeat(&node).await.unwrap();
             alive.remove_slice(&node, &mut monitor).await.unwrap();
-            let loose = catalog::loose(&node).await.unwrap();
+            let unreferenced = catalog::unreferenced(&node).await.unwrap();
             for (upload, is_left) in uploads.iter().zip(expected) {
-                assert_eq!(loose.contains_key(&upload.name), is_left);
+                assert_eq!(unreferenced.contains_key(&upload.name), is_left);
                 assert_eq!(folder.path().join(&upload.name).exists(), is_left);
             }
         }
@@ -326,15 +328,17 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let node = new_node();
         let media = media_in(folder.path());
-        let mut upload = ReservationGuard::acquire(&media, &node, &offer()).await.unwrap();
-        catalog::disown_all(&node, &offer().owner.to_string(), i64::MAX)
+        let mut upload = ReservationGuard::acquire(&media, &node, &request())
+            .await
+            .unwrap();
+        catalog::disown_all(&node, &request().owner.to_string(), i64::MAX)
             .await
             .unwrap();
         let mut monitor = HeartbeatMonitor::default();
         assert!(media.remove_slice(&node, &mut monitor).await.unwrap());
 
         fs::write(folder.path().join(&upload.name), "x").unwrap();
-        assert!(upload.update(&offer()).await.is_err());
+        assert!(upload.update(&request()).await.is_err());
         upload.release().await;
         assert_eq!(folder.path().read_dir().unwrap().count(), 0);
     }
@@ -368,7 +372,7 @@ mod tests {
             fs::write(folder.path().join(&name), "").unwrap();
             if let Some(age) = age {
                 let (owner, began) = (String::new(), node.clock.now() - age);
-                edit.loose.insert(
+                edit.unreferenced.insert(
                     name.clone(),
                     Some(Reservation {
                         owner,

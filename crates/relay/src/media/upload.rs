@@ -1,4 +1,4 @@
-//! Uploads (RELAY-142, 143, 176, 177): room is reserved, the body is spooled and checked, and then the file is stored.
+//! Uploads (RELAY-142, 143, 176, 177): space is reserved, the body is spooled and checked, and then the file is stored.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,13 +16,13 @@ use super::{
     Media, Reason, Refusal,
     catalog::{self, Edit, File},
     cleaning,
-    offer::{Endpoint, Offer, check_rights, header},
     reservation::ReservationGuard,
     routes::{descriptor, json_response, peer_of},
     spooling::{SpoolWriter, SpooledFile},
     storage::{CHUNK, Sink},
     token::Token,
     types,
+    upload_request::{Endpoint, UploadRequest, check_rights, header},
 };
 use crate::{
     http::{
@@ -41,7 +41,7 @@ struct Upload<'a> {
     site: &'a Site,
     request: &'a Parts,
     token: Token,
-    offer: Offer,
+    declared: UploadRequest,
     reservation: ReservationGuard<'a>,
 }
 
@@ -53,23 +53,23 @@ impl Upload<'_> {
         peer_of(self.request).progress.suspend();
         let received = received.map_err(|_| Refusal::EXPIRED)??;
         self.check_hash(&received.hash)?;
-        let owner = self.offer.owner;
+        let owner = self.declared.owner;
         let name = self.reservation.name.clone();
-        let (spooled, declared_type) = match self.offer.endpoint {
+        let (spooled, declared_type) = match self.declared.endpoint {
             Endpoint::Upload => (received, header(self.request, "content-type").unwrap_or_default()),
             Endpoint::Media => {
                 let Sink::Spool(original) = received.sink else {
-                    return Err(Refusal::NO_ROOM);
+                    return Err(Refusal::NO_SPACE);
                 };
                 self.media.clean(owner, original, &name).await?
             }
         };
         let SpooledFile { sink, hash, head } = spooled;
         let size = sink.size();
-        if size != self.offer.size || self.offer.endpoint == Endpoint::Media {
-            self.offer.size = size;
-            self.offer.hash = Some(hash.clone());
-            self.reservation.update(&self.offer).await?;
+        if size != self.declared.size || self.declared.endpoint == Endpoint::Media {
+            self.declared.size = size;
+            self.declared.hash = Some(hash.clone());
+            self.reservation.update(&self.declared).await?;
         }
         let written = match sink {
             Sink::Spool(spool) => self.media.storage.store(spool).await,
@@ -100,8 +100,10 @@ impl Upload<'_> {
         let mut memory = Charge::new(peer.permit.account());
         memory.set(3 * CHUNK);
         let name = &self.reservation.name;
-        let sink = match self.offer.endpoint {
-            Endpoint::Upload if !self.reservation.fits_on_disk => media.storage.direct(name, self.offer.size),
+        let sink = match self.declared.endpoint {
+            Endpoint::Upload if !self.reservation.fits_on_disk => {
+                media.storage.direct(name, self.declared.size)
+            }
             Endpoint::Upload => media.storage.spool(name).await.map(Sink::Spool),
             Endpoint::Media => media.storage.scratch().await.map(Sink::Spool),
         };
@@ -114,11 +116,11 @@ impl Upload<'_> {
                 peer.progress.note();
             }
             if !self.reservation.covers(size) {
-                self.offer.size = size;
-                self.reservation.update(&self.offer).await?;
+                self.declared.size = size;
+                self.reservation.update(&self.declared).await?;
             }
             writer.write(&part).await.map_err(failed)?;
-            if self.offer.endpoint == Endpoint::Media {
+            if self.declared.endpoint == Endpoint::Media {
                 cleaning::check_signature(writer.head())?;
             }
         }
@@ -127,14 +129,18 @@ impl Upload<'_> {
 
     /// Checks that the request names the received bytes, and that they are not banned.
     fn check_hash(&self, hash: &str) -> Result<(), Refusal> {
-        let is_claimed = self.offer.hash.as_deref().is_none_or(|claimed| claimed == hash);
+        let is_claimed = self
+            .declared
+            .hash
+            .as_deref()
+            .is_none_or(|claimed| claimed == hash);
         if !is_claimed || self.token.check_names(hash).is_err() {
             return Err(Refusal::new(
                 Reason::Hash,
                 "the file does not have the SHA-256 that the request names",
             ));
         }
-        check_rights(&self.site.node.settings(), &self.offer.owner, Some(hash))
+        check_rights(&self.site.node.settings(), &self.declared.owner, Some(hash))
     }
 }
 
@@ -170,8 +176,8 @@ impl Media {
                 check_rights(&settings, &token.key, None)?;
             }
         } else {
-            let offer = Offer::from_request(node, endpoint, &token, request, "x-content-length")?;
-            self.check_unlocked(node, &offer).await?;
+            let declared = UploadRequest::from_request(node, endpoint, &token, request, "x-content-length")?;
+            self.check_unlocked(node, &declared).await?;
         }
         if endpoint == Endpoint::Media {
             cleaning::check_declared_type(header(request, "x-content-type").unwrap_or_default())?;
@@ -188,14 +194,14 @@ impl Media {
         body: Body,
     ) -> Result<Response, Refusal> {
         let token = endpoint.token(&site.node, request)?;
-        let offer = Offer::from_request(&site.node, endpoint, &token, request, "content-length")?;
-        let reservation = ReservationGuard::acquire(&self, &site.node, &offer).await?;
+        let declared = UploadRequest::from_request(&site.node, endpoint, &token, request, "content-length")?;
+        let reservation = ReservationGuard::acquire(&self, &site.node, &declared).await?;
         let mut upload = Upload {
             media: &self,
             site,
             request,
             token,
-            offer,
+            declared,
             reservation,
         };
         let stored = Box::pin(upload.run(body)).await;
@@ -229,8 +235,8 @@ impl Media {
             lost = (found != Some(known.size)).then_some(known.name);
         }
         let mut edit = Edit::begin(node).await?;
-        if !matches!(edit.loose.get(&new.name), Some(Some(_))) {
-            edit.loose.insert(new.name, None);
+        if !matches!(edit.unreferenced.get(&new.name), Some(Some(_))) {
+            edit.unreferenced.insert(new.name, None);
             edit.commit().await?;
             return Err(Refusal::EXPIRED);
         }

@@ -53,7 +53,7 @@ pub(crate) fn split(socket: Socket) -> (Reader, Writer) {
 }
 
 impl Reader {
-    /// Appends what the peer has sent, and returns its length, or 0 at the end. `input` has no spare room while this waits.
+    /// Appends what the peer has sent, and returns its length, or 0 at the end. `input` has no spare capacity while this waits.
     pub(crate) fn read(&mut self, input: &mut BytesMut) -> impl Future<Output = io::Result<usize>> {
         poll_fn(move |cx| match self {
             Self::Plain(stream) => loop {
@@ -78,7 +78,7 @@ impl Reader {
 }
 
 impl Writer {
-    /// Takes as many bytes as there is room for. Fails with `WouldBlock` if there is none.
+    /// Takes as many bytes as there is space for. Fails with `WouldBlock` if there is none.
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.try_write(bytes),
@@ -97,7 +97,7 @@ impl Writer {
         }
     }
 
-    /// Returns when there is room.
+    /// Returns when there is space.
     pub(crate) fn writable(&mut self) -> impl Future<Output = io::Result<()>> {
         poll_fn(move |cx| match self {
             Self::Plain(stream) => stream.as_ref().poll_write_ready(cx),

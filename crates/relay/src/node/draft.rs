@@ -65,7 +65,7 @@ impl<'n> SettingsDraft<'n> {
 impl Node {
     /// Decides about records in a write turn, and commits them with the lists. Returns the number of the first, or 0.
     ///
-    /// If the store has no room for the lists, the records commit alone. The lists follow when it has (RELAY-98).
+    /// If the store has no space for the lists, the records commit alone. The lists follow when it has (RELAY-98).
     pub(crate) async fn change_in_turn(
         &self,
         decide: impl FnOnce(&Settings) -> Result<Vec<Record>, String>,

@@ -7,7 +7,7 @@ use esker_live::{Account, Closing, Frame, Outbound, OutboundLimits};
 use esker_nostr::RelayMessage;
 use tokio::time::timeout;
 
-use super::{Phase, Relay, in_place::in_place, session::Session};
+use super::{Phase, Relay, repoll::repoll, session::Session};
 use crate::{
     client::Client,
     counters::Counters,
@@ -42,13 +42,13 @@ pub(crate) async fn run(
         .counting(Arc::clone(relay.dispatcher.counters()))
         .charged_to(account);
     if !relay.node.settings().defers_challenge() {
-        client.ask_for_key(&outbound);
+        client.send_challenge(&outbound);
     }
 
     let address = client.address();
     let session = Session::new(Arc::clone(&relay), client, Arc::new(outbound));
     let is_open = tokio::select! {
-        is_open = async { in_place(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
+        is_open = async { repoll(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
         () = relay.reached(Phase::Ended) => false,
         () = follow_settings(&relay, &session, address) => {
             session.outbound().abort(1008, BLOCKED);
@@ -57,7 +57,7 @@ pub(crate) async fn run(
         () = account.revoked() => {
             relay.node.counters.over_memory.increment();
             session.outbound().abort(1013, OVER_MEMORY);
-            // The close frame is sent only if the client has room for it now: waiting would keep the memory.
+            // The close frame is sent only if the client has space for it now: waiting would keep the memory.
             matches!(timeout(Duration::ZERO, sink.close(1013, OVER_MEMORY)).await, Ok(Ok(())))
         }
     };

@@ -1,6 +1,6 @@
-//! The path from an offered event to its `OK`: a bounded intake, the checks, the store.
+//! The path from an incoming event to its `OK`: a bounded intake, the checks, the store.
 //!
-//! The offers of all connections wait in one fair queue. Verifying threads take a chunk at a time and parse its events, ask
+//! The events of all connections wait in one fair queue. Verifying threads take a chunk at a time and parse its events, ask
 //! the cheap policies, ask the store once which events it has already, check the signatures of the rest, and ask the
 //! policies that concern a key. A signature costs forty times as much as the other checks. The accepted events go
 //! to the store, and the thread continues without waiting for the disk.
@@ -9,13 +9,13 @@
 //! the order in which it sent them. Only so many are on their way that the store always has work. The others stay in the
 //! queue, where a client with few events passes those with many.
 //!
-//! An offer whose policy looks something up leaves its chunk and waits in a task. Later offers of its connection
-//! stay behind it ([`order`]); nothing else waits. An offer that a handler wants goes through the [`lane`].
+//! An event whose policy looks something up leaves its chunk and waits in a task. Later events of its connection
+//! stay behind it ([`order`]); nothing else waits. An event that a handler wants goes through the [`handler_queue`].
 
 mod answers;
+mod handler_queue;
 mod held;
-mod lane;
-mod offer;
+mod incoming;
 mod order;
 
 use std::{
@@ -33,8 +33,8 @@ use esker_nostr::{Event, EventFields};
 use parking_lot::{Condvar, Mutex};
 use tokio::{runtime::Handle, sync::Semaphore};
 
-pub(crate) use self::offer::{Offer, Publisher};
-use self::{held::HeldOffers, lane::Lane, order::Order};
+pub(crate) use self::incoming::{IncomingEvent, Publisher};
+use self::{handler_queue::HandlerQueue, held::HeldReplies, order::Order};
 use super::fair_queue::FairQueue;
 use crate::{
     counters::{Counters, Refusal},
@@ -45,23 +45,23 @@ use crate::{
     policy::{Lookup, Policies, Progress, Stage, Verdict},
 };
 
-/// The most offers of a chunk.
-const CHUNK: usize = 64;
+/// The most events of a chunk.
+const CHUNK_EVENTS: usize = 64;
 
-/// The size of a chunk, in bytes, above which it gets no further offer.
+/// The size of a chunk, in bytes, above which it gets no further event.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The most offers that are checked and stored at the same time, but for one chunk. That is several times as many as one
+/// The most events that are checked and stored at the same time, but for one chunk. That is several times as many as one
 /// commit has, so that the store always has work.
-const UNDER_WAY: usize = 768;
+const IN_FLIGHT_MAX: usize = 768;
 
-/// The least that an offer counts for in the intake, in bytes.
+/// The least that an event counts for in the intake, in bytes.
 const WEIGHT_MIN: usize = 1 << 10;
 
 /// The intake and its threads. They end when it is closed or dropped.
 pub(crate) struct Ingest {
     shared: Arc<Shared>,
-    /// A permit for each byte of offers that are not answered yet.
+    /// A permit for each byte of events that are not answered yet.
     intake: Arc<Semaphore>,
     intake_max: u32,
 }
@@ -73,7 +73,7 @@ struct Shared {
     chunks: Order,
     threads: usize,
     policies: Arc<Policies>,
-    lane: Lane,
+    handler_queue: HandlerQueue,
     node: Arc<Node>,
     clock: Clock,
     store: Arc<dyn EventStore>,
@@ -84,36 +84,36 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    offers: FairQueue<Offer>,
+    events: FairQueue<IncomingEvent>,
     /// The number of chunks that were taken.
     chunks: u64,
-    /// The number of offers that are being checked or stored.
-    under_way: usize,
+    /// The number of events that are being checked or stored.
+    in_flight: usize,
     closed: bool,
 }
 
-/// Offers that a thread took together.
+/// Events that a thread took together.
 struct Chunk {
-    offers: Vec<Offer>,
-    turn: ChunkTurn,
-    under_way: UnderWay,
+    events: Vec<IncomingEvent>,
+    ticket: ChunkTicket,
+    in_flight: InFlight,
 }
 
 /// The place of a chunk in the order of all chunks. Later ones go to the store when this is dropped.
-struct ChunkTurn {
+struct ChunkTicket {
     shared: Arc<Shared>,
     number: u64,
 }
 
-/// Offers that count as under way until this is dropped.
-struct UnderWay {
+/// Events that count as in flight until this is dropped.
+struct InFlight {
     shared: Arc<Shared>,
-    offers: usize,
+    events: usize,
 }
 
-/// An offer that nothing speaks against so far.
+/// An event that nothing speaks against so far.
 struct Checked {
-    offer: Offer,
+    incoming: IncomingEvent,
     event: Arc<Event>,
     /// The time at which the checks began.
     now: i64,
@@ -135,7 +135,7 @@ impl Ingest {
             chunks: Order::default(),
             threads,
             policies,
-            lane: Lane::start(Arc::clone(handlers)),
+            handler_queue: HandlerQueue::start(Arc::clone(handlers)),
             node: Arc::clone(node),
             clock: node.clock.clone(),
             store: Arc::clone(&node.store),
@@ -159,13 +159,13 @@ impl Ingest {
         Ok(ingest)
     }
 
-    /// Queues an offer. Waits while the intake is full.
-    pub(crate) async fn offer(&self, mut offer: Offer) {
-        let weight = u32::try_from(weight(&offer))
+    /// Queues an event. Waits while the intake is full.
+    pub(crate) async fn enqueue(&self, mut incoming: IncomingEvent) {
+        let weight = u32::try_from(weight(&incoming))
             .unwrap_or(u32::MAX)
             .min(self.intake_max);
-        offer.share = Arc::clone(&self.intake).acquire_many_owned(weight).await.ok();
-        self.shared.enqueue(offer);
+        incoming.intake_permit = Arc::clone(&self.intake).acquire_many_owned(weight).await.ok();
+        self.shared.enqueue(incoming);
     }
 
     /// Ends the threads once the queue is empty.
@@ -181,18 +181,20 @@ impl Drop for Ingest {
     }
 }
 
-/// The size of an offer in the intake, in bytes.
-fn weight(offer: &Offer) -> usize {
-    offer.raw().len().max(WEIGHT_MIN)
+/// The size of an event in the intake, in bytes.
+fn weight(incoming: &IncomingEvent) -> usize {
+    incoming.raw().len().max(WEIGHT_MIN)
 }
 
 impl Shared {
-    /// Queues an offer for the threads. After the end it is dropped, which answers it.
-    fn enqueue(&self, offer: Offer) {
-        let publisher = Arc::clone(offer.publisher());
+    /// Queues an event for the threads. After the end it is dropped, which answers it.
+    fn enqueue(&self, incoming: IncomingEvent) {
+        let publisher = Arc::clone(incoming.publisher());
         let mut queue = self.queue.lock();
         if !queue.closed {
-            queue.offers.push(publisher.turns(), weight(&offer) as u64, offer);
+            queue
+                .events
+                .push(publisher.queue_share(), weight(&incoming) as u64, incoming);
             drop(queue);
             self.ready.notify_one();
         }
@@ -201,68 +203,68 @@ impl Shared {
     /// Processes chunks until the queue is closed and empty.
     fn run(self: &Arc<Self>) {
         while let Some(chunk) = self.next_chunk() {
-            // The threads must survive any event. The offers that a panic drops are answered by that.
+            // The threads must survive any event. The events that a panic drops are answered by that.
             if catch_unwind(AssertUnwindSafe(|| self.process(chunk))).is_err() {
                 tracing::error!("event verification panicked");
             }
         }
     }
 
-    /// Takes a fair share of the offers that wait; `None` at the end.
+    /// Takes a fair share of the events that wait; `None` at the end.
     fn next_chunk(self: &Arc<Self>) -> Option<Chunk> {
         let mut queue = self.queue.lock();
         self.ready.wait_while(&mut queue, |queue| {
-            if queue.offers.is_empty() {
+            if queue.events.is_empty() {
                 !queue.closed
             } else {
-                queue.under_way >= UNDER_WAY
+                queue.in_flight >= IN_FLIGHT_MAX
             }
         });
-        let most = queue.offers.len().div_ceil(self.threads).min(CHUNK);
-        let (mut offers, mut bytes) = (Vec::with_capacity(most), 0);
-        while offers.len() < most && bytes < CHUNK_BYTES {
-            let Some(offer) = queue.offers.pop() else { break };
-            bytes += offer.raw().len();
-            offers.push(offer);
+        let most = queue.events.len().div_ceil(self.threads).min(CHUNK_EVENTS);
+        let (mut events, mut bytes) = (Vec::with_capacity(most), 0);
+        while events.len() < most && bytes < CHUNK_BYTES {
+            let Some(incoming) = queue.events.pop() else { break };
+            bytes += incoming.raw().len();
+            events.push(incoming);
         }
-        if offers.is_empty() {
+        if events.is_empty() {
             return None;
         }
         let number = queue.chunks;
         queue.chunks += 1;
         self.chunks.enter(number);
-        queue.under_way += offers.len();
+        queue.in_flight += events.len();
         Some(Chunk {
-            turn: ChunkTurn {
+            ticket: ChunkTicket {
                 shared: Arc::clone(self),
                 number,
             },
-            under_way: UnderWay {
+            in_flight: InFlight {
                 shared: Arc::clone(self),
-                offers: offers.len(),
+                events: events.len(),
             },
-            offers,
+            events,
         })
     }
 
-    /// Checks the offers of a chunk, and passes them on when the chunks before it have been.
+    /// Checks the events of a chunk, and passes them on when the chunks before it have been.
     fn process(self: &Arc<Self>, chunk: Chunk) {
         let Chunk {
-            offers,
-            turn,
-            under_way,
+            events,
+            ticket,
+            in_flight,
         } = chunk;
-        let checked = self.check(offers);
-        self.runtime.block_on(self.chunks.reach(turn.number));
-        self.pass_on(checked, under_way);
+        let checked = self.check(events);
+        self.runtime.block_on(self.chunks.reach(ticket.number));
+        self.pass_on(checked, in_flight);
     }
 
-    /// Answers the offers that need no write, and returns the others.
-    fn check(&self, offers: Vec<Offer>) -> Vec<Checked> {
+    /// Answers the events that need no write, and returns the others.
+    fn check(&self, events: Vec<IncomingEvent>) -> Vec<Checked> {
         let now = self.clock.now();
-        let parsed: Vec<_> = offers
+        let parsed: Vec<_> = events
             .into_iter()
-            .filter_map(|offer| self.parse(offer, now))
+            .filter_map(|incoming| self.parse(incoming, now))
             .collect();
         let decided = |checked: &Checked| checked.lookup.is_none();
         let ids: Vec<_> = parsed
@@ -277,9 +279,9 @@ impl Shared {
             Ok(known) => known.into_iter(),
             Err(error) => {
                 let (failed, waiting): (Vec<_>, _) = parsed.into_iter().partition(decided);
-                for Checked { offer, event, .. } in failed {
+                for Checked { incoming, event, .. } in failed {
                     self.counters.events_failed.increment();
-                    offer.answer(event.id(), false, &format!("error: {error}"));
+                    incoming.answer(event.id(), false, &format!("error: {error}"));
                 }
                 return waiting;
             }
@@ -293,7 +295,7 @@ impl Shared {
                     answer(
                         &self.counters,
                         &self.arrivals,
-                        checked.offer,
+                        checked.incoming,
                         &checked.event,
                         &Outcome::Duplicate,
                     );
@@ -305,51 +307,51 @@ impl Shared {
             .collect()
     }
 
-    /// Parses an offer and asks the policies before the signature check. `None` if it was refused.
-    fn parse(&self, mut offer: Offer, now: i64) -> Option<Checked> {
-        let of = |offer, event| Checked {
-            offer,
+    /// Parses an event and asks the policies before the signature check. `None` if it was refused.
+    fn parse(&self, mut incoming: IncomingEvent, now: i64) -> Option<Checked> {
+        let of = |incoming, event| Checked {
+            incoming,
             event,
             now,
             lookup: None,
         };
-        if let Some(event) = offer.accepted.take() {
-            return Some(of(offer, event));
+        if let Some(event) = incoming.accepted.take() {
+            return Some(of(incoming, event));
         }
-        match Event::parse(offer.raw()) {
+        match Event::parse(incoming.raw()) {
             // The store would say the same, but the event may still be there, and then count as a duplicate.
             Ok(event) if admission::is_expired(event.expiration(), now) => {
                 let outcome = Outcome::Rejected(Rejection::Expired);
-                answer(&self.counters, &self.arrivals, offer, &event, &outcome);
+                answer(&self.counters, &self.arrivals, incoming, &event, &outcome);
                 None
             }
-            Ok(event) => self.ask(Stage::BeforeSignature, of(offer, Arc::new(event))),
+            Ok(event) => self.ask(Stage::BeforeSignature, of(incoming, Arc::new(event))),
             Err(error) => {
                 self.counters.refused(Refusal::Malformed).increment();
-                offer.refuse_malformed(&format!("invalid: {error}"));
+                incoming.refuse_malformed(&format!("invalid: {error}"));
                 None
             }
         }
     }
 
-    /// Checks a signature and asks the policies after it. `None` if the offer was refused.
+    /// Checks a signature and asks the policies after it. `None` if the event was refused.
     fn verify(&self, checked: Checked) -> Option<Checked> {
         self.counters.verifications.increment();
         if let Err(error) = checked.event.verify() {
             let reason = format!("invalid: {error}");
-            self.refuse(checked.offer, &checked.event, Refusal::Signature, &reason);
+            self.refuse(checked.incoming, &checked.event, Refusal::Signature, &reason);
             return None;
         }
         self.ask(Stage::AfterSignature, checked)
     }
 
-    /// Asks the policies of a stage. `None` if one of them refused the offer.
+    /// Asks the policies of a stage. `None` if one of them refused the event.
     fn ask(&self, stage: Stage, mut checked: Checked) -> Option<Checked> {
-        let offered = checked.offer.describe(&checked.event, checked.now);
+        let offered = checked.incoming.describe(&checked.event, checked.now);
         match self.policies.check(stage, &offered) {
             Progress::Decided(Verdict::Accept) => {}
             Progress::Decided(Verdict::Refuse { reason, message }) => {
-                self.refuse(checked.offer, &checked.event, reason, &message);
+                self.refuse(checked.incoming, &checked.event, reason, &message);
                 return None;
             }
             Progress::Pending(lookup) => checked.lookup = Some(lookup),
@@ -358,20 +360,20 @@ impl Shared {
     }
 
     /// Gives the events of a chunk to the store, but for those that have to wait for a lookup. These wait in tasks, which
-    /// start last, so that none of them overtakes an earlier offer.
-    fn pass_on(self: &Arc<Self>, chunk: Vec<Checked>, under_way: UnderWay) {
-        let mut offers = Vec::with_capacity(chunk.len());
+    /// start last, so that none of them overtakes an earlier event.
+    fn pass_on(self: &Arc<Self>, chunk: Vec<Checked>, in_flight: InFlight) {
+        let mut events = Vec::with_capacity(chunk.len());
         let mut diverted = Vec::new();
         let mut waiting: Vec<BoxFuture<'static, ()>> = Vec::new();
         for mut checked in chunk {
-            if checked.lookup.is_none() && !checked.offer.keeps_order() {
-                match self.lane.divert(checked.offer, checked.event) {
+            if checked.lookup.is_none() && !checked.incoming.keeps_order() {
+                match self.handler_queue.divert(checked.incoming, checked.event) {
                     Ok(waiting) => diverted.push(waiting),
-                    Err(direct) => offers.push(direct),
+                    Err(direct) => events.push(direct),
                 }
                 continue;
             }
-            checked.offer.wait_in_order();
+            checked.incoming.wait_in_order();
             let shared = Arc::clone(self);
             waiting.push(match checked.lookup.take() {
                 Some(lookup) if lookup.stage() == Stage::BeforeSignature => {
@@ -380,11 +382,11 @@ impl Shared {
                 lookup => Box::pin(shared.insert_in_order(checked, lookup)),
             });
         }
-        if !offers.is_empty() {
-            self.insert(offers, under_way);
+        if !events.is_empty() {
+            self.insert(events, in_flight);
         }
         for waiting in diverted {
-            self.lane.push(waiting);
+            self.handler_queue.push(waiting);
         }
         for task in waiting {
             self.runtime.spawn(task);
@@ -392,57 +394,57 @@ impl Shared {
     }
 
     /// Waits for a lookup, and asks the rest of its stage.
-    async fn finish(&self, lookup: Lookup, offer: &Offer, event: &Event, now: i64) -> Verdict {
+    async fn finish(&self, lookup: Lookup, incoming: &IncomingEvent, event: &Event, now: i64) -> Verdict {
         // An answer may follow the request to join its room, or the event that it answers.
-        let follows_turns =
-            offer.publisher().has_offers_in_lane() && audience::answered(event).next().is_some();
-        if lookup.reads_store || follows_turns {
-            offer.earlier_answered().await;
+        let follows_handled =
+            incoming.publisher().has_events_in_handler_queue() && audience::answered(event).next().is_some();
+        if lookup.reads_store || follows_handled {
+            incoming.earlier_answered().await;
         }
-        self.policies.finish(lookup, offer.describe(event, now)).await
+        self.policies.finish(lookup, incoming.describe(event, now)).await
     }
 
-    /// Waits for a policy before the signature check, then returns the offer to the threads.
+    /// Waits for a policy before the signature check, then returns the event to the threads.
     async fn look_up(self: Arc<Self>, checked: Checked, lookup: Lookup) {
         let Checked {
-            mut offer,
+            mut incoming,
             event,
             now,
             ..
         } = checked;
-        match self.finish(lookup, &offer, &event, now).await {
+        match self.finish(lookup, &incoming, &event, now).await {
             Verdict::Accept => {
-                offer.accepted = Some(event);
-                self.enqueue(offer);
+                incoming.accepted = Some(event);
+                self.enqueue(incoming);
             }
-            Verdict::Refuse { reason, message } => self.refuse(offer, &event, reason, &message),
+            Verdict::Refuse { reason, message } => self.refuse(incoming, &event, reason, &message),
         }
     }
 
-    /// Waits for a policy after the signature check, if one looks something up, and for earlier offers of the
+    /// Waits for a policy after the signature check, if one looks something up, and for earlier events of the
     /// connection. Then it inserts the event.
     async fn insert_in_order(self: Arc<Self>, checked: Checked, lookup: Option<Lookup>) {
         let Checked {
-            offer, event, now, ..
+            incoming, event, now, ..
         } = checked;
         if let Some(lookup) = lookup {
-            let verdict = self.finish(lookup, &offer, &event, now).await;
+            let verdict = self.finish(lookup, &incoming, &event, now).await;
             if let Verdict::Refuse { reason, message } = verdict {
-                return self.refuse(offer, &event, reason, &message);
+                return self.refuse(incoming, &event, reason, &message);
             }
         }
-        offer.earlier_inserted().await;
+        incoming.earlier_inserted().await;
         // On a relay with rooms, every reply waits for a lookup, and so comes this way.
         let event = self.node.mark_reply(event);
-        let pass = offer.passing();
-        let (mut offer, event) = match self.lane.divert(offer, event) {
+        let pass = incoming.passing();
+        let (mut incoming, event) = match self.handler_queue.divert(incoming, event) {
             Ok(waiting) => {
-                self.lane.push(waiting);
+                self.handler_queue.push(waiting);
                 return pass();
             }
             Err(direct) => direct,
         };
-        offer.inserts(event.id());
+        incoming.inserts(event.id());
         let mut inserting = self.store.insert_batch(vec![Arc::clone(&event)]);
         // The first poll puts the event into the store's queue. Later events may follow it there at once.
         let polled = poll_fn(|cx| Poll::Ready(inserting.as_mut().poll(cx))).await;
@@ -452,16 +454,16 @@ impl Shared {
             Poll::Pending => inserting.await,
         };
         if let Some(outcome) = outcomes.first() {
-            let held = HeldOffers::among(&self.node, std::slice::from_ref(&event)).await;
-            held.answer(&self.node, offer, &event, outcome);
+            let held = HeldReplies::among(&self.node, std::slice::from_ref(&event)).await;
+            held.answer(&self.node, incoming, &event, outcome);
         }
     }
 
     /// Inserts a batch. It is in the store's queue when this returns, and a task waits for its outcomes.
-    fn insert(&self, mut offers: Vec<(Offer, Arc<Event>)>, under_way: UnderWay) {
-        let events = offers.iter().map(|(_, event)| Arc::clone(event)).collect();
-        for (offer, event) in &mut offers {
-            offer.inserts(event.id());
+    fn insert(&self, mut events: Vec<(IncomingEvent, Arc<Event>)>, in_flight: InFlight) {
+        let batch = events.iter().map(|(_, event)| Arc::clone(event)).collect();
+        for (incoming, event) in &mut events {
+            incoming.inserts(event.id());
         }
         let (store, counters, arrivals) = (
             Arc::clone(&self.store),
@@ -469,10 +471,10 @@ impl Shared {
             Arc::clone(&self.arrivals),
         );
         let mut inserting: BoxFuture<'static, ()> = Box::pin(async move {
-            let outcomes = store.insert_batch(events).await;
-            drop(under_way);
-            for ((offer, event), outcome) in offers.into_iter().zip(&outcomes) {
-                answer(&counters, &arrivals, offer, &event, outcome);
+            let outcomes = store.insert_batch(batch).await;
+            drop(in_flight);
+            for ((incoming, event), outcome) in events.into_iter().zip(&outcomes) {
+                answer(&counters, &arrivals, incoming, &event, outcome);
             }
         });
         let _runtime = self.runtime.enter();
@@ -483,34 +485,46 @@ impl Shared {
         }
     }
 
-    fn refuse(&self, offer: Offer, event: &Event, refusal: Refusal, reason: &str) {
+    fn refuse(&self, incoming: IncomingEvent, event: &Event, refusal: Refusal, reason: &str) {
         self.counters.refused(refusal).increment();
-        offer.answer(event.id(), refusal == Refusal::Hidden, reason);
+        incoming.answer(event.id(), refusal == Refusal::Hidden, reason);
     }
 }
 
-impl Drop for ChunkTurn {
+impl Drop for ChunkTicket {
     fn drop(&mut self) {
         self.shared.chunks.pass(self.number);
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
-        self.shared.queue.lock().under_way -= self.offers;
+        self.shared.queue.lock().in_flight -= self.events;
         self.shared.ready.notify_one();
     }
 }
 
-fn answer(counters: &Counters, arrivals: &Arrivals, offer: Offer, event: &Event, outcome: &Outcome) {
-    count_outcome(counters, arrivals, &offer, event, outcome);
+fn answer(
+    counters: &Counters,
+    arrivals: &Arrivals,
+    incoming: IncomingEvent,
+    event: &Event,
+    outcome: &Outcome,
+) {
+    count_outcome(counters, arrivals, &incoming, event, outcome);
     let (accepted, message) = outcome.reply();
-    offer.answer(event.id(), accepted, &message);
+    incoming.answer(event.id(), accepted, &message);
 }
 
-fn count_outcome(counters: &Counters, arrivals: &Arrivals, offer: &Offer, event: &Event, outcome: &Outcome) {
+fn count_outcome(
+    counters: &Counters,
+    arrivals: &Arrivals,
+    incoming: &IncomingEvent,
+    event: &Event,
+    outcome: &Outcome,
+) {
     if *outcome == Outcome::Stored {
-        arrivals.sent(event.id(), offer.publisher().client().address());
+        arrivals.sent(event.id(), incoming.publisher().client().address());
     }
     if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
         counters.by_kind.increment(event.kind());

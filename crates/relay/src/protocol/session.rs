@@ -23,7 +23,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use self::{
     admission::Admitted,
-    queries::{Count, Job, Part},
+    queries::{Count, CountPart, PendingRead},
 };
 use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publisher, reply};
 use crate::{
@@ -61,11 +61,11 @@ pub(crate) struct Session {
 
 #[derive(Default)]
 struct State {
-    open: HashMap<Box<str>, Open>,
+    open: HashMap<Box<str>, OpenSubscription>,
     reconciliations: HashMap<Box<str>, reconciliation::Open>,
     /// The number of reconciliations so far.
     reconciliations_begun: u64,
-    jobs: VecDeque<Job>,
+    reads: VecDeque<PendingRead>,
     /// The keys with which requests were admitted, and how often the client has lost rights since it connected.
     readers: SortedList<PublicKey>,
     revocations: u32,
@@ -75,7 +75,7 @@ struct State {
 }
 
 /// An open subscription.
-struct Open {
+struct OpenSubscription {
     subscription: Arc<Subscription>,
     /// The memory that its filters take.
     memory: Charge,
@@ -123,13 +123,13 @@ impl Session {
         let message = match ClientMessage::parse(text) {
             Ok(message) => message,
             Err(error) => {
-                self.wait_for_room().await;
+                self.wait_for_capacity().await;
                 return self.refuse_malformed(&error);
             }
         };
         self.relay.node.counters.received.add(message.verb(), 1);
         if !matches!(message, ClientMessage::Close(_) | ClientMessage::NegClose(_)) {
-            self.wait_for_room().await;
+            self.wait_for_capacity().await;
         }
         match message {
             ClientMessage::Event(raw) => self.event(raw).await,
@@ -148,17 +148,17 @@ impl Session {
     /// Refuses a binary message, since the protocol has none.
     pub(crate) async fn refuse_binary(&self) {
         self.relay.node.counters.messages.increment();
-        self.wait_for_room().await;
+        self.wait_for_capacity().await;
         self.notice("invalid: messages must be sent as text frames");
     }
 
     /// Ends all subscriptions and reconciliations. Later ones are ignored.
     pub(crate) fn end(&self) {
-        let (open, _jobs) = {
+        let (open, _reads) = {
             let mut state = self.lock();
             state.ended = true;
             state.reconciliations.clear();
-            (std::mem::take(&mut state.open), std::mem::take(&mut state.jobs))
+            (std::mem::take(&mut state.open), std::mem::take(&mut state.reads))
         };
         for open in open.into_values() {
             self.ended(&open);
@@ -172,7 +172,7 @@ impl Session {
 
     /// Waits while the client has not read most of its earlier answers. A CLOSE or NEG-CLOSE is handled without this wait, since
     /// it reduces the work.
-    async fn wait_for_room(&self) {
+    async fn wait_for_capacity(&self) {
         let limits = &self.relay.limits;
         if self.outbound.len() > limits.outbound_frames / 4
             || self.outbound.bytes() > limits.outbound_bytes / 4
@@ -183,8 +183,8 @@ impl Session {
 
     async fn event(&self, raw: &[u8]) {
         self.relay.node.counters.events.increment();
-        let offer = self.publisher.offer(raw).await;
-        self.relay.ingest.offer(offer).await;
+        let incoming = self.publisher.receive(raw).await;
+        self.relay.ingest.enqueue(incoming).await;
     }
 
     async fn req(&self, id: &str, mut filters: Vec<Filter>) {
@@ -220,13 +220,16 @@ impl Session {
         let query = Selection::new(filters.into(), self.page_limits(), limits.limit_extra);
         let filters = Arc::clone(query.filters());
         let subscription = Subscription::new(id, Arc::clone(&self.outbound));
-        let job = |subscription, ready| Job::Query {
+        let read = |subscription, ready| PendingRead::Query {
             subscription,
             query,
             ready,
             worked: Duration::ZERO,
         };
-        if let Err(reason) = self.subscribe(subscription, admitted, &filters, bytes, job).await {
+        if let Err(reason) = self
+            .subscribe(subscription, admitted, &filters, bytes, read)
+            .await
+        {
             self.refuse(id, &reason);
         }
     }
@@ -238,7 +241,7 @@ impl Session {
         admitted: Admitted,
         filters: &Filters,
         bytes: usize,
-        job: impl FnOnce(Arc<Subscription>, Option<oneshot::Receiver<()>>) -> Job,
+        read: impl FnOnce(Arc<Subscription>, Option<oneshot::Receiver<()>>) -> PendingRead,
     ) -> Result<(), String> {
         let limits = &self.relay.limits;
         let subscriptions = self.limit_of(|group| group.subscriptions, limits.subscriptions);
@@ -271,11 +274,11 @@ impl Session {
                 self.relay.node.counters.subscriptions_open.decrement();
             }
             let (mut open, ready) = self.register(subscription, filters, bytes, replaced, permit);
-            let job = job(Arc::clone(&open.subscription), ready);
-            open.is_to_changes = matches!(job, Job::Changes(_));
+            let read = read(Arc::clone(&open.subscription), ready);
+            open.is_to_changes = matches!(read, PendingRead::Changes(_));
             open.is_for_signer = admitted.is_for_signer;
             state.open.insert(id.into(), open);
-            state.jobs.push_back(job);
+            state.reads.push_back(read);
         }
         self.relay.node.counters.queries.increment();
         self.relay.node.counters.subscriptions_open.increment();
@@ -334,9 +337,9 @@ impl Session {
         subscription: Subscription,
         filters: &Filters,
         bytes: usize,
-        replaced: Option<Open>,
+        replaced: Option<OpenSubscription>,
         permit: OwnedSemaphorePermit,
-    ) -> (Open, Option<oneshot::Receiver<()>>) {
+    ) -> (OpenSubscription, Option<oneshot::Receiver<()>>) {
         let dispatcher = &self.relay.dispatcher;
         let filters = Arc::clone(filters);
         let (in_force, ready) = oneshot::channel();
@@ -360,7 +363,7 @@ impl Session {
                 (subscription, registration, Some(ready))
             }
         };
-        let open = Open {
+        let open = OpenSubscription {
             subscription,
             memory: self.charge(bytes),
             registration,
@@ -378,9 +381,9 @@ impl Session {
         {
             let mut state = self.lock();
             let waiting = state
-                .jobs
+                .reads
                 .iter()
-                .filter(|job| matches!(job, Job::Count(_)))
+                .filter(|read| matches!(read, PendingRead::Count(_)))
                 .count();
             if waiting >= self.relay.limits.counts {
                 drop(state);
@@ -389,14 +392,14 @@ impl Session {
                     &format!("rate-limited: too many COUNT requests: {waiting} are already pending"),
                 );
             }
-            state.jobs.push_back(Job::Count(Count {
+            state.reads.push_back(PendingRead::Count(Count {
                 id: id.into(),
                 _memory: self.charge(filters::bytes(&filters)),
                 authors: match &filters[..] {
                     [filter] => DistinctAuthors::of(filter),
                     _ => None,
                 },
-                parts: Part::of(filters, self.page_limits()),
+                parts: CountPart::of(filters, self.page_limits()),
                 counted: 0,
                 admitted,
             }));
@@ -447,9 +450,9 @@ impl Session {
             node.clock.now(),
         );
         let added = authenticated.and_then(|key| {
-            let has_room = self.client.add_key(key);
+            let fits = self.client.add_key(key);
             let refusal = || format!("rate-limited: a connection can authenticate at most {KEYS_MAX} keys");
-            has_room.then_some(()).ok_or_else(refusal)
+            fits.then_some(()).ok_or_else(refusal)
         });
         match added {
             Ok(()) => self.accept_key(event.id()),
@@ -506,7 +509,7 @@ impl Session {
     }
 
     /// Ends a subscription that was removed from the state.
-    fn ended(&self, open: &Open) {
+    fn ended(&self, open: &OpenSubscription) {
         open.subscription.cancel();
         self.subscription_ended.notify_one();
         self.relay.node.counters.subscriptions_open.decrement();
@@ -527,11 +530,11 @@ impl Drop for Session {
 impl State {
     /// Drops the rest of a subscription's query.
     fn drop_query(&mut self, ended: &Arc<Subscription>) {
-        self.jobs.retain(|job| {
-            let subscription = match job {
-                Job::Query { subscription, .. } => subscription,
-                Job::Changes(reading) => reading.subscription(),
-                Job::Count(_) | Job::Reconciliation(_) => return true,
+        self.reads.retain(|read| {
+            let subscription = match read {
+                PendingRead::Query { subscription, .. } => subscription,
+                PendingRead::Changes(reading) => reading.subscription(),
+                PendingRead::Count(_) | PendingRead::Reconciliation(_) => return true,
             };
             !Arc::ptr_eq(subscription, ended)
         });

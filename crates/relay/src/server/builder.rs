@@ -283,7 +283,7 @@ impl Builder {
         let own = [
             services::settings(),
             services::groups::service(),
-            services::lapses::service(),
+            services::membership_expiry::service(),
             services::moderation::service(),
             services::retention::service(),
             services::retention::expiry_service(),

@@ -108,7 +108,7 @@ pub(crate) struct Moderation<'n>(pub(crate) &'n Node);
 #[derive(Default)]
 struct Moved {
     events: u64,
-    /// The case for which the store had no room.
+    /// The case for which the store had no space.
     stuck: Option<i64>,
 }
 
@@ -131,7 +131,7 @@ impl Moderation<'_> {
         Ok(())
     }
 
-    /// Returns the number of events that an effect has reached, or `None` if the store has no room for them.
+    /// Returns the number of events that an effect has reached, or `None` if the store has no space for them.
     async fn carry_out(&self, effect: Effect) -> Result<Option<u64>> {
         let node = self.0;
         Ok(match effect {
@@ -167,7 +167,7 @@ impl Moderation<'_> {
         Ok(Record::Deferred { change, events })
     }
 
-    /// Tries the effects again for which the store had no room.
+    /// Tries the effects again for which the store had no space.
     async fn resume(&self) -> Result<()> {
         let node = self.0;
         let settings = node.snapshot();
@@ -191,7 +191,7 @@ impl Moderation<'_> {
     async fn purge(&self, case: i64) -> Result<u64> {
         let target = target_of(self.0, case);
         let emptied = self.empty(case, None).await?.deleted;
-        // The store may have had no room to move them, or an import may have added some.
+        // The store may have had no space to move them, or an import may have added some.
         let unmoved = self.hide(target.as_slice()).await?.events;
         // The ban of its author may hold a banned event.
         let elsewhere = match (target, self.0.store.quarantine()) {
@@ -280,7 +280,7 @@ impl Moderation<'_> {
         Ok(moved)
     }
 
-    /// Moves events into a case, or deletes them if nobody can undo that. `None` if the store has no room.
+    /// Moves events into a case, or deletes them if nobody can undo that. `None` if the store has no space.
     async fn take_out(&self, case: i64, ids: Vec<EventId>) -> Result<Option<u64>> {
         let node = self.0;
         let settings = node.snapshot();
@@ -435,7 +435,7 @@ pub(crate) async fn count(
     Ok(Some(all.saturating_sub(node.store.count(requests.into()).await?)))
 }
 
-/// The number of events of a ban that had no room to move them.
+/// The number of events of a ban that had no space to move them.
 fn hidden_in_place(node: &Node, case: i64) -> u64 {
     let stored = &node.settings().stored;
     let ban = stored

@@ -3,7 +3,7 @@
 mod expiry;
 mod pruner;
 mod removals;
-mod returning;
+mod restoration;
 mod size;
 mod timeline;
 
@@ -56,7 +56,7 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
     node.resolve_groups().await?;
     let mut searched_with = node.snapshot();
     let mut now = node.clock.now();
-    returning::bring_back(node).await?;
+    restoration::bring_back(node).await?;
     loop {
         let pruned = prune(node, false).await?;
         let Retention { rules, max_bytes } = &searched_with.rules.retention;
@@ -77,7 +77,7 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
             };
             let began = Instant::now();
             searched_with = node.snapshot();
-            returning::bring_back(node).await?;
+            restoration::bring_back(node).await?;
             if is_set_back {
                 break;
             }

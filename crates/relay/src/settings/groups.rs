@@ -78,7 +78,7 @@ impl Settings {
             known.or_else(|| group.follows_of.is_empty().then(Arc::default))
         };
         self.followed = rules.groups.iter().map(followed).collect();
-        self.shadowed = super::keeping::shadowed(&rules.retention.rules).into();
+        self.shadowed = super::retention::shadowed(&rules.retention.rules).into();
         self.rules = Arc::new(rules);
     }
 

@@ -27,7 +27,7 @@ pub(crate) enum Record {
         #[serde(default)]
         at: i64,
     },
-    /// The store has no room to move the events of this change. Readers see none that a ban hides meanwhile.
+    /// The store has no space to move the events of this change. Readers see none that a ban hides meanwhile.
     Deferred { change: i64, events: u64 },
     /// Opens a case for events that the relay has removed suddenly (RELAY-95).
     Removal { cause: Cause, at: i64 },

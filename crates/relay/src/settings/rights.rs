@@ -8,8 +8,8 @@ use super::{
     Change, Hold, Operator, Settings, Subject, Target, author,
     grants::Rights,
     has,
-    keeping::is_withdrawal,
     methods::{ADMIN, CREATE_CLAIM, Call, METHODS, MODERATOR, Method},
+    retention::is_withdrawal,
 };
 
 /// Something that an operator wants to do.

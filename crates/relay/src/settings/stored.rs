@@ -81,7 +81,7 @@ pub(crate) struct Stored {
     pub(crate) bans: Map<i64, Ban>,
     cases: HashMap<Target, i64>,
     pub(crate) removals: Map<i64, Removal>,
-    /// The effects that are not carried out yet, and those that wait for room, by the numbers of their changes.
+    /// The effects that are not carried out yet, and those that wait for space, by the numbers of their changes.
     pub(crate) pending: Map<i64, Effect>,
     pub(crate) deferred: Map<i64, Effect>,
     /// The numbers of the records that cannot be read. They close the relay (RELAY-101).

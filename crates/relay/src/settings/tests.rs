@@ -1,8 +1,8 @@
 //! The decisions, on settings that are made up. People are the seeds of their keys.
 
 mod changing;
-mod keeping;
 mod reading;
+mod retention;
 mod rights;
 mod writing;
 

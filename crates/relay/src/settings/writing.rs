@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
 use super::{
-    RetentionDecision, Settings, Subject, has, keeping::DAY, keeping::is_withdrawal, standing::Standing,
+    RetentionDecision, Settings, Subject, has, retention::DAY, retention::is_withdrawal, standing::Standing,
 };
 use crate::{counters::Refusal, kinds, text};
 

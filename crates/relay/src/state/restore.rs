@@ -7,7 +7,7 @@ use esker_events_api::{
 };
 use esker_nostr::{Event, EventFields as _, EventId};
 
-use super::{AccessRule, access::expect_access, honoured, settings};
+use super::{AccessRule, access::expect_access, settings, vanish_requests};
 use crate::{
     node::{Carried, Node, Restore},
     services::{ServiceError, moderation::Moderation},
@@ -144,7 +144,7 @@ async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_gran
     let restore = Restore {
         later,
         later_bans,
-        vanished: honoured::authors(&node).await?,
+        vanished: vanish_requests::authors(&node).await?,
         // An unreadable record may have withdrawn any of them.
         takes_grants: takes_grants && theirs.stored.unreadable.is_empty(),
         previous,
@@ -219,7 +219,7 @@ pub(crate) async fn carry_over(
 
 /// Carries out the requests to vanish that name a URL which this command was not given.
 async fn honour_requests(source: &Node, node: &Node) -> Result {
-    let vanished = honoured::carry_over(source, node).await?;
+    let vanished = vanish_requests::carry_over(source, node).await?;
     for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
         part.forget(node, &vanished).await?;
     }

@@ -37,7 +37,7 @@ impl Part for VanishProgress {
 impl Copier for VanishProgress {
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
-            super::honoured::carry_over(&transfer.source, &transfer.target).await?;
+            super::vanish_requests::carry_over(&transfer.source, &transfer.target).await?;
             if let Some(offset) = transfer.source.blob(PROGRESS).await? {
                 transfer
                     .target

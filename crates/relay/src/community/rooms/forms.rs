@@ -5,7 +5,7 @@ use esker_nostr::{EventFields as _, Filter};
 use hyper::StatusCode;
 use maud::{Markup, html};
 
-use super::{Rooms, deletion, operating};
+use super::{Rooms, deletion, operator_actions};
 use crate::{
     http::{
         console::{
@@ -34,7 +34,7 @@ fn form(action: &str, fields: &Markup) -> Markup {
 
 /// A room's codes, and the button that deletes it.
 pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Failed> {
-    let all = operating::invites(&console.site.node, id).await?;
+    let all = operator_actions::invites(&console.site.node, id).await?;
     let (shown, pages) = paged(console, "codes", &all, ROWS);
     let makers = shown.iter().map(|(_, invite)| invite.pubkey());
     let people = console.queries().people(makers.collect()).await?;
@@ -129,12 +129,15 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
         "undelete" => (deletion::undelete(node, &id).await, path(&id)),
         "purge" => (deletion::purge(node, &id).await, "/admin/rooms".to_owned()),
         "revoke" => (
-            operating::revoke(node, &id, &field(&form, "code")).await,
+            operator_actions::revoke(node, &id, &field(&form, "code")).await,
             path(&id),
         ),
-        "delete" => (operating::delete(node, &id).await, "/admin/rooms".to_owned()),
+        "delete" => (
+            operator_actions::delete(node, &id).await,
+            "/admin/rooms".to_owned(),
+        ),
         "adopt" => match author(field(&form, "admin").trim()) {
-            Ok(admin) => (operating::adopt(node, &id, admin, false).await, path(&id)),
+            Ok(admin) => (operator_actions::adopt(node, &id, admin, false).await, path(&id)),
             Err(reason) => (Err(ChangeError::Invalid(reason)), String::new()),
         },
         _ => return console.refuse("the form names no action").await,

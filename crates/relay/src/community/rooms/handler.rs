@@ -10,7 +10,7 @@ use esker_events_api::{Outcome, Refused};
 use esker_events_turn::Turn;
 use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
 
-use super::{Edits, Request, RoomDraft, Rooms, deciding::evidence, events, may_create, room_of};
+use super::{Edits, Request, RoomDraft, Rooms, events, may_create, permissions::evidence, room_of};
 use crate::{
     handlers::{Handled, Handler, HandlerError, Incoming},
     kinds::{
@@ -154,7 +154,7 @@ impl<'n> Batch<'n> {
         turn: &mut Turn<'_>,
         event: &Event,
     ) -> Result<Result<Edits, String>, HandlerError> {
-        // A turn may use the room that is kept for moderation (DB-20).
+        // A write turn may use the space that is kept for moderation (DB-20).
         let moderates = matches!(
             event.kind(),
             REMOVE_USER | EDIT_METADATA | DELETE_EVENT | DELETE_ROOM | LEAVE_ROOM

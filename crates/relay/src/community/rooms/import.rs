@@ -6,7 +6,7 @@ use esker_nostr::{Event, EventFields, PublicKey, Tag};
 
 use super::{
     Edit, Standing,
-    deciding::metadata,
+    permissions::metadata,
     room::{ADMIN, Description, MODERATOR, Participant},
 };
 use crate::{

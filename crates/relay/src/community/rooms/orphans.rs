@@ -20,7 +20,7 @@ use maud::{Markup, html};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{Rooms, deciding::ID_BYTES};
+use super::{Rooms, permissions::ID_BYTES};
 use crate::{
     finding::{Finding, Level},
     http::{

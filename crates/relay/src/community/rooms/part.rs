@@ -5,8 +5,8 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
 
 use super::{
     Edit, Edits, Flag, Rank, Room, RoomDraft, Rooms, Standing,
-    deciding::metadata,
     loading::each_record,
+    permissions::metadata,
     room::{Description, Participant},
     rooms_of,
 };

@@ -87,15 +87,15 @@ impl Folder {
         blocking(move || fs::remove_file(path).and_then(|()| files::flush_folder(&folder))).await
     }
 
-    pub(super) fn check_room(&self) -> io::Result<()> {
-        if self.room() == Some(0) {
+    pub(super) fn check_free_space(&self) -> io::Result<()> {
+        if self.usable_space() == Some(0) {
             let text = format!("the disk of {} is nearly full", self.path.display());
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
         Ok(())
     }
 
-    pub(in crate::media) fn room(&self) -> Option<u64> {
+    pub(in crate::media) fn usable_space(&self) -> Option<u64> {
         // The nearest folder that exists is on the disk where the rest will be.
         let path = std::path::absolute(&self.path).ok()?;
         Some(

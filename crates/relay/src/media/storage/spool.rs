@@ -68,7 +68,7 @@ impl Spool {
         let _turn = FLUSHING.acquire().await;
         blocking(move || {
             file.lock().sync_data()?;
-            folder.check_room()
+            folder.check_free_space()
         })
         .await
     }

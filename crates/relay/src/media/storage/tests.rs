@@ -235,12 +235,12 @@ async fn relay_188_a_spool_stops_when_only_the_reserve_is_free() {
         free_space: |_| Some((512 << 20) + 1),
         ..folder(files.path())
     };
-    for (disk, room, expected) in [
+    for (disk, free_space, expected) in [
         (full, 0, Err(io::ErrorKind::StorageFull)),
         (nearly_full, 1, Ok(())),
     ] {
         for storage in [bucket(&server, COUNTING, disk.clone()), Storage::Folder(disk)] {
-            assert_eq!(storage.room(), Some(room));
+            assert_eq!(storage.usable_space(), Some(free_space));
             let written = write(&storage, &vec![0; 512 << 10]).await;
             assert_eq!(written.map_err(|error| error.kind()), expected);
         }

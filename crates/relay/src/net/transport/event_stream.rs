@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{Incoming, Sink, Source, SourceError};
-use crate::net::turn::Turn;
+use crate::net::yield_budget::YieldBudget;
 
 /// The beginning of the session's one message.
 const QUESTION: &str = "[\"CHANGES\",\"changes\",";
@@ -70,7 +70,7 @@ impl EventStream {
                 pings,
                 settings,
                 memory: Charge::new(account),
-                turn: Turn::default(),
+                budget: YieldBudget::default(),
             },
             begun,
             body: StreamBody {
@@ -114,7 +114,7 @@ pub(crate) struct StreamSink {
     settings: Settings,
     /// The parts that are on their way.
     memory: Charge,
-    turn: Turn,
+    budget: YieldBudget,
 }
 
 impl Sink for StreamSink {
@@ -122,8 +122,8 @@ impl Sink for StreamSink {
         let mut part = Vec::new();
         let mut is_end = false;
         for frame in frames.drain(..) {
-            self.turn.add(frame.len());
-            self.turn.pause().await;
+            self.budget.spend(frame.len());
+            self.budget.yield_if_spent().await;
             is_end |= self.write(&frame, &mut part);
             if part.len() >= PART {
                 self.flush(&mut part).await?;

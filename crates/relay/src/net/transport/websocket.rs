@@ -4,7 +4,7 @@ mod deflate;
 mod frame;
 pub(crate) mod handshake;
 mod message;
-mod pace;
+mod stall_timer;
 mod violation;
 
 use std::{io, sync::Arc, time::Duration};
@@ -17,17 +17,17 @@ use self::{
     deflate::Sent,
     frame::{CONTROL_MAX, HEADER_MAX, Opcode, write_header},
     message::Decoder,
-    pace::Pace,
+    stall_timer::StallTimer,
     violation::Violation,
 };
 pub(crate) use self::{
     deflate::{DeflatePool, Deflating},
-    pace::UNSENT_MAX,
+    stall_timer::UNSENT_MAX,
 };
 use super::{Incoming, Sink, Source, SourceError};
 use crate::net::{
     socket::{self, READ_CHUNK, Reader, Socket, Writer},
-    turn::Turn,
+    yield_budget::YieldBudget,
 };
 
 /// The work of a message or a write beside that for its bytes. So a turn has at most 32 of them.
@@ -77,7 +77,7 @@ pub(crate) fn split(stream: Socket, already: Bytes, settings: Settings) -> (WebS
         time: settings.message,
         begun: None,
         memory: Charge::new(&settings.account),
-        turn: Turn::default(),
+        budget: YieldBudget::default(),
     };
     let sink = WebSocketSink {
         stream: write,
@@ -86,7 +86,7 @@ pub(crate) fn split(stream: Socket, already: Bytes, settings: Settings) -> (WebS
         memory: Charge::new(&settings.account),
         deflate: settings.deflate,
         stall: settings.stall,
-        turn: Turn::default(),
+        budget: YieldBudget::default(),
     };
     (source, sink)
 }
@@ -102,13 +102,13 @@ pub(crate) struct WebSocketSource {
     begun: Option<Instant>,
     /// The memory of the message that is incomplete, or that was returned last.
     memory: Charge,
-    turn: Turn,
+    budget: YieldBudget,
 }
 
 impl Source for WebSocketSource {
     async fn next(&mut self) -> Result<Incoming, SourceError> {
         loop {
-            self.turn.pause().await;
+            self.budget.yield_if_spent().await;
             if !self.input.is_empty()
                 && let Some(incoming) = self.decoder.decode(&mut self.input)?
             {
@@ -128,8 +128,8 @@ impl Source for WebSocketSource {
         self.memory.set(0);
         while let Ok(read @ 1..) = self.stream.read(&mut self.input).await {
             self.input.clear();
-            self.turn.add(read);
-            self.turn.pause().await;
+            self.budget.spend(read);
+            self.budget.yield_if_spent().await;
         }
     }
 }
@@ -152,15 +152,15 @@ impl WebSocketSource {
                 })?
         };
         let read = result.ok().filter(|read| *read > 0).ok_or(SourceError::Gone)?;
-        self.turn.add(read);
+        self.budget.spend(read);
         Ok(())
     }
 
     /// Charges the memory of a message while the session handles it, and ends its time. The handling counts for the turn.
     fn returns(&mut self, incoming: &Incoming) {
-        self.turn.add(STEP_WORK);
+        self.budget.spend(STEP_WORK);
         if let Incoming::Text(text) = incoming {
-            self.turn.add(text.len());
+            self.budget.spend(text.len());
             self.memory.set(text.len().max(READ_CHUNK));
         }
         if self.decoder.is_idle() {
@@ -179,7 +179,7 @@ pub(crate) struct WebSocketSink {
     memory: Charge,
     deflate: Option<Deflating>,
     stall: Duration,
-    turn: Turn,
+    budget: YieldBudget,
 }
 
 impl Sink for WebSocketSink {
@@ -187,7 +187,7 @@ impl Sink for WebSocketSink {
         let bytes: usize = frames.iter().map(|frame| frame.len() + HEADER_MAX).sum();
         self.out.reserve(bytes.min(WRITE_CHUNK));
         for frame in frames.drain(..) {
-            self.turn.pause().await;
+            self.budget.yield_if_spent().await;
             // Growing the buffer would copy it.
             if !self.out.is_empty() && self.out.len() + frame.len() + HEADER_MAX > WRITE_CHUNK {
                 self.flush().await?;
@@ -229,7 +229,8 @@ impl WebSocketSink {
         let sent = self.deflate.as_mut().map_or(Sent::Nothing, |deflate| {
             deflate.deflate(frame, is_private, append)
         });
-        self.turn.add(if sent == Sent::Own { len } else { len / COPIES });
+        self.budget
+            .spend(if sent == Sent::Own { len } else { len / COPIES });
         if sent != Sent::Nothing {
             return;
         }
@@ -240,21 +241,21 @@ impl WebSocketSink {
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        self.turn.add(STEP_WORK);
-        let mut pace = Pace::new(self.stall);
+        self.budget.spend(STEP_WORK);
+        let mut timer = StallTimer::new(self.stall);
         while self.sent < self.out.len() {
             match self.stream.try_write(&self.out[self.sent..]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     self.sent += written;
-                    pace.read(written, Instant::now());
+                    timer.read(written, Instant::now());
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.wait(&pace).await?,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.wait(&timer).await?,
                 Err(error) => return Err(error),
             }
         }
         if self.stream.buffer_max() > 0 {
-            self.wait(&pace).await?;
+            self.wait(&timer).await?;
         }
         self.out.clear();
         self.sent = 0;
@@ -262,10 +263,10 @@ impl WebSocketSink {
         Ok(())
     }
 
-    /// Waits until the peer has made room, or has been too slow.
-    async fn wait(&mut self, pace: &Pace) -> io::Result<()> {
+    /// Waits until the peer has made space, or has been too slow.
+    async fn wait(&mut self, timer: &StallTimer) -> io::Result<()> {
         self.memory.set(self.out.capacity() + self.stream.buffer_max());
-        let waited = timeout_at(pace.deadline(), self.stream.writable()).await;
+        let waited = timeout_at(timer.deadline(), self.stream.writable()).await;
         waited.map_err(|_| io::ErrorKind::TimedOut)?
     }
 }

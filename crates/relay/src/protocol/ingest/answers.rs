@@ -1,4 +1,4 @@
-//! The answers to one connection's offers, in the order of the offers.
+//! The answers to one connection's events, in the order of the events.
 
 use std::collections::BTreeMap;
 
@@ -7,28 +7,28 @@ use esker_nostr::EventId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// The answer to one offer.
+/// The answer to one event.
 pub(super) struct Answer {
     pub(super) frame: Frame,
     /// The event's id, if the outgoing buffer keeps the event back until this answer.
     pub(super) announced: Option<EventId>,
 }
 
-/// The answers that wait for those to earlier offers.
+/// The answers that wait for those to earlier events.
 #[derive(Default)]
 pub(super) struct Answers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The number of the offer that is answered next.
+    /// The number of the event that is answered next.
     next: u64,
     waiting: BTreeMap<u64, (Answer, Charge)>,
-    /// The offers that wait for their turn to be answered.
-    turns: BTreeMap<u64, oneshot::Sender<()>>,
+    /// The events that wait for their turn to be answered.
+    waiters: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl Answers {
-    /// Sends the answer to an offer as soon as all earlier offers are answered. Returns how many answers were sent now.
+    /// Sends the answer to an event as soon as all earlier events are answered. Returns how many answers were sent now.
     pub(super) fn add(&self, number: u64, answer: Answer, outbound: &Outbound) -> usize {
         let mut state = self.0.lock();
         if number != state.next {
@@ -49,21 +49,21 @@ impl Answers {
             next = state.waiting.remove(&number).map(|(answer, _)| answer);
         }
         let number = state.next;
-        drop(state.turns.remove(&number));
+        drop(state.waiters.remove(&number));
         sent
     }
 
-    /// Returns when all offers before this one are answered.
+    /// Returns when all events before this one are answered.
     pub(super) async fn reach(&self, number: u64) {
-        let (sender, turn) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         {
             let mut state = self.0.lock();
             if number == state.next {
                 return;
             }
-            state.turns.insert(number, sender);
+            state.waiters.insert(number, sender);
         }
         // The sender is dropped at its turn.
-        let _ = turn.await;
+        let _ = receiver.await;
     }
 }

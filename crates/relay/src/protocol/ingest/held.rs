@@ -8,7 +8,7 @@ use esker_events_api::{
 };
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
-use super::{Offer, answer, count_outcome};
+use super::{IncomingEvent, answer, count_outcome};
 use crate::node::Node;
 
 const HELD_MESSAGE: &str = "held: only you can read this reply until the relay has the events that it answers, \
@@ -16,9 +16,9 @@ const HELD_MESSAGE: &str = "held: only you can read this reply until the relay h
 
 /// The replies that a commit has held.
 #[derive(Default)]
-pub(super) struct HeldOffers(HashSet<EventId>);
+pub(super) struct HeldReplies(HashSet<EventId>);
 
-impl HeldOffers {
+impl HeldReplies {
     /// Looks among events that were just inserted. A relay that holds no replies reads nothing.
     pub(super) async fn among(node: &Node, events: &[Arc<Event>]) -> Self {
         let has_held_replies = node.extensions.visibility.has_held_replies();
@@ -47,12 +47,12 @@ impl HeldOffers {
     }
 
     /// Counts an outcome, and sends its `OK`.
-    pub(super) fn answer(&self, node: &Node, offer: Offer, event: &Event, outcome: &Outcome) {
+    pub(super) fn answer(&self, node: &Node, incoming: IncomingEvent, event: &Event, outcome: &Outcome) {
         if *outcome == Outcome::Stored && self.0.contains(&event.id()) {
-            count_outcome(&node.counters, &node.arrivals, &offer, event, outcome);
-            offer.answer(event.id(), true, HELD_MESSAGE);
+            count_outcome(&node.counters, &node.arrivals, &incoming, event, outcome);
+            incoming.answer(event.id(), true, HELD_MESSAGE);
         } else {
-            answer(&node.counters, &node.arrivals, offer, event, outcome);
+            answer(&node.counters, &node.arrivals, incoming, event, outcome);
         }
     }
 }

@@ -1,17 +1,17 @@
-//! The order of one connection's offers while some of them wait for a policy.
+//! The order of one connection's events while some of them wait for a policy.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// The offers of one connection that have not reached a step yet, by number. It is empty, and costs next to
+/// The events of one connection that have not reached a step yet, by number. It is empty, and costs next to
 /// nothing, unless a policy looks something up.
 #[derive(Default)]
 pub(super) struct Order(Mutex<BTreeMap<u64, Option<oneshot::Sender<()>>>>);
 
 impl Order {
-    /// `true` while an earlier offer has not passed.
+    /// `true` while an earlier event has not passed.
     pub(super) fn is_behind(&self, number: u64) -> bool {
         self.0
             .lock()
@@ -19,12 +19,12 @@ impl Order {
             .is_some_and(|(first, _)| *first < number)
     }
 
-    /// Makes later offers wait until this one [passes](Self::pass).
+    /// Makes later events wait until this one [passes](Self::pass).
     pub(super) fn enter(&self, number: u64) {
         self.0.lock().insert(number, None);
     }
 
-    /// Returns when all earlier offers have passed. The offer must have entered.
+    /// Returns when all earlier events have passed. The event must have entered.
     pub(super) async fn reach(&self, number: u64) {
         let first = {
             let mut waiting = self.0.lock();
@@ -42,14 +42,14 @@ impl Order {
         let _ = first.await;
     }
 
-    /// Lets the next offer go on.
+    /// Lets the next event go on.
     pub(super) fn pass(&self, number: u64) {
         let mut waiting = self.0.lock();
         waiting.remove(&number);
         if let Some(mut first) = waiting.first_entry()
             && let Some(sender) = first.get_mut().take()
         {
-            // An error is an offer whose task has ended.
+            // An error is an event whose task has ended.
             let _ = sender.send(());
         }
     }
@@ -65,7 +65,7 @@ mod tests {
     use super::Order;
 
     #[test]
-    fn relay_02_offers_that_wait_go_on_in_the_order_in_which_they_came() {
+    fn relay_02_events_that_wait_go_on_in_the_order_in_which_they_came() {
         let order = Order::default();
         assert!(!order.is_behind(7));
         for number in [1, 3, 2] {

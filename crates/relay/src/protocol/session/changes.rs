@@ -12,7 +12,7 @@ use esker_nostr::{Canonical, Filter, RelayMessage};
 use serde_json::{Map, Value};
 use tokio::sync::{oneshot, watch};
 
-use super::{Session, filters, queries::Job};
+use super::{Session, filters, queries::PendingRead};
 use crate::{node::Visibility, text::shorten};
 
 const OTHER_EPOCH: &str = "invalid: the offset is from another store, or from before this store was restored; start over with \
@@ -30,7 +30,7 @@ struct Start {
 }
 
 /// The rest of a CHANGES.
-pub(super) struct Reading {
+pub(super) struct ChangesRead {
     subscription: Arc<Subscription>,
     /// Resolves when the subscription is in force, if reading has to wait for that.
     ready: Option<oneshot::Receiver<()>>,
@@ -79,10 +79,10 @@ impl Session {
         let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(waiting);
         let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
         let (tail, memory) = (tail.only(&filters), self.charge(0));
-        let job = |subscription, ready| {
+        let read = |subscription, ready| {
             let store = Arc::clone(&self.relay.node.store);
             tokio::spawn(release_flushed(store, Arc::downgrade(&subscription), unflushed));
-            Job::Changes(Box::new(Reading {
+            PendingRead::Changes(Box::new(ChangesRead {
                 subscription,
                 ready,
                 matcher,
@@ -92,26 +92,27 @@ impl Session {
             }))
         };
         let bytes = filters::bytes(&filters);
-        self.subscribe(subscription, admitted, &filters, bytes, job).await
+        self.subscribe(subscription, admitted, &filters, bytes, read)
+            .await
     }
 
     /// Reads one page of the log, and sends the events that match.
-    pub(super) async fn read_changes(&self, mut reading: Box<Reading>) {
+    pub(super) async fn read_changes(&self, mut reading: Box<ChangesRead>) {
         let subscription = Arc::clone(&reading.subscription);
-        let Some((_room, turn)) = self.begin_page(&subscription, reading.ready.take()).await else {
+        let Some((_capacity, permit)) = self.begin_page(&subscription, reading.ready.take()).await else {
             return;
         };
         let page = reading
             .next_page(&*self.relay.node.store, &self.visibility())
             .await;
-        turn.complete();
+        permit.complete();
         match page {
             Ok(page) => {
                 if !subscription.stored(page.events) {
                     return;
                 }
                 match page.end {
-                    None => self.lock().jobs.push_back(Job::Changes(reading)),
+                    None => self.lock().reads.push_back(PendingRead::Changes(reading)),
                     Some(end) if reading.start.is_live => {
                         subscription.changes_done(end);
                     }
@@ -163,7 +164,7 @@ async fn release_flushed(
     }
 }
 
-impl Reading {
+impl ChangesRead {
     pub(super) fn subscription(&self) -> &Arc<Subscription> {
         &self.subscription
     }

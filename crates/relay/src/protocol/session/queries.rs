@@ -11,19 +11,19 @@ use esker_live::{Charge, Room, Subscription};
 use esker_nostr::{DistinctAuthors, Filter, Reader, RelayMessage};
 use tokio::sync::oneshot;
 
-use super::{Session, admission::Admitted, changes::Reading, reconciliation::Reconciliation};
+use super::{Session, admission::Admitted, changes::ChangesRead, reconciliation::Reconciliation};
 use crate::{
-    net::turn::{TURN, Turn},
-    protocol::query_turns::QueryTurn,
+    net::yield_budget::{YIELD_AFTER, YieldBudget},
+    protocol::query_permits::QueryPermit,
     settings::may_gain_by_auth,
     text::shorten,
 };
 
 /// The work of a page for the connection's own task, in bytes.
-const PAGE_WORK: usize = TURN / 4;
+const PAGE_WORK: usize = YIELD_AFTER / 4;
 
 /// A question that waits for the store.
-pub(super) enum Job {
+pub(super) enum PendingRead {
     /// A REQ, from its next page on.
     Query {
         /// The subscription that gets the events.
@@ -36,7 +36,7 @@ pub(super) enum Job {
         worked: Duration,
     },
     /// A CHANGES, from its next page on.
-    Changes(Box<Reading>),
+    Changes(Box<ChangesRead>),
     /// A COUNT.
     Count(Count),
     /// A message of a reconciliation.
@@ -48,7 +48,7 @@ pub(super) struct Count {
     /// The id that the client chose.
     pub(super) id: Box<str>,
     /// The parts that are not counted yet.
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<CountPart>,
     /// The number of events so far.
     pub(super) counted: i64,
     /// Their authors, if the filter has registers for them (STORE-C02).
@@ -59,13 +59,13 @@ pub(super) struct Count {
 }
 
 /// A part of a COUNT.
-pub(super) struct Part {
+pub(super) struct CountPart {
     query: Query,
     /// The events of this part are taken off.
     is_subtracted: bool,
 }
 
-impl Part {
+impl CountPart {
     /// The parts that together count what the filters find.
     ///
     /// An index can count kinds and times, but does not know who may see a private event. So these are taken off, and those that the
@@ -121,14 +121,14 @@ impl Session {
     /// other connections at the store's readers (RELAY-04). The next page is read when the socket has taken most of
     /// the ones before it.
     pub(crate) async fn answer_queries(&self) -> Infallible {
-        let mut turn = Turn::default();
+        let mut budget = YieldBudget::default();
         loop {
-            turn.pause().await;
-            turn.add(PAGE_WORK);
-            let job = self.lock().jobs.pop_front();
-            match job {
+            budget.yield_if_spent().await;
+            budget.spend(PAGE_WORK);
+            let read = self.lock().reads.pop_front();
+            match read {
                 None => self.work.notified().await,
-                Some(Job::Query {
+                Some(PendingRead::Query {
                     subscription,
                     query,
                     ready,
@@ -138,15 +138,15 @@ impl Session {
                     // A CLOSE ends the query at once.
                     () = self.cancelled(&subscription) => {}
                 },
-                Some(Job::Changes(reading)) => {
+                Some(PendingRead::Changes(reading)) => {
                     let subscription = Arc::clone(reading.subscription());
                     tokio::select! {
                         () = self.read_changes(reading) => {}
                         () = self.cancelled(&subscription) => {}
                     }
                 }
-                Some(Job::Count(count)) => self.answer_count(count).await,
-                Some(Job::Reconciliation(reconciliation)) => self.reconcile(reconciliation).await,
+                Some(PendingRead::Count(count)) => self.answer_count(count).await,
+                Some(PendingRead::Reconciliation(reconciliation)) => self.reconcile(reconciliation).await,
             }
         }
     }
@@ -170,21 +170,21 @@ impl Session {
     }
 
     /// Waits until a subscription may read its next page: it is in force, the client has read most of its earlier answers, and
-    /// it is the connection's turn at the store. `None` if the connection is closing.
+    /// the connection has a query permit. `None` if the connection is closing.
     pub(super) async fn begin_page(
         &self,
         subscription: &Subscription,
         ready: Option<oneshot::Receiver<()>>,
-    ) -> Option<(Room<'_>, QueryTurn<'_>)> {
+    ) -> Option<(Room<'_>, QueryPermit<'_>)> {
         if let Some(ready) = ready {
             // An error is a dispatcher that has stopped. There are no live events then.
             let _ = ready.await;
         }
         subscription.earlier_sent().await;
-        let room = self.outbound.room().await?;
-        let turn = self.relay.query_turns.next(&self.query_share).await;
+        let capacity = self.outbound.room().await?;
+        let permit = self.relay.query_permits.acquire(&self.query_share).await;
         self.relay.node.counters.pages.increment();
-        Some((room, turn))
+        Some((capacity, permit))
     }
 
     async fn answer_page(
@@ -194,12 +194,12 @@ impl Session {
         ready: Option<oneshot::Receiver<()>>,
         mut worked: Duration,
     ) {
-        let Some((_room, turn)) = self.begin_page(subscription, ready).await else {
+        let Some((_capacity, permit)) = self.begin_page(subscription, ready).await else {
             return;
         };
         let began = Instant::now();
         let page = query.next_page(&*self.store()).await;
-        turn.complete();
+        permit.complete();
         worked += began.elapsed();
         if page.is_err() || query.has_ended() {
             self.relay.slow_queries.note(worked, query.filters());
@@ -212,7 +212,7 @@ impl Session {
                 if query.has_ended() {
                     return self.end_stored(subscription, &query);
                 }
-                self.lock().jobs.push_back(Job::Query {
+                self.lock().reads.push_back(PendingRead::Query {
                     subscription: Arc::clone(subscription),
                     query,
                     ready: None,
@@ -231,7 +231,7 @@ impl Session {
             .iter()
             .any(|filter| may_gain_by_auth(filter) || of_rooms(filter))
         {
-            self.client.ask_for_key(&self.outbound);
+            self.client.send_challenge(&self.outbound);
             subscription.stored_done_before_auth(query.completeness());
         } else {
             subscription.stored_done(query.completeness());
@@ -264,8 +264,8 @@ impl Session {
 
     async fn answer_count(&self, mut count: Count) {
         let Some(part) = count.parts.pop() else { return };
-        self.wait_for_room().await;
-        let turn = self.relay.query_turns.next(&self.query_share).await;
+        self.wait_for_capacity().await;
+        let permit = self.relay.query_permits.acquire(&self.query_share).await;
         let store = self.store();
         let counted = match &mut count.authors {
             None => store.count_page(part.query).await,
@@ -274,7 +274,7 @@ impl Session {
                 (outline.offsets.len() as u64, outline.next)
             }),
         };
-        turn.complete();
+        permit.complete();
         let (events, next) = match counted {
             Ok(counted) => counted,
             Err(error) => return self.failed(&count.id, &error),
@@ -284,13 +284,13 @@ impl Session {
         }
         let events = events.cast_signed();
         count.counted += if part.is_subtracted { -events } else { events };
-        count.parts.extend(next.map(|query| Part { query, ..part }));
+        count.parts.extend(next.map(|query| CountPart { query, ..part }));
         if count.parts.is_empty() {
             // Events that arrive between two parts could make it negative.
             let counted = count.counted.max(0).cast_unsigned();
             self.send(&RelayMessage::Count(&count.id, counted, count.authors.as_ref()));
         } else {
-            self.lock().jobs.push_back(Job::Count(count));
+            self.lock().reads.push_back(PendingRead::Count(count));
         }
     }
 

@@ -9,7 +9,7 @@ use esker_nostr::{
     negentropy::{MESSAGE_MIN, Role},
 };
 
-use super::{Session, filters, queries::Job};
+use super::{Session, filters, queries::PendingRead};
 use crate::text::shorten;
 use matches::Matches;
 
@@ -129,7 +129,7 @@ impl Session {
                 waiting: None,
             };
             state.reconciliations.insert(id.into(), open);
-            state.jobs.push_back(Job::Reconciliation(reconciliation));
+            state.reads.push_back(PendingRead::Reconciliation(reconciliation));
         }
         self.relay.node.counters.reconciliations.increment();
         self.work.notify_one();
@@ -144,7 +144,7 @@ impl Session {
                 Some(None) => "invalid: wait for the relay to answer the previous message",
                 Some(Some(mut reconciliation)) => {
                     reconciliation.message = decode(message);
-                    state.jobs.push_back(Job::Reconciliation(reconciliation));
+                    state.reads.push_back(PendingRead::Reconciliation(reconciliation));
                     drop(state);
                     return self.work.notify_one();
                 }
@@ -157,17 +157,20 @@ impl Session {
     pub(super) fn neg_close(&self, id: &str) {
         let mut state = self.lock();
         if let Some(closed) = state.reconciliations.remove(id) {
-            state.jobs.retain(
-                |job| !matches!(job, Job::Reconciliation(waiting) if waiting.number == closed.number),
+            state.reads.retain(
+                |read| !matches!(read, PendingRead::Reconciliation(waiting) if waiting.number == closed.number),
             );
         }
     }
 
     /// Answers the client's message, or reads the next events that this needs.
     pub(super) async fn reconcile(&self, mut reconciliation: Box<Reconciliation>) {
-        self.wait_for_room().await;
+        self.wait_for_capacity().await;
         match self.next_answer(&mut reconciliation).await {
-            Ok(None) => self.lock().jobs.push_back(Job::Reconciliation(reconciliation)),
+            Ok(None) => self
+                .lock()
+                .reads
+                .push_back(PendingRead::Reconciliation(reconciliation)),
             Ok(Some(answer)) => {
                 let message = hex::encode(&answer);
                 let id = reconciliation.id.clone();
@@ -181,10 +184,10 @@ impl Session {
         }
     }
 
-    /// Takes one turn at the store: for an answer, or for the next page of the events that it needs.
+    /// Uses one query permit: for an answer, or for the next page of the events that it needs.
     async fn next_answer(&self, reconciliation: &mut Reconciliation) -> Result<Option<Vec<u8>>, Refusal> {
         let max = ANSWER_MAX.min(self.page_limits().bytes / 2).max(MESSAGE_MIN);
-        let turn = self.relay.query_turns.next(&self.query_share).await;
+        let permit = self.relay.query_permits.acquire(&self.query_share).await;
         let message = &mut reconciliation.message;
         let answer = match &mut reconciliation.events {
             Events::Time { since, until, query } => {
@@ -223,7 +226,7 @@ impl Session {
                 answer
             }
         };
-        turn.complete();
+        permit.complete();
         Ok(answer.map(|answer| answer.message.unwrap_or_default()))
     }
 

@@ -63,7 +63,7 @@ async fn relay_20_a_connection_has_a_bounded_number_of_reqs_on_their_way_to_the_
     }
     let mut next = pin!(session.handle(b"[\"REQ\",\"s\",{}]"));
     assert!(next.as_mut().poll(cx).is_pending());
-    // A CLOSE reduces the work of the dispatcher, and needs no room.
+    // A CLOSE reduces the work of the dispatcher, and needs no space.
     assert!(pin!(session.handle(b"[\"CLOSE\",\"s\"]")).poll(cx).is_ready());
     drop(release);
     next.await;

@@ -19,7 +19,7 @@ pub(crate) fn service() -> Service {
         let period = Duration::from_secs(node.settings().fixed.limits.expiry_sweep_secs);
         loop {
             node.counters.expired.add(sweep(&node).await?);
-            while let Some(purge) = node.make_room().await? {
+            while let Some(purge) = node.reclaim_space().await? {
                 node.carried_out(purge).await;
             }
             sleep(period).await;

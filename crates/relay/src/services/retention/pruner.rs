@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     removals::{self, SuddenRemoval},
-    returning,
+    restoration,
     timeline::{SLACK, Timeline},
 };
 use crate::{
@@ -148,7 +148,7 @@ impl Node {
         let restored = if only_count {
             0
         } else {
-            returning::bring_back(self).await?
+            restoration::bring_back(self).await?
         };
         Ok(Pruned {
             restored,

@@ -11,7 +11,7 @@ use crate::{
 /// The events that one commit moves. Other writes wait for at most one slice.
 pub(super) const SLICE: usize = 125;
 
-/// The bytes of the smallest case that a full store gives up. Less room would be used up at once.
+/// The bytes of the smallest case that a full store gives up. Less space would be used up at once.
 const WORTH_PURGING: usize = 512 << 10;
 
 pub(super) fn engine_error(error: impl std::error::Error + Send + Sync + 'static) -> Error {
@@ -144,7 +144,7 @@ pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Er
 
 impl Node {
     /// Purges the oldest such case that is worth it, if the store is full. Returns the number of that change, which is not carried out yet.
-    pub(crate) async fn make_room(&self) -> Result<Option<i64>, Error> {
+    pub(crate) async fn reclaim_space(&self) -> Result<Option<i64>, Error> {
         if self.settings().stored.removals.is_empty() || !self.is_full().await {
             return Ok(None);
         }

@@ -526,7 +526,7 @@ async fn relay_99_the_size_limit_covers_strangers_only_if_they_have_no_budget() 
 }
 
 #[tokio::test]
-async fn relay_99_strangers_take_no_room_from_events_that_come_back() {
+async fn relay_99_strangers_take_no_space_from_events_that_come_back() {
     let authors = [9, 9, OWNER, OWNER, OWNER, 9];
     let events: Vec<_> = (0..)
         .zip(authors)
@@ -540,7 +540,7 @@ async fn relay_99_strangers_take_no_room_from_events_that_come_back() {
 }
 
 #[tokio::test]
-async fn relay_99_outdated_events_of_strangers_free_no_room() {
+async fn relay_99_outdated_events_of_strangers_free_no_space() {
     let events = [
         sized(OWNER, 0, 1000),
         sized(OWNER, 1, 1000),

@@ -1,4 +1,4 @@
-//! Sends an upload to a bucket while it arrives, for a node that has no room for a spool (RELAY-188).
+//! Sends an upload to a bucket while it arrives, for a node that has no space for a spool (RELAY-188).
 
 use std::{io, mem};
 

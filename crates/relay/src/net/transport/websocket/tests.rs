@@ -1,4 +1,4 @@
-//! The turns of a connection whose client sends and reads without pause (RELAY-20). Each poll that does not return ends one.
+//! The yield budget of a connection whose client sends and reads without pause (RELAY-20).
 
 use std::{
     pin::pin,
@@ -17,7 +17,7 @@ use tokio::{
 use super::{DeflatePool, Deflating, Settings, WebSocketSink, WebSocketSource, deflate::Agreement, split};
 use crate::net::{
     transport::{Incoming, Sink, Source},
-    turn::TURN,
+    yield_budget::YIELD_AFTER,
 };
 
 fn poll<T>(future: impl Future<Output = T>) -> Poll<T> {
@@ -60,8 +60,8 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     [&[first, 0xFF, 0, 0, 0, 0][..], &len, &[0; 4], payload].concat()
 }
 
-/// The number of messages in each of the first turns.
-async fn turns<const N: usize>(message: Vec<u8>) -> [usize; N] {
+/// The number of messages in each of the first polls.
+async fn polls<const N: usize>(message: Vec<u8>) -> [usize; N] {
     let (mut source, _sink, _client) = connection(message.repeat(200)).await;
     [(); N].map(|()| {
         let mut messages = 0;
@@ -76,10 +76,10 @@ async fn turns<const N: usize>(message: Vec<u8>) -> [usize; N] {
 #[tokio::test]
 async fn relay_20_a_connection_gives_up_its_turn_after_so_many_messages() {
     for message in [frame(0x81, b"[\"CLOSE\",\"s\"]"), frame(0x89, b"ping")] {
-        let turns: [_; 5] = turns(message).await;
+        let polls: [_; 5] = polls(message).await;
         assert!(
-            turns.iter().all(|messages| [31, 32].contains(messages)),
-            "{turns:?}"
+            polls.iter().all(|messages| [31, 32].contains(messages)),
+            "{polls:?}"
         );
     }
 }
@@ -90,13 +90,13 @@ async fn relay_20_a_connection_gives_up_its_turn_after_so_many_inflated_bytes() 
         let space = vec![b' '; len];
         DeflatePool::default().deflate(&space, |deflated| frame(0xC1, deflated))
     };
-    let quarters: [_; 5] = turns(deflated(TURN / 4)).await;
+    let quarters: [_; 5] = polls(deflated(YIELD_AFTER / 4)).await;
     assert!(
         quarters.iter().all(|messages| [3, 4].contains(messages)),
         "{quarters:?}"
     );
-    // A message of three turns is followed by two more without any.
-    assert_eq!(turns(deflated(3 * TURN)).await, [1, 0, 0, 1, 0, 0, 1]);
+    // A message of three budgets is followed by two polls without any.
+    assert_eq!(polls(deflated(3 * YIELD_AFTER)).await, [1, 0, 0, 1, 0, 0, 1]);
 }
 
 #[tokio::test]
@@ -115,14 +115,14 @@ async fn relay_20_a_message_that_does_not_end_takes_turns_too() {
         assert!(poll(source.next()).is_pending());
         let more = source.decoder.memory() - memory;
         // The memory of an incomplete message doubles.
-        assert!(more <= memory.max(2 * TURN), "{more}");
+        assert!(more <= memory.max(2 * YIELD_AFTER), "{more}");
         memory += more;
     }
     sending.await.unwrap();
 }
 
 #[tokio::test]
-async fn relay_20_what_follows_the_close_is_dropped_in_turns() {
+async fn relay_20_what_follows_the_close_is_dropped_over_several_polls() {
     let (mut source, sink, client) = connection(Vec::new()).await;
     let mut client = client.into_std().unwrap();
     client.set_nonblocking(false).unwrap();
@@ -137,23 +137,23 @@ async fn relay_20_what_follows_the_close_is_dropped_in_turns() {
 }
 
 #[tokio::test]
-async fn relay_20_a_client_that_reads_without_pause_gets_its_frames_in_turns() {
+async fn relay_20_a_client_that_reads_without_pause_gets_its_frames_over_several_polls() {
     let (source, mut sink, mut client) = connection(Vec::new()).await;
     let reading = tokio::spawn(async move {
         let mut received = vec![0; 1 << 20];
         while client.read(&mut received).await.unwrap() > 0 {}
     });
-    let text = "x".repeat(TURN / 4);
+    let text = "x".repeat(YIELD_AFTER / 4);
     let mut frames = vec![Frame::Text(text); 16];
-    let mut turns = 1;
+    let mut polls = 1;
     {
         let mut sending = pin!(sink.send(&mut frames, false));
         while poll(sending.as_mut()).is_pending() {
-            turns += 1;
+            polls += 1;
             tokio::task::yield_now().await;
         }
     }
-    assert!(turns >= 4, "{turns}");
+    assert!(polls >= 4, "{polls}");
     drop((source, sink));
     reading.await.unwrap();
 }

@@ -14,11 +14,11 @@ use crate::{
     settings::{Record, RetentionDecision, Settings},
 };
 
-/// An event that comes back if the size limit has room for it. They sort from the newest to the oldest.
+/// An event that comes back if the size limit has space for it. They sort from the newest to the oldest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Returning {
     /// False if it comes back in any case.
-    needs_room: bool,
+    needs_space: bool,
     created_at: Reverse<i64>,
     id: Reverse<EventId>,
     bytes: u64,
@@ -70,7 +70,7 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
         returning.sort_unstable();
         returning.retain(|event| {
             bytes += event.bytes;
-            !event.needs_room || bytes <= limit
+            !event.needs_space || bytes <= limit
         });
     }
     let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();
@@ -106,7 +106,7 @@ fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<Ret
     );
     let counts = size::counts(settings, event);
     (!is_expired && !is_outdated).then(|| Returning {
-        needs_room: counts && !settings.keeps_forever(event.kind(), event.owner()),
+        needs_space: counts && !settings.keeps_forever(event.kind(), event.owner()),
         created_at: Reverse(event.created_at()),
         id: Reverse(event.id()),
         bytes: if counts { event.json().len() as u64 } else { 0 },

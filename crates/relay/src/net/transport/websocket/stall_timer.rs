@@ -13,14 +13,14 @@ pub(crate) const UNSENT_MAX: u32 = 64 << 10;
 const READ_MIN: usize = UNSENT_MAX as usize / 2;
 
 /// The reading of one peer since data began to wait for it.
-pub(super) struct Pace {
+pub(super) struct StallTimer {
     stall: Duration,
     /// The time at which the bytes below began to count.
     since: Instant,
     read: usize,
 }
 
-impl Pace {
+impl StallTimer {
     pub(super) fn new(stall: Duration) -> Self {
         Self {
             stall,
@@ -29,7 +29,7 @@ impl Pace {
         }
     }
 
-    /// Notes that the peer has made room for some bytes.
+    /// Notes that the peer has made space for some bytes.
     pub(super) fn read(&mut self, bytes: usize, now: Instant) {
         self.read += bytes;
         if self.read >= READ_MIN {
@@ -47,19 +47,19 @@ impl Pace {
 mod tests {
     use std::time::Duration;
 
-    use super::{Pace, READ_MIN};
+    use super::{READ_MIN, StallTimer};
 
     #[test]
     fn relay_18_a_byte_now_and_then_does_not_extend_the_time_for_reading() {
         let stall = Duration::from_secs(30);
-        let mut pace = Pace::new(stall);
-        let (began, deadline) = (pace.since, pace.deadline());
+        let mut timer = StallTimer::new(stall);
+        let (began, deadline) = (timer.since, timer.deadline());
         for second in 1..30 {
-            pace.read(1, began + Duration::from_secs(second));
+            timer.read(1, began + Duration::from_secs(second));
         }
-        assert_eq!(pace.deadline(), deadline);
+        assert_eq!(timer.deadline(), deadline);
         let later = began + Duration::from_secs(29);
-        pace.read(READ_MIN - 29, later);
-        assert_eq!(pace.deadline(), later + stall);
+        timer.read(READ_MIN - 29, later);
+        assert_eq!(timer.deadline(), later + stall);
     }
 }

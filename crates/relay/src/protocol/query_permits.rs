@@ -16,78 +16,78 @@ const ABANDONED: Duration = Duration::from_millis(10);
 /// A limited number of places at the store. Who has used the least of its time gets the next one.
 ///
 /// The store answers its callers in the order in which they came. So only as many may call it as keep its readers busy.
-pub(crate) struct QueryTurns(Mutex<State>);
+pub(crate) struct QueryPermits(Mutex<State>);
 
 struct State {
-    free: usize,
-    waiting: FairQueue<oneshot::Sender<Place>>,
+    free_slots: usize,
+    waiting: FairQueue<oneshot::Sender<Slot>>,
 }
 
 /// A place at the store. It is empty if nobody was there to take it.
-struct Place(Option<Arc<QueryTurns>>);
+struct Slot(Option<Arc<QueryPermits>>);
 
 /// One turn at the store. Its time is charged to the client.
-pub(crate) struct QueryTurn<'a> {
+pub(crate) struct QueryPermit<'a> {
     share: &'a Share,
     began: Instant,
     is_complete: bool,
-    _place: Place,
+    _slot: Slot,
 }
 
-impl QueryTurns {
-    pub(crate) fn new(places: usize) -> Arc<Self> {
+impl QueryPermits {
+    pub(crate) fn new(slots: usize) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State {
-            free: places,
+            free_slots: slots,
             waiting: FairQueue::default(),
         })))
     }
 
     /// Waits for a turn of the client with this share.
-    pub(crate) async fn next<'a>(self: &Arc<Self>, share: &'a Share) -> QueryTurn<'a> {
+    pub(crate) async fn acquire<'a>(self: &Arc<Self>, share: &'a Share) -> QueryPermit<'a> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().waiting.push(share, 0, sender);
-        self.give();
-        let place = receiver.await.expect("nobody is left in the queue");
-        QueryTurn {
+        self.assign_free_slots();
+        let slot = receiver.await.expect("nobody is left in the queue");
+        QueryPermit {
             share,
             began: Instant::now(),
             is_complete: false,
-            _place: place,
+            _slot: slot,
         }
     }
 
     /// Gives the free places to those who wait.
-    fn give(self: &Arc<Self>) {
+    fn assign_free_slots(self: &Arc<Self>) {
         let mut state = self.0.lock();
-        while state.free > 0
+        while state.free_slots > 0
             && let Some(next) = state.waiting.pop()
         {
-            match next.send(Place(Some(Arc::clone(self)))) {
-                Ok(()) => state.free -= 1,
+            match next.send(Slot(Some(Arc::clone(self)))) {
+                Ok(()) => state.free_slots -= 1,
                 // The client has left.
-                Err(mut place) => place.0 = None,
+                Err(mut slot) => slot.0 = None,
             }
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        if let Some(turns) = self.0.take() {
-            turns.0.lock().free += 1;
-            turns.give();
+        if let Some(permits) = self.0.take() {
+            permits.0.lock().free_slots += 1;
+            permits.assign_free_slots();
         }
     }
 }
 
-impl QueryTurn<'_> {
+impl QueryPermit<'_> {
     /// Ends the turn of a query that the store has answered.
     pub(crate) fn complete(mut self) {
         self.is_complete = true;
     }
 }
 
-impl Drop for QueryTurn<'_> {
+impl Drop for QueryPermit<'_> {
     fn drop(&mut self) {
         let mut time = self.began.elapsed();
         if !self.is_complete {
@@ -105,23 +105,23 @@ mod tests {
         task::{Context, Waker},
     };
 
-    use super::{ABANDONED, QueryTurns};
+    use super::{ABANDONED, QueryPermits};
     use crate::protocol::fair_queue::Share;
 
     #[test]
     fn relay_20_the_next_query_is_that_of_the_client_that_used_the_least_time() {
         let cx = &mut Context::from_waker(Waker::noop());
-        let turns = QueryTurns::new(1);
+        let permits = QueryPermits::new(1);
         let [busy, idle] = [Share::default(), Share::default()];
-        let mut running = pin!(turns.next(&busy));
+        let mut running = pin!(permits.acquire(&busy));
         let std::task::Poll::Ready(running) = running.as_mut().poll(cx) else {
             panic!("a place is free");
         };
         busy.charge(u64::MAX / 2);
-        let mut again = pin!(turns.next(&busy));
+        let mut again = pin!(permits.acquire(&busy));
         assert!(again.as_mut().poll(cx).is_pending());
-        let mut gone = Box::pin(turns.next(&idle));
-        let mut first = pin!(turns.next(&idle));
+        let mut gone = Box::pin(permits.acquire(&idle));
+        let mut first = pin!(permits.acquire(&idle));
         assert!(gone.as_mut().poll(cx).is_pending() && first.as_mut().poll(cx).is_pending());
         drop(gone);
         running.complete();
@@ -134,12 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn relay_20_a_query_that_is_abandoned_counts_for_a_whole_turn() {
+    fn relay_20_a_query_that_is_abandoned_counts_for_a_minimum_time() {
         let cx = &mut Context::from_waker(Waker::noop());
-        let turns = QueryTurns::new(1);
+        let permits = QueryPermits::new(1);
         let share = Share::default();
-        let _ = pin!(turns.next(&share)).poll(cx);
+        let _ = pin!(permits.acquire(&share)).poll(cx);
         assert!(u128::from(share.used()) >= ABANDONED.as_nanos());
-        assert_eq!(turns.0.lock().free, 1);
+        assert_eq!(permits.0.lock().free_slots, 1);
     }
 }

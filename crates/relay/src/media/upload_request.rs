@@ -31,7 +31,7 @@ impl Endpoint {
 }
 
 /// What is known so far about a file that a client wants to store.
-pub(super) struct Offer {
+pub(super) struct UploadRequest {
     pub(super) endpoint: Endpoint,
     pub(super) owner: PublicKey,
     /// The size in bytes. Without a declared length, it starts at 0 and grows with the body.
@@ -40,7 +40,7 @@ pub(super) struct Offer {
     pub(super) hash: Option<String>,
 }
 
-impl Offer {
+impl UploadRequest {
     /// Reads the headers, and checks that the token and its key allow the upload.
     pub(super) fn from_request(
         node: &Node,

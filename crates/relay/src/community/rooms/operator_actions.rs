@@ -6,9 +6,8 @@ use esker_events_api::Error;
 use esker_nostr::{Event, Filter, PublicKey};
 
 use super::{
-    Edit, Flag, Room, RoomDraft, Rooms, Standing,
-    deciding::ID_BYTES,
-    deletion, handler,
+    Edit, Flag, Room, RoomDraft, Rooms, Standing, deletion, handler,
+    permissions::ID_BYTES,
     room::{ADMIN, Description, Participant},
 };
 use crate::{

@@ -1,4 +1,4 @@
-//! Offers: the events that a client sent, each with exactly one answer, even when the code that held it failed.
+//! Events: the events that a client sent, each with exactly one answer, even when the code that held it failed.
 
 use std::sync::{
     Arc,
@@ -21,22 +21,22 @@ use crate::{
     text::shorten,
 };
 
-/// The state that the offers of one connection share. It lives until the last of them is answered.
+/// The state that the events of one connection share. It lives until the last of them is answered.
 pub(crate) struct Publisher {
     client: Arc<Client>,
     outbound: Arc<Outbound>,
     /// A permit for each event that may still wait for its OK.
     pending: Semaphore,
     pending_max: u32,
-    offers: AtomicU64,
+    next_number: AtomicU64,
     /// The connection's share of the queue.
-    turns: Share,
-    /// The order in which offers that waited are given to the store.
+    queue_share: Share,
+    /// The order in which events that waited are given to the store.
     insertions: Order,
     answers: Answers,
-    /// The offers that were given to the store, and to the lane, and are not answered yet.
+    /// The events that were given to the store, and to the handler queue, and are not answered yet.
     in_store: AtomicU32,
-    in_lane: AtomicU32,
+    in_handler_queue: AtomicU32,
 }
 
 impl Publisher {
@@ -46,29 +46,29 @@ impl Publisher {
             outbound,
             pending: Semaphore::new(pending_max as usize),
             pending_max,
-            offers: AtomicU64::new(0),
-            turns: Share::default(),
+            next_number: AtomicU64::new(0),
+            queue_share: Share::default(),
             insertions: Order::default(),
             answers: Answers::default(),
             in_store: AtomicU32::new(0),
-            in_lane: AtomicU32::new(0),
+            in_handler_queue: AtomicU32::new(0),
         }
     }
 
-    /// Makes an offer of an event as it was sent. Waits while too many offers of the connection are not answered.
-    pub(crate) async fn offer(self: &Arc<Self>, raw: &[u8]) -> Offer {
+    /// Makes an event of an event as it was sent. Waits while too many events of the connection are not answered.
+    pub(crate) async fn receive(self: &Arc<Self>, raw: &[u8]) -> IncomingEvent {
         let permit = self.pending.acquire().await;
         permit.expect("the semaphore is never closed").forget();
-        Offer {
+        IncomingEvent {
             // A copy of its own: a slice would keep the whole read buffer.
             raw: self.outbound.account().copy(raw),
             publisher: Arc::clone(self),
-            number: self.offers.fetch_add(1, Ordering::Relaxed),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
             answered: false,
             inserts: None,
-            is_in_lane: false,
+            is_in_handler_queue: false,
             waits: false,
-            share: None,
+            intake_permit: None,
             accepted: None,
         }
     }
@@ -77,46 +77,46 @@ impl Publisher {
         &self.client
     }
 
-    pub(super) fn has_offers_in_store(&self) -> bool {
+    pub(super) fn has_events_in_store(&self) -> bool {
         self.in_store.load(Ordering::SeqCst) > 0
     }
 
-    pub(super) fn has_offers_in_lane(&self) -> bool {
-        self.in_lane.load(Ordering::SeqCst) > 0
+    pub(super) fn has_events_in_handler_queue(&self) -> bool {
+        self.in_handler_queue.load(Ordering::SeqCst) > 0
     }
 
-    pub(super) fn turns(&self) -> &Share {
-        &self.turns
+    pub(super) fn queue_share(&self) -> &Share {
+        &self.queue_share
     }
 
-    /// Returns when every offer is answered.
+    /// Returns when every event is answered.
     pub(crate) async fn all_answered(&self) {
         // An error is a closed semaphore, and it is never closed.
         let _ = self.pending.acquire_many(self.pending_max).await;
     }
 }
 
-/// An event that a client sent and that is not answered yet. The answers are sent in the order of the offers.
+/// An event that a client sent and that is not answered yet. The answers are sent in the order of the events.
 ///
-/// An offer that is dropped without an answer is refused then, with an error: the fault is the relay's.
-pub(crate) struct Offer {
+/// An event that is dropped without an answer is refused then, with an error: the fault is the relay's.
+pub(crate) struct IncomingEvent {
     raw: Bytes,
     publisher: Arc<Publisher>,
-    /// The position among the offers of the connection.
+    /// The position among the events of the connection.
     number: u64,
     answered: bool,
     /// The id of the event once it is given to the store.
     inserts: Option<EventId>,
-    is_in_lane: bool,
-    /// Set when later offers wait until this one is given to the store.
+    is_in_handler_queue: bool,
+    /// Set when later events wait until this one is given to the store.
     waits: bool,
-    /// The offer's share of the intake.
-    pub(super) share: Option<OwnedSemaphorePermit>,
+    /// The event's share of the intake.
+    pub(super) intake_permit: Option<OwnedSemaphorePermit>,
     /// The event, if all policies before the signature check have accepted it in an earlier turn.
     pub(super) accepted: Option<Arc<Event>>,
 }
 
-impl Offer {
+impl IncomingEvent {
     pub(super) fn raw(&self) -> &[u8] {
         &self.raw
     }
@@ -125,7 +125,7 @@ impl Offer {
         &self.publisher
     }
 
-    /// The offer as policies see it.
+    /// The event as policies see it.
     pub(super) fn describe<'a>(&'a self, event: &'a Event, now: i64) -> OfferedEvent<'a> {
         OfferedEvent {
             client: Some(&self.publisher.client),
@@ -135,12 +135,12 @@ impl Offer {
         }
     }
 
-    /// `true` if the offer waits in order, or if an earlier one does.
+    /// `true` if the event waits in order, or if an earlier one does.
     pub(super) fn keeps_order(&self) -> bool {
         self.waits || self.publisher.insertions.is_behind(self.number)
     }
 
-    /// Makes later offers of the connection wait for this one.
+    /// Makes later events of the connection wait for this one.
     pub(super) fn wait_in_order(&mut self) {
         if !self.waits {
             self.waits = true;
@@ -155,31 +155,31 @@ impl Offer {
         self.publisher.outbound.announce(id);
     }
 
-    /// The same for an event that reaches the store through the lane.
-    pub(super) fn enter_lane(&mut self, id: EventId) {
-        self.is_in_lane = true;
+    /// The same for an event that reaches the store through the handler queue.
+    pub(super) fn enter_handler_queue(&mut self, id: EventId) {
+        self.is_in_handler_queue = true;
         self.inserts(id);
     }
 
     fn count(&self) -> &AtomicU32 {
-        if self.is_in_lane {
-            &self.publisher.in_lane
+        if self.is_in_handler_queue {
+            &self.publisher.in_handler_queue
         } else {
             &self.publisher.in_store
         }
     }
 
-    /// Returns when earlier offers that waited have been given to the store, or refused.
+    /// Returns when earlier events that waited have been given to the store, or refused.
     pub(super) async fn earlier_inserted(&self) {
         self.publisher.insertions.reach(self.number).await;
     }
 
-    /// Returns when all earlier offers are answered, and so have had their effects.
+    /// Returns when all earlier events are answered, and so have had their effects.
     pub(super) async fn earlier_answered(&self) {
         self.publisher.answers.reach(self.number).await;
     }
 
-    /// A function that lets later offers be given to the store.
+    /// A function that lets later events be given to the store.
     pub(super) fn passing(&self) -> impl FnOnce() + use<> {
         let (publisher, number) = (Arc::clone(&self.publisher), self.number);
         move || publisher.insertions.pass(number)
@@ -227,7 +227,7 @@ impl Offer {
     }
 }
 
-impl Drop for Offer {
+impl Drop for IncomingEvent {
     fn drop(&mut self) {
         if !self.answered {
             self.refuse("error: the relay could not process this event");

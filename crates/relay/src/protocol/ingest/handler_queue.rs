@@ -12,7 +12,7 @@ use esker_events_api::Outcome;
 use esker_nostr::{Event, EventFields};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Offer, held::HeldOffers};
+use super::{IncomingEvent, held::HeldReplies};
 use crate::{
     counters::Refusal,
     handlers::{Handled, Handlers, Incoming, blamed},
@@ -21,43 +21,47 @@ use crate::{
 /// The most events without a handler that are inserted together.
 const PLAIN_BATCH: usize = 1024;
 
-/// The entrance of the lane. The intake bounds what waits in it.
-pub(super) struct Lane {
+/// The entrance of the handler queue. The intake bounds what waits in it.
+pub(super) struct HandlerQueue {
     handlers: Arc<Handlers>,
     sender: UnboundedSender<Waiting>,
 }
 
 pub(super) struct Waiting {
-    offer: Offer,
+    incoming: IncomingEvent,
     event: Arc<Event>,
     handler: Option<usize>,
 }
 
-impl Lane {
-    /// Starts the task that works on the lane, until this is dropped.
+impl HandlerQueue {
+    /// Starts the task that works on the handler queue, until this is dropped.
     pub(super) fn start(handlers: Arc<Handlers>) -> Self {
         let (sender, receiver) = unbounded_channel();
         tokio::spawn(run(Arc::clone(&handlers), receiver));
         Self { handlers, sender }
     }
 
-    /// Takes an offer that belongs in the lane, or gives it back.
-    pub(super) fn divert(&self, mut offer: Offer, event: Arc<Event>) -> Result<Waiting, (Offer, Arc<Event>)> {
+    /// Takes an event that belongs in the handler queue, or gives it back.
+    pub(super) fn divert(
+        &self,
+        mut incoming: IncomingEvent,
+        event: Arc<Event>,
+    ) -> Result<Waiting, (IncomingEvent, Arc<Event>)> {
         let handler = self.handlers.wanting(&event);
-        if handler.is_none() && !offer.publisher().has_offers_in_lane() {
-            return Err((offer, event));
+        if handler.is_none() && !incoming.publisher().has_events_in_handler_queue() {
+            return Err((incoming, event));
         }
-        offer.enter_lane(event.id());
+        incoming.enter_handler_queue(event.id());
         Ok(Waiting {
-            offer,
+            incoming,
             event,
             handler,
         })
     }
 
-    /// Queues an offer, after its connection's earlier ones were given to the store.
+    /// Queues an event, after its connection's earlier ones were given to the store.
     pub(super) fn push(&self, waiting: Waiting) {
-        // After the runtime has ended, dropping the offer answers it.
+        // After the runtime has ended, dropping the event answers it.
         drop(self.sender.send(waiting));
     }
 }
@@ -95,7 +99,7 @@ fn take(waiting: &mut VecDeque<Waiting>, handler: Option<usize>, most: usize) ->
     let (mut batch, mut passed, mut blocked) = (Vec::new(), Vec::new(), HashSet::new());
     while batch.len() < most {
         let Some(next) = waiting.pop_front() else { break };
-        let connection = Arc::as_ptr(next.offer.publisher());
+        let connection = Arc::as_ptr(next.incoming.publisher());
         if next.handler == handler && !blocked.contains(&connection) {
             batch.push(next);
         } else {
@@ -110,18 +114,18 @@ fn take(waiting: &mut VecDeque<Waiting>, handler: Option<usize>, most: usize) ->
 async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Waiting>) {
     if batch
         .iter()
-        .any(|waiting| waiting.offer.publisher().has_offers_in_store())
+        .any(|waiting| waiting.incoming.publisher().has_events_in_store())
     {
         // Calls take effect in order, so this one ends after those events.
         handlers.node.store.insert_batch(Vec::new()).await;
     }
     let mut parts = vec![batch];
     while let Some(mut part) = parts.pop() {
-        let incoming = |waiting: &Waiting| Incoming {
+        let for_handler = |waiting: &Waiting| Incoming {
             event: Arc::clone(&waiting.event),
-            client: Some(Arc::clone(waiting.offer.publisher().client())),
+            client: Some(Arc::clone(waiting.incoming.publisher().client())),
         };
-        let events: Vec<_> = part.iter().map(incoming).collect();
+        let events: Vec<_> = part.iter().map(for_handler).collect();
         match handlers.commit(handler, &events).await {
             Ok(answers) => reply(handlers, part, answers).await,
             Err(error) => match blamed(&error, part.len()) {
@@ -151,16 +155,16 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Waiting>) {
 
 async fn reply(handlers: &Handlers, batch: Vec<Waiting>, answers: impl IntoIterator<Item = Handled>) {
     let events: Vec<_> = batch.iter().map(|waiting| Arc::clone(&waiting.event)).collect();
-    let held = HeldOffers::among(&handlers.node, &events).await;
+    let held = HeldReplies::among(&handlers.node, &events).await;
 
     let counters = &handlers.node.counters;
-    for (Waiting { offer, event, .. }, handled) in batch.into_iter().zip(answers) {
+    for (Waiting { incoming, event, .. }, handled) in batch.into_iter().zip(answers) {
         match handled {
-            Handled::Inserted(outcome) => held.answer(&handlers.node, offer, &event, &outcome),
-            Handled::Accepted(text) => offer.answer(event.id(), true, &text),
+            Handled::Inserted(outcome) => held.answer(&handlers.node, incoming, &event, &outcome),
+            Handled::Accepted(text) => incoming.answer(event.id(), true, &text),
             Handled::Refused(reason) => {
                 counters.refused(Refusal::Policy).increment();
-                offer.answer(event.id(), false, &reason);
+                incoming.answer(event.id(), false, &reason);
             }
         }
     }

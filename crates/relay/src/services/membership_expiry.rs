@@ -8,7 +8,7 @@ use crate::{node::Node, settings::Settings};
 /// The memberships that end in one turn.
 const AT_ONCE: usize = 1000;
 
-/// The seconds after which a node looks again. Another one may have had a wrong clock, or no room for the lists.
+/// The seconds after which a node looks again. Another one may have had a wrong clock, or no space for the lists.
 const PAUSE: i64 = 600;
 
 /// It runs on every node, so that no membership outlasts its time while the nodes choose a leader.

@@ -37,7 +37,7 @@ impl Wake for Wakes {
 }
 
 /// Runs a future, and polls it again at once if it was woken during a poll.
-pub(crate) fn in_place<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
+pub(crate) fn repoll<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
     let wakes = Arc::new(Wakes::default());
     let own = Waker::from(Arc::clone(&wakes));
     poll_fn(move |cx| {
@@ -72,7 +72,7 @@ mod tests {
         });
         let waker = Waker::from(Arc::clone(&task));
         assert!(
-            pin!(in_place(pin!(future)))
+            pin!(repoll(pin!(future)))
                 .poll(&mut Context::from_waker(&waker))
                 .is_pending()
         );
