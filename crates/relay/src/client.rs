@@ -13,7 +13,7 @@ use esker_live::{Frame, Outbound};
 use esker_nostr::{Filter, PublicKey, RelayMessage, SortedList, hex};
 use parking_lot::{Mutex, RwLock};
 
-use crate::identity::random;
+use crate::{identity::random, reason::Reason};
 
 /// The most keys that a connection can authenticate.
 pub(crate) const KEYS_MAX: usize = 64;
@@ -101,8 +101,8 @@ impl Client {
     }
 
     /// Sends the challenge before a refusal that asks for a key.
-    pub(crate) fn ask_before(&self, reason: &str, outbound: &Outbound) {
-        if ReasonPrefix::of(reason) == Some(ReasonPrefix::AuthRequired) {
+    pub(crate) fn ask_before(&self, reason: &Reason, outbound: &Outbound) {
+        if reason.prefix == Some(ReasonPrefix::AuthRequired) {
             self.send_challenge(outbound);
         }
     }

@@ -44,6 +44,7 @@ mod net;
 mod node;
 pub mod policy;
 mod protocol;
+mod reason;
 mod server;
 mod services;
 mod settings;

@@ -22,6 +22,7 @@ use crate::{
         ChangeError, Copier, Item, Membership, Node, Part, Problem, Restore, SettingsDiff, SettingsDraft,
         Vanished, Work,
     },
+    reason::Reason,
     settings::{Annex, Call, Change, MemberRecord, Operator, Record, Settings},
 };
 
@@ -93,7 +94,7 @@ impl Membership for Members {
         node: &'n Node,
         keys: &'n [PublicKey],
         filters: &'n [Filter],
-    ) -> BoxFuture<'n, Result<Option<Event>, String>> {
+    ) -> BoxFuture<'n, Result<Option<Event>, Reason>> {
         Box::pin(requests::invite_for(node, keys, filters))
     }
 }

@@ -76,7 +76,7 @@ impl Media {
             token.check_reads(hash)?;
             settings
                 .may_read(&[token.key], &[])
-                .map_err(|reason| Refusal::new(Reason::NotAllowed, reason))?;
+                .map_err(|reason| Refusal::new(Reason::NotAllowed, reason.to_string()))?;
         }
         drop(settings);
         self.send(

@@ -11,6 +11,7 @@ use super::{ChangeError, Node, Restore, Transfer, VisibilityRule};
 use crate::{
     error::Error,
     finding::Finding,
+    reason::Reason,
     settings::{Annex, Call, Change, Operator, Record, Settings, Subject, Target},
 };
 
@@ -221,7 +222,7 @@ pub(crate) trait Membership: Send + Sync {
         node: &'n Node,
         keys: &'n [PublicKey],
         filters: &'n [Filter],
-    ) -> BoxFuture<'n, Result<Option<Event>, String>>;
+    ) -> BoxFuture<'n, Result<Option<Event>, Reason>>;
 }
 
 impl Node {

@@ -2,7 +2,7 @@
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
-use crate::{client::Client, url::OwnUrls};
+use crate::{client::Client, reason::Reason, url::OwnUrls};
 
 /// The seconds by which the event's time may differ from the relay's.
 const TOLERANCE: u64 = 600;
@@ -13,26 +13,29 @@ pub(super) fn authenticate(
     client: &Client,
     urls: &OwnUrls,
     now: i64,
-) -> Result<PublicKey, String> {
+) -> Result<PublicKey, Reason> {
     let value = |name| {
         let mut tags = event.tags();
         tags.find(|tag| tag.name() == name).and_then(|tag| tag.value())
     };
     if event.kind() != kind::AUTH {
-        return Err(format!(
-            "invalid: an AUTH message must contain an event of kind {}",
+        return Err(Reason::invalid(format!(
+            "an AUTH message must contain an event of kind {}",
             kind::AUTH
-        ));
+        )));
     }
     if event.created_at().abs_diff(now) > TOLERANCE {
-        return Err(
-            "invalid: `created_at` is more than ten minutes off the relay's time; check your clock".into(),
-        );
+        return Err(Reason::invalid(
+            "`created_at` is more than ten minutes off the relay's time; check your clock",
+        ));
     }
     if value("challenge") != Some(&client.challenge()) {
-        return Err("invalid: the `challenge` tag does not match this connection's challenge".into());
+        return Err(Reason::invalid(
+            "the `challenge` tag does not match this connection's challenge",
+        ));
     }
-    urls.check_relay(value("relay").unwrap_or_default(), client.is_local)?;
-    event.verify().map_err(|error| format!("invalid: {error}"))?;
+    urls.check_relay(value("relay").unwrap_or_default(), client.is_local)
+        .map_err(Reason::parse)?;
+    event.verify().map_err(Reason::invalid)?;
     Ok(event.pubkey())
 }

@@ -19,30 +19,29 @@ mod incoming;
 mod order;
 
 use std::{
-    future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     sync::atomic::Ordering::Relaxed,
-    task::{Context, Poll, Waker},
+    task::{Context, Waker},
     thread,
 };
 
-use esker_db_api::BoxFuture;
-use esker_events_api::{Clock, EventStore, Outcome, Rejection, admission, audience};
+use esker_events_api::{Clock, Outcome, Rejection, admission, audience};
 use esker_nostr::{Event, EventFields};
 use parking_lot::{Condvar, Mutex};
 use tokio::{runtime::Handle, sync::Semaphore};
 
 pub(crate) use self::incoming::{IncomingEvent, Publisher};
-use self::{handler_queue::HandlerQueue, held::HeldReplies, order::Order};
+use self::{handler_queue::HandlerQueue, order::Order};
 use super::fair_queue::FairQueue;
 use crate::{
-    counters::{Counters, Refusal},
+    counters::Refusal,
     error::Error,
-    handlers::Handlers,
+    handlers::{Handled, Handlers},
     limits::Limits,
-    node::{Arrivals, Node},
+    node::Node,
     policy::{Lookup, Policies, Progress, Stage, Verdict},
+    reason::Reason,
 };
 
 /// The most events of a chunk.
@@ -75,10 +74,6 @@ struct Shared {
     policies: Arc<Policies>,
     handler_queue: HandlerQueue,
     node: Arc<Node>,
-    clock: Clock,
-    store: Arc<dyn EventStore>,
-    counters: Arc<Counters>,
-    arrivals: Arc<Arrivals>,
     runtime: Handle,
 }
 
@@ -121,6 +116,12 @@ struct Checked {
     lookup: Option<Lookup>,
 }
 
+/// An event with a valid signature that every policy has accepted.
+struct Accepted {
+    incoming: IncomingEvent,
+    event: Arc<Event>,
+}
+
 impl Ingest {
     /// Starts the threads. They use the store on the runtime that this is called in.
     pub(crate) fn start(
@@ -137,10 +138,6 @@ impl Ingest {
             policies,
             handler_queue: HandlerQueue::start(Arc::clone(handlers)),
             node: Arc::clone(node),
-            clock: node.clock.clone(),
-            store: Arc::clone(&node.store),
-            counters: Arc::clone(&node.counters),
-            arrivals: Arc::clone(&node.arrivals),
             runtime: Handle::current(),
         });
         let intake_max = limits.intake_bytes;
@@ -261,7 +258,7 @@ impl Shared {
 
     /// Answers the events that need no write, and returns the others.
     fn check(&self, events: Vec<IncomingEvent>) -> Vec<Checked> {
-        let now = self.clock.now();
+        let now = self.node.clock.now();
         let parsed: Vec<_> = events
             .into_iter()
             .filter_map(|incoming| self.parse(incoming, now))
@@ -275,13 +272,13 @@ impl Shared {
         if ids.is_empty() {
             return parsed;
         }
-        let mut known = match self.runtime.block_on(self.store.contains(ids)) {
+        let mut known = match self.runtime.block_on(self.node.store.contains(ids)) {
             Ok(known) => known.into_iter(),
             Err(error) => {
                 let (failed, waiting): (Vec<_>, _) = parsed.into_iter().partition(decided);
                 for Checked { incoming, event, .. } in failed {
-                    self.counters.events_failed.increment();
-                    incoming.answer(event.id(), false, &format!("error: {error}"));
+                    self.node.counters.events_failed.increment();
+                    incoming.answer(event.id(), false, &Reason::error(&error));
                 }
                 return waiting;
             }
@@ -292,13 +289,7 @@ impl Shared {
                 if !decided(&checked) {
                     Some(checked)
                 } else if known.next() == Some(true) {
-                    answer(
-                        &self.counters,
-                        &self.arrivals,
-                        checked.incoming,
-                        &checked.event,
-                        &Outcome::Duplicate,
-                    );
+                    answer(&self.node, checked.incoming, &checked.event, &Outcome::Duplicate);
                     None
                 } else {
                     self.verify(checked)
@@ -322,13 +313,13 @@ impl Shared {
             // The store would say the same, but the event may still be there, and then count as a duplicate.
             Ok(event) if admission::is_expired(event.expiration(), now) => {
                 let outcome = Outcome::Rejected(Rejection::Expired);
-                answer(&self.counters, &self.arrivals, incoming, &event, &outcome);
+                answer(&self.node, incoming, &event, &outcome);
                 None
             }
             Ok(event) => self.ask(Stage::BeforeSignature, of(incoming, Arc::new(event))),
             Err(error) => {
-                self.counters.refused(Refusal::Malformed).increment();
-                incoming.refuse_malformed(&format!("invalid: {error}"));
+                self.node.counters.refused(Refusal::Malformed).increment();
+                incoming.refuse_malformed(&Reason::invalid(error));
                 None
             }
         }
@@ -336,10 +327,16 @@ impl Shared {
 
     /// Checks a signature and asks the policies after it. `None` if the event was refused.
     fn verify(&self, checked: Checked) -> Option<Checked> {
-        self.counters.verifications.increment();
+        self.node.counters.verifications.increment();
         if let Err(error) = checked.event.verify() {
-            let reason = format!("invalid: {error}");
-            self.refuse(checked.incoming, &checked.event, Refusal::Signature, &reason);
+            let reason = Reason::invalid(error);
+            refuse(
+                &self.node,
+                checked.incoming,
+                &checked.event,
+                Refusal::Signature,
+                &reason,
+            );
             return None;
         }
         self.ask(Stage::AfterSignature, checked)
@@ -351,7 +348,13 @@ impl Shared {
         match self.policies.check(stage, &offered) {
             Progress::Decided(Verdict::Accept) => {}
             Progress::Decided(Verdict::Refuse { reason, message }) => {
-                self.refuse(checked.incoming, &checked.event, reason, &message);
+                refuse(
+                    &self.node,
+                    checked.incoming,
+                    &checked.event,
+                    reason,
+                    &Reason::parse(message),
+                );
                 return None;
             }
             Progress::Pending(lookup) => checked.lookup = Some(lookup),
@@ -359,135 +362,93 @@ impl Shared {
         Some(checked)
     }
 
-    /// Gives the events of a chunk to the store, but for those that have to wait for a lookup. These wait in tasks, which
-    /// start last, so that none of them overtakes an earlier event.
+    /// Submits the events of a chunk as one batch, except those that must wait for a lookup or behind one.
     fn pass_on(self: &Arc<Self>, chunk: Vec<Checked>, in_flight: InFlight) {
-        let mut events = Vec::with_capacity(chunk.len());
-        let mut diverted = Vec::new();
-        let mut waiting: Vec<BoxFuture<'static, ()>> = Vec::new();
+        let mut batch = Vec::with_capacity(chunk.len());
+        let mut delayed = Vec::new();
         for mut checked in chunk {
-            if checked.lookup.is_none() && !checked.incoming.keeps_order() {
-                match self.handler_queue.divert(checked.incoming, checked.event) {
-                    Ok(waiting) => diverted.push(waiting),
-                    Err(direct) => events.push(direct),
-                }
-                continue;
+            if checked.lookup.is_some() || checked.incoming.keeps_order() {
+                checked.incoming.wait_in_order();
+                delayed.push(checked);
+            } else {
+                let Checked { incoming, event, .. } = checked;
+                batch.push(Accepted { incoming, event });
             }
-            checked.incoming.wait_in_order();
-            let shared = Arc::clone(self);
-            waiting.push(match checked.lookup.take() {
-                Some(lookup) if lookup.stage() == Stage::BeforeSignature => {
-                    Box::pin(shared.look_up(checked, lookup))
-                }
-                lookup => Box::pin(shared.insert_in_order(checked, lookup)),
-            });
         }
-        if !events.is_empty() {
-            self.insert(events, in_flight);
-        }
-        for waiting in diverted {
-            self.handler_queue.push(waiting);
-        }
-        for task in waiting {
-            self.runtime.spawn(task);
+        self.submit(batch, Some(in_flight));
+
+        // The tasks start last, so that none of them overtakes an earlier event of the batch.
+        for checked in delayed {
+            self.runtime.spawn(Arc::clone(self).resume(checked));
         }
     }
 
-    /// Waits for a lookup, and asks the rest of its stage.
-    async fn finish(&self, lookup: Lookup, incoming: &IncomingEvent, event: &Event, now: i64) -> Verdict {
-        // An answer may follow the request to join its room, or the event that it answers.
-        let follows_handled =
-            incoming.publisher().has_events_in_handler_queue() && audience::answered(event).next().is_some();
-        if lookup.reads_store || follows_handled {
-            incoming.earlier_answered().await;
-        }
-        self.policies.finish(lookup, incoming.describe(event, now)).await
-    }
-
-    /// Waits for a policy before the signature check, then returns the event to the threads.
-    async fn look_up(self: Arc<Self>, checked: Checked, lookup: Lookup) {
+    /// Submits a delayed event after its lookup, if it has one, and after its connection's earlier events.
+    async fn resume(self: Arc<Self>, checked: Checked) {
         let Checked {
             mut incoming,
             event,
             now,
-            ..
+            lookup,
         } = checked;
-        match self.finish(lookup, &incoming, &event, now).await {
-            Verdict::Accept => {
-                incoming.accepted = Some(event);
-                self.enqueue(incoming);
-            }
-            Verdict::Refuse { reason, message } => self.refuse(incoming, &event, reason, &message),
-        }
-    }
 
-    /// Waits for a policy after the signature check, if one looks something up, and for earlier events of the
-    /// connection. Then it inserts the event.
-    async fn insert_in_order(self: Arc<Self>, checked: Checked, lookup: Option<Lookup>) {
-        let Checked {
-            incoming, event, now, ..
-        } = checked;
         if let Some(lookup) = lookup {
-            let verdict = self.finish(lookup, &incoming, &event, now).await;
+            // A reply may depend on an event that a handler still has, such as the request to join its room.
+            let follows_handled = incoming.publisher().has_events_in_handler_queue()
+                && audience::answered(&event).next().is_some();
+            if lookup.reads_store || follows_handled {
+                incoming.earlier_answered().await;
+            }
+
+            let stage = lookup.stage();
+            let verdict = self.policies.finish(lookup, incoming.describe(&event, now)).await;
             if let Verdict::Refuse { reason, message } = verdict {
-                return self.refuse(incoming, &event, reason, &message);
+                return refuse(&self.node, incoming, &event, reason, &Reason::parse(message));
+            }
+            if stage == Stage::BeforeSignature {
+                // The signature is still unchecked, and that work belongs on the verifying threads.
+                incoming.accepted = Some(event);
+                return self.enqueue(incoming);
             }
         }
+
         incoming.earlier_inserted().await;
-        // On a relay with rooms, every reply waits for a lookup, and so comes this way.
-        let event = self.node.mark_reply(event);
-        let pass = incoming.passing();
-        let (mut incoming, event) = match self.handler_queue.divert(incoming, event) {
-            Ok(waiting) => {
-                self.handler_queue.push(waiting);
-                return pass();
-            }
-            Err(direct) => direct,
-        };
-        incoming.inserts(event.id());
-        let mut inserting = self.store.insert_batch(vec![Arc::clone(&event)]);
-        // The first poll puts the event into the store's queue. Later events may follow it there at once.
-        let polled = poll_fn(|cx| Poll::Ready(inserting.as_mut().poll(cx))).await;
-        pass();
-        let outcomes = match polled {
-            Poll::Ready(outcomes) => outcomes,
-            Poll::Pending => inserting.await,
-        };
-        if let Some(outcome) = outcomes.first() {
-            let held = HeldReplies::among(&self.node, std::slice::from_ref(&event)).await;
-            held.answer(&self.node, incoming, &event, outcome);
-        }
+        let release_later_events = incoming.passing();
+        self.submit(vec![Accepted { incoming, event }], None);
+        release_later_events();
     }
 
-    /// Inserts a batch. It is in the store's queue when this returns, and a task waits for its outcomes.
-    fn insert(&self, mut events: Vec<(IncomingEvent, Arc<Event>)>, in_flight: InFlight) {
-        let batch = events.iter().map(|(_, event)| Arc::clone(event)).collect();
-        for (incoming, event) in &mut events {
-            incoming.inserts(event.id());
-        }
-        let (store, counters, arrivals) = (
-            Arc::clone(&self.store),
-            Arc::clone(&self.counters),
-            Arc::clone(&self.arrivals),
-        );
-        let mut inserting: BoxFuture<'static, ()> = Box::pin(async move {
-            let outcomes = store.insert_batch(batch).await;
-            drop(in_flight);
-            for ((incoming, event), outcome) in events.into_iter().zip(&outcomes) {
-                answer(&counters, &arrivals, incoming, &event, outcome);
+    /// The only entry to the store. When it returns, each event has its place in the store's queue or in the
+    /// handler queue, so later events of the same connection may follow at once.
+    fn submit(&self, batch: Vec<Accepted>, in_flight: Option<InFlight>) {
+        let mut direct = Vec::with_capacity(batch.len());
+        let mut queued = Vec::new();
+        for Accepted { mut incoming, event } in batch {
+            let event = self.node.mark_reply(event);
+            let handler = self.handler_queue.handlers.wanting(&event);
+            let is_queued = handler.is_some() || incoming.publisher().has_events_in_handler_queue();
+            incoming.mark_submitted(event.id(), is_queued);
+            if is_queued {
+                queued.push((Accepted { incoming, event }, handler));
+            } else {
+                direct.push(Accepted { incoming, event });
             }
-        });
-        let _runtime = self.runtime.enter();
-        let polled = inserting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        if polled.is_pending() {
-            // The task polls it again, with its own waker.
-            self.runtime.spawn(inserting);
         }
-    }
 
-    fn refuse(&self, incoming: IncomingEvent, event: &Event, refusal: Refusal, reason: &str) {
-        self.counters.refused(refusal).increment();
-        incoming.answer(event.id(), refusal == Refusal::Hidden, reason);
+        if !direct.is_empty() {
+            // The store orders its calls by their first poll, which therefore cannot be left to a new task.
+            let mut inserting = Box::pin(insert(Arc::clone(&self.node), direct, in_flight));
+            let _runtime = self.runtime.enter();
+            let polled = inserting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            if polled.is_pending() {
+                self.runtime.spawn(inserting);
+            }
+        }
+
+        // A connection's queued events are later than its direct ones, so they go second.
+        for (accepted, handler) in queued {
+            self.handler_queue.push(accepted, handler);
+        }
     }
 }
 
@@ -504,27 +465,53 @@ impl Drop for InFlight {
     }
 }
 
-fn answer(
-    counters: &Counters,
-    arrivals: &Arrivals,
-    incoming: IncomingEvent,
-    event: &Event,
-    outcome: &Outcome,
-) {
-    count_outcome(counters, arrivals, &incoming, event, outcome);
-    let (accepted, message) = outcome.reply();
-    incoming.answer(event.id(), accepted, &message);
+/// Inserts submitted events in one transaction, and answers them. The first poll queues them in the store.
+async fn insert(node: Arc<Node>, batch: Vec<Accepted>, in_flight: Option<InFlight>) {
+    let outcomes = node.store.insert_batch(events_of(&batch)).await;
+    drop(in_flight);
+
+    let results = outcomes.into_iter().map(Handled::Inserted).collect();
+    answer_batch(&node, batch, results).await;
 }
 
-fn count_outcome(
-    counters: &Counters,
-    arrivals: &Arrivals,
-    incoming: &IncomingEvent,
-    event: &Event,
-    outcome: &Outcome,
-) {
+fn events_of(batch: &[Accepted]) -> Vec<Arc<Event>> {
+    batch.iter().map(|accepted| Arc::clone(&accepted.event)).collect()
+}
+
+/// Sends each submitted event its `OK`, with the result from the store or from a handler.
+async fn answer_batch(node: &Node, batch: Vec<Accepted>, results: Vec<Handled>) {
+    let held_ids = held::find(node, &events_of(&batch)).await;
+
+    for (Accepted { incoming, event }, result) in batch.into_iter().zip(results) {
+        match result {
+            Handled::Inserted(Outcome::Stored) if held_ids.contains(&event.id()) => {
+                count_outcome(node, &incoming, &event, &Outcome::Stored);
+                incoming.answer(event.id(), true, &Reason::parse(held::MESSAGE));
+            }
+            Handled::Inserted(outcome) => answer(node, incoming, &event, &outcome),
+            Handled::Accepted(text) => incoming.answer(event.id(), true, &Reason::parse(text)),
+            Handled::Refused(text) => refuse(node, incoming, &event, Refusal::Policy, &Reason::parse(text)),
+        }
+    }
+}
+
+fn answer(node: &Node, incoming: IncomingEvent, event: &Event, outcome: &Outcome) {
+    count_outcome(node, &incoming, event, outcome);
+    let (accepted, message) = outcome.reply();
+    incoming.answer(event.id(), accepted, &Reason::parse(message));
+}
+
+fn refuse(node: &Node, incoming: IncomingEvent, event: &Event, refusal: Refusal, reason: &Reason) {
+    node.counters.refused(refusal).increment();
+    // A hidden refusal looks like a success to the client.
+    incoming.answer(event.id(), refusal == Refusal::Hidden, reason);
+}
+
+fn count_outcome(node: &Node, incoming: &IncomingEvent, event: &Event, outcome: &Outcome) {
+    let counters = &*node.counters;
     if *outcome == Outcome::Stored {
-        arrivals.sent(event.id(), incoming.publisher().client().address());
+        node.arrivals
+            .sent(event.id(), incoming.publisher().client().address());
     }
     if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
         counters.by_kind.increment(event.kind());

@@ -29,8 +29,8 @@ use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publ
 use crate::{
     client::{Client, KEYS_MAX},
     node::Visibility,
+    reason::Reason,
     settings::Group,
-    text::shorten,
 };
 
 /// The memory of the filters that a connection may have on their way to the dispatcher, in bytes. Longer ones go alone.
@@ -133,15 +133,23 @@ impl Session {
         }
         match message {
             ClientMessage::Event(raw) => self.event(raw).await,
-            ClientMessage::Req { id, filters } => self.req(&id, filters).await,
-            ClientMessage::Count { id, filters } => self.count(&id, filters).await,
+            ClientMessage::Req { id, filters } => {
+                if let Err(reason) = self.req(&id, filters).await {
+                    self.refuse(&id, &reason);
+                }
+            }
+            ClientMessage::Count { id, filters } => {
+                if let Err(reason) = self.count(&id, filters).await {
+                    self.refuse(&id, &reason);
+                }
+            }
             ClientMessage::Changes { id, query } => self.changes(&id, query).await,
             ClientMessage::Close(id) => self.close(&id),
             ClientMessage::Auth(raw) => self.auth(raw),
             ClientMessage::NegOpen { id, filter, message } => self.neg_open(&id, *filter, message).await,
             ClientMessage::NegMsg { id, message } => self.neg_msg(&id, message),
             ClientMessage::NegClose(id) => self.neg_close(&id),
-            _ => self.notice("error: this relay does not support this message"),
+            _ => self.notice(&Reason::error("this relay does not support this message")),
         }
     }
 
@@ -149,7 +157,7 @@ impl Session {
     pub(crate) async fn refuse_binary(&self) {
         self.relay.node.counters.messages.increment();
         self.wait_for_capacity().await;
-        self.notice("invalid: messages must be sent as text frames");
+        self.notice(&Reason::invalid("messages must be sent as text frames"));
     }
 
     /// Ends all subscriptions and reconciliations. Later ones are ignored.
@@ -187,23 +195,13 @@ impl Session {
         self.relay.ingest.enqueue(incoming).await;
     }
 
-    async fn req(&self, id: &str, mut filters: Vec<Filter>) {
+    async fn req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), Reason> {
         let limits = &self.relay.limits;
-        let admitted = match self.admit_req(&mut filters).await {
-            Ok(admitted) => admitted,
-            Err(reason) => return self.refuse(id, &reason),
-        };
+        let admitted = self.admit_req(&mut filters).await?;
         let node = &self.relay.node;
         let membership = &node.extensions.membership;
-        let invite = if membership.is_asked(&node.settings(), &filters) {
-            match membership.answer(node, &self.keys(), &filters).await {
-                Ok(invite) => invite,
-                Err(reason) => return self.refuse(id, &reason),
-            }
-        } else {
-            None
-        };
-        if let Some(invite) = invite {
+        let asks_for_invite = membership.is_asked(&node.settings(), &filters);
+        if asks_for_invite && let Some(invite) = membership.answer(node, &self.keys(), &filters).await? {
             let (head, body) = (Frame::head(id), invite.json().clone());
             self.outbound.push(Frame::Event {
                 head,
@@ -226,12 +224,8 @@ impl Session {
             ready,
             worked: Duration::ZERO,
         };
-        if let Err(reason) = self
-            .subscribe(subscription, admitted, &filters, bytes, read)
+        self.subscribe(subscription, admitted, &filters, bytes, read)
             .await
-        {
-            self.refuse(id, &reason);
-        }
     }
 
     /// Opens a subscription, and queues the job that reads its stored events. The error is the reason for a refusal.
@@ -242,7 +236,7 @@ impl Session {
         filters: &Filters,
         bytes: usize,
         read: impl FnOnce(Arc<Subscription>, Option<oneshot::Receiver<()>>) -> PendingRead,
-    ) -> Result<(), String> {
+    ) -> Result<(), Reason> {
         let limits = &self.relay.limits;
         let subscriptions = self.limit_of(|group| group.subscriptions, limits.subscriptions);
         let Some(permit) = self.registration(bytes).await else {
@@ -258,15 +252,15 @@ impl Session {
             let replaced = state.open.get(&*id).map(|open| open.memory.bytes());
             let (max, are_open) = (subscriptions, state.open.len());
             if replaced.is_none() && are_open >= max {
-                return Err(format!(
-                    "rate-limited: too many subscriptions: {are_open} are open, the limit is {max}"
-                ));
+                return Err(Reason::rate_limited(format!(
+                    "too many subscriptions: {are_open} are open, the limit is {max}"
+                )));
             }
             let held =
                 state.open.values().map(|open| open.memory.bytes()).sum::<usize>() - replaced.unwrap_or(0);
             if held + bytes > limits.subscription_bytes {
-                let reason = "rate-limited: the filters of all open subscriptions take too much memory";
-                return Err(reason.into());
+                let detail = "the filters of all open subscriptions take too much memory";
+                return Err(Reason::rate_limited(detail));
             }
             let replaced = state.open.remove(&*id);
             if let Some(replaced) = &replaced {
@@ -373,11 +367,8 @@ impl Session {
         (open, ready)
     }
 
-    async fn count(&self, id: &str, mut filters: Vec<Filter>) {
-        let admitted = match self.admit(&mut filters).await {
-            Ok(admitted) => admitted,
-            Err(reason) => return self.refuse(id, &reason),
-        };
+    async fn count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), Reason> {
+        let admitted = self.admit(&mut filters).await?;
         {
             let mut state = self.lock();
             let waiting = state
@@ -386,11 +377,8 @@ impl Session {
                 .filter(|read| matches!(read, PendingRead::Count(_)))
                 .count();
             if waiting >= self.relay.limits.counts {
-                drop(state);
-                return self.refuse(
-                    id,
-                    &format!("rate-limited: too many COUNT requests: {waiting} are already pending"),
-                );
+                let detail = format!("too many COUNT requests: {waiting} are already pending");
+                return Err(Reason::rate_limited(detail));
             }
             state.reads.push_back(PendingRead::Count(Count {
                 id: id.into(),
@@ -406,6 +394,7 @@ impl Session {
         }
         self.relay.node.counters.counts.increment();
         self.work.notify_one();
+        Ok(())
     }
 
     /// Charges the memory of filters to the connection.
@@ -435,7 +424,7 @@ impl Session {
         let event = match Event::parse(raw) {
             Ok(event) => event,
             Err(error) => {
-                let reason = format!("invalid: {error}");
+                let reason = Reason::invalid(error);
                 return match event::peek_id(raw) {
                     Some(id) => self.refuse_event(id, &reason),
                     None => self.notice(&reason),
@@ -449,59 +438,55 @@ impl Session {
             &node.settings().fixed.urls,
             node.clock.now(),
         );
-        let added = authenticated.and_then(|key| {
-            let fits = self.client.add_key(key);
-            let refusal = || format!("rate-limited: a connection can authenticate at most {KEYS_MAX} keys");
-            fits.then_some(()).ok_or_else(refusal)
-        });
-        match added {
-            Ok(()) => self.accept_key(event.id()),
+        match authenticated.map(|key| self.client.add_key(key)) {
+            Ok(true) => self.send(&RelayMessage::Ok {
+                id: event.id(),
+                accepted: true,
+                message: "",
+            }),
+            Ok(false) => {
+                let detail = format!("a connection can authenticate at most {KEYS_MAX} keys");
+                self.refuse_event(event.id(), &Reason::rate_limited(detail));
+            }
             Err(reason) => self.refuse_event(event.id(), &reason),
         }
     }
 
-    fn accept_key(&self, id: EventId) {
-        self.send(&RelayMessage::Ok {
-            id,
-            accepted: true,
-            message: "",
-        });
-    }
-
     fn refuse_malformed(&self, error: &MessageError) {
+        let reason = Reason::parse(&*error.reason);
         match &error.subject {
-            Subject::None => self.notice(&error.reason),
-            Subject::Event(id) => self.refuse_event(*id, &error.reason),
-            Subject::Subscription(id) => self.refuse(id, &error.reason),
-            Subject::Changes(id) => self.refuse_changes(id, &error.reason),
-            Subject::Negentropy(id) => self.refuse_reconciliation(id, &error.reason),
+            Subject::None => self.notice(&reason),
+            Subject::Event(id) => self.refuse_event(*id, &reason),
+            Subject::Subscription(id) => self.refuse(id, &reason),
+            Subject::Changes(id) => self.refuse_changes(id, &reason),
+            Subject::Negentropy(id) => self.refuse_reconciliation(id, &reason),
         }
     }
 
     /// Refuses a REQ or COUNT.
-    fn refuse(&self, id: &str, reason: &str) {
+    fn refuse(&self, id: &str, reason: &Reason) {
         self.note_refusal(reason);
-        self.send(&RelayMessage::Closed(id, shorten(reason)));
+        self.send(&RelayMessage::Closed(id, reason.message()));
     }
 
     /// Counts a refusal. If it asks for a key, the challenge comes first.
-    fn note_refusal(&self, reason: &str) {
+    fn note_refusal(&self, reason: &Reason) {
         self.relay.node.counters.messages_refused.increment();
         self.client.ask_before(reason, &self.outbound);
     }
 
-    fn refuse_event(&self, id: EventId, reason: &str) {
+    fn refuse_event(&self, id: EventId, reason: &Reason) {
         self.relay.node.counters.messages_refused.increment();
         self.send(&RelayMessage::Ok {
             id,
             accepted: false,
-            message: shorten(reason),
+            message: reason.message(),
         });
     }
 
-    fn notice(&self, text: &str) {
+    fn notice(&self, reason: &Reason) {
         self.relay.node.counters.messages_refused.increment();
-        self.send(&RelayMessage::Notice(shorten(text)));
+        self.send(&RelayMessage::Notice(reason.message()));
     }
 
     fn send(&self, message: &RelayMessage<'_>) {

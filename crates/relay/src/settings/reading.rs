@@ -3,7 +3,7 @@
 use esker_nostr::{Filter, PublicKey, Reader, SortedList};
 
 use super::{Settings, has, standing::Standing};
-use crate::text;
+use crate::{reason::Reason, text};
 
 /// The right of a client to read.
 #[derive(Debug, Clone)]
@@ -11,8 +11,8 @@ pub(crate) struct Access(Reader);
 
 impl Settings {
     /// Decides whether a client with these keys may ask for these filters. The error is the reason for a refusal.
-    pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, String> {
-        self.check_readable(keys)?;
+    pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, Reason> {
+        self.check_readable(keys).map_err(Reason::parse)?;
         let access = self.access(keys);
         let is_member = |key| matches!(self.standing(key), Standing::Member | Standing::Reader);
         let demand = if self.limits_readers() {
@@ -22,11 +22,12 @@ impl Settings {
         };
         match demand {
             Some(whom) if keys.is_empty() => {
-                Err(format!("auth-required: this relay serves only {whom} (NIP-42)"))
+                let detail = format!("this relay serves only {whom} (NIP-42)");
+                Err(Reason::unauthorized(keys, detail))
             }
-            Some(whom) => Err(format!(
-                "restricted: this relay serves only {whom}, and does not accept your key"
-            )),
+            Some(whom) => Err(Reason::restricted(format!(
+                "this relay serves only {whom}, and does not accept your key"
+            ))),
             None => filters
                 .iter()
                 .try_for_each(|filter| self.check_filter(filter))
@@ -43,18 +44,20 @@ impl Settings {
         })
     }
 
-    pub(super) fn check_filter(&self, filter: &Filter) -> Result<(), String> {
+    pub(super) fn check_filter(&self, filter: &Filter) -> Result<(), Reason> {
         let demands = &self.rules.demands;
         let (kinds, allowed) = (filter.kinds.as_deref().unwrap_or_default(), &demands.read_kinds);
         if !allowed.is_empty() && (kinds.is_empty() || !kinds.iter().all(|kind| has(allowed, kind))) {
-            return Err(format!(
-                "restricted: on this relay, a filter must specify kinds; allowed kinds: {}",
+            return Err(Reason::restricted(format!(
+                "on this relay, a filter must specify kinds; allowed kinds: {}",
                 text::kinds(allowed)
-            ));
+            )));
         }
         let is_addressed = filter.ids.is_some() || filter.authors.is_some() || !filter.tags.is_empty();
         if demands.read_by_address && !is_addressed {
-            return Err("restricted: on this relay, a filter must specify ids, authors or a tag".into());
+            return Err(Reason::restricted(
+                "on this relay, a filter must specify ids, authors or a tag",
+            ));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use esker_nostr::{Event, EventFields, PublicKey, kind};
 use super::{
     RetentionDecision, Settings, Subject, has, retention::DAY, retention::is_withdrawal, standing::Standing,
 };
-use crate::{counters::Refusal, kinds, text};
+use crate::{counters::Refusal, kinds, reason::Reason, text};
 
 /// An event on its way in.
 pub(crate) struct Write<'a> {
@@ -111,16 +111,9 @@ impl Settings {
                 && !keys.iter().any(counts);
             is_unknown.then_some("events only from authenticated clients (NIP-42)")
         };
-        let prefix = if keys.is_empty() {
-            "auth-required"
-        } else {
-            "restricted"
-        };
         demand.map_or(Ok(()), |demand| {
-            Err((
-                Refusal::Unauthenticated,
-                format!("{prefix}: this relay accepts {demand}").into(),
-            ))
+            let reason = Reason::unauthorized(keys, format!("this relay accepts {demand}"));
+            Err((Refusal::Unauthenticated, reason.to_string().into()))
         })
     }
 

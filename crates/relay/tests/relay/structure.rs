@@ -3,9 +3,11 @@
 use std::{fs, path::Path};
 
 /// Each module may use only those before it, so the core, which ends with `http`, uses no feature.
-const LAYERS: [&str; 32] = [
+const LAYERS: [&str; 33] = [
     "system",
     "identity",
+    "text",
+    "reason",
     "client",
     "warning",
     "counters",
@@ -13,7 +15,6 @@ const LAYERS: [&str; 32] = [
     "finding",
     "error",
     "limits",
-    "text",
     "url",
     "kinds",
     "tags",

@@ -9,6 +9,7 @@ use super::{
 use crate::{
     kinds::INVITE,
     node::Node,
+    reason::Reason,
     settings::{Operator, Record, Settings},
 };
 
@@ -22,19 +23,15 @@ pub(super) async fn invite_for(
     node: &Node,
     keys: &[PublicKey],
     filters: &[Filter],
-) -> Result<Option<Event>, String> {
+) -> Result<Option<Event>, Reason> {
     let Some(by) = keys
         .iter()
         .map(|key| Operator::Key(*key))
         .find(|by| node.settings().may_invite(*by))
     else {
-        let prefix = if keys.is_empty() {
-            "auth-required"
-        } else {
-            "restricted"
-        };
         return if filters.iter().all(asks_for_invite) {
-            Err(format!("{prefix}: only those who may invite get an invite code"))
+            let detail = "only those who may invite get an invite code";
+            Err(Reason::unauthorized(keys, detail))
         } else {
             Ok(None)
         };
@@ -72,11 +69,9 @@ pub(super) async fn invite_for(
             entries.push(InviteRecord::Invite(invite.clone()));
             Ok(entries.into_iter().map(Record::from).collect())
         };
-        node.change_in_turn(decide)
-            .await
-            .map_err(|error| format!("error: {error}"))?;
+        node.change_in_turn(decide).await.map_err(Reason::error)?;
     }
-    let signer = node.signer().await.map_err(|error| format!("error: {error}"))?;
+    let signer = node.signer().await.map_err(Reason::error)?;
     Ok(Some(signer.sign(
         INVITE,
         &[vec!["-"], vec!["claim", &invite.code]],

@@ -18,7 +18,7 @@ use crate::{
     client::Client,
     policy::OfferedEvent,
     protocol::{fair_queue::Share, reply},
-    text::shorten,
+    reason::Reason,
 };
 
 /// The state that the events of one connection share. It lives until the last of them is answered.
@@ -148,17 +148,13 @@ impl IncomingEvent {
         }
     }
 
-    /// Announces that the event is about to be given to the store. The connection's subscriptions get it after its `OK`.
-    pub(super) fn inserts(&mut self, id: EventId) {
+    /// Notes that the event is on its way to the store. From here on, the connection's own subscriptions
+    /// hold the event back until its `OK` is sent.
+    pub(super) fn mark_submitted(&mut self, id: EventId, is_in_handler_queue: bool) {
         self.inserts = Some(id);
+        self.is_in_handler_queue = is_in_handler_queue;
         self.count().fetch_add(1, Ordering::SeqCst);
         self.publisher.outbound.announce(id);
-    }
-
-    /// The same for an event that reaches the store through the handler queue.
-    pub(super) fn enter_handler_queue(&mut self, id: EventId) {
-        self.is_in_handler_queue = true;
-        self.inserts(id);
     }
 
     fn count(&self) -> &AtomicU32 {
@@ -186,29 +182,29 @@ impl IncomingEvent {
     }
 
     /// Answers with `OK`.
-    pub(super) fn answer(mut self, id: EventId, accepted: bool, message: &str) {
+    pub(super) fn answer(mut self, id: EventId, accepted: bool, reason: &Reason) {
         let Publisher { client, outbound, .. } = &*self.publisher;
-        client.ask_before(message, outbound);
+        client.ask_before(reason, outbound);
         self.send(&RelayMessage::Ok {
             id,
             accepted,
-            message: shorten(message),
+            message: reason.message(),
         });
     }
 
     /// Answers a text that is no event: with `OK` if it has a readable id, else with `NOTICE` (RELAY-02).
-    pub(super) fn refuse_malformed(mut self, reason: &str) {
+    pub(super) fn refuse_malformed(mut self, reason: &Reason) {
         self.refuse(reason);
     }
 
-    fn refuse(&mut self, reason: &str) {
+    fn refuse(&mut self, reason: &Reason) {
         match self.inserts.or_else(|| event::peek_id(&self.raw)) {
             Some(id) => self.send(&RelayMessage::Ok {
                 id,
                 accepted: false,
-                message: shorten(reason),
+                message: reason.message(),
             }),
-            None => self.send(&RelayMessage::Notice(shorten(reason))),
+            None => self.send(&RelayMessage::Notice(reason.message())),
         }
     }
 
@@ -230,7 +226,7 @@ impl IncomingEvent {
 impl Drop for IncomingEvent {
     fn drop(&mut self) {
         if !self.answered {
-            self.refuse("error: the relay could not process this event");
+            self.refuse(&Reason::error("the relay could not process this event"));
         }
         if self.waits {
             self.publisher.insertions.pass(self.number);

@@ -8,10 +8,11 @@ use futures_util::FutureExt as _;
 use super::{Session, State, filters};
 use crate::{
     policy::{ReadRequest, ReadVerdict},
+    reason::Reason,
     settings::{has, may_gain_by_auth},
 };
 
-const BANNED: &str = "restricted: a key of this connection was banned; send the request again";
+const BANNED: &str = "a key of this connection was banned; send the request again";
 
 /// Filters that a client may read, unless its rights were revoked since.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +33,7 @@ impl State {
 
 impl Session {
     /// Checks the filters of a request, and leaves out what this client may not read. The error is the reason for a refusal.
-    pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, String> {
+    pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, Reason> {
         let admitted = self.admit_filters(filters, false).await?;
 
         // Unlike a `REQ`, these requests have no `EOSE` that asks for a key (RELAY-207).
@@ -43,7 +44,7 @@ impl Session {
     }
 
     /// The same for a `REQ`, with which any client may wait for the messages of a signer or a wallet (RELAY-175).
-    pub(super) async fn admit_req(&self, filters: &mut Vec<Filter>) -> Result<Admitted, String> {
+    pub(super) async fn admit_req(&self, filters: &mut Vec<Filter>) -> Result<Admitted, Reason> {
         let mut admitted = self.admit_filters(filters, true).await?;
         // A read policy may have replaced the filters.
         if admitted.is_for_signer && !self.relay.node.settings().is_signer_request(filters) {
@@ -57,7 +58,7 @@ impl Session {
         Ok(admitted)
     }
 
-    async fn admit_filters(&self, filters: &mut Vec<Filter>, is_req: bool) -> Result<Admitted, String> {
+    async fn admit_filters(&self, filters: &mut Vec<Filter>, is_req: bool) -> Result<Admitted, Reason> {
         filters::check(filters, &self.relay.limits)?;
         self.review();
         let is_for_signer = is_req && self.relay.node.settings().is_signer_request(filters);
@@ -94,9 +95,11 @@ impl Session {
             {
                 Ok(ReadVerdict::Accept) => {}
                 Ok(ReadVerdict::Narrow(narrowed)) => *filters = narrowed,
-                Ok(ReadVerdict::Refuse(reason)) => return Err(reason),
+                Ok(ReadVerdict::Refuse(text)) => return Err(Reason::parse(text)),
                 Err(_) => {
-                    return Err("error: the relay could not check this request against its policies".into());
+                    return Err(Reason::error(
+                        "the relay could not check this request against its policies",
+                    ));
                 }
             }
         }
@@ -112,31 +115,27 @@ impl Session {
         } else {
             return Ok(admitted);
         };
-        let prefix = if self.client.keys().is_empty() {
-            "auth-required"
-        } else {
-            "restricted"
-        };
-        Err(format!("{prefix}: these events are only for {whom} (NIP-42)"))
+        let detail = format!("these events are only for {whom} (NIP-42)");
+        Err(Reason::unauthorized(&self.client.keys(), detail))
     }
 
     /// True if the filters ask for nothing but rooms that this client may not read (RELAY-58).
-    async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, String> {
+    async fn is_shut_out(&self, filters: &[Filter]) -> Result<bool, Reason> {
         let node = &self.relay.node;
         if filters.is_empty() || !node.guards_events() {
             return Ok(false);
         }
         let is_shut_out = self.visibility().is_shut_out(filters).await;
-        is_shut_out.map_err(|error| format!("error: {error}"))
+        is_shut_out.map_err(Reason::error)
     }
 
     /// Checks that nothing was revoked while a request waited.
-    pub(super) fn confirm(&self, admitted: Admitted) -> Result<(), String> {
+    pub(super) fn confirm(&self, admitted: Admitted) -> Result<(), Reason> {
         if self.lock().revocations_of(admitted.is_for_signer) == admitted.revocations {
             return Ok(());
         }
         let allowed = self.relay.node.settings().may_read(&self.client.keys(), &[]);
-        Err(allowed.err().unwrap_or_else(|| BANNED.into()))
+        Err(allowed.err().unwrap_or_else(|| Reason::restricted(BANNED)))
     }
 
     /// Ends the requests for which the settings no longer give the client what they were admitted with.
@@ -146,7 +145,7 @@ impl Session {
         let mut state = self.lock();
         let reason = match allowed {
             Ok(access) if state.readers.iter().all(|key| has(access.keys(), key)) => return,
-            Ok(_) => BANNED.into(),
+            Ok(_) => Reason::restricted(BANNED),
             Err(reason) => reason,
         };
         state.revocations += 1;

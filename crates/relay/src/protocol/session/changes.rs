@@ -13,10 +13,10 @@ use serde_json::{Map, Value};
 use tokio::sync::{oneshot, watch};
 
 use super::{Session, filters, queries::PendingRead};
-use crate::{node::Visibility, text::shorten};
+use crate::{node::Visibility, reason::Reason};
 
-const OTHER_EPOCH: &str = "invalid: the offset is from another store, or from before this store was restored; start over with \
-     since 0";
+const OTHER_EPOCH: &str =
+    "the offset is from another store, or from before this store was restored; start over with since 0";
 
 /// The place at which a client begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Session {
         }
     }
 
-    async fn open_changes(&self, id: &str, query: &[u8]) -> Result<(), String> {
+    async fn open_changes(&self, id: &str, query: &[u8]) -> Result<(), Reason> {
         let (filter, start) = parse(query)?;
         let mut filters = vec![filter];
         let admitted = self.admit(&mut filters).await?;
@@ -128,23 +128,25 @@ impl Session {
                     return;
                 }
                 match refusal {
-                    Refusal::OtherEpoch => self.refuse_changes(subscription.id(), OTHER_EPOCH),
+                    Refusal::OtherEpoch => {
+                        self.refuse_changes(subscription.id(), &Reason::invalid(OTHER_EPOCH));
+                    }
                     Refusal::Failed(error) => {
                         self.note_failure(&error);
-                        self.changes_error(subscription.id(), &format!("error: {error}"));
+                        self.changes_error(subscription.id(), &Reason::error(error));
                     }
                 }
             }
         }
     }
 
-    pub(super) fn refuse_changes(&self, id: &str, reason: &str) {
+    pub(super) fn refuse_changes(&self, id: &str, reason: &Reason) {
         self.note_refusal(reason);
         self.changes_error(id, reason);
     }
 
-    fn changes_error(&self, id: &str, reason: &str) {
-        self.send(&RelayMessage::ChangesError(id, shorten(reason)));
+    fn changes_error(&self, id: &str, reason: &Reason) {
+        self.send(&RelayMessage::ChangesError(id, reason.message()));
     }
 }
 
@@ -210,30 +212,32 @@ impl ChangesRead {
 }
 
 /// Reads the object of a CHANGES: the conditions of a filter, with an offset as `since`, and `epoch` and `live`.
-fn parse(query: &[u8]) -> Result<(Filter, Start), String> {
-    let mut fields: Map<String, Value> =
-        serde_json::from_slice(query).map_err(|error| format!("invalid: {error}"))?;
+fn parse(query: &[u8]) -> Result<(Filter, Start), Reason> {
+    let mut fields: Map<String, Value> = serde_json::from_slice(query).map_err(Reason::invalid)?;
     let since = fields.remove("since").unwrap_or_else(|| 0.into());
     let epoch = fields.remove("epoch");
     let live = fields.remove("live").unwrap_or_else(|| false.into());
     if fields.contains_key("limit") {
-        return Err("invalid: `limit` is not supported in CHANGES".into());
+        return Err(Reason::invalid("`limit` is not supported in CHANGES"));
     }
     let start = Start {
         since: since
             .as_i64()
             .filter(|since| *since >= 0)
-            .ok_or("invalid: `since` must be an offset from an earlier event or EOSE")?,
+            .ok_or_else(|| Reason::invalid("`since` must be an offset from an earlier event or EOSE"))?,
         epoch: epoch
             .map(|epoch| {
                 let number = epoch.as_str().and_then(|text| u64::from_str_radix(text, 16).ok());
-                number.ok_or("invalid: `epoch` must be the value from the relay's information document")
+                number.ok_or_else(|| {
+                    Reason::invalid("`epoch` must be the value from the relay's information document")
+                })
             })
             .transpose()?,
-        is_live: live.as_bool().ok_or("invalid: `live` must be true or false")?,
+        is_live: live
+            .as_bool()
+            .ok_or_else(|| Reason::invalid("`live` must be true or false"))?,
     };
-    let filter = Filter::parse(Value::Object(fields).to_string().as_bytes())
-        .map_err(|error| format!("invalid: {error}"))?;
+    let filter = Filter::parse(Value::Object(fields).to_string().as_bytes()).map_err(Reason::invalid)?;
     Ok((filter, start))
 }
 
@@ -261,7 +265,7 @@ mod tests {
             (r#"{"kinds":1}"#, "kinds"),
             ("{", "invalid"),
         ] {
-            let error = parse(query.as_bytes()).unwrap_err();
+            let error = parse(query.as_bytes()).unwrap_err().to_string();
             assert!(
                 error.starts_with("invalid: ") && error.contains(reason),
                 "{query}: {error}"

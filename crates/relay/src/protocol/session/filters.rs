@@ -6,22 +6,25 @@ use esker_nostr::Filter;
 use crate::{
     kinds::{ROOM_CONTROL, ROOM_LISTS},
     limits::Limits,
+    reason::Reason,
 };
 
 /// Checks the filters of a REQ or COUNT. The error is the text of its CLOSED.
-pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), String> {
+pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), Reason> {
     let (max, sent) = (limits.filters, filters.len());
     if sent > max {
-        return Err(format!("invalid: too many filters: {sent}, the limit is {max}"));
+        return Err(Reason::invalid(format!(
+            "too many filters: {sent}, the limit is {max}"
+        )));
     }
     let (max, sent) = (limits.filter_values, filters.iter().map(values).sum::<usize>());
     if sent > max {
-        return Err(format!(
-            "invalid: too many filter values: {sent}, the limit is {max}"
-        ));
+        return Err(Reason::invalid(format!(
+            "too many filter values: {sent}, the limit is {max}"
+        )));
     }
     for search in filters.iter().filter_map(|filter| filter.search.as_deref()) {
-        Expression::parse(search).map_err(|error| format!("invalid: {error}"))?;
+        Expression::parse(search).map_err(Reason::invalid)?;
     }
     Ok(())
 }

@@ -15,8 +15,8 @@ use super::{Session, admission::Admitted, changes::ChangesRead, reconciliation::
 use crate::{
     net::yield_budget::{YIELD_AFTER, YieldBudget},
     protocol::query_permits::QueryPermit,
+    reason::Reason,
     settings::may_gain_by_auth,
-    text::shorten,
 };
 
 /// The work of a page for the connection's own task, in bytes.
@@ -296,7 +296,7 @@ impl Session {
 
     fn failed(&self, id: &str, error: &Error) {
         self.note_failure(error);
-        self.send(&RelayMessage::Closed(id, shorten(&format!("error: {error}"))));
+        self.send(&RelayMessage::Closed(id, Reason::error(error).message()));
     }
 
     /// Counts and logs a query that failed.

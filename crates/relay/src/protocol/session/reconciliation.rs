@@ -10,7 +10,7 @@ use esker_nostr::{
 };
 
 use super::{Session, filters, queries::PendingRead};
-use crate::text::shorten;
+use crate::reason::Reason;
 use matches::Matches;
 
 /// The most bytes of an answer. In hexadecimal it has twice as many.
@@ -116,8 +116,8 @@ impl Session {
             if state.reconciliations.len() >= max {
                 drop(state);
                 let reason = match max {
-                    0 => "blocked: this relay does not reconcile (NIP-77)".to_owned(),
-                    _ => format!("rate-limited: too many reconciliations: {max} are already open"),
+                    0 => Reason::blocked("this relay does not reconcile (NIP-77)"),
+                    _ => Reason::rate_limited(format!("too many reconciliations: {max} are already open")),
                 };
                 return self.refuse_reconciliation(id, &reason);
             }
@@ -140,8 +140,8 @@ impl Session {
         let reason = {
             let mut state = self.lock();
             match state.reconciliations.get_mut(id).map(|open| open.waiting.take()) {
-                None => "closed: there is no such reconciliation",
-                Some(None) => "invalid: wait for the relay to answer the previous message",
+                None => Reason::parse("closed: there is no such reconciliation"),
+                Some(None) => Reason::invalid("wait for the relay to answer the previous message"),
                 Some(Some(mut reconciliation)) => {
                     reconciliation.message = decode(message);
                     state.reads.push_back(PendingRead::Reconciliation(reconciliation));
@@ -151,7 +151,7 @@ impl Session {
             }
         };
         self.neg_close(id);
-        self.refuse_reconciliation(id, reason);
+        self.refuse_reconciliation(id, &reason);
     }
 
     pub(super) fn neg_close(&self, id: &str) {
@@ -272,30 +272,30 @@ impl Session {
         match refusal {
             Refusal::Closed => {}
             Refusal::TooLarge(max) => {
-                let reason = format!(
-                    "blocked: a reconciliation with this filter may cover at most {max} events; split it \
+                let reason = Reason::blocked(format!(
+                    "a reconciliation with this filter may cover at most {max} events; split it \
                      with since and until"
-                );
+                ));
                 self.relay.node.counters.messages_refused.increment();
-                self.send(&RelayMessage::NegErr(id, &reason, Some(*max)));
+                self.send(&RelayMessage::NegErr(id, reason.message(), Some(*max)));
             }
             Refusal::Failed(Error::Negentropy(error)) => {
-                self.refuse_reconciliation(id, &format!("invalid: {error}"));
+                self.refuse_reconciliation(id, &Reason::invalid(error));
             }
             Refusal::Failed(error) => {
                 self.note_failure(error);
-                self.neg_err(id, &format!("error: {error}"));
+                self.neg_err(id, &Reason::error(error));
             }
         }
     }
 
-    pub(super) fn refuse_reconciliation(&self, id: &str, reason: &str) {
+    pub(super) fn refuse_reconciliation(&self, id: &str, reason: &Reason) {
         self.note_refusal(reason);
         self.neg_err(id, reason);
     }
 
-    fn neg_err(&self, id: &str, reason: &str) {
-        self.send(&RelayMessage::NegErr(id, shorten(reason), None));
+    fn neg_err(&self, id: &str, reason: &Reason) {
+        self.send(&RelayMessage::NegErr(id, reason.message(), None));
     }
 }
 
