@@ -30,7 +30,7 @@ use crate::{
     client::{Client, KEYS_MAX},
     node::Visibility,
     reason::Reason,
-    settings::Group,
+    settings::{Group, Settings},
 };
 
 /// The memory of the filters that a connection may have on their way to the dispatcher, in bytes. Longer ones go alone.
@@ -198,9 +198,14 @@ impl Session {
     async fn req(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), Reason> {
         let limits = &self.relay.limits;
         let admitted = self.admit_req(&mut filters).await?;
+
+        // Admission may have waited for a read policy, so the limits come from a new snapshot.
         let node = &self.relay.node;
+        let settings = node.snapshot();
+        let group = self.group(&settings);
+
         let membership = &node.extensions.membership;
-        let asks_for_invite = membership.is_asked(&node.settings(), &filters);
+        let asks_for_invite = membership.is_asked(&settings, &filters);
         if asks_for_invite && let Some(invite) = membership.answer(node, &self.keys(), &filters).await? {
             let (head, body) = (Frame::head(id), invite.json().clone());
             self.outbound.push(Frame::Event {
@@ -209,8 +214,10 @@ impl Session {
                 live: false,
             });
         }
-        let max = self.limit_of(|group| group.limit_max, limits.limit_max);
-        if self.relay.node.settings().rules.has_rooms {
+        let max = group
+            .and_then(|group| group.limit_max)
+            .unwrap_or(limits.limit_max);
+        if settings.rules.has_rooms {
             filters::widen_for_rooms(&mut filters, max);
         }
         filters::clamp(&mut filters, limits.limit_default, max);
@@ -224,7 +231,7 @@ impl Session {
             ready,
             worked: Duration::ZERO,
         };
-        self.subscribe(subscription, admitted, &filters, bytes, read)
+        self.subscribe(subscription, admitted, group, &filters, bytes, read)
             .await
     }
 
@@ -233,12 +240,15 @@ impl Session {
         &self,
         subscription: Subscription,
         admitted: Admitted,
+        group: Option<&Group>,
         filters: &Filters,
         bytes: usize,
         read: impl FnOnce(Arc<Subscription>, Option<oneshot::Receiver<()>>) -> PendingRead,
     ) -> Result<(), Reason> {
         let limits = &self.relay.limits;
-        let subscriptions = self.limit_of(|group| group.subscriptions, limits.subscriptions);
+        let max = group
+            .and_then(|group| group.subscriptions)
+            .unwrap_or(limits.subscriptions);
         let Some(permit) = self.registration(bytes).await else {
             return Ok(());
         };
@@ -250,7 +260,7 @@ impl Session {
                 return Ok(());
             }
             let replaced = state.open.get(&*id).map(|open| open.memory.bytes());
-            let (max, are_open) = (subscriptions, state.open.len());
+            let are_open = state.open.len();
             if replaced.is_none() && are_open >= max {
                 return Err(Reason::rate_limited(format!(
                     "too many subscriptions: {are_open} are open, the limit is {max}"
@@ -299,14 +309,10 @@ impl Session {
         self.relay.node.visibility(self.keys())
     }
 
-    /// A limit of this client: that of the group of its keys, or the usual one (RELAY-27).
-    fn limit_of<T>(&self, of_group: impl FnOnce(&Group) -> Option<T>, usual: T) -> T {
-        let settings = self.relay.node.settings();
+    /// Returns the group of the client's keys, whose limits replace the relay's (RELAY-27).
+    fn group<'s>(&self, settings: &'s Settings) -> Option<&'s Group> {
         let access = settings.access(&self.client.keys());
-        settings
-            .group_of(access.keys())
-            .and_then(of_group)
-            .unwrap_or(usual)
+        settings.group_of(access.keys())
     }
 
     /// Waits until the dispatcher has taken most of the connection's earlier registrations, so that those of others find

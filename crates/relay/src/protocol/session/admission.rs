@@ -61,15 +61,15 @@ impl Session {
     async fn admit_filters(&self, filters: &mut Vec<Filter>, is_req: bool) -> Result<Admitted, Reason> {
         filters::check(filters, &self.relay.limits)?;
         self.review();
-        let is_for_signer = is_req && self.relay.node.settings().is_signer_request(filters);
+
+        let settings = self.relay.node.snapshot();
+        let is_for_signer = is_req && settings.is_signer_request(filters);
         let access = if is_for_signer {
-            self.relay.node.settings().access(&self.client.keys())
+            settings.access(&self.client.keys())
         } else {
-            self.relay
-                .node
-                .settings()
-                .may_read(&self.client.keys(), filters)?
+            settings.may_read(&self.client.keys(), filters)?
         };
+
         let admitted = {
             let mut state = self.lock();
             state.readers = state
@@ -103,9 +103,9 @@ impl Session {
                 }
             }
         }
-        let fixed = std::sync::Arc::clone(&self.relay.node.settings().fixed);
+
         for filter in filters.iter_mut() {
-            *filter = fixed.indexes.apply(std::mem::take(filter));
+            *filter = settings.fixed.indexes.apply(take(filter));
             access.restrict(filter);
         }
         let whom = if !filters.is_empty() && filters.iter().all(Filter::needs_key) {

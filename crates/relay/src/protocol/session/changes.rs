@@ -92,7 +92,9 @@ impl Session {
             }))
         };
         let bytes = filters::bytes(&filters);
-        self.subscribe(subscription, admitted, &filters, bytes, read)
+        let settings = self.relay.node.snapshot();
+        let group = self.group(&settings);
+        self.subscribe(subscription, admitted, group, &filters, bytes, read)
             .await
     }
 
