@@ -22,22 +22,22 @@ pub(crate) const KEYS_MAX: usize = 64;
 #[derive(Debug)]
 pub struct Client {
     address: IpAddr,
-    /// It is drawn on first use, since a plain HTTP request needs none.
+    /// The challenge is drawn on first use, since a plain HTTP request needs none.
     challenge: OnceLock<[u8; 16]>,
     keys: RwLock<SortedList<PublicKey>>,
-    /// True if it may mean the relay by a loopback address, because it is on the relay's machine.
+    /// True if the client is on the relay's machine, and so may name the relay by a loopback address.
     pub(crate) is_local: bool,
-    /// The answers of the read plugin that still hold, by question, each with the end of its time.
+    /// The cached answers of the read plugin, by question, each with its expiry time.
     pub(crate) read_answers: Mutex<HashMap<String, (Instant, ReadAnswer)>>,
 }
 
-/// Filters in place of those that were asked for, if there are others. The error is the reason for a refusal.
+/// The filters that replace those of the request, if any, or the text of a refusal.
 pub(crate) type ReadAnswer = Result<Option<Vec<Filter>>, String>;
 
 // No panic leaves the keys or the answers half changed.
 impl RefUnwindSafe for Client {}
 
-/// The addresses that count as one sender. In IPv6 that is a network of 64 bits, since each customer has at least one.
+/// Returns the network that counts as one sender. In IPv6 it is a /64, since each customer has at least one.
 pub(crate) fn subscriber_network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
@@ -46,8 +46,8 @@ pub(crate) fn subscriber_network(address: IpAddr) -> IpAddr {
 }
 
 impl Client {
-    /// A client that connected from `address`. An IPv4 address in IPv6 form is kept as IPv4, so that it has one form
-    /// only, however the relay listens.
+    /// A client that connected from `address`. An IPv4 address in IPv6 form is kept as IPv4, so that it has
+    /// one form only, however the relay listens.
     pub(crate) fn new(address: IpAddr) -> Self {
         Self {
             address: address.to_canonical(),
@@ -72,7 +72,7 @@ impl Client {
         !self.keys.read().is_empty()
     }
 
-    /// Adds a key that the client has proven to hold. False if it has too many.
+    /// Adds a key that the client has proven to hold. Returns `false` if the client has too many.
     pub(crate) fn add_key(&self, key: PublicKey) -> bool {
         let mut keys = self.keys.write();
         let added: SortedList<_> = keys.iter().copied().chain([key]).collect();
@@ -88,7 +88,6 @@ impl Client {
         hex::encode(self.challenge.get_or_init(random))
     }
 
-    /// Sends the challenge.
     pub(crate) fn send_challenge(&self, outbound: &Outbound) {
         outbound.push(Frame::Text(RelayMessage::Auth(&self.challenge()).to_json()));
     }
@@ -101,7 +100,7 @@ impl Client {
     }
 
     /// Sends the challenge before a refusal that asks for a key.
-    pub(crate) fn ask_before(&self, reason: &Reason, outbound: &Outbound) {
+    pub(crate) fn challenge_if_required(&self, reason: &Reason, outbound: &Outbound) {
         if reason.prefix == Some(ReasonPrefix::AuthRequired) {
             self.send_challenge(outbound);
         }

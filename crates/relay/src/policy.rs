@@ -1,4 +1,5 @@
-//! Policies: rules that accept or refuse incoming events, in one ordered list with two stages, and rules for reading.
+//! Policies: rules that accept or refuse incoming events, in one ordered list with two stages, and rules for
+//! reading.
 
 mod admission;
 mod demands;
@@ -40,14 +41,14 @@ use crate::{client::Client, counters::Refusal, node::Node};
 
 /// A rule that accepts or refuses incoming events.
 ///
-/// The relay runs its policies in order until one refuses the event. The built-in policies run first, followed by
-/// those in [`crate::Config::policies`] and [`crate::Builder::write_policy`].
+/// The relay runs its policies in order until one refuses the event. The built-in policies run first,
+/// followed by those in [`crate::Config::policies`] and [`crate::Builder::write_policy`].
 pub trait Policy: fmt::Debug + Send + Sync {
     /// Returns the stage at which the policy runs. It must always return the same value.
     fn stage(&self) -> Stage;
 
-    /// Decides whether to accept an event. This runs on a signature verification thread, so it must not block. A
-    /// policy that has to look something up returns [`Answer::Pending`].
+    /// Decides whether to accept an event. This runs on a signature verification thread, so it must not
+    /// block. A policy that has to look something up returns [`Answer::Pending`].
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer;
 
     /// Returns `true` if its lookups must wait until the connection's earlier events are stored.
@@ -65,11 +66,12 @@ pub trait Policy: fmt::Debug + Send + Sync {
 /// The two points at which policies run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// Before the signature check, which costs far more than a cheap policy. The event may be forged, so use this
-    /// stage for rules that need only the connection and the event itself, such as its size, kind, tags or words.
+    /// Before the signature check, which costs far more than a cheap policy. The event may be forged, so use
+    /// this stage for rules that need only the connection and the event itself, such as its size, kind, tags
+    /// or words.
     BeforeSignature,
-    /// After the signature check, for rules about the author's key. Forged and duplicate events never reach this
-    /// stage.
+    /// After the signature check, for rules about the author's key. Forged and duplicate events never reach
+    /// this stage.
     AfterSignature,
 }
 
@@ -92,8 +94,9 @@ pub struct OfferedEvent<'a> {
 pub enum Answer {
     /// An immediate decision. It needs neither an allocation nor a task.
     Decided(Verdict),
-    /// A lookup that resolves to the decision. It delays only later events from the same connection. Meanwhile, the
-    /// event counts against `pending_events` and `intake_bytes`, so the lookup needs its own timeout.
+    /// A lookup that resolves to the decision. It delays only later events from the same connection.
+    /// Meanwhile, the event counts against `pending_events` and `intake_bytes`, so the lookup needs its own
+    /// timeout.
     Pending(BoxFuture<'static, Verdict>),
 }
 
@@ -106,8 +109,9 @@ pub enum Verdict {
     Refuse {
         /// The reason under which the refusal is counted.
         reason: Refusal,
-        /// The text of the `OK` sent to the client. It begins with a standard prefix such as `blocked:`. If it begins with
-        /// `rate-limited:` and ends like `retry in 1500 ms`, the `OK` also gets that time as a hint.
+        /// The text of the `OK` sent to the client. It begins with a standard prefix such as `blocked:`. If
+        /// it begins with `rate-limited:` and ends like `retry in 1500 ms`, the `OK` also gets that time as a
+        /// hint.
         message: Cow<'static, str>,
     },
 }
@@ -165,8 +169,9 @@ pub(crate) enum Progress {
 pub(crate) struct Lookup {
     verdict: BoxFuture<'static, Verdict>,
     stage: Stage,
+    /// The index of the first policy that has not run yet.
     next: usize,
-    /// True if it must see the effects of the earlier events of its connection.
+    /// True if the lookup must see the effects of the earlier events of its connection.
     pub(crate) reads_store: bool,
 }
 
@@ -178,7 +183,7 @@ impl Lookup {
 }
 
 impl Policies {
-    /// The relay's own policies, then the added ones.
+    /// Lists the relay's own policies before the added ones.
     pub(crate) fn new(node: &Arc<Node>, added: Vec<Arc<dyn Policy>>) -> Self {
         let url_is_known = node.settings().rules.info.has_url();
         let own: [Arc<dyn Policy>; 7] = [
@@ -190,6 +195,7 @@ impl Policies {
             Arc::new(AuthorRate::new(Arc::clone(node))),
             Arc::new(StrangerLimits::new(Arc::clone(node))),
         ];
+
         let (before_signature, after_signature) = event_limits::policies(node)
             .into_iter()
             .chain(own)
@@ -207,7 +213,8 @@ impl Policies {
         self.check_from(stage, 0, offered)
     }
 
-    /// Asks the policies of both stages about an event whose signature is valid. One from another relay has no client.
+    /// Asks the policies of both stages about an event whose signature is valid. An event from another relay
+    /// has no client.
     pub(crate) async fn decide(&self, client: Option<&Arc<Client>>, event: &Event) -> Verdict {
         let offered = OfferedEvent {
             client,
@@ -215,6 +222,7 @@ impl Policies {
             size: event.json().len(),
             now: self.node.clock.now(),
         };
+
         for stage in [Stage::BeforeSignature, Stage::AfterSignature] {
             let verdict = match self.check(stage, &offered) {
                 Progress::Decided(verdict) => verdict,
@@ -247,10 +255,12 @@ impl Policies {
             Stage::AfterSignature => &self.after_signature,
         };
         let is_signer_message = signers::counts(&self.node, offered.event);
+
         for (index, policy) in policies.iter().enumerate().skip(first) {
             if is_signer_message && policy.exempts_signers() {
                 continue;
             }
+
             // A panic must not reach the thread, which has events of other clients in hand.
             let answer = catch_unwind(AssertUnwindSafe(|| policy.check(offered))).unwrap_or_else(|_| {
                 tracing::error!(?policy, "a policy panicked");
@@ -259,6 +269,8 @@ impl Policies {
                     "error: the relay could not check this event against its policies",
                 )
             });
+
+            // A refused request to delete or vanish gets a second chance, which takes a lookup (RELAY-36).
             let (verdict, reads_store) = match answer {
                 Answer::Decided(Verdict::Accept) => continue,
                 Answer::Decided(refused) => match waiver(&self.node, offered.event, &refused) {

@@ -52,8 +52,8 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Starts the dispatcher and the verifying threads. Relays of one process share the memory. The store is used on the runtime
-    /// that this is called in.
+    /// Starts the dispatcher and the verifying threads. They use the store on the current runtime. The
+    /// relays of one process share `memory`.
     pub(crate) fn start(
         handlers: &Arc<Handlers>,
         policies: Arc<Policies>,
@@ -69,12 +69,13 @@ impl Relay {
         };
         let dispatcher = Dispatcher::start(&options).map_err(Error::Thread)?;
         let observer = dispatcher.observer();
+
         Ok(Arc::new(Self {
             _observing: Observing::new(&node.store, move |changes| observer(changes)),
             #[cfg(feature = "media")]
             policies: Arc::clone(&policies),
             ingest: Ingest::start(&limits, policies, handlers)?,
-            // Twice as many as the readers, so that each finds its next query when it has answered one.
+            // With two permits for each reader, a reader finds its next query as soon as it is free.
             query_permits: QueryPermits::new(2 * node.store.readers()),
             node,
             limits,
@@ -87,7 +88,7 @@ impl Relay {
 
     /// Returns when the relay has reached this phase or a later one.
     pub(crate) async fn reached(&self, phase: Phase) {
-        // An error is a sender that is gone, but `self` owns it.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.phase.subscribe().wait_for(|now| *now >= phase).await;
     }
 

@@ -26,7 +26,8 @@ pub(crate) type Socket = Either<TcpStream, Box<dyn Stream>>;
 /// The bytes that are read at once.
 pub(crate) const READ_CHUNK: usize = 16 << 10;
 
-/// The most bytes that TLS keeps for a peer that does not read. A peer must read as many within the stall timeout.
+/// The most bytes that TLS keeps for a peer that does not read. A peer must read as many within the stall
+/// timeout.
 pub(crate) const TLS_BUFFER: usize = 32 << 10;
 
 pub(crate) enum Reader {
@@ -53,7 +54,8 @@ pub(crate) fn split(socket: Socket) -> (Reader, Writer) {
 }
 
 impl Reader {
-    /// Appends what the peer has sent, and returns its length, or 0 at the end. `input` has no spare capacity while this waits.
+    /// Appends what the peer has sent, and returns its length, or 0 at the end. `input` has no spare capacity
+    /// while this waits.
     pub(crate) fn read(&mut self, input: &mut BytesMut) -> impl Future<Output = io::Result<usize>> {
         poll_fn(move |cx| match self {
             Self::Plain(stream) => loop {
@@ -89,7 +91,8 @@ impl Writer {
         }
     }
 
-    /// The most bytes that it has taken and not yet given to the system. [`writable`](Self::writable) sends them.
+    /// The most bytes that the writer has taken and not yet given to the system. [`writable`](Self::writable)
+    /// sends them.
     pub(crate) fn buffer_max(&self) -> usize {
         match self {
             Self::Plain(_) => 0,
@@ -97,7 +100,7 @@ impl Writer {
         }
     }
 
-    /// Returns when there is space.
+    /// Returns when the socket can take more bytes.
     pub(crate) fn writable(&mut self) -> impl Future<Output = io::Result<()>> {
         poll_fn(move |cx| match self {
             Self::Plain(stream) => stream.as_ref().poll_write_ready(cx),

@@ -1,7 +1,8 @@
-//! The transport between a peer and its session: a source of messages from the peer, and a sink for frames to it.
+//! The transport between a peer and its session: a source of messages from the peer, and a sink for frames to
+//! it.
 //!
-//! Connections use these two traits and know nothing of sockets. [`websocket`] is the usual implementation; [`event_stream`] answers
-//! one question over HTTP.
+//! Connections use these two traits and know nothing of sockets. [`websocket`] is the usual implementation;
+//! [`event_stream`] answers one question over HTTP.
 
 pub(crate) mod event_stream;
 mod incoming;
@@ -41,8 +42,8 @@ pub(crate) trait Source: Send {
 
 /// The sending direction. A call fails if the peer reads nothing for the stall timeout.
 pub(crate) trait Sink: Send {
-    /// Sends these frames in order, in as few writes as possible, and empties the list. `is_private` says that strangers must not
-    /// read some of them (RELAY-121).
+    /// Sends these frames in order, in as few writes as possible, and empties the list. `is_private` says
+    /// that strangers must not read some of them (RELAY-121).
     fn send(
         &mut self,
         frames: &mut Vec<Frame>,

@@ -1,29 +1,28 @@
-//! The turns that connections take on the threads of the runtime.
+//! Cooperative scheduling, which keeps a busy connection from occupying a thread of the runtime.
 
 use tokio::task::yield_now;
 
-/// The work of one turn, in bytes that are read, inflated and parsed.
+/// The work between two yields, in bytes that are read, inflated and parsed.
 pub(crate) const YIELD_AFTER: usize = 64 << 10;
 
-/// The work of one loop of a connection since it last let others go on (RELAY-20).
+/// The work of one loop of a connection since it last yielded (RELAY-20).
 ///
 /// A loop that always finds work never waits by itself, and would keep its thread.
 #[derive(Debug, Default)]
 pub(crate) struct YieldBudget {
-    done: usize,
+    spent: usize,
 }
 
 impl YieldBudget {
     /// Adds the work of one step.
     pub(crate) fn spend(&mut self, work: usize) {
-        self.done = self.done.saturating_add(work);
+        self.spent = self.spent.saturating_add(work);
     }
 
-    /// Lets others go on if the turn is over. After a step of several turns it lets them go on as many times. Call it
-    /// between two steps.
+    /// Yields once for each whole budget that was spent, so a large step yields several times.
     pub(crate) async fn yield_if_spent(&mut self) {
-        while self.done >= YIELD_AFTER {
-            self.done -= YIELD_AFTER;
+        while self.spent >= YIELD_AFTER {
+            self.spent -= YIELD_AFTER;
             yield_now().await;
         }
     }

@@ -13,7 +13,7 @@ use crate::{
     settings::{Write, is_withdrawal},
 };
 
-/// The addresses of a deletion request that are looked up. Each is a filter of its own.
+/// The most addresses of a deletion request that are looked up. Each is a filter of its own.
 const ADDRESSES: usize = 20;
 
 /// The newest events of an author among which one must be something other than a request to vanish.
@@ -48,8 +48,8 @@ impl Policy for Admission {
     }
 }
 
-/// If a refusal must not stop an author from withdrawing events, returns a lookup that waives it if there are any.
-/// Without that condition, anybody could fill a closed relay with requests that nothing removes.
+/// If a refusal must not stop an author from withdrawing events, returns a lookup that waives it if there are
+/// any. Without that condition, anybody could fill a closed relay with requests that nothing removes.
 pub(super) fn waiver(
     node: &Arc<Node>,
     event: &Event,
@@ -63,11 +63,15 @@ pub(super) fn waiver(
             ..
         }
     );
+
     // The answer to a forged request would tell whether the author has events here.
     if !is_waivable || !is_withdrawal(event.kind()) || event.verify().is_err() {
         return None;
     }
-    let (node, event, refused) = (Arc::clone(node), event.clone(), refused.clone());
+
+    let node = Arc::clone(node);
+    let event = event.clone();
+    let refused = refused.clone();
     Some(Box::pin(async move {
         match withdraws(&node, &event).await {
             Ok(true) => Verdict::Accept,
@@ -96,9 +100,11 @@ fn is_honoured(node: &Node, request: &Event) -> bool {
 
 /// True if a request withdraws a stored event.
 pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error> {
-    let (store, author): (&dyn EventStore, _) = (&*node.store, request.pubkey());
+    let store: &dyn EventStore = &*node.store;
+    let author = request.pubkey();
     let own = Filter::default().authors([author]).until(request.created_at());
     let Targets { ids, addresses } = Targets::of(request);
+
     let filters: Filters = if is_honoured(node, request) {
         let wraps = Filter::default()
             .kinds([kind::GIFT_WRAP])
@@ -118,6 +124,7 @@ pub(crate) async fn in_store(node: &Node, request: &Event) -> Result<bool, Error
         let all = named.into_iter().chain(addresses.iter().take(ADDRESSES).map(at));
         all.map(|filter| filter.limit(NEWEST)).collect()
     };
+
     let is_reached = |event: Canonical<'_>| {
         let is_exempt = event.kind() == kind::VANISH || event.kind() == request.kind();
         event.owner() == author && !is_exempt
@@ -135,6 +142,7 @@ async fn in_quarantine(node: &Node, request: &Event) -> Result<bool, Error> {
             .has_events_of(request.pubkey(), request.created_at())
             .await;
     }
+
     let targets = Targets::of(request);
     let is_reached = |event: Event| {
         let is_named = targets.name(event.id(), None) || deletion::blocks(request.created_at(), &event);

@@ -8,8 +8,9 @@ use crate::{
     text::{denied_word, has_word},
 };
 
-/// Refuses events whose content contains any of these words. Only whole words match: there must be no letter or
-/// digit directly before or after the match. In scripts without spaces, such as Chinese, a word matches anywhere.
+/// Refuses events whose content contains any of these words. Only whole words match: there must be no letter
+/// or digit directly before or after the match. In scripts without spaces, such as Chinese, a word matches
+/// anywhere.
 #[derive(Debug)]
 pub struct NoWords(Vec<String>);
 
@@ -34,8 +35,8 @@ impl Policy for NoWords {
     }
 }
 
-/// Refuses events whose `created_at` is more than this many seconds in the past. Gift wraps are exempt, because
-/// their timestamps are randomised, and so are events from other relays.
+/// Refuses events whose `created_at` is more than this many seconds in the past. Gift wraps are exempt,
+/// because their timestamps are randomised, and so are events from other relays.
 #[derive(Debug)]
 pub struct MaxAge(pub i64);
 
@@ -45,13 +46,15 @@ impl Policy for MaxAge {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        let (max, event) = (self.0, offered.event);
+        let max = self.0;
+        let event = offered.event;
         if offered.client.is_none()
             || event.created_at() >= offered.now.saturating_sub(max)
             || event.kind() == esker_nostr::kind::GIFT_WRAP
         {
             return Answer::ACCEPT;
         }
+
         let age = offered.now.saturating_sub(event.created_at());
         Answer::refuse(
             Refusal::Age,

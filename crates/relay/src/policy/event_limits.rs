@@ -21,7 +21,8 @@ pub(super) fn policies(node: &Arc<Node>) -> [Arc<dyn Policy>; 4] {
 /// Refuses an event that has more bytes than its author may send.
 fn max_size(node: Arc<Node>) -> impl Policy {
     from_fn(Stage::BeforeSignature, move |offered| {
-        let (max, size) = (node.settings().event_bytes(offered.event), offered.size);
+        let max = node.settings().event_bytes(offered.event);
+        let size = offered.size;
         if size <= max {
             return Answer::ACCEPT;
         }
@@ -42,7 +43,8 @@ impl Policy for MaxTags {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        let (max, tags) = (self.0, offered.event.tags().len());
+        let max = self.0;
+        let tags = offered.event.tags().len();
         if tags <= max {
             return Answer::ACCEPT;
         }

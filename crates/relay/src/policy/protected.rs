@@ -22,6 +22,7 @@ impl Policy for ProtectedEvents {
         let Some(author) = protected_author(offered.event) else {
             return Answer::ACCEPT;
         };
+
         let keys = offered.client.map(|client| client.keys()).unwrap_or_default();
         let message = if keys.iter().any(|key| key.to_string() == author) {
             return Answer::ACCEPT;
@@ -43,6 +44,7 @@ fn protected_author(event: &Event) -> Option<String> {
     if !matches!(event.kind(), kind::REPOST | kind::GENERIC_REPOST) {
         return None;
     }
+
     let reposted: Reposted = serde_json::from_str(&event.content()).ok()?;
     let mut names = reposted.tags.iter().filter_map(|tag| tag.first());
     names.any(|name| name == PROTECTED).then_some(reposted.pubkey)

@@ -8,13 +8,14 @@ use parking_lot::Mutex;
 use super::{Answer, OfferedEvent, Policy, Stage};
 use crate::{client::subscriber_network, counters::Refusal, node::Node};
 
-/// The number of senders from which those with nothing to forgive are forgotten.
+/// With this many senders, those whose buckets are empty are forgotten.
 const SENDERS: usize = 10_000;
 
-/// What each sender has used and not been forgiven yet, as a leaky bucket.
+/// A leaky bucket for each sender.
 #[derive(Debug)]
 pub(crate) struct Senders<S> {
-    /// The amount, times the seconds of the period, and the time at which it was counted.
+    /// Each bucket's level and the time of its last update. Levels are multiplied by the seconds of the
+    /// period, so that a whole number leaks in each second.
     used: HashMap<S, (u64, i64)>,
     /// The number at which some are forgotten, if it is more than [`SENDERS`].
     full_at: usize,
@@ -46,17 +47,22 @@ impl<S: Eq + Hash + Copy> Senders<S> {
         let left = |(used, at): (u64, i64)| {
             used.saturating_sub((now - at).max(0).unsigned_abs().saturating_mul(max))
         };
+
         if self.used.len() >= SENDERS.max(self.full_at) {
             self.used.retain(|_, used| left(*used) > 0);
-            // So the time for this does not grow with the number of new senders.
+            // Doubling keeps the average cost of a new sender constant.
             self.full_at = 2 * self.used.len();
         }
-        // A count from the future starts to leak now, since the clock was set back. Threads may be a second apart.
+
+        // A count from the future starts to leak now, since the clock was set back. Threads may be a second
+        // apart.
         let used = self.used.get_mut(&sender).map_or(0, |used| {
             *used = (left(*used), if used.1 - now > 1 { now } else { now.max(used.1) });
             used.0
         });
-        let [amount, most] = [amount, max].map(|number| number.saturating_mul(period.unsigned_abs()));
+
+        let amount = amount.saturating_mul(period.unsigned_abs());
+        let most = max.saturating_mul(period.unsigned_abs());
         let excess = used.saturating_add(amount).saturating_sub(most);
         (excess > 0).then(|| 1000 * excess.div_ceil(max))
     }
@@ -76,13 +82,14 @@ impl<S: Eq + Hash + Copy> Senders<S> {
                 format!("rate-limited: limit exceeded: {limit}; retry in {wait} ms"),
             );
         }
+
         self.spend(sender, 1, 60, now);
         Answer::ACCEPT
     }
 }
 
-/// Limits the number of events per minute from each sender. After a pause, the whole allowance can be used in one
-/// burst.
+/// Limits the number of events per minute from each sender. After a pause, the whole allowance can be used in
+/// one burst.
 #[derive(Debug)]
 pub struct Rate {
     per_minute: u32,
@@ -112,14 +119,13 @@ impl Policy for Rate {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        // Another relay sends what others have written for years.
+        // Events from other relays are exempt, because a sync brings years of them at once.
         let Some(client) = offered.client.filter(|_| self.per_minute > 0) else {
             return Answer::ACCEPT;
         };
-        let (sender, refusal) = (
-            subscriber_network(client.address()),
-            (Refusal::AddressRate, "your IP address"),
-        );
+
+        let sender = subscriber_network(client.address());
+        let refusal = (Refusal::AddressRate, "your IP address");
         self.senders
             .lock()
             .count(sender, self.per_minute, offered.now, refusal)

@@ -23,6 +23,7 @@ pub(super) fn rate(node: Arc<Node>) -> impl Policy {
         if max == 0 {
             return Answer::ACCEPT;
         }
+
         let refusal = (Refusal::AddressRate, "for signers and wallets, your IP address");
         senders
             .lock()

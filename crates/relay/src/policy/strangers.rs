@@ -14,7 +14,7 @@ use crate::{
     settings::{DAY, is_withdrawal},
 };
 
-/// One address may use this share of the budget, so that it cannot lock out all other strangers.
+/// One address may use a tenth of the budget, so that it cannot lock out all other strangers.
 const SHARE: u64 = 10;
 
 pub(super) struct StrangerLimits {
@@ -45,7 +45,7 @@ impl Policy for StrangerLimits {
         true
     }
 
-    /// Forged and refused events use up nothing.
+    /// This policy runs late, so that forged and refused events use up nothing.
     fn stage(&self) -> Stage {
         Stage::AfterSignature
     }
@@ -62,13 +62,15 @@ impl Policy for StrangerLimits {
         let Some(client) = client.filter(|_| rate > 0 || budget > 0) else {
             return Answer::ACCEPT;
         };
-        let is_request = settings.rules.has_members && matches!(event.kind(), JOIN | LEAVE);
-        if is_request
+
+        let joins_or_leaves = settings.rules.has_members && matches!(event.kind(), JOIN | LEAVE);
+        if joins_or_leaves
             || settings.is_member(&event.pubkey())
             || client.keys().iter().any(|key| settings.is_member(key))
         {
             return Answer::ACCEPT;
         }
+
         let address = subscriber_network(client.address());
         if rate > 0 {
             let refusal = (
@@ -80,6 +82,7 @@ impl Policy for StrangerLimits {
                 return answer;
             }
         }
+
         if budget == 0 || kind::is_ephemeral(event.kind()) || is_withdrawal(event.kind()) {
             return Answer::ACCEPT;
         }
@@ -89,6 +92,8 @@ impl Policy for StrangerLimits {
             let message = format!("blocked: this relay takes events of at most {share} bytes from strangers");
             return Answer::refuse(Refusal::AddressRate, message);
         }
+
+        // Both allowances are checked before either is spent, so a refusal costs no bytes.
         let mut bytes = self.bytes.lock();
         let allowances = [(Some(address), share), (None, budget)];
         let waits = allowances.map(|(sender, max)| bytes.wait(sender, size, (max, DAY), now));
@@ -100,6 +105,7 @@ impl Policy for StrangerLimits {
             let message = format!("rate-limited: limit exceeded: {who}; retry in {wait} ms");
             return Answer::refuse(Refusal::AddressRate, message);
         }
+
         for (sender, _) in allowances {
             bytes.spend(sender, size, DAY, now);
         }

@@ -1,4 +1,5 @@
-//! Refuses requests to vanish (NIP-62) that this relay could not honour, so that no `OK` promises what does not happen.
+//! Refuses requests to vanish (NIP-62) that this relay could not honour, so that no `OK` promises what does
+//! not happen.
 
 use esker_events_api::vanish;
 use esker_nostr::{EventFields, kind};
@@ -6,8 +7,8 @@ use esker_nostr::{EventFields, kind};
 use super::{Answer, OfferedEvent, Policy, Stage};
 use crate::counters::Refusal;
 
-/// Refuses a request to vanish that names no relay, and while the relay's own URL is unknown, also one that names URLs
-/// only (RELAY-16).
+/// Refuses a request to vanish that names no relay, and while the relay's own URL is unknown, also one that
+/// names URLs only (RELAY-16).
 #[derive(Debug)]
 pub(super) struct HonourableVanishRequests {
     /// True if the relay's own URL is configured.
@@ -24,6 +25,7 @@ impl Policy for HonourableVanishRequests {
         if event.kind() != kind::VANISH || vanish::names_all_relays(event) {
             return Answer::ACCEPT;
         }
+
         if vanish::relays(event).all(str::is_empty) {
             return Answer::refuse(
                 Refusal::Vanish,

@@ -1,4 +1,4 @@
-//! Authentication (NIP-42): a client signs the challenge of its connection, and so proves that it holds a key (RELAY-08).
+//! Authentication (NIP-42): a client signs the challenge of its connection to prove its key (RELAY-08).
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -7,7 +7,7 @@ use crate::{client::Client, reason::Reason, url::OwnUrls};
 /// The seconds by which the event's time may differ from the relay's.
 const TOLERANCE: u64 = 600;
 
-/// Checks a client's answer to its challenge, and gives the key that signed it. The error is the text for the client.
+/// Checks a client's answer to its challenge, and returns the key that signed it.
 pub(super) fn authenticate(
     event: &Event,
     client: &Client,
@@ -18,6 +18,7 @@ pub(super) fn authenticate(
         let mut tags = event.tags();
         tags.find(|tag| tag.name() == name).and_then(|tag| tag.value())
     };
+
     if event.kind() != kind::AUTH {
         return Err(Reason::invalid(format!(
             "an AUTH message must contain an event of kind {}",
@@ -36,6 +37,7 @@ pub(super) fn authenticate(
     }
     urls.check_relay(value("relay").unwrap_or_default(), client.is_local)
         .map_err(Reason::parse)?;
+
     event.verify().map_err(Reason::invalid)?;
     Ok(event.pubkey())
 }

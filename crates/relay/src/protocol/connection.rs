@@ -25,8 +25,8 @@ const BLOCKED: &str = "this IP address is blocked";
 
 /// Serves a connection until it has ended.
 ///
-/// All three parts run in one task. So the end of one ends the others, and an idle connection costs one small
-/// allocation.
+/// Reading, writing and answering queries share one task. So the end of one ends the others, and an idle
+/// connection costs one small allocation.
 pub(crate) async fn run(
     relay: Arc<Relay>,
     client: Arc<Client>,
@@ -57,28 +57,29 @@ pub(crate) async fn run(
         () = account.revoked() => {
             relay.node.counters.over_memory.increment();
             session.outbound().abort(1013, OVER_MEMORY);
-            // The close frame is sent only if the client has space for it now: waiting would keep the memory.
+            // The close frame is sent only if the socket takes it now: waiting would keep the memory.
             matches!(timeout(Duration::ZERO, sink.close(1013, OVER_MEMORY)).await, Ok(Ok(())))
         }
     };
+
     drop(session);
     if is_open {
-        // An error is a peer that did not answer the close frame in time.
+        // A peer that does not answer the close frame in time is disconnected anyway.
         let _ = timeout(relay.limits.close_timeout(), source.discard_rest()).await;
     }
 }
 
-/// Reviews the client's requests after each change of the settings, and returns when its address is blocked.
+/// Reviews the client's requests whenever the settings change. Returns when its address is blocked.
 async fn follow_settings(relay: &Relay, session: &Session, address: IpAddr) {
     let mut swaps = relay.node.swaps();
     while !relay.node.settings().stored.blocks(address) {
-        // An error is a sender that is gone, but the node owns it.
+        // This cannot fail, because the node owns the sender.
         let _ = swaps.changed().await;
         session.review();
     }
 }
 
-/// Reads, writes and answers queries. `true` after the relay's close frame was sent, `false` if the peer is gone.
+/// Reads, writes and answers queries. Returns `true` after the close frame, or `false` if the peer is gone.
 async fn exchange(relay: &Relay, session: &Session, source: &mut impl Source, sink: &mut impl Sink) -> bool {
     let writing = write(relay, session, sink);
     let mut writing = pin!(writing);
@@ -101,6 +102,7 @@ enum ReadEnd {
     Closing,
 }
 
+/// Passes messages to the session one at a time, so a session that waits slows its client down.
 async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> ReadEnd {
     let outbound = session.outbound();
     let mut draining = pin!(relay.reached(Phase::Draining));
@@ -116,6 +118,7 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
             }
             next = timeout(relay.limits.ping_interval(), source.next()) => next,
         };
+
         let Ok(next) = next else {
             silent_for += relay.limits.ping_interval();
             if silent_for >= relay.limits.idle_timeout() {
@@ -127,6 +130,7 @@ async fn read(relay: &Relay, session: &Session, source: &mut impl Source) -> Rea
             continue;
         };
         silent_for = Duration::ZERO;
+
         match next {
             Ok(Incoming::Text(text)) => session.handle(&text).await,
             Ok(Incoming::Binary) => session.refuse_binary().await,
@@ -177,12 +181,12 @@ async fn write(relay: &Relay, session: &Session, sink: &mut impl Sink) -> bool {
             Err(closing) => break closing,
         }
         count_sent(&relay.node.counters, &batch);
+
         let sending = sink.send(&mut batch, session.may_read_private());
         let mut sending = pin!(sending);
         let sent = tokio::select! {
             sent = &mut sending => sent,
-            // The frames behind this one were dropped, but this one has to be complete before a close frame can
-            // follow.
+            // An abort drops the later frames, but a close frame can only follow a complete one.
             () = outbound.aborted() => timeout(relay.limits.close_timeout(), sending)
                 .await
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
@@ -195,6 +199,7 @@ async fn write(relay: &Relay, session: &Session, sink: &mut impl Sink) -> bool {
             return false;
         }
     };
+
     let Closing { code, reason } = closing;
     matches!(
         timeout(relay.limits.close_timeout(), sink.close(code, &reason)).await,

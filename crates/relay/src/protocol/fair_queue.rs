@@ -5,15 +5,14 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// A queue that serves first who has used it least.
+/// A queue that first serves the client that has used it least (start-time fair queueing).
 ///
-/// Each item begins where the item before it, of the same client, ends on a virtual clock: that item's begin and its cost.
-/// The earliest begin is served first. So a client with one item waits for one item of each other client, not for all. The
-/// clock stands at the begin of the item that was taken last, and no item begins earlier. So nobody can save up a claim
-/// while idle (start-time fair queueing).
+/// Each item has a start time on a virtual clock: that of its client's previous item, plus that item's cost.
+/// The earliest item is served first, so a client with one item waits for only one item of each other client.
+/// No item starts before the one that was served last, so an idle client saves up no credit.
 #[derive(Debug)]
 pub(crate) struct FairQueue<T> {
-    /// By begin, and items with the same begin by arrival.
+    /// The items by start time, and then by arrival.
     items: BTreeMap<(u64, u64), T>,
     now: u64,
     arrivals: u64,
@@ -22,7 +21,7 @@ pub(crate) struct FairQueue<T> {
 /// The use that one client has made of a queue.
 #[derive(Debug, Default)]
 pub(crate) struct Share {
-    /// The earliest begin of its next item.
+    /// The earliest start time of the client's next item.
     next: AtomicU64,
 }
 
@@ -32,7 +31,7 @@ impl Share {
         self.next.fetch_add(cost, Relaxed);
     }
 
-    /// The earliest begin of its next item.
+    /// The earliest start time of the client's next item.
     #[cfg(test)]
     pub(crate) fn used(&self) -> u64 {
         self.next.load(Relaxed)
@@ -52,16 +51,16 @@ impl<T> Default for FairQueue<T> {
 impl<T> FairQueue<T> {
     /// Adds an item of the client with this share. Its items keep their order.
     pub(crate) fn push(&mut self, share: &Share, cost: u64, item: T) {
-        let begin = share.next.load(Relaxed).max(self.now);
-        share.next.store(begin.saturating_add(cost), Relaxed);
-        self.items.insert((begin, self.arrivals), item);
+        let start = share.next.load(Relaxed).max(self.now);
+        share.next.store(start.saturating_add(cost), Relaxed);
+        self.items.insert((start, self.arrivals), item);
         self.arrivals += 1;
     }
 
     /// Takes the next item.
     pub(crate) fn pop(&mut self) -> Option<T> {
-        let ((begin, _), item) = self.items.pop_first()?;
-        self.now = begin;
+        let ((start, _), item) = self.items.pop_first()?;
+        self.now = start;
         Some(item)
     }
 

@@ -1,16 +1,21 @@
-//! The path from an incoming event to its `OK`: a bounded intake, the checks, the store.
+//! The path from an incoming event to its `OK`.
 //!
-//! The events of all connections wait in one fair queue. Verifying threads take a chunk at a time and parse its events, ask
-//! the cheap policies, ask the store once which events it has already, check the signatures of the rest, and ask the
-//! policies that concern a key. A signature costs forty times as much as the other checks. The accepted events go
-//! to the store, and the thread continues without waiting for the disk.
+//! 1. The events of all connections wait in one fair queue, whose size in bytes is limited (the intake).
+//! 2. A verifying thread takes a chunk of them. It parses them, runs the cheap policies, drops duplicates,
+//!    verifies the signatures, and runs the policies that trust the author's key. Signatures come late
+//!    because they cost forty times as much as the other checks.
+//! 3. An event whose policy needs an asynchronous lookup leaves its chunk, and waits in a task of its own.
+//! 4. [`Shared::submit`] passes every accepted event to the store, either directly or through the
+//!    [`handler_queue`]. The thread goes on without waiting for the commit.
+//! 5. After the commit, [`answer_batch`] sends the `OK`s.
 //!
-//! The chunks go to the store in the order in which they were taken, so that the events of a connection take effect in
-//! the order in which it sent them. Only so many are on their way that the store always has work. The others stay in the
-//! queue, where a client with few events passes those with many.
+//! # Invariants
 //!
-//! An event whose policy looks something up leaves its chunk and waits in a task. Later events of its connection
-//! stay behind it ([`order`]); nothing else waits. An event that a handler wants goes through the [`handler_queue`].
+//! - Every event gets exactly one answer, in the order in which its connection sent them ([`answers`]).
+//! - A connection's events take effect in that order too. Chunks are submitted in the order in which they
+//!   were taken, and an event that waits for a lookup or a handler holds back its connection's later events.
+//! - Only enough events to keep the store busy are in flight. The rest stay in the fair queue, where a client
+//!   with few events overtakes those with many.
 
 mod answers;
 mod handler_queue;
@@ -50,8 +55,8 @@ const CHUNK_EVENTS: usize = 64;
 /// The size of a chunk, in bytes, above which it gets no further event.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The most events that are checked and stored at the same time, but for one chunk. That is several times as many as one
-/// commit has, so that the store always has work.
+/// No chunk is taken while this many events are being checked or stored. They fill several commits, so the
+/// store always has work.
 const IN_FLIGHT_MAX: usize = 768;
 
 /// The least that an event counts for in the intake, in bytes.
@@ -65,8 +70,10 @@ pub(crate) struct Ingest {
     intake_max: u32,
 }
 
+/// The state that the verifying threads and the tasks of delayed events share.
 struct Shared {
     queue: Mutex<Queue>,
+    /// Notified when a thread may be able to take a chunk, or has to end.
     ready: Condvar,
     /// The chunks that have not been given to the store.
     chunks: Order,
@@ -106,7 +113,7 @@ struct InFlight {
     events: usize,
 }
 
-/// An event that nothing speaks against so far.
+/// An event that has passed its checks so far.
 struct Checked {
     incoming: IncomingEvent,
     event: Arc<Event>,
@@ -129,7 +136,7 @@ impl Ingest {
         policies: Arc<Policies>,
         handlers: &Arc<Handlers>,
     ) -> Result<Self, Error> {
-        let (node, threads) = (&handlers.node, limits.verify_threads());
+        let threads = limits.verify_threads();
         let shared = Arc::new(Shared {
             queue: Mutex::default(),
             ready: Condvar::new(),
@@ -137,15 +144,17 @@ impl Ingest {
             threads,
             policies,
             handler_queue: HandlerQueue::start(Arc::clone(handlers)),
-            node: Arc::clone(node),
+            node: Arc::clone(&handlers.node),
             runtime: Handle::current(),
         });
+
         let intake_max = limits.intake_bytes;
         let ingest = Self {
             shared,
             intake: Arc::new(Semaphore::new(intake_max as usize)),
             intake_max,
         };
+
         for number in 0..threads {
             let shared = Arc::clone(&ingest.shared);
             thread::Builder::new()
@@ -184,7 +193,7 @@ fn weight(incoming: &IncomingEvent) -> usize {
 }
 
 impl Shared {
-    /// Queues an event for the threads. After the end it is dropped, which answers it.
+    /// Queues an event for the threads. A closed queue drops the event, which answers it with an error.
     fn enqueue(&self, incoming: IncomingEvent) {
         let publisher = Arc::clone(incoming.publisher());
         let mut queue = self.queue.lock();
@@ -200,14 +209,14 @@ impl Shared {
     /// Processes chunks until the queue is closed and empty.
     fn run(self: &Arc<Self>) {
         while let Some(chunk) = self.next_chunk() {
-            // The threads must survive any event. The events that a panic drops are answered by that.
+            // The threads must survive any event. A panic drops the chunk, which answers its events.
             if catch_unwind(AssertUnwindSafe(|| self.process(chunk))).is_err() {
                 tracing::error!("event verification panicked");
             }
         }
     }
 
-    /// Takes a fair share of the events that wait; `None` at the end.
+    /// Waits for the next chunk. Returns `None` when the queue is closed and empty.
     fn next_chunk(self: &Arc<Self>) -> Option<Chunk> {
         let mut queue = self.queue.lock();
         self.ready.wait_while(&mut queue, |queue| {
@@ -217,8 +226,11 @@ impl Shared {
                 queue.in_flight >= IN_FLIGHT_MAX
             }
         });
+
+        // A short queue is divided among the threads, so that they verify it in parallel.
         let most = queue.events.len().div_ceil(self.threads).min(CHUNK_EVENTS);
-        let (mut events, mut bytes) = (Vec::with_capacity(most), 0);
+        let mut events = Vec::with_capacity(most);
+        let mut bytes = 0;
         while events.len() < most && bytes < CHUNK_BYTES {
             let Some(incoming) = queue.events.pop() else { break };
             bytes += incoming.raw().len();
@@ -227,10 +239,12 @@ impl Shared {
         if events.is_empty() {
             return None;
         }
+
         let number = queue.chunks;
         queue.chunks += 1;
         self.chunks.enter(number);
         queue.in_flight += events.len();
+
         Some(Chunk {
             ticket: ChunkTicket {
                 shared: Arc::clone(self),
@@ -252,6 +266,7 @@ impl Shared {
             in_flight,
         } = chunk;
         let checked = self.check(events);
+
         self.runtime.block_on(self.chunks.reach(ticket.number));
         self.pass_on(checked, in_flight);
     }
@@ -263,6 +278,8 @@ impl Shared {
             .into_iter()
             .filter_map(|incoming| self.parse(incoming, now))
             .collect();
+
+        // One read finds the duplicates. An event with a lookup skips it, and comes back here afterwards.
         let decided = |checked: &Checked| checked.lookup.is_none();
         let ids: Vec<_> = parsed
             .iter()
@@ -283,6 +300,7 @@ impl Shared {
                 return waiting;
             }
         };
+
         parsed
             .into_iter()
             .filter_map(|checked| {
@@ -300,23 +318,24 @@ impl Shared {
 
     /// Parses an event and asks the policies before the signature check. `None` if it was refused.
     fn parse(&self, mut incoming: IncomingEvent, now: i64) -> Option<Checked> {
-        let of = |incoming, event| Checked {
+        let checked = |incoming, event| Checked {
             incoming,
             event,
             now,
             lookup: None,
         };
-        if let Some(event) = incoming.accepted.take() {
-            return Some(of(incoming, event));
+        if let Some(event) = incoming.prechecked.take() {
+            return Some(checked(incoming, event));
         }
+
         match Event::parse(incoming.raw()) {
-            // The store would say the same, but the event may still be there, and then count as a duplicate.
+            // An expired event may still be stored, and must not be answered as a duplicate.
             Ok(event) if admission::is_expired(event.expiration(), now) => {
                 let outcome = Outcome::Rejected(Rejection::Expired);
                 answer(&self.node, incoming, &event, &outcome);
                 None
             }
-            Ok(event) => self.ask(Stage::BeforeSignature, of(incoming, Arc::new(event))),
+            Ok(event) => self.run_policies(Stage::BeforeSignature, checked(incoming, Arc::new(event))),
             Err(error) => {
                 self.node.counters.refused(Refusal::Malformed).increment();
                 incoming.refuse_malformed(&Reason::invalid(error));
@@ -339,11 +358,11 @@ impl Shared {
             );
             return None;
         }
-        self.ask(Stage::AfterSignature, checked)
+        self.run_policies(Stage::AfterSignature, checked)
     }
 
     /// Asks the policies of a stage. `None` if one of them refused the event.
-    fn ask(&self, stage: Stage, mut checked: Checked) -> Option<Checked> {
+    fn run_policies(&self, stage: Stage, mut checked: Checked) -> Option<Checked> {
         let offered = checked.incoming.describe(&checked.event, checked.now);
         match self.policies.check(stage, &offered) {
             Progress::Decided(Verdict::Accept) => {}
@@ -367,8 +386,8 @@ impl Shared {
         let mut batch = Vec::with_capacity(chunk.len());
         let mut delayed = Vec::new();
         for mut checked in chunk {
-            if checked.lookup.is_some() || checked.incoming.keeps_order() {
-                checked.incoming.wait_in_order();
+            if checked.lookup.is_some() || checked.incoming.must_wait() {
+                checked.incoming.delay();
                 delayed.push(checked);
             } else {
                 let Checked { incoming, event, .. } = checked;
@@ -407,13 +426,13 @@ impl Shared {
             }
             if stage == Stage::BeforeSignature {
                 // The signature is still unchecked, and that work belongs on the verifying threads.
-                incoming.accepted = Some(event);
+                incoming.prechecked = Some(event);
                 return self.enqueue(incoming);
             }
         }
 
-        incoming.earlier_inserted().await;
-        let release_later_events = incoming.passing();
+        incoming.earlier_submitted().await;
+        let release_later_events = incoming.releaser();
         self.submit(vec![Accepted { incoming, event }], None);
         release_later_events();
     }
@@ -516,11 +535,13 @@ fn count_outcome(node: &Node, incoming: &IncomingEvent, event: &Event, outcome: 
     if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
         counters.by_kind.increment(event.kind());
     }
+
     match outcome {
         Outcome::Stored => counters.failed_at.store(0, Relaxed),
         Outcome::Failed(_) => counters.failed_at.store(Clock::system().now(), Relaxed),
         _ => {}
     }
+
     match outcome {
         Outcome::Stored => &counters.events_stored,
         Outcome::Ephemeral => &counters.events_ephemeral,

@@ -1,4 +1,4 @@
-//! The turns that connections take at the store's readers.
+//! Query permits, which share the store's readers fairly among connections.
 
 use std::{
     sync::Arc,
@@ -13,9 +13,9 @@ use crate::protocol::fair_queue::{FairQueue, Share};
 /// The time that a query counts for if its client does not wait for the end. The store may go on with it.
 const ABANDONED: Duration = Duration::from_millis(10);
 
-/// A limited number of places at the store. Who has used the least of its time gets the next one.
+/// A semaphore whose next permit goes to the client that has used the least of the store's time.
 ///
-/// The store answers its callers in the order in which they came. So only as many may call it as keep its readers busy.
+/// The store itself is first come, first served. So only enough callers to keep its readers busy may enter.
 pub(crate) struct QueryPermits(Mutex<State>);
 
 struct State {
@@ -23,10 +23,10 @@ struct State {
     waiting: FairQueue<oneshot::Sender<Slot>>,
 }
 
-/// A place at the store. It is empty if nobody was there to take it.
+/// A slot that becomes free when this is dropped. It is `None` if its client left before taking it.
 struct Slot(Option<Arc<QueryPermits>>);
 
-/// One turn at the store. Its time is charged to the client.
+/// The right to make one call to the store. The time for which it is held is charged to the client.
 pub(crate) struct QueryPermit<'a> {
     share: &'a Share,
     began: Instant,
@@ -42,11 +42,12 @@ impl QueryPermits {
         })))
     }
 
-    /// Waits for a turn of the client with this share.
+    /// Waits for a permit for the client with this share.
     pub(crate) async fn acquire<'a>(self: &Arc<Self>, share: &'a Share) -> QueryPermit<'a> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().waiting.push(share, 0, sender);
         self.assign_free_slots();
+
         let slot = receiver.await.expect("nobody is left in the queue");
         QueryPermit {
             share,
@@ -56,7 +57,6 @@ impl QueryPermits {
         }
     }
 
-    /// Gives the free places to those who wait.
     fn assign_free_slots(self: &Arc<Self>) {
         let mut state = self.0.lock();
         while state.free_slots > 0
@@ -64,7 +64,7 @@ impl QueryPermits {
         {
             match next.send(Slot(Some(Arc::clone(self)))) {
                 Ok(()) => state.free_slots -= 1,
-                // The client has left.
+                // The client has left. Dropping a full slot here would take the lock again.
                 Err(mut slot) => slot.0 = None,
             }
         }
@@ -81,7 +81,7 @@ impl Drop for Slot {
 }
 
 impl QueryPermit<'_> {
-    /// Ends the turn of a query that the store has answered.
+    /// Releases the permit of a query that the store has answered.
     pub(crate) fn complete(mut self) {
         self.is_complete = true;
     }
@@ -115,7 +115,7 @@ mod tests {
         let [busy, idle] = [Share::default(), Share::default()];
         let mut running = pin!(permits.acquire(&busy));
         let std::task::Poll::Ready(running) = running.as_mut().poll(cx) else {
-            panic!("a place is free");
+            panic!("a slot is free");
         };
         busy.charge(u64::MAX / 2);
         let mut again = pin!(permits.acquire(&busy));

@@ -1,7 +1,7 @@
 //! Lets the parts of one task hand work to each other without a change of thread.
 //!
-//! The runtime takes a task that wakes itself for one that yields, and wakes another thread to share the work. A connection would
-//! do so twice for each query: from reading to the query, and from the query to writing.
+//! Tokio treats a task that wakes itself as one that yields, and wakes another thread to share the work. A
+//! connection would cause that twice for each query: from reading to the query, and from there to writing.
 
 use std::{
     future::poll_fn,
@@ -15,7 +15,7 @@ use std::{
 
 use futures_util::task::AtomicWaker;
 
-/// The most polls before other tasks go on. A busy connection gets at most this many turns in a row.
+/// The most polls before other tasks run. A busy connection spends at most this many yield budgets in a row.
 const POLLS: usize = 4;
 
 const WAITING: u8 = 0;
@@ -49,6 +49,7 @@ pub(crate) fn repoll<F: Future>(mut future: Pin<&mut F>) -> impl Future<Output =
                 return polled;
             }
         }
+
         cx.waker().wake_by_ref();
         Poll::Pending
     })

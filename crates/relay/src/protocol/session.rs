@@ -1,4 +1,11 @@
 //! The protocol state of one connection: it handles the client's messages, and knows nothing of sockets.
+//!
+//! An `EVENT` goes to [`super::ingest`]. A `REQ` takes three steps:
+//!
+//! 1. [`admission`] checks its filters, and narrows them to what the client may read.
+//! 2. [`Session::subscribe`] registers them with the dispatcher, which delivers live events. This comes
+//!    before the first read, so that no event falls between the stored ones and the live ones.
+//! 3. [`queries`] reads the stored events page by page, and sends `EOSE`.
 
 mod admission;
 mod changes;
@@ -33,10 +40,10 @@ use crate::{
     settings::{Group, Settings},
 };
 
-/// The memory of the filters that a connection may have on their way to the dispatcher, in bytes. Longer ones go alone.
+/// The bytes of one connection's filters that may wait for the dispatcher. A larger request waits alone.
 const REGISTERING_MAX: u32 = 512 << 10;
 
-/// The least that the filters of a REQ count for on their way, in bytes. So there are at most 64 REQs.
+/// The fewest bytes that a waiting request counts for, so that at most 64 requests wait.
 const REGISTERING_MIN: u32 = 8 << 10;
 
 /// One connection's side of the protocol.
@@ -53,7 +60,7 @@ pub(crate) struct Session {
     registering: Arc<Semaphore>,
     /// The connection's share of the store's readers.
     query_share: Share,
-    /// Notified when there is a job.
+    /// Notified when a read is queued.
     work: Notify,
     /// Notified when a subscription has ended; it may be the one that is being answered.
     subscription_ended: Notify,
@@ -66,8 +73,9 @@ struct State {
     /// The number of reconciliations so far.
     reconciliations_begun: u64,
     reads: VecDeque<PendingRead>,
-    /// The keys with which requests were admitted, and how often the client has lost rights since it connected.
+    /// The keys with which requests were admitted.
     readers: SortedList<PublicKey>,
+    /// How often the client has lost rights since it connected.
     revocations: u32,
     /// The number of those losses that have also ended its subscriptions for signers.
     signer_revocations: u32,
@@ -112,7 +120,8 @@ impl Session {
         &self.outbound
     }
 
-    /// True if the client may get events that a stranger would not. A read policy can tell clients apart without their keys.
+    /// Returns `true` if the client may get events that a stranger would not. That holds for every client if
+    /// there is a read policy, which can tell clients apart without their keys.
     pub(crate) fn may_read_private(&self) -> bool {
         self.client.has_key() || !self.relay.read_policies.is_empty()
     }
@@ -128,9 +137,12 @@ impl Session {
             }
         };
         self.relay.node.counters.received.add(message.verb(), 1);
+
+        // Closing reduces the work, so it never waits.
         if !matches!(message, ClientMessage::Close(_) | ClientMessage::NegClose(_)) {
             self.wait_for_capacity().await;
         }
+
         match message {
             ClientMessage::Event(raw) => self.event(raw).await,
             ClientMessage::Req { id, filters } => {
@@ -162,12 +174,14 @@ impl Session {
 
     /// Ends all subscriptions and reconciliations. Later ones are ignored.
     pub(crate) fn end(&self) {
-        let (open, _reads) = {
-            let mut state = self.lock();
-            state.ended = true;
-            state.reconciliations.clear();
-            (std::mem::take(&mut state.open), std::mem::take(&mut state.reads))
-        };
+        let mut state = self.lock();
+        state.ended = true;
+        state.reconciliations.clear();
+        let open = std::mem::take(&mut state.open);
+        // The reads are dropped after the lock is released.
+        let _reads = std::mem::take(&mut state.reads);
+        drop(state);
+
         for open in open.into_values() {
             self.ended(&open);
         }
@@ -178,8 +192,7 @@ impl Session {
         self.publisher.all_answered().await;
     }
 
-    /// Waits while the client has not read most of its earlier answers. A CLOSE or NEG-CLOSE is handled without this wait, since
-    /// it reduces the work.
+    /// Applies backpressure: waits until the client has read most of its earlier answers.
     async fn wait_for_capacity(&self) {
         let limits = &self.relay.limits;
         if self.outbound.len() > limits.outbound_frames / 4
@@ -207,13 +220,13 @@ impl Session {
         let membership = &node.extensions.membership;
         let asks_for_invite = membership.is_asked(&settings, &filters);
         if asks_for_invite && let Some(invite) = membership.answer(node, &self.keys(), &filters).await? {
-            let (head, body) = (Frame::head(id), invite.json().clone());
             self.outbound.push(Frame::Event {
-                head,
-                body,
+                head: Frame::head(id),
+                body: invite.json().clone(),
                 live: false,
             });
         }
+
         let max = group
             .and_then(|group| group.limit_max)
             .unwrap_or(limits.limit_max);
@@ -221,6 +234,7 @@ impl Session {
             filters::widen_for_rooms(&mut filters, max);
         }
         filters::clamp(&mut filters, limits.limit_default, max);
+
         let bytes = filters::bytes(&filters);
         let query = Selection::new(filters.into(), self.page_limits(), limits.limit_extra);
         let filters = Arc::clone(query.filters());
@@ -229,13 +243,13 @@ impl Session {
             subscription,
             query,
             ready,
-            worked: Duration::ZERO,
+            store_time: Duration::ZERO,
         };
         self.subscribe(subscription, admitted, group, &filters, bytes, read)
             .await
     }
 
-    /// Opens a subscription, and queues the job that reads its stored events. The error is the reason for a refusal.
+    /// Opens a subscription, and queues the read of its stored events.
     async fn subscribe(
         &self,
         subscription: Subscription,
@@ -249,16 +263,20 @@ impl Session {
         let max = group
             .and_then(|group| group.subscriptions)
             .unwrap_or(limits.subscriptions);
-        let Some(permit) = self.registration(bytes).await else {
+
+        let Some(permit) = self.registration_permit(bytes).await else {
             return Ok(());
         };
         self.confirm(admitted)?;
+
         {
             let id = subscription.id().to_owned();
             let mut state = self.lock();
             if state.ended {
                 return Ok(());
             }
+
+            // A subscription with the same id is replaced, so it does not count against the limits.
             let replaced = state.open.get(&*id).map(|open| open.memory.bytes());
             let are_open = state.open.len();
             if replaced.is_none() && are_open >= max {
@@ -272,11 +290,13 @@ impl Session {
                 let detail = "the filters of all open subscriptions take too much memory";
                 return Err(Reason::rate_limited(detail));
             }
+
             let replaced = state.open.remove(&*id);
             if let Some(replaced) = &replaced {
                 state.drop_query(&replaced.subscription);
                 self.relay.node.counters.subscriptions_open.decrement();
             }
+
             let (mut open, ready) = self.register(subscription, filters, bytes, replaced, permit);
             let read = read(Arc::clone(&open.subscription), ready);
             open.is_to_changes = matches!(read, PendingRead::Changes(_));
@@ -284,6 +304,7 @@ impl Session {
             state.open.insert(id.into(), open);
             state.reads.push_back(read);
         }
+
         self.relay.node.counters.queries.increment();
         self.relay.node.counters.subscriptions_open.increment();
         self.work.notify_one();
@@ -315,12 +336,12 @@ impl Session {
         settings.group_of(access.keys())
     }
 
-    /// Waits until the dispatcher has taken most of the connection's earlier registrations, so that those of others find
-    /// a short queue.
-    async fn registration(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    /// Waits until the dispatcher has taken most of this connection's earlier registrations, so that other
+    /// connections find its queue short.
+    async fn registration_permit(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let weight = bytes.clamp(REGISTERING_MIN, REGISTERING_MAX);
-        // An error is a closed semaphore, and it is never closed.
+        // This cannot fail, because the semaphore is never closed.
         Arc::clone(&self.registering)
             .acquire_many_owned(weight)
             .await
@@ -329,9 +350,9 @@ impl Session {
 
     /// Registers a subscription before its query begins (LIVE-10).
     ///
-    /// A subscription that is replaced still gets the events that were committed before the new registration. Then
-    /// it ends, and the new query may begin. So there is no gap between the two, and no event of the first follows
-    /// one of the second (RELAY-03).
+    /// A replaced subscription still gets the events that were committed before the new registration. Then it
+    /// ends, and the returned receiver lets the new query begin. So there is no gap between the two, and no
+    /// event of the first follows one of the second (RELAY-03).
     fn register(
         &self,
         subscription: Subscription,
@@ -345,9 +366,10 @@ impl Session {
         let (in_force, ready) = oneshot::channel();
         let subscription = subscription.when_in_force(move || {
             drop(permit);
-            // An error is a query that does not wait, or a connection that has ended.
+            // Nobody listens if the query does not wait, or if the connection has ended.
             let _ = in_force.send(());
         });
+
         let (subscription, registration, ready) = match replaced {
             None => {
                 let subscription = Arc::new(subscription);
@@ -363,6 +385,7 @@ impl Session {
                 (subscription, registration, Some(ready))
             }
         };
+
         let open = OpenSubscription {
             subscription,
             memory: self.charge(bytes),
@@ -375,6 +398,7 @@ impl Session {
 
     async fn count(&self, id: &str, mut filters: Vec<Filter>) -> Result<(), Reason> {
         let admitted = self.admit(&mut filters).await?;
+
         {
             let mut state = self.lock();
             let waiting = state
@@ -386,6 +410,7 @@ impl Session {
                 let detail = format!("too many COUNT requests: {waiting} are already pending");
                 return Err(Reason::rate_limited(detail));
             }
+
             state.reads.push_back(PendingRead::Count(Count {
                 id: id.into(),
                 _memory: self.charge(filters::bytes(&filters)),
@@ -398,6 +423,7 @@ impl Session {
                 admitted,
             }));
         }
+
         self.relay.node.counters.counts.increment();
         self.work.notify_one();
         Ok(())
@@ -437,6 +463,7 @@ impl Session {
                 };
             }
         };
+
         let node = &self.relay.node;
         let authenticated = authenticate(
             &event,
@@ -478,7 +505,7 @@ impl Session {
     /// Counts a refusal. If it asks for a key, the challenge comes first.
     fn note_refusal(&self, reason: &Reason) {
         self.relay.node.counters.messages_refused.increment();
-        self.client.ask_before(reason, &self.outbound);
+        self.client.challenge_if_required(reason, &self.outbound);
     }
 
     fn refuse_event(&self, id: EventId, reason: &Reason) {

@@ -30,11 +30,11 @@ use crate::net::{
     yield_budget::YieldBudget,
 };
 
-/// The work of a message or a write beside that for its bytes. So a turn has at most 32 of them.
+/// The fixed cost of a message or a write, so that one yield budget covers at most 32 of them.
 const STEP_WORK: usize = 2 << 10;
 
-/// The bytes that are copied to a socket with the work of one that is parsed or deflated.
-const COPIES: usize = 8;
+/// Copying this many bytes to a socket costs as much as parsing or deflating one.
+const COPY_DISCOUNT: usize = 8;
 
 /// The bytes that are gathered for one write. A larger frame is written alone.
 const WRITE_CHUNK: usize = 64 << 10;
@@ -64,7 +64,7 @@ pub(crate) struct Settings {
     pub(crate) account: Arc<Account>,
 }
 
-/// Splits an upgraded connection into its two directions. `already` was read together with the upgrade request.
+/// Splits an upgraded connection into its two directions. `already` was read with the upgrade request.
 pub(crate) fn split(stream: Socket, already: Bytes, settings: Settings) -> (WebSocketSource, WebSocketSink) {
     let (read, write) = socket::split(stream);
     let source = WebSocketSource {
@@ -74,11 +74,12 @@ pub(crate) fn split(stream: Socket, already: Bytes, settings: Settings) -> (WebS
             settings.message_max,
             settings.deflate.as_ref().map(Deflating::pool).cloned(),
         ),
-        time: settings.message,
+        message_timeout: settings.message,
         begun: None,
         memory: Charge::new(&settings.account),
         budget: YieldBudget::default(),
     };
+
     let sink = WebSocketSink {
         stream: write,
         out: Vec::new(),
@@ -97,7 +98,7 @@ pub(crate) struct WebSocketSource {
     input: BytesMut,
     decoder: Decoder,
     /// The time in which a message must be complete.
-    time: Duration,
+    message_timeout: Duration,
     /// The time at which the relay began to wait for the rest of a message.
     begun: Option<Instant>,
     /// The memory of the message that is incomplete, or that was returned last.
@@ -112,10 +113,11 @@ impl Source for WebSocketSource {
             if !self.input.is_empty()
                 && let Some(incoming) = self.decoder.decode(&mut self.input)?
             {
-                self.returns(&incoming);
+                self.charge_message(&incoming);
                 return Ok(incoming);
             }
-            // An idle connection has no read buffer. The beginning of a header or of a control frame gets a small one.
+
+            // The buffer shrinks to the bytes that are left, so that an idle connection has none.
             self.input = BytesMut::from(&self.input[..]);
             self.memory.set(self.decoder.memory());
             self.read().await?;
@@ -135,7 +137,7 @@ impl Source for WebSocketSource {
 }
 
 impl WebSocketSource {
-    /// Waits for data, and appends it to the input. If a message is incomplete, its time runs.
+    /// Waits for data, and appends it to the input. Only an incomplete message can time out.
     async fn read(&mut self) -> Result<(), SourceError> {
         let is_idle = self.input.is_empty() && self.decoder.is_idle();
         let read = self.stream.read(&mut self.input);
@@ -144,20 +146,21 @@ impl WebSocketSource {
             read.await
         } else {
             let begun = *self.begun.get_or_insert_with(Instant::now);
-            timeout_at(begun + self.time, read)
+            timeout_at(begun + self.message_timeout, read)
                 .await
                 .map_err(|_| SourceError::Violation {
                     code: 1008,
                     reason: "timed out waiting for the rest of a message",
                 })?
         };
+
         let read = result.ok().filter(|read| *read > 0).ok_or(SourceError::Gone)?;
         self.budget.spend(read);
         Ok(())
     }
 
-    /// Charges the memory of a message while the session handles it, and ends its time. The handling counts for the turn.
-    fn returns(&mut self, incoming: &Incoming) {
+    /// Charges a complete message to the memory account and the yield budget, and stops its timeout.
+    fn charge_message(&mut self, incoming: &Incoming) {
         self.budget.spend(STEP_WORK);
         if let Incoming::Text(text) = incoming {
             self.budget.spend(text.len());
@@ -186,6 +189,7 @@ impl Sink for WebSocketSink {
     async fn send(&mut self, frames: &mut Vec<Frame>, is_private: bool) -> io::Result<()> {
         let bytes: usize = frames.iter().map(|frame| frame.len() + HEADER_MAX).sum();
         self.out.reserve(bytes.min(WRITE_CHUNK));
+
         for frame in frames.drain(..) {
             self.budget.yield_if_spent().await;
             // Growing the buffer would copy it.
@@ -195,6 +199,7 @@ impl Sink for WebSocketSink {
             self.encode(&frame, is_private);
         }
         self.flush().await?;
+
         // An idle connection has no write buffer.
         self.out = Vec::new();
         Ok(())
@@ -214,14 +219,16 @@ impl WebSocketSink {
         self.out.extend_from_slice(payload);
     }
 
-    /// Appends a frame to the write buffer. This is the only copy of a shared event body on its way to a socket.
+    /// Appends a frame to the write buffer. A shared event body is copied only here on its way to a socket.
     fn encode(&mut self, frame: &Frame, is_private: bool) {
         match frame {
             Frame::Ping(payload) => return self.control(Opcode::Ping, payload),
             Frame::Pong(payload) => return self.control(Opcode::Pong, payload),
             Frame::Event { .. } | Frame::Text(_) => {}
         }
-        let (out, len) = (&mut self.out, frame.len());
+
+        let out = &mut self.out;
+        let len = frame.len();
         let append = |deflated: &[u8]| {
             write_header(out, Opcode::Text, true, deflated.len());
             out.extend_from_slice(deflated);
@@ -229,11 +236,15 @@ impl WebSocketSink {
         let sent = self.deflate.as_mut().map_or(Sent::Nothing, |deflate| {
             deflate.deflate(frame, is_private, append)
         });
-        self.budget
-            .spend(if sent == Sent::Own { len } else { len / COPIES });
+        self.budget.spend(if sent == Sent::Own {
+            len
+        } else {
+            len / COPY_DISCOUNT
+        });
         if sent != Sent::Nothing {
             return;
         }
+
         write_header(out, Opcode::Text, false, len);
         for part in frame.parts() {
             out.extend_from_slice(part);
@@ -242,6 +253,7 @@ impl WebSocketSink {
 
     async fn flush(&mut self) -> io::Result<()> {
         self.budget.spend(STEP_WORK);
+
         let mut timer = StallTimer::new(self.stall);
         while self.sent < self.out.len() {
             match self.stream.try_write(&self.out[self.sent..]) {
@@ -257,13 +269,14 @@ impl WebSocketSink {
         if self.stream.buffer_max() > 0 {
             self.wait(&timer).await?;
         }
+
         self.out.clear();
         self.sent = 0;
         self.memory.set(0);
         Ok(())
     }
 
-    /// Waits until the peer has made space, or has been too slow.
+    /// Waits until the socket takes more data, or the peer has been too slow.
     async fn wait(&mut self, timer: &StallTimer) -> io::Result<()> {
         self.memory.set(self.out.capacity() + self.stream.buffer_max());
         let waited = timeout_at(timer.deadline(), self.stream.writable()).await;

@@ -23,12 +23,12 @@ struct State {
     /// The number of the event that is answered next.
     next: u64,
     waiting: BTreeMap<u64, (Answer, Charge)>,
-    /// The events that wait for their turn to be answered.
+    /// The tasks in [`Answers::reach`], by the number of their event.
     waiters: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl Answers {
-    /// Sends the answer to an event as soon as all earlier events are answered. Returns how many answers were sent now.
+    /// Sends an answer once all earlier events have theirs. Returns how many answers this call has sent.
     pub(super) fn add(&self, number: u64, answer: Answer, outbound: &Outbound) -> usize {
         let mut state = self.0.lock();
         if number != state.next {
@@ -37,7 +37,9 @@ impl Answers {
             state.waiting.insert(number, (answer, memory));
             return 0;
         }
-        let (mut next, mut sent) = (Some(answer), 0);
+
+        let mut next = Some(answer);
+        let mut sent = 0;
         while let Some(answer) = next {
             match answer.announced {
                 Some(id) => outbound.answer(id, answer.frame),
@@ -48,6 +50,7 @@ impl Answers {
             let number = state.next;
             next = state.waiting.remove(&number).map(|(answer, _)| answer);
         }
+
         let number = state.next;
         drop(state.waiters.remove(&number));
         sent
@@ -63,7 +66,8 @@ impl Answers {
             }
             state.waiters.insert(number, sender);
         }
-        // The sender is dropped at its turn.
+
+        // `add` wakes this task by dropping the sender.
         let _ = receiver.await;
     }
 }

@@ -1,7 +1,7 @@
 //! The events that handlers want, on their way into write turns (RELAY-51).
 //!
-//! Events that wait for the same handler share a turn. A connection's later events wait behind them, whatever they are, so that
-//! its events take effect in order.
+//! Events that wait for the same handler share a write turn. A connection's later events queue behind them
+//! even if no handler wants them, so that its events take effect in order.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -54,12 +54,10 @@ async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<Waiting>) 
             waiting.push_back(first);
         }
         waiting.extend(std::iter::from_fn(|| receiver.try_recv().ok()));
+
         let handler = waiting[0].handler;
-        let batch = take(
-            &mut waiting,
-            handler,
-            handler.map_or(PLAIN_BATCH, |handler| handlers.batch(handler)),
-        );
+        let most = handler.map_or(PLAIN_BATCH, |handler| handlers.batch(handler));
+        let batch = take_batch(&mut waiting, handler, most);
         match handler {
             Some(handler) => handle(&handlers, handler, batch).await,
             None => insert(Arc::clone(&handlers.node), batch, None).await,
@@ -67,9 +65,11 @@ async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<Waiting>) 
     }
 }
 
-/// Takes the first events for a handler, except those that follow another handler's event of the same connection.
-fn take(waiting: &mut VecDeque<Waiting>, handler: Option<usize>, most: usize) -> Vec<Accepted> {
-    let (mut batch, mut passed, mut blocked) = (Vec::new(), Vec::new(), HashSet::new());
+/// Takes the next batch for one handler. Once an event is skipped, so are its connection's later events.
+fn take_batch(waiting: &mut VecDeque<Waiting>, handler: Option<usize>, most: usize) -> Vec<Accepted> {
+    let mut batch = Vec::new();
+    let mut skipped = Vec::new();
+    let mut blocked = HashSet::new();
     while batch.len() < most {
         let Some(next) = waiting.pop_front() else { break };
         let connection = Arc::as_ptr(next.accepted.incoming.publisher());
@@ -77,10 +77,14 @@ fn take(waiting: &mut VecDeque<Waiting>, handler: Option<usize>, most: usize) ->
             batch.push(next.accepted);
         } else {
             blocked.insert(connection);
-            passed.push(next);
+            skipped.push(next);
         }
     }
-    passed.into_iter().rev().for_each(|next| waiting.push_front(next));
+
+    skipped
+        .into_iter()
+        .rev()
+        .for_each(|next| waiting.push_front(next));
     batch
 }
 

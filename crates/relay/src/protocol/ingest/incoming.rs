@@ -1,4 +1,4 @@
-//! Events: the events that a client sent, each with exactly one answer, even when the code that held it failed.
+//! An incoming event, which gets exactly one answer even if the code that holds it fails.
 
 use std::sync::{
     Arc,
@@ -31,11 +31,12 @@ pub(crate) struct Publisher {
     next_number: AtomicU64,
     /// The connection's share of the queue.
     queue_share: Share,
-    /// The order in which events that waited are given to the store.
-    insertions: Order,
+    /// The delayed events that have not been submitted yet.
+    delayed: Order,
     answers: Answers,
-    /// The events that were given to the store, and to the handler queue, and are not answered yet.
+    /// The number of unanswered events that went directly to the store.
     in_store: AtomicU32,
+    /// The number of unanswered events that went to the handler queue.
     in_handler_queue: AtomicU32,
 }
 
@@ -48,28 +49,29 @@ impl Publisher {
             pending_max,
             next_number: AtomicU64::new(0),
             queue_share: Share::default(),
-            insertions: Order::default(),
+            delayed: Order::default(),
             answers: Answers::default(),
             in_store: AtomicU32::new(0),
             in_handler_queue: AtomicU32::new(0),
         }
     }
 
-    /// Makes an event of an event as it was sent. Waits while too many events of the connection are not answered.
+    /// Numbers an event that the client has sent. Waits while too many of its events have no answer.
     pub(crate) async fn receive(self: &Arc<Self>, raw: &[u8]) -> IncomingEvent {
         let permit = self.pending.acquire().await;
         permit.expect("the semaphore is never closed").forget();
+
         IncomingEvent {
-            // A copy of its own: a slice would keep the whole read buffer.
+            // The text is copied, because a slice would keep the whole read buffer alive.
             raw: self.outbound.account().copy(raw),
             publisher: Arc::clone(self),
             number: self.next_number.fetch_add(1, Ordering::Relaxed),
             answered: false,
-            inserts: None,
+            submitted_id: None,
             is_in_handler_queue: false,
-            waits: false,
+            is_delayed: false,
             intake_permit: None,
-            accepted: None,
+            prechecked: None,
         }
     }
 
@@ -91,14 +93,14 @@ impl Publisher {
 
     /// Returns when every event is answered.
     pub(crate) async fn all_answered(&self) {
-        // An error is a closed semaphore, and it is never closed.
+        // This cannot fail, because the semaphore is never closed.
         let _ = self.pending.acquire_many(self.pending_max).await;
     }
 }
 
-/// An event that a client sent and that is not answered yet. The answers are sent in the order of the events.
+/// An event that a client has sent and that has no answer yet.
 ///
-/// An event that is dropped without an answer is refused then, with an error: the fault is the relay's.
+/// Dropping it without an answer sends `error:`, because the fault is then the relay's.
 pub(crate) struct IncomingEvent {
     raw: Bytes,
     publisher: Arc<Publisher>,
@@ -106,14 +108,14 @@ pub(crate) struct IncomingEvent {
     number: u64,
     answered: bool,
     /// The id of the event once it is given to the store.
-    inserts: Option<EventId>,
+    submitted_id: Option<EventId>,
     is_in_handler_queue: bool,
     /// Set when later events wait until this one is given to the store.
-    waits: bool,
+    is_delayed: bool,
     /// The event's share of the intake.
     pub(super) intake_permit: Option<OwnedSemaphorePermit>,
-    /// The event, if all policies before the signature check have accepted it in an earlier turn.
-    pub(super) accepted: Option<Arc<Event>>,
+    /// The parsed event, if it returns to the queue after a lookup before the signature check.
+    pub(super) prechecked: Option<Arc<Event>>,
 }
 
 impl IncomingEvent {
@@ -135,29 +137,29 @@ impl IncomingEvent {
         }
     }
 
-    /// `true` if the event waits in order, or if an earlier one does.
-    pub(super) fn keeps_order(&self) -> bool {
-        self.waits || self.publisher.insertions.is_behind(self.number)
+    /// Returns `true` if this event or an earlier one of its connection is delayed.
+    pub(super) fn must_wait(&self) -> bool {
+        self.is_delayed || self.publisher.delayed.is_behind(self.number)
     }
 
     /// Makes later events of the connection wait for this one.
-    pub(super) fn wait_in_order(&mut self) {
-        if !self.waits {
-            self.waits = true;
-            self.publisher.insertions.enter(self.number);
+    pub(super) fn delay(&mut self) {
+        if !self.is_delayed {
+            self.is_delayed = true;
+            self.publisher.delayed.enter(self.number);
         }
     }
 
     /// Notes that the event is on its way to the store. From here on, the connection's own subscriptions
     /// hold the event back until its `OK` is sent.
     pub(super) fn mark_submitted(&mut self, id: EventId, is_in_handler_queue: bool) {
-        self.inserts = Some(id);
+        self.submitted_id = Some(id);
         self.is_in_handler_queue = is_in_handler_queue;
-        self.count().fetch_add(1, Ordering::SeqCst);
+        self.unanswered_count().fetch_add(1, Ordering::SeqCst);
         self.publisher.outbound.announce(id);
     }
 
-    fn count(&self) -> &AtomicU32 {
+    fn unanswered_count(&self) -> &AtomicU32 {
         if self.is_in_handler_queue {
             &self.publisher.in_handler_queue
         } else {
@@ -166,8 +168,8 @@ impl IncomingEvent {
     }
 
     /// Returns when earlier events that waited have been given to the store, or refused.
-    pub(super) async fn earlier_inserted(&self) {
-        self.publisher.insertions.reach(self.number).await;
+    pub(super) async fn earlier_submitted(&self) {
+        self.publisher.delayed.reach(self.number).await;
     }
 
     /// Returns when all earlier events are answered, and so have had their effects.
@@ -175,16 +177,17 @@ impl IncomingEvent {
         self.publisher.answers.reach(self.number).await;
     }
 
-    /// A function that lets later events be given to the store.
-    pub(super) fn passing(&self) -> impl FnOnce() + use<> {
-        let (publisher, number) = (Arc::clone(&self.publisher), self.number);
-        move || publisher.insertions.pass(number)
+    /// Returns a function that releases the later events. It is called after this event has moved away.
+    pub(super) fn releaser(&self) -> impl FnOnce() + use<> {
+        let publisher = Arc::clone(&self.publisher);
+        let number = self.number;
+        move || publisher.delayed.pass(number)
     }
 
     /// Answers with `OK`.
     pub(super) fn answer(mut self, id: EventId, accepted: bool, reason: &Reason) {
         let Publisher { client, outbound, .. } = &*self.publisher;
-        client.ask_before(reason, outbound);
+        client.challenge_if_required(reason, outbound);
         self.send(&RelayMessage::Ok {
             id,
             accepted,
@@ -198,7 +201,7 @@ impl IncomingEvent {
     }
 
     fn refuse(&mut self, reason: &Reason) {
-        match self.inserts.or_else(|| event::peek_id(&self.raw)) {
+        match self.submitted_id.or_else(|| event::peek_id(&self.raw)) {
             Some(id) => self.send(&RelayMessage::Ok {
                 id,
                 accepted: false,
@@ -210,12 +213,13 @@ impl IncomingEvent {
 
     fn send(&mut self, message: &RelayMessage<'_>) {
         self.answered = true;
-        if self.inserts.is_some() {
-            self.count().fetch_sub(1, Ordering::SeqCst);
+        if self.submitted_id.is_some() {
+            self.unanswered_count().fetch_sub(1, Ordering::SeqCst);
         }
+
         let answer = Answer {
             frame: reply::frame(message),
-            announced: self.inserts,
+            announced: self.submitted_id,
         };
         let publisher = &self.publisher;
         let sent = publisher.answers.add(self.number, answer, &publisher.outbound);
@@ -228,8 +232,8 @@ impl Drop for IncomingEvent {
         if !self.answered {
             self.refuse(&Reason::error("the relay could not process this event"));
         }
-        if self.waits {
-            self.publisher.insertions.pass(self.number);
+        if self.is_delayed {
+            self.publisher.delayed.pass(self.number);
         }
     }
 }

@@ -1,17 +1,16 @@
-//! The order of one connection's events while some of them wait for a policy.
+//! Makes numbered items pass one point in order: all chunks, or the delayed events of one connection.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// The events of one connection that have not reached a step yet, by number. It is empty, and costs next to
-/// nothing, unless a policy looks something up.
+/// The items that have entered and not passed, by number, each with the means to wake its task.
 #[derive(Default)]
 pub(super) struct Order(Mutex<BTreeMap<u64, Option<oneshot::Sender<()>>>>);
 
 impl Order {
-    /// `true` while an earlier event has not passed.
+    /// Returns `true` while an earlier item has not passed.
     pub(super) fn is_behind(&self, number: u64) -> bool {
         self.0
             .lock()
@@ -19,12 +18,12 @@ impl Order {
             .is_some_and(|(first, _)| *first < number)
     }
 
-    /// Makes later events wait until this one [passes](Self::pass).
+    /// Makes later items wait until this one [passes](Self::pass).
     pub(super) fn enter(&self, number: u64) {
         self.0.lock().insert(number, None);
     }
 
-    /// Returns when all earlier events have passed. The event must have entered.
+    /// Returns when all earlier items have passed. This item must have entered.
     pub(super) async fn reach(&self, number: u64) {
         let first = {
             let mut waiting = self.0.lock();
@@ -38,18 +37,19 @@ impl Order {
             waiting.insert(number, Some(sender));
             receiver
         };
-        // The sender stays until it is used.
+
+        // `pass` wakes this task when its item has become the first.
         let _ = first.await;
     }
 
-    /// Lets the next event go on.
+    /// Removes an item, and wakes the first of the rest. Passing twice is harmless.
     pub(super) fn pass(&self, number: u64) {
         let mut waiting = self.0.lock();
         waiting.remove(&number);
         if let Some(mut first) = waiting.first_entry()
             && let Some(sender) = first.get_mut().take()
         {
-            // An error is an event whose task has ended.
+            // Sending fails only if the waiting task has ended.
             let _ = sender.send(());
         }
     }

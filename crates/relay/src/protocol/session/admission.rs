@@ -14,7 +14,7 @@ use crate::{
 
 const BANNED: &str = "a key of this connection was banned; send the request again";
 
-/// Filters that a client may read, unless its rights were revoked since.
+/// Proof that a request was admitted. It holds until the session counts another revocation.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Admitted {
     revocations: u32,
@@ -32,7 +32,7 @@ impl State {
 }
 
 impl Session {
-    /// Checks the filters of a request, and leaves out what this client may not read. The error is the reason for a refusal.
+    /// Checks the filters of a request, and leaves out what this client may not read.
     pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, Reason> {
         let admitted = self.admit_filters(filters, false).await?;
 
@@ -43,10 +43,11 @@ impl Session {
         Ok(admitted)
     }
 
-    /// The same for a `REQ`, with which any client may wait for the messages of a signer or a wallet (RELAY-175).
+    /// Admits a `REQ`. Any client may use one to wait for the messages of a signer or a wallet (RELAY-175).
     pub(super) async fn admit_req(&self, filters: &mut Vec<Filter>) -> Result<Admitted, Reason> {
         let mut admitted = self.admit_filters(filters, true).await?;
-        // A read policy may have replaced the filters.
+
+        // A read policy may have replaced the filters with ones that need the right to read after all.
         if admitted.is_for_signer && !self.relay.node.settings().is_signer_request(filters) {
             self.confirm(admitted)?;
             admitted = Admitted {
@@ -60,6 +61,7 @@ impl Session {
 
     async fn admit_filters(&self, filters: &mut Vec<Filter>, is_req: bool) -> Result<Admitted, Reason> {
         filters::check(filters, &self.relay.limits)?;
+        // A change of the settings must end older requests before this one notes the count of revocations.
         self.review();
 
         let settings = self.relay.node.snapshot();
@@ -83,6 +85,7 @@ impl Session {
                 is_for_signer,
             }
         };
+
         for policy in &self.relay.read_policies {
             let request = ReadRequest {
                 client: &self.client,
@@ -108,6 +111,8 @@ impl Session {
             *filter = settings.fixed.indexes.apply(take(filter));
             access.restrict(filter);
         }
+
+        // A request that can find nothing is refused, so that the client learns that it needs another key.
         let whom = if !filters.is_empty() && filters.iter().all(Filter::needs_key) {
             "their author and recipients"
         } else if self.is_shut_out(filters).await? {
@@ -134,6 +139,7 @@ impl Session {
         if self.lock().revocations_of(admitted.is_for_signer) == admitted.revocations {
             return Ok(());
         }
+
         let allowed = self.relay.node.settings().may_read(&self.client.keys(), &[]);
         Err(allowed.err().unwrap_or_else(|| Reason::restricted(BANNED)))
     }
@@ -149,12 +155,15 @@ impl Session {
             Err(reason) => reason,
         };
         state.revocations += 1;
+
+        // Subscriptions for signers need no right to read, so they outlast its loss, but not a ban.
         let spares_signers =
             settings.serves_signers() && !state.readers.iter().any(|key| settings.is_banned(key));
         if !spares_signers {
             state.signer_revocations += 1;
             take(&mut state.readers);
         }
+
         let open: Vec<_> = state
             .open
             .extract_if(|_, open| !(spares_signers && open.is_for_signer))
@@ -164,6 +173,7 @@ impl Session {
             state.drop_query(&open.subscription);
         }
         drop(state);
+
         for (id, open) in open {
             self.ended(&open);
             if open.is_to_changes {

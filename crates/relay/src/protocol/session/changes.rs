@@ -73,12 +73,15 @@ impl Session {
         let (filter, start) = parse(query)?;
         let mut filters = vec![filter];
         let admitted = self.admit(&mut filters).await?;
+
         let filters: Filters = filters.into();
         let matcher = Matcher::new(Arc::clone(&filters), self.relay.node.store.has_search());
         let (waiting, unflushed) = watch::channel(0);
         let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(waiting);
         let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
-        let (tail, memory) = (tail.only(&filters), self.charge(0));
+        let tail = tail.only(&filters);
+        let memory = self.charge(0);
+
         let read = |subscription, ready| {
             let store = Arc::clone(&self.relay.node.store);
             tokio::spawn(release_flushed(store, Arc::downgrade(&subscription), unflushed));
@@ -91,6 +94,7 @@ impl Session {
                 memory,
             }))
         };
+
         let bytes = filters::bytes(&filters);
         let settings = self.relay.node.snapshot();
         let group = self.group(&settings);
@@ -108,6 +112,7 @@ impl Session {
             .next_page(&*self.relay.node.store, &self.visibility())
             .await;
         permit.complete();
+
         match page {
             Ok(page) => {
                 if !subscription.stored(page.events) {
@@ -213,7 +218,8 @@ impl ChangesRead {
     }
 }
 
-/// Reads the object of a CHANGES: the conditions of a filter, with an offset as `since`, and `epoch` and `live`.
+/// Reads the object of a CHANGES: the conditions of a filter, with an offset as `since`, and `epoch` and
+/// `live`.
 fn parse(query: &[u8]) -> Result<(Filter, Start), Reason> {
     let mut fields: Map<String, Value> = serde_json::from_slice(query).map_err(Reason::invalid)?;
     let since = fields.remove("since").unwrap_or_else(|| 0.into());

@@ -9,20 +9,24 @@ use crate::{
     reason::Reason,
 };
 
-/// Checks the filters of a REQ or COUNT. The error is the text of its CLOSED.
+/// Checks the filters of a REQ or COUNT.
 pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), Reason> {
-    let (max, sent) = (limits.filters, filters.len());
+    let max = limits.filters;
+    let sent = filters.len();
     if sent > max {
         return Err(Reason::invalid(format!(
             "too many filters: {sent}, the limit is {max}"
         )));
     }
-    let (max, sent) = (limits.filter_values, filters.iter().map(values).sum::<usize>());
+
+    let max = limits.filter_values;
+    let sent: usize = filters.iter().map(values).sum();
     if sent > max {
         return Err(Reason::invalid(format!(
             "too many filter values: {sent}, the limit is {max}"
         )));
     }
+
     for search in filters.iter().filter_map(|filter| filter.search.as_deref()) {
         Expression::parse(search).map_err(Reason::invalid)?;
     }
@@ -36,7 +40,8 @@ pub(super) fn clamp(filters: &mut [Filter], default: u64, max: u64) {
     }
 }
 
-/// Gives the greatest limit to filters that ask for the state of rooms without one. Flotilla asks so for all rooms at once.
+/// Gives the greatest limit to filters that ask for the state of rooms without one, because the client
+/// Flotilla asks in this way for all rooms at once.
 pub(super) fn widen_for_rooms(filters: &mut [Filter], max: u64) {
     let is_state = |kind: &u16| ROOM_CONTROL.contains(kind) || ROOM_LISTS.contains(kind);
     for filter in filters {
@@ -63,6 +68,7 @@ pub(super) fn bytes(filters: &[Filter]) -> usize {
         .filter_map(|filter| filter.search.as_deref())
         .map(str::len)
         .sum();
+
     size_of_val(filters) + filters.iter().map(values).sum::<usize>() * VALUE_BYTES + texts + searches
 }
 

@@ -1,4 +1,4 @@
-//! Queries, counts and reconciliations: a session reads one page at a time from the store, so that connections take turns.
+//! Reads the store for queries, counts and reconciliations, a page at a time so that connections take turns.
 
 use std::{
     convert::Infallible,
@@ -19,10 +19,10 @@ use crate::{
     settings::may_gain_by_auth,
 };
 
-/// The work of a page for the connection's own task, in bytes.
+/// The part of the connection's yield budget that one page uses.
 const PAGE_WORK: usize = YIELD_AFTER / 4;
 
-/// A question that waits for the store.
+/// A request that waits for the store.
 pub(super) enum PendingRead {
     /// A REQ, from its next page on.
     Query {
@@ -33,7 +33,7 @@ pub(super) enum PendingRead {
         /// Resolves when the subscription is in force, if the query has to wait for that.
         ready: Option<oneshot::Receiver<()>>,
         /// The time that it has taken at the store.
-        worked: Duration,
+        store_time: Duration,
     },
     /// A CHANGES, from its next page on.
     Changes(Box<ChangesRead>),
@@ -61,15 +61,15 @@ pub(super) struct Count {
 /// A part of a COUNT.
 pub(super) struct CountPart {
     query: Query,
-    /// The events of this part are taken off.
+    /// True if the count of this part is subtracted from the total.
     is_subtracted: bool,
 }
 
 impl CountPart {
     /// The parts that together count what the filters find.
     ///
-    /// An index can count kinds and times, but does not know who may see a private event. So these are taken off, and those that the
-    /// reader sees are added.
+    /// An index can count kinds and times, but does not know who may see a private event. So all private
+    /// events are subtracted, and those that the reader sees are added again.
     pub(super) fn of(filters: Vec<Filter>, limits: PageLimits) -> Vec<Self> {
         let part = |is_subtracted, filters: Vec<Filter>| Self {
             query: Query::new(filters).with_limits(limits),
@@ -94,6 +94,7 @@ impl CountPart {
         if Progress::plain(&[all.clone()].into()).is_none() {
             return vec![part(false, filters)];
         }
+
         let Reader { private_kinds, keys } = &reader;
         let is_asked = |kind: &u16| all.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
         let private = all.clone().kinds(private_kinds.iter().copied().filter(is_asked));
@@ -117,14 +118,14 @@ impl CountPart {
 impl Session {
     /// Answers queries, counts and reconciliations, without end.
     ///
-    /// It reads one page at a time. So the queries of a connection take turns with each other, and with those of
-    /// other connections at the store's readers (RELAY-04). The next page is read when the socket has taken most of
-    /// the ones before it.
+    /// After each page, an unfinished read goes to the back of the queue. So a connection's queries take
+    /// turns with each other, and with those of other connections (RELAY-04).
     pub(crate) async fn answer_queries(&self) -> Infallible {
         let mut budget = YieldBudget::default();
         loop {
             budget.yield_if_spent().await;
             budget.spend(PAGE_WORK);
+
             let read = self.lock().reads.pop_front();
             match read {
                 None => self.work.notified().await,
@@ -132,9 +133,9 @@ impl Session {
                     subscription,
                     query,
                     ready,
-                    worked,
+                    store_time,
                 }) => tokio::select! {
-                    () = self.answer_page(&subscription, query, ready, worked) => {}
+                    () = self.answer_page(&subscription, query, ready, store_time) => {}
                     // A CLOSE ends the query at once.
                     () = self.cancelled(&subscription) => {}
                 },
@@ -169,41 +170,46 @@ impl Session {
         }
     }
 
-    /// Waits until a subscription may read its next page: it is in force, the client has read most of its earlier answers, and
-    /// the connection has a query permit. `None` if the connection is closing.
+    /// Waits until a subscription may read its next page: any that it replaces has ended, the client has read
+    /// most of its answers, and a query permit is free. Returns `None` if the connection is closing.
     pub(super) async fn begin_page(
         &self,
         subscription: &Subscription,
         ready: Option<oneshot::Receiver<()>>,
     ) -> Option<(Room<'_>, QueryPermit<'_>)> {
         if let Some(ready) = ready {
-            // An error is a dispatcher that has stopped. There are no live events then.
+            // This fails if the dispatcher has stopped, and then there are no live events to wait for.
             let _ = ready.await;
         }
         subscription.earlier_sent().await;
+
+        // The permit comes last, so that a slow client never holds one while the relay waits for it.
         let capacity = self.outbound.room().await?;
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
         self.relay.node.counters.pages.increment();
         Some((capacity, permit))
     }
 
+    /// Sends one page of stored events, and then either sends `EOSE` or queues the rest of the query.
     async fn answer_page(
         &self,
         subscription: &Arc<Subscription>,
         mut query: Selection,
         ready: Option<oneshot::Receiver<()>>,
-        mut worked: Duration,
+        mut store_time: Duration,
     ) {
         let Some((_capacity, permit)) = self.begin_page(subscription, ready).await else {
             return;
         };
+
         let began = Instant::now();
         let page = query.next_page(&*self.store()).await;
         permit.complete();
-        worked += began.elapsed();
+        store_time += began.elapsed();
         if page.is_err() || query.has_ended() {
-            self.relay.slow_queries.note(worked, query.filters());
+            self.relay.slow_queries.note(store_time, query.filters());
         }
+
         match page {
             Ok(events) => {
                 if !subscription.stored(events) {
@@ -216,7 +222,7 @@ impl Session {
                     subscription: Arc::clone(subscription),
                     query,
                     ready: None,
-                    worked,
+                    store_time,
                 });
             }
             Err(error) => self.query_failed(subscription, &error),
@@ -266,6 +272,7 @@ impl Session {
         let Some(part) = count.parts.pop() else { return };
         self.wait_for_capacity().await;
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
+
         let store = self.store();
         let counted = match &mut count.authors {
             None => store.count_page(part.query).await,
@@ -275,6 +282,7 @@ impl Session {
             }),
         };
         permit.complete();
+
         let (events, next) = match counted {
             Ok(counted) => counted,
             Err(error) => return self.failed(&count.id, &error),
@@ -282,11 +290,12 @@ impl Session {
         if let Err(reason) = self.confirm(count.admitted) {
             return self.refuse(&count.id, &reason);
         }
+
         let events = events.cast_signed();
         count.counted += if part.is_subtracted { -events } else { events };
         count.parts.extend(next.map(|query| CountPart { query, ..part }));
         if count.parts.is_empty() {
-            // Events that arrive between two parts could make it negative.
+            // Events that arrive between two parts could make the total negative.
             let counted = count.counted.max(0).cast_unsigned();
             self.send(&RelayMessage::Count(&count.id, counted, count.authors.as_ref()));
         } else {
@@ -303,10 +312,11 @@ impl Session {
     pub(super) fn note_failure(&self, error: &Error) {
         let counters = &self.relay.node.counters;
         counters.queries_failed.increment();
+
         let client = self.client.address();
         match error {
             Error::OverBudget { .. } => tracing::debug!(%client, %error, "a query exceeded its time budget"),
-            _ if counters.query_warning.is_due(std::time::Instant::now()) => {
+            _ if counters.query_warning.is_due(Instant::now()) => {
                 tracing::warn!(%client, %error, failed = counters.queries_failed.get(), "a query failed");
             }
             _ => tracing::debug!(%client, %error, "a query failed"),

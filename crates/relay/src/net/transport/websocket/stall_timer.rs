@@ -1,15 +1,15 @@
-//! The pace at which a peer must read while data waits for it.
+//! Detects a peer that reads too slowly while data waits for it.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The bytes that the system buffers for a connection, beyond those that are on their way. It takes more when half of them
-/// are sent.
+/// The bytes that the system buffers for a connection, beyond those that are on their way. It takes more when
+/// half of them are sent.
 pub(crate) const UNSENT_MAX: u32 = 64 << 10;
 
-/// The bytes that a peer must read within the stall timeout. Otherwise one byte now and then would keep the data of a
-/// connection in memory for ever.
+/// The bytes that a peer must read within the stall timeout. Otherwise one byte now and then would keep the
+/// data of a connection in memory for ever.
 const READ_MIN: usize = UNSENT_MAX as usize / 2;
 
 /// The reading of one peer since data began to wait for it.
@@ -29,11 +29,12 @@ impl StallTimer {
         }
     }
 
-    /// Notes that the peer has made space for some bytes.
+    /// Notes that the peer has read some bytes.
     pub(super) fn read(&mut self, bytes: usize, now: Instant) {
         self.read += bytes;
         if self.read >= READ_MIN {
-            (self.since, self.read) = (now, 0);
+            self.since = now;
+            self.read = 0;
         }
     }
 
