@@ -21,7 +21,7 @@ pub(crate) struct AfterCommit {
     /// A write of the transaction found the file damaged.
     pub(crate) found_damage: bool,
     /// A write was refused because it took reserved pages, whether or not its caller passes that on.
-    pub(crate) found_no_room: bool,
+    pub(crate) found_no_space: bool,
     /// The pages that the file may have, if that is limited now.
     pub(crate) page_limit: Option<u32>,
     /// The values that the transaction's writes share, by type.

@@ -66,7 +66,7 @@ impl Database {
     /// (see [`Synchronous`](crate::Synchronous)) and its [after-commit hooks](Savepoint::after_commit) have run.
     ///
     /// An error or a panic ([`Error::Panicked`]) of `work` undoes its own work only. If the commit fails, every write
-    /// in it gets the error. When [`Options::write_queue`] writes are waiting, this waits for room. After that,
+    /// in it gets the error. When [`Options::write_queue`] writes are waiting, this waits for capacity. After that,
     /// dropping the future does not undo the work; it only loses the answer (CX-10).
     pub async fn write<T, E, F>(&self, work: F) -> Result<T, E>
     where

@@ -28,7 +28,7 @@ pub enum Error {
         cause: Arc<io::Error>,
     },
     /// The disk is full, or the file has the size that [`Options::max_pages`](crate::Options::max_pages) allows.
-    /// Nothing was written. Reads still work, and writes work again when there is room.
+    /// Nothing was written. Reads still work, and writes work again when there is space.
     #[error("the disk or the database file is full")]
     DiskFull,
     /// Another process kept the file locked for longer than [`Options::busy_timeout`](crate::Options::busy_timeout).
@@ -301,7 +301,7 @@ impl Error {
         match cause.sqlite_error_code() {
             Some(ErrorCode::DiskFull) => Self::DiskFull,
             Some(ErrorCode::DatabaseBusy) => Self::Busy,
-            // This includes a log index without room, because the log may hold the commit by then.
+            // This includes a log index without space, because the log may hold the commit by then.
             _ => Self::Commit(Arc::new(cause)),
         }
     }
@@ -310,7 +310,7 @@ impl Error {
     pub(crate) fn is_full(&self) -> bool {
         match self {
             Self::DiskFull => true,
-            Self::Commit(cause) => is_no_room(cause),
+            Self::Commit(cause) => is_no_space(cause),
             _ => false,
         }
     }
@@ -338,7 +338,7 @@ impl Error {
 impl From<rusqlite::Error> for Error {
     fn from(cause: rusqlite::Error) -> Self {
         match cause.sqlite_error_code() {
-            _ if is_no_room(&cause) => Self::DiskFull,
+            _ if is_no_space(&cause) => Self::DiskFull,
             Some(ErrorCode::DatabaseBusy) => Self::Busy,
             _ => Self::Sqlite(Arc::new(cause)),
         }
@@ -353,9 +353,9 @@ pub(crate) fn extended_code(error: ffi::Error) -> i32 {
     number(error.extended_code)
 }
 
-/// Returns `true` if SQLite found no room, for pages or for the index of the write-ahead log. The index has error codes
+/// Returns `true` if SQLite found no space, for pages or for the index of the write-ahead log. The index has error codes
 /// of its own.
-fn is_no_room(cause: &rusqlite::Error) -> bool {
+fn is_no_space(cause: &rusqlite::Error) -> bool {
     cause.sqlite_error().is_some_and(|error| {
         error.code == ErrorCode::DiskFull
             || matches!(
@@ -441,7 +441,7 @@ mod tests {
         ));
         for code in [ffi::SQLITE_IOERR_SHMSIZE, ffi::SQLITE_IOERR_SHMOPEN] {
             assert!(matches!(Error::from(sqlite(code)), Error::DiskFull), "{code}");
-            // The log may hold the commit whose index found no room.
+            // The log may hold the commit whose index found no space.
             let commit = Error::of_commit(sqlite(code));
             assert!(commit.is_full() && commit.outcome() == Outcome::Unknown, "{code}");
         }

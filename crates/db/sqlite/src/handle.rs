@@ -13,8 +13,8 @@ use crate::{
     Error, Options, Schema, Synchronous,
     flusher::Flusher,
     open::{self, Opened, open_reader},
+    read_only::TemporaryCopy,
     readers::Reader,
-    reading::TemporaryCopy,
     requests::Request,
     shared::Shared,
     stats::Counters,
@@ -73,7 +73,7 @@ impl Handle {
         Ok(handle)
     }
 
-    /// Queues a request for the writer, when there is room.
+    /// Queues a request for the writer, when there is capacity.
     pub(crate) async fn submit(&self, request: Request) -> Result<(), Error> {
         self.check_process()?;
         self.shared.writes.push(request).await.map_err(|_| Error::Closed)

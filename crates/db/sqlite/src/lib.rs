@@ -58,7 +58,7 @@ mod database;
 mod deprecated;
 mod handle;
 mod held;
-mod reading;
+mod read_only;
 mod watermark;
 
 // Its threads.
@@ -124,9 +124,9 @@ pub mod internal {
         database::{is_writer_blocked, try_read, write_alone},
         files::{store_files, with_suffix},
         history::{SCHEMA as HISTORY, jump, note_path, store_id},
-        reading::{is_backup, open_for_reading, open_sparing_backup},
+        read_only::{is_backup, open_for_reading, open_sparing_backup},
         schema::{read_versions, script},
-        space::{Headroom, Priority, check_room},
+        space::{Headroom, Priority, check_free_space},
         system::{Disk, disk, lock_holders::others as other_processes},
         url::ensure_migrated,
         wakes::SCHEMA as WAKES,

@@ -32,9 +32,9 @@ pub struct Options {
     pub busy_timeout: Duration,
     /// The number of reader threads. Default: one per core, but at least 2.
     pub readers: usize,
-    /// The most writes that the queue holds. Further callers wait until there is room. Default 1,024.
+    /// The most writes that the queue holds. Further callers wait until there is capacity. Default 1,024.
     pub write_queue: usize,
-    /// The most reads that the queue holds. Further callers wait until there is room. Default 1,024.
+    /// The most reads that the queue holds. Further callers wait until there is capacity. Default 1,024.
     pub read_queue: usize,
     /// The most writes in one group commit. Default 256.
     pub max_batch: usize,

@@ -27,7 +27,7 @@ pub(crate) enum HeldCall {
     Rollback(oneshot::Sender<Result<(), Error>>),
 }
 
-/// The queue of calls from a held transaction to the writer. It has room for one.
+/// The queue of calls from a held transaction to the writer. It holds one call.
 pub(crate) struct HeldCalls {
     pub(crate) queue: WorkQueue<HeldCall>,
     end: Mutex<Option<Error>>,

@@ -30,8 +30,8 @@ impl<'c> Savepoint<'c> {
         self.conn
     }
 
-    pub(crate) fn note_no_room(&mut self) {
-        self.after.found_no_room = true;
+    pub(crate) fn note_no_space(&mut self) {
+        self.after.found_no_space = true;
     }
 
     pub(crate) fn page_limit(&self) -> Option<u32> {

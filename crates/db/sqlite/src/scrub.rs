@@ -69,16 +69,16 @@ impl<'f> Pages<'f> {
     }
 
     fn scrub_chain(&mut self, mut next: usize, mut bytes: usize) -> io::Result<()> {
-        let room = self.size - 4;
+        let capacity = self.size - 4;
         let mut page = vec![0; self.size];
-        while !bytes.is_multiple_of(room) && self.is(next, IN_CHAIN)? {
+        while !bytes.is_multiple_of(capacity) && self.is(next, IN_CHAIN)? {
             read_at(self.file, self.start(next), &mut page)?;
-            if bytes < room {
+            if bytes < capacity {
                 let tail = (number(&page[..4]) == 0).then_some(4 + bytes..self.size);
                 return self.clear(next, &page, tail);
             }
             next = number(&page[..4]);
-            bytes -= room;
+            bytes -= capacity;
         }
         Ok(())
     }

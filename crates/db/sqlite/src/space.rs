@@ -1,6 +1,6 @@
 //! Free space on the disk (DB-05).
 //!
-//! Deleting needs room too, because the log grows with every commit. So the database file stops growing before the disk is
+//! Deleting needs space too, because the log grows with every commit. So the database file stops growing before the disk is
 //! full: SQLite then refuses statements that need new pages, and accepts those that reuse free ones.
 //!
 //! Bulk data stops a little earlier still, so that the writes which free space, or which record a decision, always fit (DB-20).
@@ -131,7 +131,7 @@ impl Headroom {
         };
         let (used, _) = pages(savepoint.connection())?;
         if used > before && limit.saturating_sub(used) < priority.reserved(limit) {
-            savepoint.note_no_room();
+            savepoint.note_no_space();
             return Err(Error::DiskFull);
         }
         Ok(())
@@ -139,14 +139,14 @@ impl Headroom {
 }
 
 /// Fails with [`Error::DiskFull`] if the file has reached [`Options::max_pages`] as far as bulk data is concerned.
-pub async fn check_room(database: &Database) -> Result<(), Error> {
+pub async fn check_free_space(database: &Database) -> Result<(), Error> {
     let Some(limit) = database.shared().options.max_pages else {
         return Ok(());
     };
     let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(pages(snapshot.connection())?);
     let (used, all) = database.read(Duration::MAX, read).await?;
     let limit = limit.max(all);
-    // Refused writes leave some room, since each needs several pages.
+    // Refused writes leave some space, since each needs several pages.
     let needed = Priority::Bulk.reserved(limit) + Priority::Urgent.reserved(limit).min(32);
     if limit - used < needed {
         return Err(Error::DiskFull);

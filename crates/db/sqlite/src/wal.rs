@@ -11,7 +11,7 @@
 //! and a warning names the reader (DB-03).
 
 mod copier;
-mod others;
+mod other_writers;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -26,7 +26,7 @@ use crate::{
     options::PAGE_SIZE,
     shared::Shared,
     system::{self, lock_holders},
-    wal::{copier::Copier, others::OtherWriters},
+    wal::{copier::Copier, other_writers::OtherWriters},
 };
 
 /// The time that one attempt to restart the log waits for readers. Writes wait meanwhile.

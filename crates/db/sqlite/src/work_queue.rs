@@ -8,12 +8,12 @@ use std::{
 
 use tokio::sync::Semaphore;
 
-/// Callers wait for room asynchronously, threads block until there is an item. A closed queue accepts no more items,
+/// Callers wait for capacity asynchronously, threads block until there is an item. A closed queue accepts no more items,
 /// but threads still get those that it has.
 pub(crate) struct WorkQueue<T> {
     state: Mutex<State<T>>,
     ready: Condvar,
-    room: Semaphore,
+    free_slots: Semaphore,
 }
 
 struct State<T> {
@@ -45,13 +45,13 @@ impl<T> WorkQueue<T> {
         Self {
             state: Mutex::new(state),
             ready: Condvar::new(),
-            room: Semaphore::new(capacity),
+            free_slots: Semaphore::new(capacity),
         }
     }
 
-    /// Adds `item` as soon as there is room. If the future is dropped before that, nothing is added.
+    /// Adds `item` as soon as there is capacity. If the future is dropped before that, nothing is added.
     pub(crate) async fn push(&self, item: T) -> Result<(), Closed> {
-        let room = self.room.acquire().await.map_err(|_| Closed)?;
+        let slot = self.free_slots.acquire().await.map_err(|_| Closed)?;
         let wake = {
             let mut state = self.lock();
             if state.closed {
@@ -62,7 +62,7 @@ impl<T> WorkQueue<T> {
             state.asleep = state.asleep.saturating_sub(1);
             wake
         };
-        room.forget();
+        slot.forget();
         if wake {
             self.ready.notify_one();
         }
@@ -86,7 +86,7 @@ impl<T> WorkQueue<T> {
         match state.items.pop_front() {
             Some(item) => {
                 drop(state);
-                self.room.add_permits(1);
+                self.free_slots.add_permits(1);
                 Popped::Item(item)
             }
             None if state.closed => Popped::Closed,
@@ -100,7 +100,7 @@ impl<T> WorkQueue<T> {
         loop {
             if let Some(item) = state.items.pop_front() {
                 drop(state);
-                self.room.add_permits(1);
+                self.free_slots.add_permits(1);
                 return Some(item);
             }
             if state.closed || !waiting() {
@@ -128,14 +128,14 @@ impl<T> WorkQueue<T> {
             taken
         };
         if taken > 0 {
-            self.room.add_permits(taken);
+            self.free_slots.add_permits(taken);
         }
     }
 
-    /// Closes the queue. Callers that wait for room are refused, and threads that wait for an item are woken.
+    /// Closes the queue. Callers that wait for capacity are refused, and threads that wait for an item are woken.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
-        self.room.close();
+        self.free_slots.close();
         self.ready.notify_all();
     }
 

@@ -63,7 +63,7 @@ pub(crate) struct Writer {
     /// The last write found the disk full. Only a change of this is logged.
     disk_full: bool,
     /// SQLite's counter of changed rows when the disk was found full. Only a commit that changes rows shows that there
-    /// is room again.
+    /// is space again.
     changes_when_full: u64,
     /// Its drop ends the wait in [`Handle::close`](crate::handle::Handle::close).
     _ended: watch::Sender<()>,
@@ -202,7 +202,7 @@ impl Writer {
         }
         match result {
             Ok(()) => {
-                self.note_disk_full(after.found_no_room || done.iter().any(|write| write.found_disk_full()));
+                self.note_disk_full(after.found_no_space || done.iter().any(|write| write.found_disk_full()));
                 after.run(&self.shared.hub);
                 self.when_durable(move |flushed| {
                     for mut write in done {
@@ -356,7 +356,7 @@ impl Writer {
         committed
     }
 
-    /// Logs when the disk becomes full, and when a commit shows that there is room again.
+    /// Logs when the disk becomes full, and when a commit shows that there is space again.
     fn note_disk_full(&mut self, full: bool) {
         self.shared.is_failing.store(full, Relaxed);
         let changes = self.db.conn.total_changes();

@@ -1,4 +1,4 @@
-//! The log lines about a full disk: one when it fills, one when there is room again.
+//! The log lines about a full disk: one when it fills, one when there is space again.
 #![allow(
     missing_docs,
     clippy::unwrap_used,
@@ -33,7 +33,7 @@ async fn foundation_a_full_disk_is_logged_once_and_so_is_its_end() {
         for _ in 0..3 {
             let full = execute(&db, "INSERT INTO note (body) VALUES (zeroblob(1000000))").await;
             assert!(matches!(full, Err(Error::DiskFull)), "{full:?}");
-            // A commit that writes nothing does not show that there is room.
+            // A commit that writes nothing does not show that there is space.
             execute(&db, "DELETE FROM note WHERE n < 0").await.unwrap();
         }
         for _ in 0..3 {

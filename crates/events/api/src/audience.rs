@@ -1,7 +1,7 @@
 //! Audiences: the room to which an event belongs, as the store knows it (STORE-A01 to A06).
 //!
 //! The audience is part of an event's stored bytes. The indexes have such an event under an earlier time than any other, so each of them
-//! has two [halves](Half). A reader who sees no room walks exactly the rows that a store without rooms has, and the sums of ids cover
+//! has two [halves](Half). A reader who sees no room scans exactly the rows that a store without rooms has, and the sums of ids cover
 //! only those.
 
 mod answered;
@@ -156,7 +156,7 @@ impl Reach {
         }
     }
 
-    /// The halves to walk. `has_audiences` is asked only if it matters.
+    /// The halves to scan. `has_audiences` is asked only if it matters.
     pub fn halves<E>(&self, has_audiences: impl FnOnce() -> Result<bool, E>) -> Result<&'static [Half], E> {
         Ok(match (self.public, self.has(Half::Rooms)) {
             (true, true) if has_audiences()? => &[Half::Public, Half::Rooms],

@@ -9,7 +9,7 @@ use siphasher::sip::SipHasher13;
 use crate::{Address, Position, Targets, audience};
 
 /// An event's sort key as the index tables hold it. Larger comes first: `id_order` is the id's first 64 bits, inverted.
-/// A walk backwards through an index therefore gives the newest first and, at equal times, ids ascending (STORE-F08).
+/// A scan backwards through an index therefore gives the newest first and, at equal times, ids ascending (STORE-F08).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     /// `created_at`, or an earlier time for an event with an audience (STORE-A04).

@@ -1,4 +1,4 @@
-//! Reads that know the audiences of events (STORE-A04). `writing/assigning.rs` gives them.
+//! Reads that know the audiences of events (STORE-A04). `writing/audience_assignment.rs` gives them.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -19,7 +19,7 @@ use crate::{
     SqliteStore,
     queries::{
         Take,
-        sinks::{Count, Outlining},
+        sinks::{Count, OutlineSink},
     },
     store::error,
 };
@@ -156,11 +156,11 @@ impl Audiences for SqliteStore {
         detail: Detail,
     ) -> BoxFuture<'_, Result<Outline, Error>> {
         Box::pin(async move {
-            let sink = Outlining {
+            let sink = OutlineSink {
                 outline: Outline::new(&query.filters, detail),
                 most: query.limits.events.saturating_mul(Outline::PAGES),
             };
-            let (Outlining { mut outline, .. }, next, as_of) = self.run_within(query, reach, sink).await?;
+            let (OutlineSink { mut outline, .. }, next, as_of) = self.run_within(query, reach, sink).await?;
             (outline.next, outline.as_of) = (next, as_of);
             Ok(outline)
         })

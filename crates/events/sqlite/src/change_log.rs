@@ -27,9 +27,9 @@ impl ChangeLog for SqliteStore {
     ) -> BoxFuture<'_, Result<LogPage, Error>> {
         Box::pin(async move {
             let epoch = self.database.epoch().await.map_err(error)?;
-            let tag_cache = Arc::clone(&self.writer.tag_cache);
+            let memtable = Arc::clone(&self.writer.memtable);
             let page = self
-                .look(move |sql| log::page(sql, tag_cache.damage(), epoch, after, limits))
+                .look(move |sql| log::page(sql, memtable.damage(), epoch, after, limits))
                 .await?;
             if let LogPage::Changes { next, .. } = &page {
                 self.flushed(next.removals_after()).await?;

@@ -13,13 +13,13 @@ use crate::{
     tag_index::{
         Row,
         rows::TagRows,
-        slices::{SLICES, Slices, slice_of},
+        shards::{SHARDS, Shards, shard_of},
         unpacked,
     },
     view::newest_offset,
 };
 
-/// The slices of the tag index that one write flushes.
+/// The shards of the tag index that one write flushes.
 const FLUSHES: usize = 4;
 /// The rows that one read derives, or one write adds or deletes, about.
 const ROWS: usize = 8_000;
@@ -58,18 +58,18 @@ impl SqliteStore {
 
     pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
         let look = |snapshot: &mut Snapshot<'_>| {
-            Ok::<_, Error>((read(snapshot.connection())?, Slices::read(snapshot.connection())?))
+            Ok::<_, Error>((read(snapshot.connection())?, Shards::read(snapshot.connection())?))
         };
         let (mut most, mut tenths) = (0, None);
         loop {
-            let (states, slices) = self.database.read(Duration::MAX, look).await?;
+            let (states, shards) = self.database.read(Duration::MAX, look).await?;
             most = most.max(states.unbuilt());
             let done = (most - states.unbuilt()).saturating_mul(10).checked_div(most);
             if let Some(done) = done.filter(|done| tenths.replace(*done) != Some(*done)) {
                 tracing::info!(percent = done * 10, "building the tag index");
             }
-            if slices.least() < states.unbuilt() {
-                // The file has no row above the `seq` to which its slice is complete.
+            if shards.least() < states.unbuilt() {
+                // The file has no row above the `seq` to which its shard is complete.
                 let writer = self.writer.clone();
                 let flush = move |savepoint: &mut Savepoint<'_>| writer.flush(savepoint, FLUSHES, usize::MAX);
                 self.database.write(flush).await?;
@@ -78,7 +78,7 @@ impl SqliteStore {
             } else {
                 let delete =
                     |savepoint: &mut Savepoint<'_>| unpacked::delete_some(savepoint.connection(), ROWS);
-                while slices.has_unpacked && self.database.write(delete).await? {}
+                while shards.has_unpacked && self.database.write(delete).await? {}
                 return Ok(());
             }
         }
@@ -88,26 +88,26 @@ impl SqliteStore {
     async fn build_some(&self, states: IndexStates) -> Result<(), Error> {
         let secret = self.writer.secret;
         let mut lacking = Lacking {
-            slices: vec![Vec::new(); SLICES],
+            shards: vec![Vec::new(); SHARDS],
             rows: 0,
             after: states.unbuilt(),
             states,
         };
-        // Each slice gets a run, so they should not be tiny.
+        // Each shard gets a run, so they should not be tiny.
         while lacking.after > 0 && lacking.rows < ROWS.max(self.writer.waiting_tag_rows / 4) {
             let derive = move |snapshot: &mut Snapshot<'_>| lacking.derive(snapshot.connection(), secret);
             lacking = self.database.read(Duration::MAX, derive).await?;
         }
         let mut rows = Vec::new();
-        while let Some(mut slice) = lacking.slices.pop() {
-            rows.append(&mut slice);
+        while let Some(mut shard) = lacking.shards.pop() {
+            rows.append(&mut shard);
             if rows.len() >= ROWS {
                 let rows = mem::take(&mut rows);
-                self.merge(move |merger, _| merger.add_all(rows)).await?;
+                self.merge(move |compactor, _| compactor.add_all(rows)).await?;
             }
         }
-        self.merge(move |merger, sql| {
-            merger.add_all(rows)?;
+        self.merge(move |compactor, sql| {
+            compactor.add_all(rows)?;
             // Another process may have added an index, or come further.
             if read(sql)? == lacking.states {
                 write(sql, &lacking.states.built_after(lacking.after))?;
@@ -122,7 +122,7 @@ impl SqliteStore {
 struct Lacking {
     states: IndexStates,
     after: i64,
-    slices: Vec<Vec<Row>>,
+    shards: Vec<Vec<Row>>,
     /// The number of all rows of those events.
     rows: usize,
 }
@@ -155,7 +155,7 @@ impl Lacking {
                     .is_none_or(|had| had.tags.binary_search(&(row.tag, row.mark)).is_err())
             };
             for row in needs.rows().filter(lacks) {
-                self.slices[slice_of(row.tag)].push(row);
+                self.shards[shard_of(row.tag)].push(row);
             }
             (self.after, self.rows) = (seq - 1, self.rows + needs.tags.len());
         }

@@ -8,14 +8,14 @@
 //! - `duplicates.rs` recognises a copy of a stored event without the writer.
 //! - `removal.rs` removes many events in short transactions. `vanishing.rs`: vanished events that still have
 //!   rows.
-//! - `log.rs`: the change log. `following.rs`: observers, and the commits of other processes.
-//! - `queries.rs` returns the events that index scans (walks) find. `event_cache.rs` caches them.
+//! - `log.rs`: the change log. `observers.rs`: observers, and the commits of other processes.
+//! - `queries.rs` returns the events that index scans (scans) find. `event_cache.rs` caches them.
 //! - `sums.rs`: the sums of ids for reconciliations.
 //! - `check/` verifies and repairs the tables. `damage.rs` reads around damaged rows and pages.
 //!
 //! In `queries/`:
 //!
-//! - `plan.rs` chooses a filter's access path, `walks.rs` lists its scans, and `walk.rs` has their
+//! - `plan.rs` chooses a filter's access path, `scan_set.rs` lists its scans, and `index_scan.rs` has their
 //!   statements.
 //! - `merge.rs` merges the scans.
 //! - `proof.rs` decides when an index row is enough for a count.
@@ -38,9 +38,10 @@ mod columns;
 mod damage;
 mod duplicates;
 mod event_cache;
-mod following;
 mod indexes;
 mod log;
+mod maintenance;
+mod observers;
 mod quarantine;
 mod queries;
 mod read_ahead;
@@ -50,15 +51,14 @@ mod schema;
 mod store;
 mod sums;
 mod tag_index;
-mod turn;
-mod upkeep;
 mod vanishing;
 mod view;
+mod write_turn;
 mod writing;
 
 use esker_events_api::keys;
 
-pub use queries::walk::Cost;
+pub use queries::index_scan::Cost;
 pub use schema::SCHEMA;
 pub use store::{Settings, SqliteStore};
 pub use tag_index::WAITING_ROW_BYTES;

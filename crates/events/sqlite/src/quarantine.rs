@@ -21,7 +21,7 @@ use crate::{
     store::error,
     vanishing::Vanishing,
     view::Scope,
-    writing::{held, remove::parse_stored},
+    writing::{quarantine_rows, remove::parse_stored},
 };
 
 const CASES: &str =
@@ -98,7 +98,7 @@ impl SqliteStore {
                 return Ok(stored);
             }
             Destination::Case(case) => {
-                events().try_for_each(|event| held::put(savepoint.connection(), case, &event))?;
+                events().try_for_each(|event| quarantine_rows::put(savepoint.connection(), case, &event))?;
             }
             _ => {}
         }
@@ -125,7 +125,7 @@ impl Quarantine for SqliteStore {
                 for seq in seqs {
                     let event = vanishing.stored(sql, seq)?.map(parse_stored).transpose()?;
                     if let Some(event) = event.filter(quarantine::takes) {
-                        held::put(sql, case, &event)?;
+                        quarantine_rows::put(sql, case, &event)?;
                         moved.push(seq);
                     }
                 }
@@ -140,7 +140,7 @@ impl Quarantine for SqliteStore {
     fn put(&self, case: i64, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Error>> {
         let write = move |savepoint: &mut Savepoint<'_>| {
             let mut events = events.iter().filter(|event| quarantine::takes(&***event));
-            events.try_for_each(|event| held::put(savepoint.connection(), case, event))
+            events.try_for_each(|event| quarantine_rows::put(savepoint.connection(), case, event))
         };
         Box::pin(async move { self.database.write(write).await.map_err(error) })
     }
@@ -170,7 +170,7 @@ impl Quarantine for SqliteStore {
     }
 
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
-        let tag_cache = Arc::clone(&self.writer.tag_cache);
+        let memtable = Arc::clone(&self.writer.memtable);
         self.look(move |sql| {
             let mut statement = sql.prepare_cached(EXPIRED)?;
             let mut rows = statement.query([until])?;
@@ -178,7 +178,7 @@ impl Quarantine for SqliteStore {
             while ids.len() < limit.into()
                 && let Some(row) = rows.next()?
             {
-                let json = damage::intact(row, row.get(2)?, tag_cache.damage());
+                let json = damage::intact(row, row.get(2)?, memtable.damage());
                 ids.extend(json.map(|json| Canonical::new(json).id()));
             }
             Ok(ids)
@@ -219,7 +219,7 @@ impl Quarantine for SqliteStore {
 
     fn damaged(&self) -> BoxFuture<'_, Result<Vec<(i64, Bytes)>, Error>> {
         Box::pin(async move {
-            let damage = self.writer.tag_cache.damage();
+            let damage = self.writer.memtable.damage();
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
             if !offsets.is_empty() {
                 damage.forget(&self.look(|sql| damage::aside(sql, offsets)).await?);

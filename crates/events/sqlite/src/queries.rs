@@ -1,18 +1,18 @@
-//! Answers queries: the walks of all filters are merged into one order, and each candidate is compared with the event. A count or an
+//! Answers queries: the scans of all filters are merged into one order, and each candidate is compared with the event. A count or an
 //! outline takes a candidate by its index row where that proves the match.
 
 mod budget;
 pub(crate) mod counting;
 mod feed;
+pub(crate) mod index_scan;
+mod memtable_scan;
 mod merge;
 mod plan;
 mod proof;
 #[cfg(test)]
 mod query_plans;
+mod scan_set;
 pub(crate) mod sinks;
-mod waiting;
-pub(crate) mod walk;
-mod walks;
 
 use std::time::{Duration, Instant};
 
@@ -25,11 +25,11 @@ pub(crate) use self::sinks::Take;
 use crate::{
     keys::Key,
     queries::{
+        index_scan::{Cost, IndexEntry},
         merge::{Candidate, Merge},
         sinks::Sink,
-        walk::{Cost, Lead},
     },
-    tag_index::slices::Slices,
+    tag_index::shards::Shards,
     view::{EVENT, View},
 };
 
@@ -51,23 +51,23 @@ pub(crate) struct SuspendedMerge {
     merge: Merge,
     proofs: Option<bool>,
     last: i64,
-    slices: Slices,
+    shards: Shards,
 }
 
 impl SuspendedMerge {
     fn is_valid(&self, view: &View<'_>, proofs: Option<bool>) -> Result<bool, Error> {
-        Ok(self.proofs == proofs && self.last == view.last && self.slices == *view.slices()?)
+        Ok(self.proofs == proofs && self.last == view.last && self.shards == *view.shards()?)
     }
 }
 
 /// The candidates between two looks at the clock, and the most if their rows are enough.
-const TURNS: u32 = 16;
-const STRETCH: u32 = 512;
+const CANDIDATES_PER_CLOCK_CHECK: u32 = 16;
+const MAX_PROVEN_PER_CLOCK_CHECK: u32 = 512;
 
 /// Continues a query and gives each event once, in order. `progress` is kept up to date, also after an error.
 ///
-/// It ends after `time`, counted from the first event, so that a query with many walks still makes progress. Each page starts
-/// its walks again. If that takes longer than `time`, a reader goes on for as long, or the starts would use up the query's budget (STORE-K05).
+/// It ends after `time`, counted from the first event, so that a query with many scans still makes progress. Each page starts
+/// its scans again. If that takes longer than `time`, a reader goes on for as long, or the starts would use up the query's budget (STORE-K05).
 pub(crate) fn execute<S: Sink>(
     view: &View<'_>,
     progress: &mut Progress,
@@ -90,7 +90,7 @@ pub(crate) fn execute<S: Sink>(
         time
     };
     let (until, filters) = (Instant::now().checked_add(time), progress.filters.clone());
-    let mut giving = Giving {
+    let mut emitter = Emitter {
         view,
         as_of: progress.as_of.unwrap_or(i64::MAX).min(view.last),
         hidden: hidden.unwrap_or_default(),
@@ -100,35 +100,38 @@ pub(crate) fn execute<S: Sink>(
         progress,
         sink,
     };
-    let (mut group, mut turns) = (Vec::new(), 0_u32);
-    while let Some(key) = merge.next_group(view, giving.progress, &mut group, cost)? {
-        let mut taken = match giving.by_row(key, &group)? {
+    let (mut group, mut since_clock_check) = (Vec::new(), 0_u32);
+    while let Some(key) = merge.next_group(view, emitter.progress, &mut group, cost)? {
+        let mut taken = match emitter.by_row(key, &group)? {
             Some(taken) => taken,
-            None => giving.by_events(key, &group, &merge, cost)?,
+            None => emitter.by_events(key, &group, &merge, cost)?,
         };
-        turns += 1;
+        since_clock_check += 1;
         if S::TAKES_ROWS && taken == Take::More {
-            merge.take_proven(&filters, |filter, lead| {
-                if taken != Take::More || turns == STRETCH || giving.progress.remaining[filter] == 0 {
+            merge.take_proven(&filters, |filter, entry| {
+                if taken != Take::More
+                    || since_clock_check == MAX_PROVEN_PER_CLOCK_CHECK
+                    || emitter.progress.remaining[filter] == 0
+                {
                     return Ok(false);
                 }
-                let answer = giving.row(lead, [filter])?;
-                (taken, turns) = (answer.unwrap_or(Take::More), turns + 1);
+                let answer = emitter.row(entry, [filter])?;
+                (taken, since_clock_check) = (answer.unwrap_or(Take::More), since_clock_check + 1);
                 Ok(answer.is_some_and(|answer| answer != Take::Full))
             })?;
         }
         if taken != Take::More {
             return Ok(Ended::Full);
         }
-        if turns >= TURNS {
-            turns = 0;
+        if since_clock_check >= CANDIDATES_PER_CLOCK_CHECK {
+            since_clock_check = 0;
             if until.is_some_and(|until| Instant::now() >= until) {
                 if !view.may_run_long {
                     *suspended = Some(SuspendedMerge {
                         merge,
                         proofs,
                         last: view.last,
-                        slices: view.slices()?.clone(),
+                        shards: view.shards()?.clone(),
                     });
                 }
                 return Ok(Ended::OutOfTime);
@@ -143,7 +146,7 @@ pub(crate) fn execute<S: Sink>(
 }
 
 /// Gives the matches among the candidates of one sort key after another.
-struct Giving<'g, 'c, S> {
+struct Emitter<'g, 'c, S> {
     view: &'g View<'c>,
     progress: &'g mut Progress,
     sink: &'g mut S,
@@ -154,10 +157,10 @@ struct Giving<'g, 'c, S> {
     matched: Vec<usize>,
 }
 
-impl<S: Sink> Giving<'_, '_, S> {
+impl<S: Sink> Emitter<'_, '_, S> {
     /// `None` if the events must be read.
     fn by_row(&mut self, key: Key, group: &[Candidate]) -> Result<Option<Take>, Error> {
-        let Some(lead) = group[0].proven.filter(|_| S::TAKES_ROWS) else {
+        let Some(entry) = group[0].proven.filter(|_| S::TAKES_ROWS) else {
             return Ok(None);
         };
         // Only whole ids tell the order of events with one sort key, and which of them were given already.
@@ -169,17 +172,21 @@ impl<S: Sink> Giving<'_, '_, S> {
         {
             return Ok(None);
         }
-        self.row(lead, group.iter().map(|candidate| candidate.filter))
+        self.row(entry, group.iter().map(|candidate| candidate.filter))
     }
 
     /// Gives a row that proves its match with some filters.
-    fn row(&mut self, lead: Lead, filters: impl IntoIterator<Item = usize>) -> Result<Option<Take>, Error> {
-        let (key, mut taken) = (lead.key, Some(Take::More));
+    fn row(
+        &mut self,
+        entry: IndexEntry,
+        filters: impl IntoIterator<Item = usize>,
+    ) -> Result<Option<Take>, Error> {
+        let (key, mut taken) = (entry.key, Some(Take::More));
         if key.seq <= self.as_of
             && self.hidden.binary_search(&key.seq).is_err()
             && !self.view.is_removed(key)?
         {
-            taken = self.sink.row(self.view, lead)?;
+            taken = self.sink.row(self.view, entry)?;
             if taken.is_none_or(|taken| taken == Take::Full) {
                 return Ok(taken);
             }

@@ -8,13 +8,12 @@ use esker_events_api::{Error, PageLimits, Query, Reason};
 use esker_nostr::Canonical;
 
 use crate::{
-    SqliteStore, following, log,
+    SqliteStore, log, maintenance, observers,
     queries::Take,
     store::error,
-    upkeep,
     vanishing::Unfinished,
     view::Scope,
-    writing::{SLICE, held},
+    writing::{SLICE, quarantine_rows},
 };
 
 impl SqliteStore {
@@ -55,7 +54,7 @@ impl SqliteStore {
             let expired = self
                 .database
                 .read(Duration::MAX, move |snapshot: &mut Snapshot<'_>| {
-                    upkeep::expired(snapshot.connection(), now, SLICE)
+                    maintenance::expired(snapshot.connection(), now, SLICE)
                 })
                 .await
                 .map_err(error)?;
@@ -76,11 +75,11 @@ impl SqliteStore {
         let has_old = move |snapshot: &mut Snapshot<'_>| {
             let sql = snapshot.connection();
             Ok::<_, DatabaseError>(
-                log::has_old_removals(sql, before)? || following::has_old_ephemeral(sql, now)?,
+                log::has_old_removals(sql, before)? || observers::has_old_ephemeral(sql, now)?,
             )
         };
         let trim = move |savepoint: &mut Savepoint<'_>| {
-            following::forget_ephemeral(savepoint.connection(), now)?;
+            observers::forget_ephemeral(savepoint.connection(), now)?;
             log::forget_removals(savepoint.connection(), before, SLICE)
         };
         while self.database.read(Duration::MAX, has_old).await.map_err(error)? {
@@ -101,7 +100,8 @@ impl SqliteStore {
             .await?;
             let finish = move |savepoint: &mut Savepoint<'_>| {
                 let sql = savepoint.connection();
-                let is_last = held::delete_vanished(sql, request.owner, request.before, SLICE)? < SLICE;
+                let is_last =
+                    quarantine_rows::delete_vanished(sql, request.owner, request.before, SLICE)? < SLICE;
                 if is_last {
                     request.finish(sql)?;
                 }

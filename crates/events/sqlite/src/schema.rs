@@ -25,7 +25,7 @@ pub const SCHEMA: Schema = Schema {
 };
 
 // `seq` is the event's sequence number: assigned in commit order and never used again.
-// The index tables cover their walks and have no rowid: one lookup by `seq` fetches the event. Times are in unix
+// The index tables cover their scans and have no rowid: one lookup by `seq` fetches the event. Times are in unix
 // seconds. `id_order` is the id's first 64 bits, inverted (see `keys.rs`), `id_rest` its other 24 bytes.
 const TABLES: &str = concat!(
     "

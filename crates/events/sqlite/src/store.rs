@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use esker_db_sqlite::{
     Database, Error as DatabaseError, Savepoint, Snapshot, block_on,
-    internal::{Priority, check_room},
+    internal::{Priority, check_free_space},
 };
 use esker_events_api::{
     BoxFuture, Change, ChangeLog, Check, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
@@ -27,15 +27,15 @@ use crate::{
     background::Background,
     duplicates::Inserts,
     event_cache::EventCache,
-    following::Observers,
-    queries::{Take, sinks::Outlining, walk::Cost},
+    maintenance,
+    observers::Observers,
+    queries::{Take, index_scan::Cost, sinks::OutlineSink},
     schema::SCHEMA,
     sums,
     tag_index::{
-        TagCache,
-        upkeep::{PURGE_AFTER, SWEEP_ROWS},
+        Memtable,
+        maintenance::{PURGE_AFTER, SWEEP_ROWS},
     },
-    upkeep,
     view::{Scope, newest_offset},
     writing::{BatchResult, EventWriter},
 };
@@ -93,7 +93,7 @@ pub struct SqliteStore {
     pub(crate) observers: Arc<Observers>,
     pub(crate) inserts: Arc<Inserts>,
     pub(crate) last_cost: Arc<Mutex<Cost>>,
-    /// Fills the tag cache.
+    /// Fills the memtable.
     catching_up: Background,
     /// Removes the rows of vanished events.
     pub(crate) removing: Background,
@@ -113,7 +113,7 @@ impl SqliteStore {
     ///
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub fn on(database: Database, options: Options, settings: &Settings) -> Result<Self, Error> {
-        let secret = block_on(database.read(Duration::MAX, upkeep::secret)).map_err(error)?;
+        let secret = block_on(database.read(Duration::MAX, maintenance::secret)).map_err(error)?;
         let damage = Arc::default();
         let observers = Arc::new(Observers::new(options.clock.clone(), Arc::clone(&damage)));
         block_on(sums::ensure_built(&database)).map_err(error)?;
@@ -124,7 +124,7 @@ impl SqliteStore {
             writer: EventWriter {
                 options: Arc::new(options),
                 secret,
-                tag_cache: Arc::new(TagCache::new(
+                memtable: Arc::new(Memtable::new(
                     secret,
                     recent.cache(),
                     cached_bytes,
@@ -206,7 +206,7 @@ impl SqliteStore {
         self.observers.tell_after_commit(savepoint, changes)?;
         let store = self.clone();
         savepoint.after_commit(move || {
-            if store.writer.tag_cache.is_behind(newest) {
+            if store.writer.memtable.is_behind(newest) {
                 store.catch_up_in_background();
             }
             if is_vanishing && store.background_removal {
@@ -218,7 +218,7 @@ impl SqliteStore {
 
     /// The number of rows of the tag index that wait in the memory of this process.
     pub fn waiting_tag_rows(&self) -> usize {
-        self.writer.tag_cache.len()
+        self.writer.memtable.len()
     }
 
     /// The cost of the last query, count or snapshot that ended: for tests, and to examine a slow filter.
@@ -258,13 +258,13 @@ impl SqliteStore {
         Ok(offsets)
     }
 
-    /// Fills the tag cache up to the newest commit. It lacks rows after the first write of this process, and after a
+    /// Fills the memtable up to the newest commit. It lacks rows after the first write of this process, and after a
     /// write of another process.
     pub(crate) async fn catch_up(&self) -> Result<(), DatabaseError> {
-        let tag_cache = Arc::clone(&self.writer.tag_cache);
+        let memtable = Arc::clone(&self.writer.memtable);
         let derive = move |snapshot: &mut Snapshot<'_>| {
             let newest = newest_offset(snapshot.connection())?;
-            tag_cache.derive(snapshot.connection(), newest)
+            memtable.derive(snapshot.connection(), newest)
         };
         self.database.read(Duration::MAX, derive).await
     }
@@ -329,7 +329,7 @@ impl EventStore for SqliteStore {
     }
 
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
-        Box::pin(crate::turn::begin(self))
+        Box::pin(crate::write_turn::begin(self))
     }
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
@@ -367,7 +367,7 @@ impl EventStore for SqliteStore {
 
     fn snapshot(&self, filters: Filters, max: usize) -> BoxFuture<'_, Result<Vec<Position>, Error>> {
         Box::pin(async move {
-            let sink = Outlining {
+            let sink = OutlineSink {
                 outline: Outline::new(&filters, Detail::Positions),
                 most: max.saturating_add(1),
             };
@@ -411,7 +411,7 @@ impl EventStore for SqliteStore {
         Box::pin(async move {
             self.database
                 .read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
-                    upkeep::authors_missing_outbox(snapshot.connection())
+                    maintenance::authors_missing_outbox(snapshot.connection())
                 })
                 .await
                 .map_err(error)
@@ -423,7 +423,7 @@ impl EventStore for SqliteStore {
             let mut stats = self
                 .database
                 .read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
-                    upkeep::stats(snapshot.connection())
+                    maintenance::stats(snapshot.connection())
                 })
                 .await
                 .map_err(error)?;
@@ -435,7 +435,7 @@ impl EventStore for SqliteStore {
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.database.check_writable().await.map_err(error)?;
-            check_room(&self.database).await.map_err(error)
+            check_free_space(&self.database).await.map_err(error)
         })
     }
 
@@ -450,7 +450,7 @@ impl EventStore for SqliteStore {
         Box::pin(async move {
             let before = self
                 .database
-                .read(Duration::MAX, upkeep::database_bytes)
+                .read(Duration::MAX, maintenance::database_bytes)
                 .await
                 .map_err(error)?;
             self.remove_vanished().await?;

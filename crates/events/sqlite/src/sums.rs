@@ -21,7 +21,7 @@ use esker_nostr::{
 use crate::{
     SqliteStore,
     columns::blob,
-    queries::{Ended, Take, execute, walk::Cost},
+    queries::{Ended, Take, execute, index_scan::Cost},
     store::error,
     vanishing::Unfinished,
     view::{Scope, View},
@@ -337,7 +337,7 @@ fn hidden(
         };
         let view = View::new(
             sql,
-            &writer.tag_cache,
+            &writer.memtable,
             &writer.event_cache,
             writer.secret,
             Scope::Present,

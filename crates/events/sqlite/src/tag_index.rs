@@ -1,35 +1,35 @@
-//! The tag index, which is a log-structured merge tree (LSM tree). Its newest rows wait in a memtable for each slice, are read from
-//! there, and are flushed slice by slice.
+//! The tag index, which is a log-structured merge tree (LSM tree). Its newest rows wait in a memtable for each shard, are read from
+//! there, and are flushed shard by shard.
 //!
 //! An event has a row for each of its tags, for its author and for its id. Their keys are random, so in a B-tree each would change a page of
-//! its own. The rows of a slice of the key range are therefore written together, as a packed run that never changes (`part.rs`), and runs
+//! its own. The rows of a shard of the key range are therefore written together, as a packed run that never changes (`part.rs`), and runs
 //! are merged as they add up (`compaction.rs`). The rows are a set: no run overrides another, and a removal only sets a bit (`removed.rs`).
 //!
-//! The file records for each slice up to which `seq` it has all rows (`slices.rs`). Later rows are derived from the events themselves,
-//! which every process can do. [`TagCache`] keeps the derived rows, and nothing is lost with it.
+//! The file records for each shard up to which `seq` it has all rows (`shards.rs`). Later rows are derived from the events themselves,
+//! which every process can do. [`Memtable`] keeps the derived rows, and nothing is lost with it.
 //!
 //! Every reader sees every committed event, because it checks the cache against its own snapshot. It derives rows that
 //! the cache does not have yet. It takes a newer snapshot if the cache has dropped rows that it needs, because their
-//! slice was flushed or their event was removed.
+//! shard was flushed or their event was removed.
 
 mod block;
 pub(crate) mod compaction;
 mod cursor;
 mod flush;
 pub(crate) mod heads;
+pub(crate) mod integrity;
+pub(crate) mod maintenance;
 mod memtable;
 pub(crate) mod part;
 mod policy;
 pub(crate) mod removed;
 pub(crate) mod rows;
 pub(crate) mod runs;
-pub(crate) mod slices;
-pub(crate) mod soundness;
+pub(crate) mod shards;
 mod step;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unpacked;
-pub(crate) mod upkeep;
 
 pub(crate) use memtable::Newest;
 pub use memtable::WAITING_ROW_BYTES;
@@ -52,11 +52,11 @@ use crate::{
     keys::Secret,
     tag_index::{
         heads::Heads,
-        memtable::{DIRECTORY_BYTES, Events, Kinds, Memtable},
+        memtable::{DIRECTORY_BYTES, Events, Kinds, ShardMemtable},
         policy::BulkLoad,
         rows::TagRows,
         runs::RunCache,
-        slices::{SLICES, Slices, slice_of},
+        shards::{SHARDS, Shards, shard_of},
     },
 };
 
@@ -71,7 +71,7 @@ fn damaged() -> Error {
 
 /// The waiting tag rows, as far as this process knows them.
 #[derive(Debug)]
-pub(crate) struct TagCache {
+pub(crate) struct Memtable {
     secret: Secret,
     damage: Arc<Damage>,
     pub(crate) heads: Heads,
@@ -89,10 +89,10 @@ struct Rows {
     /// Older snapshots may need rows of events that were removed before their rows were derived.
     oldest_snapshot: i64,
     events: Events,
-    slices: Vec<Memtable>,
+    shards: Vec<ShardMemtable>,
 }
 
-impl TagCache {
+impl Memtable {
     /// `cached_bytes` is the size of `cache`, which lends up to half of it to the directories of runs.
     pub(crate) fn new(
         secret: Secret,
@@ -115,17 +115,17 @@ impl TagCache {
         }
     }
 
-    /// The number of waiting rows that this process knows.
+    /// The number of unflushed rows that this process knows.
     pub(crate) fn len(&self) -> usize {
-        self.read().slices.iter().map(Memtable::len).sum()
+        self.read().shards.iter().map(ShardMemtable::len).sum()
     }
 
-    /// Gathers the waiting rows with these tags and kinds, for a snapshot whose newest `seq` is `last`. Returns `false` if the
+    /// Gathers the unflushed rows with these tags and kinds, for a snapshot whose newest `seq` is `last`. Returns `false` if the
     /// snapshot is too old for the cache.
     pub(crate) fn gather(
         &self,
         last: i64,
-        slices: &Slices,
+        shards: &Shards,
         tags: &[i64],
         kinds: Option<&[u16]>,
         newest: &mut Newest,
@@ -134,13 +134,13 @@ impl TagCache {
         // In a loop of their own, these look-ups wait for the memory at the same time.
         let found: Vec<_> = tags
             .iter()
-            .map(|&tag| (tag, rows.slices[slice_of(tag)].of(tag)))
+            .map(|&tag| (tag, rows.shards[shard_of(tag)].of(tag)))
             .collect();
         for of_tag in found {
             newest.gather(of_tag, &kinds, last, &rows.events);
         }
-        tags.iter().map(|tag| slice_of(*tag)).all(|slice| {
-            last >= rows.oldest_snapshot && slices.complete_to[slice] >= rows.slices[slice].given_up_to
+        tags.iter().map(|tag| shard_of(*tag)).all(|shard| {
+            last >= rows.oldest_snapshot && shards.complete_to[shard] >= rows.shards[shard].dropped_up_to
         })
     }
 
@@ -149,14 +149,14 @@ impl TagCache {
         if !self.is_behind(last) {
             return Ok(());
         }
-        let _turn = self.deriving.lock().unwrap_or_else(PoisonError::into_inner);
-        let slices = Slices::read(sql)?;
-        let from = self.read().derived_to.unwrap_or(0).max(slices.least());
+        let _deriving = self.deriving.lock().unwrap_or_else(PoisonError::into_inner);
+        let shards = Shards::read(sql)?;
+        let from = self.read().derived_to.unwrap_or(0).max(shards.least());
         let derived = self.derive_rows(sql, from, last)?;
         let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) >= last - from;
         let mut rows = self.write();
-        rows.slices.resize_with(SLICES, Memtable::default);
-        rows.give_up(slices.complete_to.iter().copied().enumerate());
+        rows.shards.resize_with(SHARDS, ShardMemtable::default);
+        rows.drop_flushed(shards.complete_to.iter().copied().enumerate());
         if !complete {
             rows.oldest_snapshot = rows.oldest_snapshot.max(last);
         }
@@ -187,8 +187,8 @@ impl TagCache {
     /// The waiting events of one tag, for the writer, whose snapshot is never too old.
     pub(crate) fn seqs(&self, tag: i64) -> Vec<i64> {
         let rows = self.read();
-        let slice = rows.slices.get(slice_of(tag));
-        slice.map_or(Vec::new(), |slice| slice.seqs(tag, &rows.events))
+        let shard = rows.shards.get(shard_of(tag));
+        shard.map_or(Vec::new(), |shard| shard.seqs(tag, &rows.events))
     }
 
     /// True if the cache lacks the rows of events up to `last`.
@@ -196,19 +196,19 @@ impl TagCache {
         self.read().derived_to.is_none_or(|derived_to| derived_to < last)
     }
 
-    /// The rows of a slice that wait above `complete`, and the `seq` up to which they are all here.
-    pub(crate) fn waiting(&self, slice: usize, complete: i64) -> (i64, Vec<Row>) {
+    /// The rows of a shard that wait above `complete`, and the `seq` up to which they are all here.
+    pub(crate) fn unflushed(&self, shard: usize, complete: i64) -> (i64, Vec<Row>) {
         let rows = self.read();
         let derived_to = rows.derived_to.expect("a flush derives the rows first");
         (
             derived_to.max(complete),
-            rows.slices[slice].after(complete, &rows.events),
+            rows.shards[shard].after(complete, &rows.events),
         )
     }
 
-    /// Drops the rows of each of these slices up to its `seq`, because the file has them.
+    /// Drops the rows of each of these shards up to its `seq`, because the file has them.
     pub(crate) fn flushed(&self, complete_to: Vec<(usize, i64)>) {
-        self.write().give_up(complete_to);
+        self.write().drop_flushed(complete_to);
     }
 
     /// The rows of the stored events with `from < seq <= last`, in order and with one entry per `seq`, even in a damaged file.
@@ -241,12 +241,12 @@ impl TagCache {
 }
 
 impl Rows {
-    /// Drops the rows of each of these slices up to its `seq`.
-    fn give_up(&mut self, complete_to: impl IntoIterator<Item = (usize, i64)>) {
-        for (slice, seq) in complete_to {
-            self.slices[slice].give_up_to(seq, &self.events);
+    /// Drops the rows of each of these shards up to its `seq`.
+    fn drop_flushed(&mut self, complete_to: impl IntoIterator<Item = (usize, i64)>) {
+        for (shard, seq) in complete_to {
+            self.shards[shard].drop_up_to(seq, &self.events);
         }
-        let in_file = self.slices.iter().map(|slice| slice.given_up_to).min();
+        let in_file = self.shards.iter().map(|shard| shard.dropped_up_to).min();
         self.events.forget_up_to(in_file.unwrap_or(i64::MIN));
     }
 
@@ -259,10 +259,10 @@ impl Rows {
         }
         let number = self.events.push(event.shared);
         for row in event.rows() {
-            let slice = &mut self.slices[slice_of(row.tag)];
+            let shard = &mut self.shards[shard_of(row.tag)];
             // The file may have the row, if another process has written it.
-            if event.shared.key.seq > slice.given_up_to {
-                slice.add(row, number);
+            if event.shared.key.seq > shard.dropped_up_to {
+                shard.add(row, number);
             }
         }
     }

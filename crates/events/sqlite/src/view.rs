@@ -23,9 +23,9 @@ use crate::{
     audiences, damage,
     event_cache::{Cached, EventCache},
     keys::{Key, Secret},
+    maintenance,
     read_ahead::ReadAhead,
-    tag_index::{Newest, TagCache, heads::Heads, removed::Removed, runs::Runs, slices::Slices},
-    upkeep,
+    tag_index::{Memtable, Newest, heads::Heads, removed::Removed, runs::Runs, shards::Shards},
     vanishing::Vanishing,
 };
 
@@ -55,7 +55,7 @@ pub(crate) enum Scope {
 pub(crate) struct View<'c> {
     pub(crate) sql: &'c Connection,
     pub(crate) secret: Secret,
-    tag_cache: &'c TagCache,
+    memtable: &'c Memtable,
     /// `None` unless the operation is a query.
     cached: Option<Cached<'c>>,
     /// Whether the operation may derive missing tag rows and extend its page's time. False on a thread that others wait for.
@@ -81,7 +81,7 @@ pub(crate) struct View<'c> {
 impl<'c> View<'c> {
     pub(crate) fn new(
         sql: &'c Connection,
-        tag_cache: &'c TagCache,
+        memtable: &'c Memtable,
         event_cache: &'c EventCache,
         secret: Secret,
         scope: Scope,
@@ -92,7 +92,7 @@ impl<'c> View<'c> {
         Ok(Self {
             sql,
             secret,
-            tag_cache,
+            memtable,
             cached: cached.transpose()?,
             may_run_long: true,
             reach: &[],
@@ -188,7 +188,7 @@ impl<'c> View<'c> {
         Ok(damage::intact(row, key.seq, self.damage()).map(|json| stored(row, json)))
     }
 
-    /// The halves of the indexes that a filter with this reach walks.
+    /// The halves of the indexes that a filter with this reach scans.
     pub(crate) fn halves(&self, reach: &Reach) -> Result<&'static [Half], Error> {
         reach.halves(|| {
             let known = self.has_audiences.get();
@@ -202,7 +202,7 @@ impl<'c> View<'c> {
     pub(crate) fn hidden(&self) -> Result<Option<Vec<i64>>, Error> {
         let expired = self
             .expired_by
-            .map(|now| upkeep::expired(self.sql, now, MOST_EXPIRED + 1));
+            .map(|now| maintenance::expired(self.sql, now, MOST_EXPIRED + 1));
         let mut hidden = expired.transpose()?.unwrap_or_default();
         hidden.sort_unstable();
         Ok((!self.vanishing.any && hidden.len() <= MOST_EXPIRED).then_some(hidden))
@@ -229,7 +229,7 @@ impl<'c> View<'c> {
 
     /// Returns `true` if the tag index lacks its newest rows, as after an open or another process's write.
     pub(crate) fn is_memtable_behind(&self) -> bool {
-        self.tag_cache.is_behind(self.last)
+        self.memtable.is_behind(self.last)
     }
 
     /// Gathers the rows with these tags and kinds that are not in the file yet. Returns `false` if the snapshot is too old for the rows
@@ -243,31 +243,31 @@ impl<'c> View<'c> {
         if !self.may_run_long && self.is_memtable_behind() {
             return Ok(false);
         }
-        self.tag_cache.derive(self.sql, self.last)?;
+        self.memtable.derive(self.sql, self.last)?;
         Ok(self
-            .tag_cache
-            .gather(self.last, self.slices()?, tags, kinds, newest))
+            .memtable
+            .gather(self.last, self.shards()?, tags, kinds, newest))
     }
 
     /// The tag index in the file. Its state is read once.
     pub(crate) fn runs(&self) -> Result<&Runs<'c>, Error> {
         if self.runs.get().is_none() {
             // It is empty, and one thread uses it.
-            let _ = self.runs.set(Runs::read(self.sql, &self.tag_cache.runs)?);
+            let _ = self.runs.set(Runs::read(self.sql, &self.memtable.runs)?);
         }
         Ok(self.runs.get().expect("it was just set"))
     }
 
-    pub(crate) fn slices(&self) -> Result<&Slices, Error> {
-        Ok(&self.runs()?.slices)
+    pub(crate) fn shards(&self) -> Result<&Shards, Error> {
+        Ok(&self.runs()?.shards)
     }
 
     pub(crate) fn damage(&self) -> &Damage {
-        self.tag_cache.damage()
+        self.memtable.damage()
     }
 
     pub(crate) fn heads(&self) -> &Heads {
-        &self.tag_cache.heads
+        &self.memtable.heads
     }
 }
 

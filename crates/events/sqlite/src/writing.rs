@@ -1,9 +1,9 @@
 //! Inserts and removes events, with all their rows, in the writer's transaction.
 
 pub(crate) mod added;
-mod assigning;
+mod audience_assignment;
 pub(crate) mod facts;
-pub(crate) mod held;
+pub(crate) mod quarantine_rows;
 pub(crate) mod remove;
 pub(crate) mod tally;
 
@@ -27,7 +27,7 @@ use crate::{
     event_cache::EventCache,
     keys::{self, Secret},
     rows,
-    tag_index::{TagCache, rows::TagRows, runs::Runs, slices::SLICES},
+    tag_index::{Memtable, rows::TagRows, runs::Runs, shards::SHARDS},
     vanishing::{Unfinished, Vanishing},
     view::newest_offset,
     writing::{
@@ -46,7 +46,7 @@ pub(crate) const SLICE: usize = 250;
 pub(crate) struct EventWriter {
     pub(crate) options: Arc<Options>,
     pub(crate) secret: Secret,
-    pub(crate) tag_cache: Arc<TagCache>,
+    pub(crate) memtable: Arc<Memtable>,
     pub(crate) event_cache: Arc<EventCache>,
     /// The number of tag rows that may wait. Above it, each write flushes as many rows as it adds.
     pub(crate) waiting_tag_rows: usize,
@@ -119,7 +119,7 @@ impl EventWriter {
         if Assignment::is_needed(events) {
             audiences::switch_on(savepoint.connection())?;
         }
-        let added = Added::of(savepoint, &self.tag_cache)?;
+        let added = Added::of(savepoint, &self.memtable)?;
         let before = newest_offset(savepoint.connection())?;
         let mut vanishing = Vanishing::read(savepoint.connection())?;
         let (mut moves, mut events) = (Batch::default(), Cow::Borrowed(events));
@@ -127,10 +127,10 @@ impl EventWriter {
             let sql = savepoint.connection();
             let facts = FileFacts {
                 sql,
-                runs: &Runs::read(sql, &self.tag_cache.runs)?,
+                runs: &Runs::read(sql, &self.memtable.runs)?,
                 secret: self.secret,
                 vanishing,
-                waiting: (&self.tag_cache, &added),
+                unflushed: (&self.memtable, &added),
                 version: None,
             };
             events = Cow::Owned(self.assign(&facts, (&events, lacking), now, &mut moves)?);
@@ -140,7 +140,7 @@ impl EventWriter {
             let headroom = Headroom::measure(savepoint)?;
             let (mut batch, runs) = (
                 Batch::default(),
-                Runs::read(savepoint.connection(), &self.tag_cache.runs)?,
+                Runs::read(savepoint.connection(), &self.memtable.runs)?,
             );
             for event in events {
                 let mut done = EventResult::default();
@@ -163,11 +163,11 @@ impl EventWriter {
             rows,
         } = moves.followed_by(batch);
         tally.write(savepoint.connection())?;
-        self.make_room(savepoint, rows.iter().map(|event| event.tags.len()).sum())?;
+        self.flush_if_full(savepoint, rows.iter().map(|event| event.tags.len()).sum())?;
         let newest = rows.last().map_or(before, |event| event.shared.key.seq);
         if newest > before {
-            let tag_cache = Arc::clone(&self.tag_cache);
-            savepoint.after_commit(move || tag_cache.committed(before, newest, &rows));
+            let memtable = Arc::clone(&self.memtable);
+            savepoint.after_commit(move || memtable.committed(before, newest, &rows));
         }
         Ok(BatchResult {
             outcomes,
@@ -191,7 +191,7 @@ impl EventWriter {
             let inserted = savepoint.savepoint(|savepoint| {
                 let headroom = Headroom::measure(savepoint)?;
                 let mut done = EventResult::default();
-                let runs = Runs::read(savepoint.connection(), &self.tag_cache.runs)?;
+                let runs = Runs::read(savepoint.connection(), &self.memtable.runs)?;
                 let outcome = self.insert(&runs, added, event, now, vanishing, &mut done)?;
                 let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
                 headroom.check(savepoint, if withdraws { Priority::Urgent } else { priority })?;
@@ -213,7 +213,7 @@ impl EventWriter {
         seqs: &[i64],
         reason: Reason,
     ) -> Result<(u64, Vec<Change>), Error> {
-        Added::of(savepoint, &self.tag_cache)?;
+        Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
         let (before, now) = (newest_offset(sql)?, self.options.clock.now());
         let vanishing = Vanishing::read(sql)?;
@@ -237,19 +237,19 @@ impl EventWriter {
             )?;
         }
         tally.write(sql)?;
-        let (tag_cache, newest) = (Arc::clone(&self.tag_cache), newest_offset(sql)?);
-        savepoint.after_commit(move || tag_cache.committed(before, newest, &[]));
+        let (memtable, newest) = (Arc::clone(&self.memtable), newest_offset(sql)?);
+        savepoint.after_commit(move || memtable.committed(before, newest, &[]));
         Ok((stored, changes))
     }
 
-    /// Makes room for new tag rows by flushing as many as were added, in one or a few slices, so that no write waits
+    /// Makes room for new tag rows by flushing as many as were added, in one or a few shards, so that no write waits
     /// for all of them.
-    fn make_room(&self, savepoint: &mut Savepoint<'_>, added: usize) -> Result<(), Error> {
-        let excess = (self.tag_cache.len() + added).saturating_sub(self.waiting_tag_rows);
+    fn flush_if_full(&self, savepoint: &mut Savepoint<'_>, added: usize) -> Result<(), Error> {
+        let excess = (self.memtable.len() + added).saturating_sub(self.waiting_tag_rows);
         if excess == 0 {
             return Ok(());
         }
-        self.flush(savepoint, SLICES, added.max(excess / SLICES).max(1))
+        self.flush(savepoint, SHARDS, added.max(excess / SHARDS).max(1))
     }
 
     fn insert(
@@ -267,7 +267,7 @@ impl EventWriter {
             runs,
             secret: self.secret,
             vanishing: *vanishing,
-            waiting: (&self.tag_cache, added),
+            unflushed: (&self.memtable, added),
             version: None,
         };
         match admission::decide(event, now, &self.options, &mut facts)? {
@@ -298,7 +298,7 @@ impl EventWriter {
                         )?;
                     }
                 }
-                held::delete_named(sql, event, &effects)?;
+                quarantine_rows::delete_named(sql, event, &effects)?;
                 self.keep(sql, added, event, effects.vanished, done)?;
                 vanishing.any |= effects.vanished.is_some();
                 Ok(Outcome::Stored)

@@ -1,5 +1,5 @@
 //! The contract's suite on SQLite, once for each state that the tag index can be in: every row waiting in memory,
-//! every row in the file, and slices flushed in between. The rows of vanished events stay until a test or a sweep removes
+//! every row in the file, and shards flushed in between. The rows of vanished events stay until a test or a sweep removes
 //! them, or are removed in the background at once. Both presets take part (STORE-I02).
 
 #![allow(clippy::unwrap_used)]

@@ -23,7 +23,7 @@ const THREADS: i64 = 40;
 fn handle(folder: &tempfile::TempDir, waiting_tag_rows: usize) -> SqliteStore {
     let settings = Settings {
         waiting_tag_rows,
-        // A query that moves to another thread begins its walks again.
+        // A query that moves to another thread begins its scans again.
         short_read: Duration::ZERO,
         ..Settings::default()
     };
@@ -46,9 +46,9 @@ async fn store(count: i64, waiting_tag_rows: usize) -> (SqliteStore, Vec<Event>,
     let keys: Vec<Keys> = (0..AUTHORS).map(Keys::from_seed).collect();
     let mut events = Vec::new();
     for number in 0..count {
-        let turn = usize::try_from(number).unwrap();
-        let author = &keys[turn % keys.len()];
-        let recipient = keys[(turn + 1) % keys.len()].public().to_string();
+        let ordinal = usize::try_from(number).unwrap();
+        let author = &keys[ordinal % keys.len()];
+        let recipient = keys[(ordinal + 1) % keys.len()].public().to_string();
         let mut tags = vec![
             vec!["e".to_owned(), format!("{:064x}", number % THREADS)],
             vec!["p".to_owned(), recipient],
@@ -56,7 +56,7 @@ async fn store(count: i64, waiting_tag_rows: usize) -> (SqliteStore, Vec<Event>,
         if number % 10 == 0 {
             tags.push(vec!["t".to_owned(), "topic".to_owned()]);
         }
-        let kind = [1, 7, 4, 6][turn / keys.len() % 4];
+        let kind = [1, 7, 4, 6][ordinal / keys.len() % 4];
         events.push(author.sign(kind, 1_000 + number, &tags, ""));
     }
     for batch in events.chunks(100) {

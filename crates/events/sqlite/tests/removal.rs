@@ -77,7 +77,7 @@ async fn count(store: &SqliteStore) -> u64 {
     store.count([Filter::default()].into()).await.unwrap()
 }
 
-/// Removes all notes in a way of its own, while an observer offers an event after the first slice.
+/// Removes all notes in a way of its own, while an observer inserts an event after the first slice.
 async fn removes_in_slices(background: bool, remove: impl AsyncFn(&SqliteStore, &Clock)) {
     let folder = tempfile::tempdir().unwrap();
     let clock = Clock::manual(4_000);

@@ -44,7 +44,7 @@ impl Notes {
         esker_testing::poll_while!(self.store.waiting_tag_rows() > 0, self.insert(0..0).await);
     }
 
-    /// The number of live runs in the author's slice.
+    /// The number of live runs in the author's shard.
     fn runs(&self) -> u32 {
         let count = "SELECT count(*) FROM esker_tag_runs WHERE state = 'live' AND slice = (SELECT slice FROM esker_tag_runs ORDER BY rows DESC)";
         self.file.query_row(count, [], |row| row.get(0)).unwrap()

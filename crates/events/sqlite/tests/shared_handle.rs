@@ -149,7 +149,7 @@ async fn store_w11_an_event_commits_with_a_held_transaction_or_not_at_all() {
     }
 }
 
-/// Neither the file nor the tag cache has the ids of events that are not committed yet.
+/// Neither the file nor the memtable has the ids of events that are not committed yet.
 #[tokio::test]
 async fn store_w08_later_writes_of_a_transaction_see_its_events() {
     for waiting_tag_rows in [0, 1_000] {

@@ -358,7 +358,7 @@ async fn foundation_a_write_that_ignores_the_full_disk_keeps_nothing() {
 }
 
 #[tokio::test]
-async fn foundation_writes_succeed_again_when_there_is_room() {
+async fn foundation_writes_succeed_again_when_there_is_space() {
     let fx = Fixture::with(Options {
         max_pages: Some(64),
         ..Options::default()
@@ -470,7 +470,7 @@ async fn foundation_close_answers_waiting_writes_and_refuses_new_ones() {
 }
 
 #[tokio::test]
-async fn foundation_close_refuses_callers_that_wait_for_room() {
+async fn foundation_close_refuses_callers_that_wait_for_a_free_slot() {
     let fx = Fixture::with(Options {
         write_queue: 1,
         ..Options::default()

@@ -9,7 +9,7 @@ const SHIFT: i64 = 1 << 54;
 /// The times that such events have in an index. No event that a client can send is later than `2^53 - 1`.
 const ROOMS: RangeInclusive<i64> = -SHIFT..=-SHIFT / 2 - 1;
 
-/// The rows of an index that a walk covers.
+/// The rows of an index that a scan covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Half {

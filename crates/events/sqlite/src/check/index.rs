@@ -26,7 +26,7 @@ use crate::{
         removed::Removed,
         rows::TagRows,
         runs::{RunCache, Runs},
-        slices::{Slices, slice_of},
+        shards::{Shards, shard_of},
     },
     vanishing::Vanishing,
     view::newest_offset,
@@ -59,19 +59,19 @@ pub(super) struct Index<'s> {
 struct Rules {
     writer: EventWriter,
     /// The state of the tag index at the beginning. Rows that waited then are left out.
-    slices: Arc<Slices>,
+    shards: Arc<Shards>,
     /// The store's own may be from before the damage.
     runs: Arc<RunCache>,
 }
 
 impl<'s> Index<'s> {
     pub(super) async fn new(store: &'s SqliteStore) -> Result<Self, Error> {
-        let slices = store.read_or_write(false, Slices::read).await?;
+        let shards = store.read_or_write(false, Shards::read).await?;
         Ok(Self {
             store,
             rules: Rules {
                 writer: store.writer.clone(),
-                slices: Arc::new(slices),
+                shards: Arc::new(shards),
                 runs: Arc::new(RunCache::new(DIRECTORY_BYTES)),
             },
         })
@@ -146,7 +146,7 @@ impl Tables for Index<'_> {
 
 impl Rules {
     fn is_due(&self, row: &IndexRow) -> bool {
-        row.table != rows::BY_TAG || row.seq <= self.slices.complete_to[slice_of(row.columns[0])]
+        row.table != rows::BY_TAG || row.seq <= self.shards.complete_to[shard_of(row.columns[0])]
     }
 
     /// The rows of an event, those that wait too.
@@ -169,7 +169,7 @@ impl Rules {
             runs: &Runs::read(sql, &self.runs)?,
             secret: self.writer.secret,
             vanishing,
-            waiting: (&self.writer.tag_cache, &Added::default()),
+            unflushed: (&self.writer.memtable, &Added::default()),
             version: None,
         };
         let relay_url = self.writer.options.relay_url.as_deref();
@@ -181,7 +181,7 @@ impl Rules {
             && let Some(row) = found.next()?
         {
             let own = IndexRow::new(OWN, row.get(2)?, [row.get(3)?, row.get(4)?]);
-            let json = damage::intact(row, own.seq, self.writer.tag_cache.damage());
+            let json = damage::intact(row, own.seq, self.writer.memtable.damage());
             bytes += json.map_or(0, <[u8]>::len);
             let mut examined = Examined::new(own, Bytes::copy_from_slice(json.unwrap_or_default()), check);
             if let Some(event) = &examined.event {
@@ -288,7 +288,7 @@ impl Rules {
                 _ => rows::insert(sql, row)?,
             }
         }
-        self.merger(sql)?.add_all(packed)
+        self.compactor(sql)?.add_all(packed)
     }
 
     fn delete(&self, sql: &Connection, rows: &[IndexRow]) -> Result<(), DatabaseError> {
@@ -296,12 +296,12 @@ impl Rules {
         let packed = rows.iter().filter(|row| row.table == rows::BY_TAG);
         let mut packed: Vec<Row> = packed.map(Row::of_index_row).collect();
         packed.sort_unstable();
-        let mut merger = self.merger(sql)?;
-        let mut slices = packed.chunk_by(|a, b| slice_of(a.tag) == slice_of(b.tag));
-        slices.try_for_each(|rows| merger.rewrite(slice_of(rows[0].tag), rows))
+        let mut compactor = self.compactor(sql)?;
+        let mut shards = packed.chunk_by(|a, b| shard_of(a.tag) == shard_of(b.tag));
+        shards.try_for_each(|rows| compactor.rewrite(shard_of(rows[0].tag), rows))
     }
 
-    fn merger<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, DatabaseError> {
+    fn compactor<'c>(&'c self, sql: &'c Connection) -> Result<Compactor<'c>, DatabaseError> {
         Compactor::new(sql, &self.runs, self.writer.options.clock.now())
     }
 }

@@ -9,7 +9,7 @@ use esker_nostr::EventId;
 
 use crate::{
     SqliteStore,
-    tag_index::{removed::Removed, soundness},
+    tag_index::{integrity, removed::Removed},
     view::{Scope, newest_offset},
 };
 
@@ -45,7 +45,7 @@ impl SqliteStore {
                 let text = format!("the tag index is about to lose the rows of event {seq}, which is stored");
                 found(report, Part::Log, text, repair);
                 if repair {
-                    self.read_or_write(true, move |sql| soundness::keep_rows(sql, seq))
+                    self.read_or_write(true, move |sql| integrity::keep_rows(sql, seq))
                         .await?;
                 }
             }

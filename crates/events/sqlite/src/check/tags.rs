@@ -10,12 +10,11 @@ use crate::{
     SqliteStore,
     store::error,
     tag_index::{
-        Row,
+        Row, integrity,
         removed::Removed,
         rows::UNMARKED,
         runs::Runs,
-        slices::{self, SLICES, slice_end, slice_of, slice_start},
-        soundness,
+        shards::{self, SHARDS, shard_end, shard_of, shard_start},
     },
     view::newest_offset,
 };
@@ -26,7 +25,7 @@ const PAGE: usize = 5_000;
 impl SqliteStore {
     /// Returns `false` if some runs cannot be read.
     pub(super) async fn check_runs(&self, repair: bool, report: Reporter<'_>) -> Result<bool, Error> {
-        let mut are_sound = !self.read_or_write(false, soundness::has_orphans).await?;
+        let mut are_sound = !self.read_or_write(false, integrity::has_orphans).await?;
         if !are_sound {
             found(
                 report,
@@ -35,22 +34,22 @@ impl SqliteStore {
                 repair,
             );
             if repair {
-                self.read_or_write(true, soundness::delete_orphans).await?;
+                self.read_or_write(true, integrity::delete_orphans).await?;
             }
         }
-        for slice in 0..SLICES {
+        for shard in 0..SHARDS {
             if !self
-                .read_or_write(false, move |sql| soundness::is_sound(sql, slice))
+                .read_or_write(false, move |sql| integrity::is_sound(sql, shard))
                 .await?
             {
                 found(
                     report,
                     Part::Index,
-                    format!("slice {slice} of the tag index is damaged"),
+                    format!("slice {shard} of the tag index is damaged"),
                     repair,
                 );
                 if repair {
-                    self.merge(move |merger, _| merger.rewrite(slice, &[]))
+                    self.merge(move |compactor, _| compactor.rewrite(shard, &[]))
                         .await
                         .map_err(error)?;
                 }
@@ -58,14 +57,14 @@ impl SqliteStore {
             }
         }
         if repair && !are_sound {
-            self.read_or_write(true, soundness::delete_orphans).await?;
+            self.read_or_write(true, integrity::delete_orphans).await?;
         }
         Ok(are_sound || repair)
     }
 
     /// Makes all processes forget what they knew of the tag index.
     pub(super) async fn finish_repair(&self) -> Result<(), Error> {
-        let restamp = |sql: &Connection| (0..SLICES).try_for_each(|slice| slices::restamp(sql, slice));
+        let restamp = |sql: &Connection| (0..SHARDS).try_for_each(|shard| shards::restamp(sql, shard));
         self.read_or_write(true, restamp).await
     }
 }
@@ -77,9 +76,9 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
         return Ok(Vec::new());
     };
     let mut found = Vec::new();
-    for slice in (0..=slice_of(first.tag)).rev() {
-        let start = first.min(Row::first_of(slice_end(slice)));
-        let mut rows = runs.cursor(start, slice_start(slice), i64::MIN)?;
+    for shard in (0..=shard_of(first.tag)).rev() {
+        let start = first.min(Row::first_of(shard_end(shard)));
+        let mut rows = runs.cursor(start, shard_start(shard), i64::MIN)?;
         while let Some(row) = rows.next()? {
             found.extend((!removed.has(row.key.seq)?).then(|| row.to_index_row()));
             if found.len() == PAGE {

@@ -12,7 +12,8 @@ use esker_nostr::Filter;
 use crate::{
     SqliteStore, keys,
     queries::{
-        Ended, SuspendedMerge, counting::fast_count, execute, sinks::Sink, walk::Cost, walks::DIRECT_KINDS,
+        Ended, SuspendedMerge, counting::fast_count, execute, index_scan::Cost, scan_set::DIRECT_KINDS,
+        sinks::Sink,
     },
     store::error,
     view::{Scope, View, newest_offset},
@@ -20,11 +21,11 @@ use crate::{
 };
 
 /// The most look-ups in the file with which a query begins on the thread of its caller.
-const FEW: usize = 128;
+const MAX_SHORT_LOOKUPS: usize = 128;
 /// The number of remembered heads that take as long as one look-up in the file.
 const HEADS_PER_LOOKUP: usize = 32;
 
-/// True if the query may begin with few look-ups. The walks of authors count as remembered: if too many are not, a reader
+/// True if the query may begin with few look-ups. The scans of authors count as remembered: if too many are not, a reader
 /// continues.
 fn is_short(filters: &[Filter]) -> bool {
     let lookups = filters.iter().map(|filter| {
@@ -39,17 +40,17 @@ fn is_short(filters: &[Filter]) -> bool {
             .chain(&filter.tags_all)
             .map(|tag| tag.values.len());
         let others = ids.chain(tags).reduce(usize::saturating_mul);
-        let walks = authors.fold(per_value, usize::saturating_mul);
+        let scans = authors.fold(per_value, usize::saturating_mul);
         match (others, &filter.kinds) {
-            (None, Some(_)) => walks.div_ceil(HEADS_PER_LOOKUP).max(kinds),
+            (None, Some(_)) => scans.div_ceil(HEADS_PER_LOOKUP).max(kinds),
             // Without rows for the pairs of authors and values, each list is looked up alone.
             (Some(others), Some(kinds)) if !kinds.iter().all(|kind| keys::has_pair_keys(*kind)) => {
-                walks.saturating_add(per_value.saturating_mul(others))
+                scans.saturating_add(per_value.saturating_mul(others))
             }
-            _ => walks.saturating_mul(others.unwrap_or(1)),
+            _ => scans.saturating_mul(others.unwrap_or(1)),
         }
     });
-    lookups.fold(0, usize::saturating_add) <= FEW
+    lookups.fold(0, usize::saturating_add) <= MAX_SHORT_LOOKUPS
 }
 
 /// The thread that a part of a query runs on.
@@ -61,7 +62,7 @@ enum Thread {
 }
 
 /// A query at work. It can stop on one thread and continue on another.
-struct Work<S> {
+struct Execution<S> {
     writer: EventWriter,
     scope: Scope,
     reach: Reaches,
@@ -74,7 +75,7 @@ struct Work<S> {
     ended: Ended,
 }
 
-impl<S: Sink> Work<S> {
+impl<S: Sink> Execution<S> {
     /// Continues for `time`.
     fn run(mut self, snapshot: &Snapshot<'_>, thread: Thread, time: Duration) -> Result<Self, DatabaseError> {
         let began = Instant::now();
@@ -96,13 +97,13 @@ impl<S: Sink> Work<S> {
         let EventWriter {
             options,
             secret,
-            tag_cache,
+            memtable,
             event_cache,
             ..
         } = &self.writer;
         let mut view = View::new(
             snapshot.connection(),
-            tag_cache,
+            memtable,
             event_cache,
             *secret,
             self.scope,
@@ -178,7 +179,7 @@ impl SqliteStore {
             return Err(over_budget());
         }
         let page_time = page_time.map_or(left, |time| time.min(left));
-        let mut work = Work {
+        let mut work = Execution {
             writer: self.writer.clone(),
             scope,
             reach,
@@ -189,7 +190,7 @@ impl SqliteStore {
             spent: Duration::ZERO,
             ended: Ended::Stale,
         };
-        // A query that has proved slow would start its walks on the caller's thread for each page, and have no time left to read.
+        // A query that has proved slow would start its scans on the caller's thread for each page, and have no time left to read.
         let has_proved_slow = query.spent > page_time;
         let mut thread = if !self.short_read.is_zero() && !has_proved_slow && is_short(&query.filters) {
             Thread::Caller
@@ -204,7 +205,7 @@ impl SqliteStore {
             let result = if thread == Thread::Caller {
                 let time = time.min(self.short_read);
                 let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
-                // The planning and the first pages of the walks may take as long as the events.
+                // The planning and the first pages of the scans may take as long as the events.
                 let both = self.short_read.saturating_mul(2);
                 self.database.read_short(left.min(both), part).await
             } else {
@@ -271,7 +272,7 @@ mod tests {
     use esker_nostr::Keys;
 
     use super::*;
-    use crate::{Settings, queries::Take, tag_index::slices::restamp};
+    use crate::{Settings, queries::Take, tag_index::shards::restamp};
 
     #[tokio::test]
     async fn store_k05_a_reader_continues_the_scans_of_a_query_only_in_an_unchanged_store() {
@@ -290,7 +291,7 @@ mod tests {
                 offsets.push(seq);
                 Take::More
             };
-            let work = Work {
+            let work = Execution {
                 writer: store.writer.clone(),
                 scope: Scope::Visible,
                 reach: Reaches::default(),

@@ -1,4 +1,4 @@
-//! A feed of many authors: a walk over a kind that picks out their events, while that is cheaper than a walk for each
+//! A feed of many authors: a scan over a kind that picks out their events, while that is cheaper than a scan for each
 //! author.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
@@ -6,8 +6,8 @@ use esker_db_sqlite::{Error, rusqlite::Connection};
 use crate::{
     keys::Key,
     queries::{
-        walk::{Cost, Range, pick_keys},
-        walks::{DIRECT_KINDS, FEW_KINDS, Walks},
+        index_scan::{Cost, Range, pick_keys},
+        scan_set::{DIRECT_KINDS, FEW_KINDS, ScanSet},
     },
     view::View,
 };
@@ -25,10 +25,10 @@ pub(crate) struct Feed {
     picked: u64,
 }
 
-/// One kind's walk.
+/// One kind's scan.
 #[derive(Debug)]
 struct Slot {
-    /// The walk continues below this key; `None` at its end.
+    /// The scan continues below this key; `None` at its end.
     below: Option<Key>,
     /// The picked keys that were not given yet, newest last.
     keys: Vec<Key>,
@@ -44,7 +44,7 @@ pub(crate) enum Refill {
 
 /// The number of rows read at a time.
 const PAGE: usize = 128;
-/// The cost of a search for one author and kind, in rows of a walk.
+/// The cost of a search for one author and kind, in rows of a scan.
 const ROWS_PER_SEARCH: u64 = 16;
 /// The same for an author's newest rows, which are usually in the memtable or the cache.
 const ROWS_PER_NEWEST_SEARCH: u64 = 6;
@@ -70,21 +70,21 @@ impl Feed {
         }
     }
 
-    /// The walks by author that give the same events, or `None` if the snapshot is too old for the rows in memory.
+    /// The scans by author that give the same events, or `None` if the snapshot is too old for the rows in memory.
     pub(crate) fn leave(
         &self,
         view: &View<'_>,
         rest: (Range, u64),
         cost: &mut Cost,
-    ) -> Result<Option<Walks>, Error> {
-        Walks::of_tags(view, self.authors.clone(), Some(&self.kinds), rest, cost)
+    ) -> Result<Option<ScanSet>, Error> {
+        ScanSet::of_tags(view, self.authors.clone(), Some(&self.kinds), rest, cost)
     }
 
     pub(crate) fn range(&self) -> Range {
         self.range
     }
 
-    /// The number of kinds, each with a walk of its own.
+    /// The number of kinds, each with a scan of its own.
     pub(crate) fn slots(&self) -> usize {
         self.slots.len()
     }

@@ -1,4 +1,4 @@
-//! Merges the walks of all filters into one order.
+//! Merges the scans of all filters into one order.
 
 use std::collections::BinaryHeap;
 
@@ -10,11 +10,11 @@ use crate::{
     keys::Key,
     queries::{
         feed::{Feed, Refill},
+        index_scan::{Cost, IndexEntry, IndexScan, Path, Range},
+        memtable_scan::{MemtableScan, Stale},
         plan::{Plan, look_up, plan},
         proof::{Covers, Proof},
-        waiting::{Stale, WaitingWalk},
-        walk::{Cost, Lead, Path, Range, Walk},
-        walks::Walks,
+        scan_set::ScanSet,
     },
     view::View,
 };
@@ -26,7 +26,7 @@ pub(super) struct Candidate {
     pub(super) filter: usize,
     source: usize,
     /// Its row, if that proves the match.
-    pub(super) proven: Option<Lead>,
+    pub(super) proven: Option<IndexEntry>,
 }
 
 /// The sources of all filters, with the newest key on top. Both heaps have their keys [in order](Key::in_order).
@@ -37,23 +37,23 @@ pub(super) struct Merge {
     /// The proof of each filter, or none.
     proofs: Vec<Proof>,
     needs_ids: bool,
-    /// Each with a key that none of its rows is above, and the number of its [`Start`]. Most of a feed's never get their turn.
-    unbegun: BinaryHeap<(Key, Unbegun, usize)>,
-    starts: Vec<Start>,
+    /// Each with a key that none of its rows is above, and the number of its [`ScanParameters`]. Most of a feed's never get their turn.
+    pending: BinaryHeap<(Key, PendingScan, usize)>,
+    starts: Vec<ScanParameters>,
     /// True if sources are missing ([`Ended::Stale`](super::Ended::Stale)).
     pub(super) is_stale: bool,
 }
 
-/// A path that is not walked yet, or a tag that is not looked up.
+/// A path that is not scanned yet, or a tag that is not looked up.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Unbegun {
+enum PendingScan {
     Path(Path),
     Tag(i64),
 }
 
-/// The parameters for starting a filter's walks.
+/// The parameters for starting a filter's scans.
 #[derive(Clone, Copy)]
-struct Start {
+struct ScanParameters {
     filter: usize,
     range: Range,
     first_page: usize,
@@ -62,14 +62,14 @@ struct Start {
 struct Source {
     filter: usize,
     /// The row whose key is among the heads.
-    lead: Lead,
-    from: From,
+    entry: IndexEntry,
+    input: Input,
 }
 
-enum From {
-    Walk(Walk),
-    Leads(BinaryHeap<Lead>),
-    Waiting(WaitingWalk),
+enum Input {
+    IndexScan(IndexScan),
+    Entries(BinaryHeap<IndexEntry>),
+    Memtable(MemtableScan),
     /// One kind of a feed.
     Feed {
         feed: usize,
@@ -93,7 +93,7 @@ impl Merge {
             feeds: Vec::new(),
             proofs: Vec::new(),
             needs_ids: proofs == Some(true),
-            unbegun: BinaryHeap::new(),
+            pending: BinaryHeap::new(),
             starts: Vec::new(),
             is_stale: false,
         };
@@ -117,7 +117,7 @@ impl Merge {
             };
             merge.add_filter(view, progress, index, range, cost)?;
         }
-        merge.begin_walks(view, progress, None, cost)?;
+        merge.begin_scans(view, progress, None, cost)?;
         Ok(merge)
     }
 
@@ -143,20 +143,20 @@ impl Merge {
         for &half in view.halves(&reach)? {
             let (range, narrowed) = (range.within(half), reach.narrowed(filter, half));
             let planned = match found.clone() {
-                Some(leads) => Some(Plan::Walks(Walks {
-                    leads,
-                    ..Walks::default()
+                Some(entries) => Some(Plan::Scans(ScanSet {
+                    entries,
+                    ..ScanSet::default()
                 })),
                 None => plan(view, narrowed.as_ref().unwrap_or(filter), range, wanted, cost)?,
             };
             let covers = match &planned {
-                Some(Plan::Walks(walks)) if covered.is_none_or(|other| other == walks.covers) => walks.covers,
+                Some(Plan::Scans(scans)) if covered.is_none_or(|other| other == scans.covers) => scans.covers,
                 _ => Covers::Part,
             };
             covered = Some(covers);
             match planned {
                 None => self.is_stale = true,
-                Some(Plan::Walks(walks)) => self.add_walks(view, progress, index, walks, range)?,
+                Some(Plan::Scans(scans)) => self.add_scans(view, progress, index, scans, range)?,
                 Some(Plan::Feed { kinds, authors }) => {
                     let feed = Feed::new(kinds, authors, range, wanted);
                     self.add_feed(view, progress, index, feed, cost)?;
@@ -170,117 +170,119 @@ impl Merge {
     }
 
     /// Notes the next row of a source.
-    fn push(&mut self, source: usize, lead: Lead) {
-        self.heads.push((lead.key.in_order(), source));
-        self.sources[source].lead = lead;
+    fn push(&mut self, source: usize, entry: IndexEntry) {
+        self.heads.push((entry.key.in_order(), source));
+        self.sources[source].entry = entry;
     }
 
     /// Adds a source whose newest key was taken from it, unless it had none.
-    fn add(&mut self, filter: usize, newest: Option<Lead>, from: From) {
-        if let Some(lead) = newest {
-            self.heads.push((lead.key.in_order(), self.sources.len()));
-            self.sources.push(Source { filter, lead, from });
+    fn add(&mut self, filter: usize, newest: Option<IndexEntry>, input: Input) {
+        if let Some(entry) = newest {
+            self.heads.push((entry.key.in_order(), self.sources.len()));
+            self.sources.push(Source { filter, entry, input });
         }
     }
 
-    fn add_walks(
+    fn add_scans(
         &mut self,
         view: &View<'_>,
         progress: &Progress,
         filter: usize,
-        mut walks: Walks,
+        mut scans: ScanSet,
         range: Range,
     ) -> Result<(), Error> {
         let wanted = progress.remaining[filter];
-        if let Some(mut waiting) = walks.waiting.take() {
-            let newest = self.or_stale(waiting.next(view)?);
-            self.add(filter, newest, From::Waiting(waiting));
+        if let Some(mut memtable) = scans.memtable.take() {
+            let newest = self.or_stale(memtable.next(view)?);
+            self.add(filter, newest, Input::Memtable(memtable));
         }
-        let count = walks.paths.len() + walks.tags.len();
+        let count = scans.paths.len() + scans.tags.len();
         let share = wanted.saturating_mul(2) / count.max(1) as u64;
         let first_page = usize::try_from(share).unwrap_or(usize::MAX).clamp(2, 128);
-        // A single walk reads one row more than asked, to learn whether it has ended.
+        // A single scan reads one row more than asked, to learn whether it has ended.
         let first_page = if count == 1 && wanted < 128 {
             usize::try_from(wanted).unwrap_or(1) + 1
         } else {
             first_page
         };
-        self.starts.push(Start {
+        self.starts.push(ScanParameters {
             filter,
             range,
             first_page,
         });
-        self.add_of_file(progress, walks, self.starts.len() - 1);
+        self.add_file_sources(progress, scans, self.starts.len() - 1);
         Ok(())
     }
 
-    fn add_of_file(&mut self, progress: &Progress, mut walks: Walks, start: usize) {
-        let Start { filter, range, .. } = self.starts[start];
+    fn add_file_sources(&mut self, progress: &Progress, mut scans: ScanSet, start: usize) {
+        let ScanParameters { filter, range, .. } = self.starts[start];
         if let Some(stranger) = progress.filters[filter]
             .reader
             .as_ref()
             .filter(|reader| reader.keys.is_empty())
         {
-            walks.leave_out(&stranger.private_kinds);
+            scans.leave_out(&stranger.private_kinds);
         }
-        let Walks {
+        let ScanSet {
             paths,
             tags,
-            mut leads,
+            mut entries,
             ..
-        } = walks;
-        leads.retain(|lead| range.contains(lead.key));
-        let mut leads = BinaryHeap::from(leads);
-        self.add(filter, leads.pop(), From::Leads(leads));
+        } = scans;
+        entries.retain(|entry| range.contains(entry.key));
+        let mut entries = BinaryHeap::from(entries);
+        self.add(filter, entries.pop(), Input::Entries(entries));
         let paths = paths
             .into_iter()
-            .map(|(path, bound)| (Unbegun::Path(path), bound));
-        let tags = tags.into_iter().map(|(tag, bound)| (Unbegun::Tag(tag), bound));
-        self.unbegun.extend(
+            .map(|(path, bound)| (PendingScan::Path(path), bound));
+        let tags = tags
+            .into_iter()
+            .map(|(tag, bound)| (PendingScan::Tag(tag), bound));
+        self.pending.extend(
             paths
                 .chain(tags)
                 .map(|(next, bound)| (bound.min(range.below).in_order(), next, start)),
         );
     }
 
-    fn or_stale(&mut self, next: Result<Option<Lead>, Stale>) -> Option<Lead> {
+    fn or_stale(&mut self, next: Result<Option<IndexEntry>, Stale>) -> Option<IndexEntry> {
         self.is_stale |= next.is_err();
         next.unwrap_or_default()
     }
 
-    /// Begins the walks that may have a row with the newest time and id, or with those of a `group`.
-    fn begin_walks(
+    /// Begins the scans that may have a row with the newest time and id, or with those of a `group`.
+    fn begin_scans(
         &mut self,
         view: &View<'_>,
         progress: &Progress,
         group: Option<Key>,
         cost: &mut Cost,
     ) -> Result<(), Error> {
-        while let Some(&(bound, next, start)) = self.unbegun.peek()
+        while let Some(&(bound, next, start)) = self.pending.peek()
             && Some(sort_key(bound)) >= group.or(self.heads.peek().map(|(key, _)| *key)).map(sort_key)
         {
-            self.unbegun.pop();
-            let Start {
+            self.pending.pop();
+            let ScanParameters {
                 filter,
                 range,
                 first_page,
             } = self.starts[start];
             match next {
                 _ if progress.remaining[filter] == 0 => {}
-                Unbegun::Path(path) => {
-                    let mut walk = Walk::new(path, range, first_page, self.needs_ids);
-                    self.add(filter, walk.next(view, cost)?, From::Walk(walk));
+                PendingScan::Path(path) => {
+                    let mut scan = IndexScan::new(path, range, first_page, self.needs_ids);
+                    self.add(filter, scan.next(view, cost)?, Input::IndexScan(scan));
                 }
-                Unbegun::Tag(tag) => {
-                    let (mut walks, kinds) = (Walks::default(), progress.filters[filter].kinds.as_deref());
+                PendingScan::Tag(tag) => {
+                    let (mut scans, kinds) = (ScanSet::default(), progress.filters[filter].kinds.as_deref());
                     // A quiet author waits for the time of their newest row, which a feed may never reach.
-                    let own_bound = view.heads().bound(view.slices()?, tag, kinds, range);
+                    let own_bound = view.heads().bound(view.shards()?, tag, kinds, range);
                     if let Some(lower) = own_bound.map(Key::in_order).filter(|own| *own < bound) {
-                        self.unbegun.push((lower, next, start));
+                        self.pending.push((lower, next, start));
                         continue;
                     }
-                    walks.look_up(view, (tag, bound), kinds, range, cost)?;
-                    self.add_of_file(progress, walks, start);
+                    scans.look_up(view, (tag, bound), kinds, range, cost)?;
+                    self.add_file_sources(progress, scans, start);
                 }
             }
         }
@@ -300,14 +302,14 @@ impl Merge {
         self.feeds.push(feed);
         let first = self.sources.len();
         for slot in 0..slots {
-            let from = From::Feed {
+            let input = Input::Feed {
                 feed: feed_number,
                 slot,
             };
             self.sources.push(Source {
                 filter,
-                lead: below.into(),
-                from,
+                entry: below.into(),
+                input,
             });
         }
         for slot in 0..slots {
@@ -322,7 +324,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Continues below `below` with a walk for each author.
+    /// Continues below `below` with a scan for each author.
     fn leave_feed(
         &mut self,
         view: &View<'_>,
@@ -333,8 +335,8 @@ impl Merge {
         cost: &mut Cost,
     ) -> Result<(), Error> {
         for source in &mut self.sources {
-            if matches!(source.from, From::Feed { feed: of, .. } if of == feed) {
-                source.from = From::Nothing;
+            if matches!(source.input, Input::Feed { feed: of, .. } if of == feed) {
+                source.input = Input::Nothing;
             }
         }
         let feed = &self.feeds[feed];
@@ -342,11 +344,11 @@ impl Merge {
             below,
             ..feed.range()
         };
-        let Some(walks) = feed.leave(view, (range, progress.remaining[filter]), cost)? else {
+        let Some(scans) = feed.leave(view, (range, progress.remaining[filter]), cost)? else {
             self.is_stale = true;
             return Ok(());
         };
-        self.add_walks(view, progress, filter, walks, range)
+        self.add_scans(view, progress, filter, scans, range)
     }
 
     /// The next sort key; `None` at the end, or if sources are missing. `group` gets its candidates, in order.
@@ -363,7 +365,7 @@ impl Merge {
         }
         let mut group_key: Option<Key> = None;
         loop {
-            self.begin_walks(view, progress, group_key, cost)?;
+            self.begin_scans(view, progress, group_key, cost)?;
             let Some(&(key, source)) = self.heads.peek() else {
                 break;
             };
@@ -371,22 +373,22 @@ impl Merge {
                 break;
             }
             self.heads.pop();
-            let Source { filter, lead, .. } = self.sources[source];
-            if matches!(self.sources[source].from, From::Nothing) || progress.remaining[filter] == 0 {
+            let Source { filter, entry, .. } = self.sources[source];
+            if matches!(self.sources[source].input, Input::Nothing) || progress.remaining[filter] == 0 {
                 continue;
             }
             group_key = Some(key);
             let proof = self
                 .proofs
                 .get(filter)
-                .filter(|proof| proof.holds(&progress.filters[filter], lead));
+                .filter(|proof| proof.holds(&progress.filters[filter], entry));
             group.push(Candidate {
-                key: lead.key,
+                key: entry.key,
                 filter,
                 source,
-                proven: proof.map(|_| lead),
+                proven: proof.map(|_| entry),
             });
-            self.advance(view, progress, source, lead.key, cost)?;
+            self.advance(view, progress, source, entry.key, cost)?;
         }
         group.sort_unstable_by_key(|candidate| {
             (candidate.key.seq, candidate.filter, candidate.proven.is_some())
@@ -397,44 +399,44 @@ impl Merge {
 
     /// Returns the offsets of the next events from a candidate's source, as far as they are known.
     pub(super) fn upcoming(&self, candidate: Candidate) -> impl Iterator<Item = i64> {
-        let keys = match &self.sources[candidate.source].from {
-            From::Walk(walk) => walk.upcoming(),
+        let keys = match &self.sources[candidate.source].input {
+            Input::IndexScan(scan) => scan.upcoming(),
             _ => &[],
         };
         keys.iter().map(|(key, _)| key.seq)
     }
 
-    /// Gives the next rows to `take`, with their filter, while they come from walks, prove their match and have a sort key of their
-    /// own. A row that `take` refuses stays the next. This spares long walks most of the work of merging.
+    /// Gives the next rows to `take`, with their filter, while they come from scans, prove their match and have a sort key of their
+    /// own. A row that `take` refuses stays the next. This spares long scans most of the work of merging.
     pub(super) fn take_proven(
         &mut self,
         filters: &[Filter],
-        mut take: impl FnMut(usize, Lead) -> Result<bool, Error>,
+        mut take: impl FnMut(usize, IndexEntry) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         while !self.is_stale
             && let Some(&(_, number)) = self.heads.peek()
             && let Source {
                 filter,
-                lead,
-                from: From::Walk(walk),
+                entry,
+                input: Input::IndexScan(scan),
             } = &mut self.sources[number]
             && let Some(proof) = self.proofs.get(*filter)
         {
             self.heads.pop();
             let other = self.heads.peek().map(|(key, _)| *key);
             let other = other
-                .max(self.unbegun.peek().map(|(bound, ..)| *bound))
+                .max(self.pending.peek().map(|(bound, ..)| *bound))
                 .map(sort_key);
             let mut taken = 0;
-            for next in walk.ahead() {
+            for next in scan.ahead() {
                 let is_first = Some(sort_key(next.key.in_order())) > other;
                 if !(is_first && proof.holds(&filters[*filter], next) && take(*filter, next)?) {
                     break;
                 }
                 taken += 1;
             }
-            *lead = walk.pass(taken);
-            self.heads.push((lead.key.in_order(), number));
+            *entry = scan.pass(taken);
+            self.heads.push((entry.key.in_order(), number));
             if taken == 0 {
                 break;
             }
@@ -451,15 +453,15 @@ impl Merge {
         cost: &mut Cost,
     ) -> Result<(), Error> {
         let filter = self.sources[source].filter;
-        let next = match &mut self.sources[source].from {
-            From::Walk(walk) => walk.next(view, cost)?,
-            From::Leads(leads) => leads.pop(),
-            From::Waiting(waiting) => {
-                let next = waiting.next(view)?;
+        let next = match &mut self.sources[source].input {
+            Input::IndexScan(scan) => scan.next(view, cost)?,
+            Input::Entries(entries) => entries.pop(),
+            Input::Memtable(memtable) => {
+                let next = memtable.next(view)?;
                 self.or_stale(next)
             }
-            From::Nothing => None,
-            From::Feed { feed, slot } => {
+            Input::Nothing => None,
+            Input::Feed { feed, slot } => {
                 let (feed, slot) = (*feed, *slot);
                 match self.feeds[feed].next(view.sql, slot, cost)? {
                     Refill::Key(key) => Some(key.into()),

@@ -5,14 +5,14 @@
 //! | ids | one lookup per id |
 //! | authors, replaceable or addressable kinds, `#d` | one lookup per address, if they are few |
 //! | a few authors and replaceable kinds | the same, until the memtable is filled |
-//! | authors, regular kinds, a tag | a walk per author, value and kind together |
-//! | tags | a walk per value and kind, of the condition with the fewest rows; for an empty `#d` also one per replaceable kind |
-//! | many authors, kinds, a limit | a walk per kind that picks the authors out, while that pays (see `feed.rs`) |
-//! | authors | a walk per author and kind |
-//! | kinds | a walk per kind |
-//! | nothing but times | a walk by time |
+//! | authors, regular kinds, a tag | a scan per author, value and kind together |
+//! | tags | a scan per value and kind, of the condition with the fewest rows; for an empty `#d` also one per replaceable kind |
+//! | many authors, kinds, a limit | a scan per kind that picks the authors out, while that pays (see `feed.rs`) |
+//! | authors | a scan per author and kind |
+//! | kinds | a scan per kind |
+//! | nothing but times | a scan by time |
 //!
-//! A condition counts only if its optional index is complete (STORE-I01). Walks are merged newest first. Each event that a path yields is compared with the filter (STORE-F06),
+//! A condition counts only if its optional index is complete (STORE-I01). Scans are merged newest first. Each event that a path yields is compared with the filter (STORE-F06),
 //! unless its row is enough (`proof.rs`).
 
 use std::borrow::Cow;
@@ -24,10 +24,10 @@ use esker_nostr::{Canonical, EventId, Filter, PublicKey, TagCondition, kind};
 use crate::{
     damage,
     keys::{self, Key},
+    queries::index_scan::{Cost, IndexEntry, Path, Range},
+    queries::memtable_scan::{MemtableScan, Stale},
     queries::proof::Covers,
-    queries::waiting::{Stale, WaitingWalk},
-    queries::walk::{Cost, Lead, Path, Range},
-    queries::walks::Walks,
+    queries::scan_set::ScanSet,
     tag_index::Row,
     view::View,
 };
@@ -35,20 +35,20 @@ use crate::{
 /// The access path of a filter.
 #[derive(Debug)]
 pub(crate) enum Plan {
-    Walks(Walks),
-    /// Walks per kind that pick out authors. A walk for each author is the alternative.
+    Scans(ScanSet),
+    /// Scans per kind that pick out authors. A scan for each author is the alternative.
     Feed {
         kinds: Vec<u16>,
         authors: Vec<i64>,
     },
 }
 
-/// Fewer authors than this are always walked one by one.
+/// Fewer authors than this are always scanned one by one.
 const FEED_AUTHORS: usize = 8;
 /// A filter with a higher limit is no feed. A relay asks for one event more than its largest limit.
 const FEED_LIMIT: u64 = 5001;
 /// More combined keys than this are not looked up one by one.
-const COMBINED: usize = 1024;
+const MAX_COMBINED_KEYS: usize = 1024;
 /// A filter with more addresses fills the memtable, which makes repeated queries cheaper.
 const ADDRESSES_WITHOUT_MEMTABLE: usize = 8;
 /// The numbers of rows up to which alternatives are counted, until the smallest is known.
@@ -73,7 +73,7 @@ pub(crate) fn plan(
     };
     let covered = indexes.covered(filter);
     let (is_whole, filter) = (matches!(covered, Cow::Borrowed(_)), &*covered);
-    let mut walks = if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
+    let mut scans = if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
         && !has_tags(filter)
         && is_feed(authors, kinds, wanted)
     {
@@ -88,30 +88,30 @@ pub(crate) fn plan(
             Some(kinds) => kinds.iter().map(|kind| (Path::Kind(*kind), Key::TOP)).collect(),
             None => vec![(Path::Time, Key::TOP)],
         };
-        Some(Walks {
+        Some(ScanSet {
             paths,
             covers: Covers::All,
-            ..Walks::default()
+            ..ScanSet::default()
         })
     };
-    if let Some(walks) = walks.as_mut().filter(|_| !is_whole) {
-        walks.covers = Covers::Part;
+    if let Some(scans) = scans.as_mut().filter(|_| !is_whole) {
+        scans.covers = Covers::Part;
     }
-    Ok(walks.map(Plan::Walks))
+    Ok(scans.map(Plan::Scans))
 }
 
 /// The most addresses that are looked up. Apps ask for many articles with a list of authors and a list of names. Few of all these pairs
 /// exist, so the rows of the names or the authors are a shorter way.
 fn most_addresses(filter: &Filter) -> usize {
     let authors = filter.authors.as_ref().map_or(0, |authors| authors.len());
-    authors.saturating_mul(2).clamp(64, COMBINED)
+    authors.saturating_mul(2).clamp(64, MAX_COMBINED_KEYS)
 }
 
 fn has_tags(filter: &Filter) -> bool {
     !filter.tags.is_empty() || !filter.tags_all.is_empty()
 }
 
-/// True if a walk per kind may be cheaper than one per author. Of a replaceable kind an author has one event, and
+/// True if a scan per kind may be cheaper than one per author. Of a replaceable kind an author has one event, and
 /// nothing is cheaper than looking that up.
 fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
     authors.len() >= FEED_AUTHORS
@@ -130,7 +130,7 @@ pub(crate) fn look_up(
     view: &View<'_>,
     filter: &Filter,
     cost: &mut Cost,
-) -> Result<Option<Result<Vec<Lead>, Stale>>, Error> {
+) -> Result<Option<Result<Vec<IndexEntry>, Stale>>, Error> {
     if let Some(ids) = &filter.ids {
         return by_ids(view, ids, cost).map(Some);
     }
@@ -155,7 +155,11 @@ fn addresses_without_memtable(view: &View<'_>, filter: &Filter) -> Option<Vec<Ad
     Address::named_by(&filter.clone().tag('d', [""]), ADDRESSES_WITHOUT_MEMTABLE)
 }
 
-fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Result<Vec<Lead>, Stale>, Error> {
+fn by_ids(
+    view: &View<'_>,
+    ids: &[EventId],
+    cost: &mut Cost,
+) -> Result<Result<Vec<IndexEntry>, Stale>, Error> {
     let (mut found, mut unknown) = (Vec::new(), Vec::new());
     for &id in ids {
         match view.known_key(id) {
@@ -163,10 +167,10 @@ fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Result<Ve
             None => unknown.push(keys::id(id)),
         }
     }
-    let Some(waiting) = WaitingWalk::begin(view, unknown.clone(), None, Range::ALL, usize::MAX)? else {
+    let Some(memtable) = MemtableScan::begin(view, unknown.clone(), None, Range::ALL, usize::MAX)? else {
         return Ok(Err(Stale));
     };
-    found.extend(waiting.at_hand());
+    found.extend(memtable.into_buffered());
     for tag in unknown {
         cost.statements += 1;
         let mut rows = view.runs()?.of_tag(Row::first_of(tag))?;
@@ -178,7 +182,7 @@ fn by_ids(view: &View<'_>, ids: &[EventId], cost: &mut Cost) -> Result<Result<Ve
     Ok(Ok(found))
 }
 
-fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Result<Vec<Lead>, Error> {
+fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Result<Vec<IndexEntry>, Error> {
     let mut statement = view.sql.prepare_cached(ADDRESSES)?;
     let mut found = Vec::new();
     for address in addresses {
@@ -222,16 +226,16 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
     Ok(replaceable.map(|kind| (Path::Kind(kind), Key::TOP)).collect())
 }
 
-/// The walks of the condition with the fewest rows.
+/// The scans of the condition with the fewest rows.
 fn by_tags(
     view: &View<'_>,
     filter: &Filter,
     has_pairs: bool,
     (range, wanted): (Range, u64),
     cost: &mut Cost,
-) -> Result<Option<Walks>, Error> {
-    let (ways, mut alternatives) = (tag_alternatives(view, filter, has_pairs), Vec::<Walks>::new());
-    // Their waiting rows count too, as far as a probe does.
+) -> Result<Option<ScanSet>, Error> {
+    let (ways, mut alternatives) = (tag_alternatives(view, filter, has_pairs), Vec::<ScanSet>::new());
+    // Their unflushed rows count too, as far as a probe does.
     let wanted = if ways.len() > 1 {
         wanted.max(PROBES[2] as u64)
     } else {
@@ -251,16 +255,16 @@ fn by_tags(
         {
             break;
         }
-        let Some(mut walks) = Walks::of_tags(view, tags, filter.kinds.as_deref(), (range, wanted), cost)?
+        let Some(mut scans) = ScanSet::of_tags(view, tags, filter.kinds.as_deref(), (range, wanted), cost)?
         else {
             return Ok(None);
         };
         if empty_d {
-            walks.paths.extend(replaceable_paths(view, filter, cost)?);
+            scans.paths.extend(replaceable_paths(view, filter, cost)?);
         } else {
-            walks.covers = covers;
+            scans.covers = covers;
         }
-        alternatives.push(walks);
+        alternatives.push(scans);
     }
     smallest(view, alternatives, filter, range, cost).map(Some)
 }
@@ -301,7 +305,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
     for (name, values) in conditions {
         let empty_d = name == 'd' && values.iter().any(|value| value.is_empty());
         let tags: Vec<i64> = values.iter().map(|value| view.secret.tag(name, value)).collect();
-        if paired && name != TagCondition::LONG && tags.len() * authors.len() <= COMBINED {
+        if paired && name != TagCondition::LONG && tags.len() * authors.len() <= MAX_COMBINED_KEYS {
             let combined = authors
                 .iter()
                 .flat_map(|author| {
@@ -345,11 +349,11 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
 /// The alternative with the fewest rows, counted only until it is known.
 fn smallest(
     view: &View<'_>,
-    mut alternatives: Vec<Walks>,
+    mut alternatives: Vec<ScanSet>,
     filter: &Filter,
     range: Range,
     cost: &mut Cost,
-) -> Result<Walks, Error> {
+) -> Result<ScanSet, Error> {
     if alternatives.len() > 1 {
         for probe in PROBES {
             let (mut best, mut fewest) = (None, probe);

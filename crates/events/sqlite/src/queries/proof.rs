@@ -2,7 +2,7 @@
 
 use esker_nostr::Filter;
 
-use crate::{keys, queries::walk::Lead, tag_index::rows::Mark, view::View};
+use crate::{keys, queries::index_scan::IndexEntry, tag_index::rows::Mark, view::View};
 
 /// The conditions of a filter that index rows alone can verify. These always include its kinds and time range.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,15 +50,16 @@ impl Proof {
         }
     }
 
-    pub(crate) fn holds(&self, filter: &Filter, lead: Lead) -> bool {
+    pub(crate) fn holds(&self, filter: &Filter, entry: IndexEntry) -> bool {
         let is_public = |reader: &esker_nostr::Reader| {
-            lead.kind
+            entry
+                .kind
                 .is_some_and(|kind| reader.private_kinds.binary_search(&kind).is_err())
         };
         let is_match = match self.covers {
             Covers::Part => false,
             Covers::All => true,
-            Covers::Authors => self.authors.binary_search(&(lead.tag, lead.mark)).is_ok(),
+            Covers::Authors => self.authors.binary_search(&(entry.tag, entry.mark)).is_ok(),
         };
         is_match && (self.are_own || filter.reader.as_ref().is_none_or(is_public))
     }

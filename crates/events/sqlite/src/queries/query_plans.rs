@@ -5,14 +5,14 @@ use esker_db_sqlite::rusqlite::Connection;
 use crate::{
     queries::{
         counting::{COUNT_KIND, COUNT_TIME},
+        index_scan::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
         plan::{ADDRESSES, KINDS_BELOW_EPHEMERAL},
         sinks::ID_REST,
-        walk::{BY_KIND, BY_KIND_WITH_AUTHOR, BY_TIME},
     },
     sums::OF_KIND,
     tag_index::{
         part::BLOCK,
-        slices::{SLICES, Slices},
+        shards::{SHARDS, Shards},
         unpacked::PAGE,
     },
     view::EVENT,
@@ -35,11 +35,11 @@ fn plan_of(database: &Connection, statement: &str) -> String {
 #[test]
 fn store_f09_each_read_path_is_one_search_of_its_key() {
     let database = crate::schema::in_memory();
-    let walk = "time>? AND (time,id_order,seq)<(?,?,?))";
+    let scan = "time>? AND (time,id_order,seq)<(?,?,?))";
     let expected = [
-        (BY_TIME, format!("SEARCH esker_events_by_time USING PRIMARY KEY ({walk}")),
-        (BY_KIND, format!("SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND {walk}")),
-        (BY_KIND_WITH_AUTHOR, format!("SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND {walk}")),
+        (BY_TIME, format!("SEARCH esker_events_by_time USING PRIMARY KEY ({scan}")),
+        (BY_KIND, format!("SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND {scan}")),
+        (BY_KIND_WITH_AUTHOR, format!("SEARCH esker_events_by_kind USING PRIMARY KEY (kind=? AND {scan}")),
         (BLOCK, "SEARCH esker_tag_blocks USING INTEGER PRIMARY KEY (rowid=?)".into()),
         (PAGE, "SEARCH esker_unpacked_tag_rows USING PRIMARY KEY (tag>? AND (tag,kind,time,id_order,seq)<(?,?,?,?,?))".into()),
         (
@@ -76,9 +76,9 @@ fn store_w03_the_database_refuses_an_ephemeral_row() {
 }
 
 #[test]
-fn a_new_file_has_every_slice() {
+fn a_new_file_has_every_shard() {
     assert_eq!(
-        Slices::read(&crate::schema::in_memory()).unwrap().complete_to[..],
-        [0; SLICES]
+        Shards::read(&crate::schema::in_memory()).unwrap().complete_to[..],
+        [0; SHARDS]
     );
 }

@@ -7,7 +7,7 @@ use esker_nostr::Canonical;
 
 use crate::{
     columns::blob,
-    queries::walk::Lead,
+    queries::index_scan::IndexEntry,
     tag_index::rows::{NO_REST, UNMARKED},
     view::View,
 };
@@ -22,7 +22,7 @@ pub(crate) enum Take {
     More,
     /// The event was taken, and no more are wanted.
     Enough,
-    /// The event was not taken, because there is no room for it.
+    /// The event was not taken, because there is no space for it.
     Full,
 }
 
@@ -39,7 +39,7 @@ pub(crate) trait Sink {
     }
 
     /// Takes an event by its row, unless it needs more.
-    fn row(&mut self, _view: &View<'_>, _lead: Lead) -> Result<Option<Take>, Error> {
+    fn row(&mut self, _view: &View<'_>, _lead: IndexEntry) -> Result<Option<Take>, Error> {
         Ok(None)
     }
 }
@@ -62,19 +62,19 @@ impl Sink for Count {
         Take::More
     }
 
-    fn row(&mut self, _: &View<'_>, _: Lead) -> Result<Option<Take>, Error> {
+    fn row(&mut self, _: &View<'_>, _: IndexEntry) -> Result<Option<Take>, Error> {
         self.0 += 1;
         Ok(Some(Take::More))
     }
 }
 
 /// Outlines up to a number of events.
-pub(crate) struct Outlining {
+pub(crate) struct OutlineSink {
     pub(crate) outline: Outline,
     pub(crate) most: usize,
 }
 
-impl Outlining {
+impl OutlineSink {
     fn taken(&self) -> Take {
         if self.outline.offsets.len() < self.most {
             Take::More
@@ -84,7 +84,7 @@ impl Outlining {
     }
 }
 
-impl Sink for Outlining {
+impl Sink for OutlineSink {
     const TAKES_ROWS: bool = true;
 
     fn event(&mut self, seq: i64, json: Bytes) -> Take {
@@ -99,9 +99,9 @@ impl Sink for Outlining {
     fn row(
         &mut self,
         view: &View<'_>,
-        Lead {
+        IndexEntry {
             key, mark, id_rest, ..
-        }: Lead,
+        }: IndexEntry,
     ) -> Result<Option<Take>, Error> {
         if let Some(authors) = &mut self.outline.authors {
             if mark == UNMARKED {

@@ -1,4 +1,4 @@
-//! Adds runs to a slice and merges them, so that a slice has few (STORE-K09).
+//! Adds runs to a shard and merges them, so that a shard has few (STORE-K09).
 //!
 //! A merge writes its output in parts, over several transactions if it is large, and any process may write the next. Readers use the
 //! inputs until the output is complete. Then the inputs are obsolete, and give up their pages to later parts.
@@ -17,7 +17,7 @@ use crate::{
         policy::CompactionStrategy,
         removed::{Known, Removed},
         runs::RunCache,
-        slices::{self, slice_of},
+        shards::{self, shard_of},
         step::{Compaction, CompactionStep},
     },
     view::newest_offset,
@@ -56,11 +56,11 @@ enum State {
 pub(super) enum Task {
     /// A merge has begun, or is due.
     Compaction {
-        slice: usize,
+        shard: usize,
         policy: CompactionStrategy,
     },
     /// All runs are to be merged into one, after any merge that has begun.
-    Purge { slice: usize },
+    Purge { shard: usize },
     /// The run is obsolete.
     Delete { run: i64 },
 }
@@ -95,42 +95,42 @@ impl<'c> Compactor<'c> {
         })
     }
 
-    /// Adds rows of a slice, which are in descending order, and merges in proportion to their number.
-    pub(crate) fn add(&mut self, slice: usize, rows: &[Row]) -> Result<(), Error> {
+    /// Adds rows of a shard, which are in descending order, and merges in proportion to their number.
+    pub(crate) fn add(&mut self, shard: usize, rows: &[Row]) -> Result<(), Error> {
         debug_assert!(
             rows.is_sorted_by(|a, b| a > b),
             "a run has each row once, in descending order"
         );
         debug_assert!(
-            rows.iter().all(|row| slice_of(row.tag) == slice),
-            "a run has the rows of one slice"
+            rows.iter().all(|row| shard_of(row.tag) == shard),
+            "a run has the rows of one shard"
         );
         let mut live = rows.to_vec();
         self.removed.drop_from(&mut live)?;
         if live.is_empty() {
             return Ok(());
         }
-        let run = self.create(slice)?;
+        let run = self.create(shard)?;
         for rows in live.chunks(PART_ROWS) {
             let mut packed = Packed::default();
             packed.add(rows, true);
             self.append(run, packed)?;
         }
-        self.publish(slice, run, live.len())?;
-        self.work(slice, CompactionStrategy::Lazy, EFFORT * live.len(), usize::MAX)
+        self.publish(shard, run, live.len())?;
+        self.work(shard, CompactionStrategy::Lazy, EFFORT * live.len(), usize::MAX)
     }
 
-    /// Adds rows of any slices, in any order.
+    /// Adds rows of any shards, in any order.
     pub(crate) fn add_all(&mut self, mut rows: Vec<Row>) -> Result<(), Error> {
         rows.sort_unstable_by(|a, b| b.cmp(a));
         rows.dedup_by_key(|row| row.at_most());
-        rows.chunk_by(|a, b| slice_of(a.tag) == slice_of(b.tag))
-            .try_for_each(|rows| self.add(slice_of(rows[0].tag), rows))
+        rows.chunk_by(|a, b| shard_of(a.tag) == shard_of(b.tag))
+            .try_for_each(|rows| self.add(shard_of(rows[0].tag), rows))
     }
 
-    /// Writes the runs of a slice again, with the rows that can still be read, apart from some, which are in ascending order.
-    pub(crate) fn rewrite(&mut self, slice: usize, without: &[Row]) -> Result<(), Error> {
-        let runs = self.list(slice)?;
+    /// Writes the runs of a shard again, with the rows that can still be read, apart from some, which are in ascending order.
+    pub(crate) fn rewrite(&mut self, shard: usize, without: &[Row]) -> Result<(), Error> {
+        let runs = self.list(shard)?;
         let mut parts = Vec::new();
         for run in &runs {
             parts.extend(
@@ -141,7 +141,7 @@ impl<'c> Compactor<'c> {
         }
         // New runs must get other numbers, and must not be merged with these.
         self.sql
-            .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [slice])?;
+            .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [shard])?;
         for (part, state) in parts {
             let mut rows = Vec::new();
             for block in part
@@ -152,13 +152,13 @@ impl<'c> Compactor<'c> {
             {
                 rows.extend(part::readable_rows(self.sql, block)?);
             }
-            rows.retain(|row| slice_of(row.tag) == slice && without.binary_search(row).is_err());
+            rows.retain(|row| shard_of(row.tag) == shard && without.binary_search(row).is_err());
             self.add_all(rows)?;
             part::delete(self.sql, &part, usize::MAX)?;
         }
         self.sql
             .execute("DELETE FROM esker_tag_runs WHERE slice = -1", [])?;
-        slices::restamp(self.sql, slice)
+        shards::restamp(self.sql, shard)
     }
 
     /// Returns `true` until this write has done enough work.
@@ -168,10 +168,10 @@ impl<'c> Compactor<'c> {
 
     /// Reads the next step of a task's merge, if one has begun. It changes nothing.
     pub(super) fn prepare(&self, task: Task, known: &mut Known) -> Result<Option<CompactionStep>, Error> {
-        let (Task::Compaction { slice, .. } | Task::Purge { slice }) = task else {
+        let (Task::Compaction { shard, .. } | Task::Purge { shard }) = task else {
             return Ok(None);
         };
-        let Some(merge) = self.newest_merge(slice, &self.list(slice)?)? else {
+        let Some(merge) = self.newest_merge(shard, &self.list(shard)?)? else {
             return Ok(None);
         };
         let identity = merge.identity();
@@ -183,8 +183,8 @@ impl<'c> Compactor<'c> {
 
     /// Writes a step that was prepared in an earlier snapshot, unless another write has come first.
     pub(super) fn apply(&mut self, step: CompactionStep) -> Result<(), Error> {
-        let slice = step.merge.slice;
-        match self.newest_merge(slice, &self.list(slice)?)? {
+        let shard = step.merge.shard;
+        match self.newest_merge(shard, &self.list(shard)?)? {
             Some(merge) if merge.is_level_with(&step.merge) => self.write(step),
             _ => Ok(()),
         }
@@ -193,14 +193,14 @@ impl<'c> Compactor<'c> {
     /// Takes a step of a task.
     pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
         match task {
-            Task::Compaction { slice, policy } => self.work(slice, policy, PART_ROWS, LARGE),
-            Task::Purge { slice } => {
-                let mut runs = self.list(slice)?;
+            Task::Compaction { shard, policy } => self.work(shard, policy, PART_ROWS, LARGE),
+            Task::Purge { shard } => {
+                let mut runs = self.list(shard)?;
                 runs.retain(|run| run.state != State::Obsolete);
                 if runs.iter().all(|run| run.state == State::Live) {
-                    self.begin(slice, &runs)?;
+                    self.begin(shard, &runs)?;
                 }
-                self.work(slice, CompactionStrategy::Eager, PART_ROWS, LARGE)
+                self.work(shard, CompactionStrategy::Eager, PART_ROWS, LARGE)
             }
             Task::Delete { run } => {
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
@@ -212,21 +212,21 @@ impl<'c> Compactor<'c> {
     /// Merges about `budget` rows, but stops at a merge of more than `largest`. Small merges come first, because they keep the runs few.
     fn work(
         &mut self,
-        slice: usize,
+        shard: usize,
         policy: CompactionStrategy,
         mut budget: usize,
         largest: usize,
     ) -> Result<(), Error> {
         while budget > 0 {
-            let runs = self.list(slice)?;
+            let runs = self.list(shard)?;
             let is_free = |run: &&Run| run.state == State::Live && run.output.is_none();
             let free: Vec<&Run> = runs.iter().filter(is_free).collect();
-            let due = &free[..policy.due(slice, free.iter().map(|run| run.rows))];
+            let due = &free[..policy.due(shard, free.iter().map(|run| run.rows))];
             if due.len() >= self.least_inputs {
-                self.begin(slice, due.iter().copied())?;
+                self.begin(shard, due.iter().copied())?;
                 continue;
             }
-            let Some(merge) = self.newest_merge(slice, &runs)? else {
+            let Some(merge) = self.newest_merge(shard, &runs)? else {
                 break;
             };
             if merge.total > largest {
@@ -244,8 +244,8 @@ impl<'c> Compactor<'c> {
         Ok(())
     }
 
-    /// The unfinished merge that began last among a slice's runs.
-    fn newest_merge(&self, slice: usize, runs: &[Run]) -> Result<Option<Compaction>, Error> {
+    /// The unfinished merge that began last among a shard's runs.
+    fn newest_merge(&self, shard: usize, runs: &[Run]) -> Result<Option<Compaction>, Error> {
         let in_state = |state| runs.iter().filter(move |run| run.state == state);
         let Some(output) = in_state(State::Building).max_by_key(|run| run.number) else {
             return Ok(None);
@@ -253,7 +253,7 @@ impl<'c> Compactor<'c> {
         let inputs = in_state(State::Live).filter(|run| run.output == Some(output.number));
         let parts = |run: &Run| part::list(self.sql, run.number).map(Into::into);
         Ok(Some(Compaction {
-            slice,
+            shard,
             output: output.number,
             written: output.rows,
             total: inputs.clone().map(|run| run.rows).sum(),
@@ -262,8 +262,8 @@ impl<'c> Compactor<'c> {
         }))
     }
 
-    /// The runs of a slice, the smallest first.
-    fn list(&self, slice: usize) -> Result<Vec<Run>, Error> {
+    /// The runs of a shard, the smallest first.
+    fn list(&self, shard: usize) -> Result<Vec<Run>, Error> {
         let run = |row: &rusqlite::Row<'_>| {
             let state = match row.get_ref(1)?.as_str()? {
                 "building" => State::Building,
@@ -281,20 +281,20 @@ impl<'c> Compactor<'c> {
         let mut statement = self
             .sql
             .prepare_cached("SELECT run, state, rows, output, rest FROM esker_tag_runs WHERE slice = ?1")?;
-        let mut runs: Vec<Run> = statement.query_map([slice], run)?.collect::<Result<_, _>>()?;
+        let mut runs: Vec<Run> = statement.query_map([shard], run)?.collect::<Result<_, _>>()?;
         runs.sort_unstable_by_key(|run| (run.rows, run.number));
         Ok(runs)
     }
 
-    fn create(&self, slice: usize) -> Result<i64, Error> {
+    fn create(&self, shard: usize) -> Result<i64, Error> {
         self.sql
             .prepare_cached("INSERT INTO esker_tag_runs (slice, state, rows, began, clean_to, newest) VALUES (?1, 'building', 0, ?2, ?3, ?4)")?
-            .execute(params![slice, self.now, self.newest, i64::MIN])?;
+            .execute(params![shard, self.now, self.newest, i64::MIN])?;
         Ok(self.sql.last_insert_rowid())
     }
 
-    fn begin<'r>(&self, slice: usize, inputs: impl IntoIterator<Item = &'r Run>) -> Result<(), Error> {
-        let output = self.create(slice)?;
+    fn begin<'r>(&self, shard: usize, inputs: impl IntoIterator<Item = &'r Run>) -> Result<(), Error> {
+        let output = self.create(shard)?;
         let mut statement = self
             .sql
             .prepare_cached("UPDATE esker_tag_runs SET output = ?2 WHERE run = ?1")?;
@@ -318,18 +318,18 @@ impl<'c> Compactor<'c> {
         for part in merge.inputs.iter().flat_map(|run| &**run) {
             self.cache.forget(part);
         }
-        self.publish(merge.slice, merge.output, rows)
+        self.publish(merge.shard, merge.output, rows)
     }
 
     /// Lets readers use a run in place of its inputs.
-    fn publish(&self, slice: usize, run: i64, rows: usize) -> Result<(), Error> {
+    fn publish(&self, shard: usize, run: i64, rows: usize) -> Result<(), Error> {
         self.sql
             .prepare_cached("UPDATE esker_tag_runs SET state = 'obsolete', output = NULL WHERE slice = ?1 AND output = ?2")?
-            .execute(params![slice, run])?;
+            .execute(params![shard, run])?;
         self.sql
             .prepare_cached("UPDATE esker_tag_runs SET state = iif(?2 > 0, 'live', 'obsolete'), rows = ?2, rest = NULL WHERE run = ?1")?
             .execute(params![run, rows])?;
-        slices::restamp(self.sql, slice)
+        shards::restamp(self.sql, shard)
     }
 
     /// Adds a part to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted block too, so a page that is used

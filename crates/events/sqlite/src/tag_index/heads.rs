@@ -1,25 +1,25 @@
 //! The newest rows that the file has for a tag or author, as far as queries have read them (STORE-F17).
 //!
-//! Each is kept with the stamp of its slice. So it holds for every snapshot with that stamp, also if other processes write.
+//! Each is kept with the stamp of its shard. So it holds for every snapshot with that stamp, also if other processes write.
 
 use esker_events_api::{audience::Half, cache::Cache};
 
 use crate::{
     keys::Key,
-    queries::walk::Range,
+    queries::index_scan::Range,
     tag_index::{
         rows::{Mark, UNMARKED},
-        slices::Slices,
+        shards::Shards,
     },
 };
 
 /// A head with this many keys grows no further.
 pub(crate) const LONG_HEAD: usize = 512;
-/// The fewest and the most keys that a walk copies from a head at a time.
+/// The fewest and the most keys that a scan copies from a head at a time.
 const FEWEST_COPIED: usize = 8;
 const COPIED: usize = 64;
 
-/// A stretch of a walk.
+/// A stretch of a scan.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Page {
     /// The keys with their marks, newest first.
@@ -75,7 +75,7 @@ impl Listed {
     }
 }
 
-/// Overviews of tags, and the beginnings of walks through one kind of a tag, their *heads*. Each value begins with its [`label`], and the
+/// Overviews of tags, and the beginnings of scans through one kind of a tag, their *heads*. Each value begins with its [`label`], and the
 /// last row of a head is its floor.
 #[derive(Debug)]
 pub(crate) struct Heads(Cache);
@@ -86,10 +86,10 @@ impl Heads {
         Self(cache)
     }
 
-    /// About `wanted` keys below a key, if the head in a snapshot with these slices reaches there.
+    /// About `wanted` keys below a key, if the head in a snapshot with these shards reaches there.
     pub(crate) fn page(
         &self,
-        slices: &Slices,
+        shards: &Shards,
         (tag, kind): (i64, u16),
         below: Key,
         wanted: usize,
@@ -97,8 +97,8 @@ impl Heads {
         let count = wanted.clamp(FEWEST_COPIED, COPIED);
         let is_passed = |row: &Packed| Listed::unpack(row).key >= below;
         self.0.read(head_key(tag, kind, below), |value| {
-            let (rows, floor) = head(value, slices, tag).filter(|(_, floor)| *floor < below)?;
-            // Most walks begin at the first row, and each step of a binary search would wait for the memory.
+            let (rows, floor) = head(value, shards, tag).filter(|(_, floor)| *floor < below)?;
+            // Most scans begin at the first row, and each step of a binary search would wait for the memory.
             let rows = match rows.first() {
                 Some(first) if is_passed(first) => &rows[rows.partition_point(is_passed)..],
                 _ => rows,
@@ -115,12 +115,12 @@ impl Heads {
     }
 
     /// Adds the page that was read below a key to the head. Returns `false` if the head does not end there, or is long enough.
-    pub(crate) fn extend(&self, slices: &Slices, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
+    pub(crate) fn extend(&self, shards: &Shards, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
         let known = if below == Key::TOP || below == top_of_rooms() {
             Some(Vec::new())
         } else {
             self.0.read(head_key(tag, kind, below), |value| {
-                let (rows, floor) = head(value, slices, tag)?;
+                let (rows, floor) = head(value, shards, tag)?;
                 (floor == below && rows.len() < LONG_HEAD).then(|| rows.to_vec())
             })
         };
@@ -134,21 +134,21 @@ impl Heads {
             };
             rows.push(row.pack());
         }
-        self.keep(head_key(tag, kind, below), slices, tag, &rows);
+        self.keep(head_key(tag, kind, below), shards, tag, &rows);
         true
     }
 
-    /// The overview in a snapshot with these slices, if it is known.
-    pub(crate) fn overview(&self, slices: &Slices, tag: i64) -> Option<Vec<Listed>> {
+    /// The overview in a snapshot with these shards, if it is known.
+    pub(crate) fn overview(&self, shards: &Shards, tag: i64) -> Option<Vec<Listed>> {
         self.0.read(overview_key(tag), |value| {
-            Some(rows(value, slices, tag)?.iter().map(Listed::unpack).collect())
+            Some(rows(value, shards, tag)?.iter().map(Listed::unpack).collect())
         })
     }
 
     /// Returns an upper bound for a tag's rows with these sorted kinds in a range, if the tag's overview is known.
     pub(crate) fn bound(
         &self,
-        slices: &Slices,
+        shards: &Shards,
         tag: i64,
         kinds: Option<&[u16]>,
         range: Range,
@@ -156,7 +156,7 @@ impl Heads {
         let is_asked = |kind: u16| kinds.is_none_or(|kinds| kinds.binary_search(&kind).is_ok());
         self.0.read(overview_key(tag), |value| {
             let mut time = i64::MIN;
-            for row in rows(value, slices, tag)?.iter().map(Listed::unpack) {
+            for row in rows(value, shards, tag)?.iter().map(Listed::unpack) {
                 if row.key.time > time && is_asked(row.kind) && !row.is_in_higher_half(range) {
                     time = row.key.time;
                 }
@@ -165,15 +165,15 @@ impl Heads {
         })
     }
 
-    /// Keeps an overview that was read from a snapshot with these slices.
-    pub(crate) fn keep_overview(&self, slices: &Slices, tag: i64, overview: &[Listed]) {
+    /// Keeps an overview that was read from a snapshot with these shards.
+    pub(crate) fn keep_overview(&self, shards: &Shards, tag: i64, overview: &[Listed]) {
         let rows: Vec<_> = overview.iter().copied().map(Listed::pack).collect();
-        self.keep(overview_key(tag), slices, tag, &rows);
+        self.keep(overview_key(tag), shards, tag, &rows);
     }
 
-    fn keep(&self, key: i64, slices: &Slices, tag: i64, rows: &[Packed]) {
+    fn keep(&self, key: i64, shards: &Shards, tag: i64, rows: &[Packed]) {
         let rows = rows.as_flattened().as_flattened();
-        self.0.offer(key, &[label(slices, tag).as_flattened(), rows]);
+        self.0.offer(key, &[label(shards, tag).as_flattened(), rows]);
     }
 }
 
@@ -192,26 +192,26 @@ fn head_key(tag: i64, kind: u16, below: Key) -> i64 {
     overview_key(tag) ^ ((i64::from(kind) + 1) << 16) ^ (of_rooms << 40)
 }
 
-/// Tells apart the tags that share a key, and the states of a slice.
-fn label(slices: &Slices, tag: i64) -> [[u8; 8]; 2] {
-    [tag, slices.stamp_of(tag)].map(i64::to_ne_bytes)
+/// Tells apart the tags that share a key, and the states of a shard.
+fn label(shards: &Shards, tag: i64) -> [[u8; 8]; 2] {
+    [tag, shards.stamp_of(tag)].map(i64::to_ne_bytes)
 }
 
 /// The rows of a value in the cache, if they hold for this tag and snapshot.
-fn rows<'v>(value: &'v [u8], slices: &Slices, tag: i64) -> Option<&'v [Packed]> {
+fn rows<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<&'v [Packed]> {
     Some(
         value
             .as_chunks()
             .0
-            .strip_prefix(&label(slices, tag))?
+            .strip_prefix(&label(shards, tag))?
             .as_chunks()
             .0,
     )
 }
 
 /// The same for a head, with its floor.
-fn head<'v>(value: &'v [u8], slices: &Slices, tag: i64) -> Option<(&'v [Packed], Key)> {
-    let (floor, rows) = rows(value, slices, tag)?.split_last()?;
+fn head<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<(&'v [Packed], Key)> {
+    let (floor, rows) = rows(value, shards, tag)?.split_last()?;
     Some((rows, Listed::unpack(floor).key))
 }
 
@@ -239,46 +239,46 @@ mod tests {
     }
 
     /// A cache with a head for the times from 990 to 999.
-    fn heads() -> (Slices, Heads) {
+    fn heads() -> (Shards, Heads) {
         let sql = crate::schema::in_memory();
-        let (slices, heads) = (Slices::read(&sql).unwrap(), Heads::new(Cache::new(1 << 20)));
-        assert!(heads.extend(&slices, PATH, Key::TOP, &page(990..1_000)));
-        (slices, heads)
+        let (shards, heads) = (Shards::read(&sql).unwrap(), Heads::new(Cache::new(1 << 20)));
+        assert!(heads.extend(&shards, PATH, Key::TOP, &page(990..1_000)));
+        (shards, heads)
     }
 
     #[test]
     fn store_f17_a_head_grows_without_gaps_and_is_copied_in_pages() {
-        let (slices, heads) = heads();
+        let (shards, heads) = heads();
         let extended = [900..980, 400..990, 0..400]
-            .map(|times| heads.extend(&slices, PATH, key(times.end), &page(times)));
+            .map(|times| heads.extend(&shards, PATH, key(times.end), &page(times)));
         assert_eq!(extended, [false, true, false]);
         assert_eq!(
-            heads.page(&slices, PATH, Key::TOP, usize::MAX),
+            heads.page(&shards, PATH, Key::TOP, usize::MAX),
             Some(page(936..1_000))
         );
         assert_eq!(
-            heads.page(&slices, PATH, key(410), usize::MAX),
+            heads.page(&shards, PATH, key(410), usize::MAX),
             Some(page(400..410))
         );
-        assert_eq!(heads.page(&slices, PATH, key(400), usize::MAX), None);
+        assert_eq!(heads.page(&shards, PATH, key(400), usize::MAX), None);
     }
 
     #[test]
     fn store_f17_a_page_has_the_floor_of_its_head_only_if_no_row_is_left() {
         let copied = i64::try_from(COPIED).unwrap();
         for (rows, first, floor) in [(copied - 1, 0, -9), (copied, 0, -9), (copied + 1, 1, 1)] {
-            let (slices, heads) = heads();
+            let (shards, heads) = heads();
             let head = Page {
                 floor: key(-9),
                 ..page(0..rows)
             };
-            assert!(heads.extend(&slices, PATH, Key::TOP, &head));
+            assert!(heads.extend(&shards, PATH, Key::TOP, &head));
             let expected = Page {
                 floor: key(floor),
                 ..page(first..rows)
             };
             assert_eq!(
-                heads.page(&slices, PATH, Key::TOP, usize::MAX),
+                heads.page(&shards, PATH, Key::TOP, usize::MAX),
                 Some(expected),
                 "{rows} rows"
             );
@@ -286,16 +286,16 @@ mod tests {
     }
 
     #[test]
-    fn store_f17_a_walk_copies_only_the_keys_that_it_wants() {
-        let (slices, heads) = heads();
+    fn store_f17_a_scan_copies_only_the_keys_that_it_wants() {
+        let (shards, heads) = heads();
         for (below, wanted, times) in [(1_000, 0, 992..1_000), (1_000, 9, 991..1_000), (999, 8, 991..999)] {
-            assert_eq!(heads.page(&slices, PATH, key(below), wanted), Some(page(times)));
+            assert_eq!(heads.page(&shards, PATH, key(below), wanted), Some(page(times)));
         }
     }
 
     #[test]
     fn store_f17_an_overview_bounds_the_asked_kinds_in_each_half() {
-        let (slices, heads) = heads();
+        let (shards, heads) = heads();
         let in_room = |time| Half::Rooms.times(time, time).0;
         let bound = |kinds: Option<&[u16]>, half, until| {
             let range = super::Range {
@@ -303,7 +303,7 @@ mod tests {
                 since: 0,
             };
             heads
-                .bound(&slices, 5, kinds, range.within(half))
+                .bound(&shards, 5, kinds, range.within(half))
                 .map(|key| key.time)
         };
         assert_eq!(bound(None, Half::Public, 99), None);
@@ -313,7 +313,7 @@ mod tests {
             kind,
             has_more: true,
         });
-        heads.keep_overview(&slices, 5, &overview);
+        heads.keep_overview(&shards, 5, &overview);
         assert_eq!(bound(None, Half::Public, 99), Some(30));
         assert_eq!(bound(None, Half::Public, 10), Some(10));
         assert_eq!(bound(Some(&[6, 7]), Half::Public, 99), Some(20));
@@ -325,19 +325,19 @@ mod tests {
     fn store_f17_a_head_grows_until_it_is_long() {
         let long = i64::try_from(LONG_HEAD).unwrap();
         for (rows, grows) in [(long - 1, true), (long, false)] {
-            let (slices, heads) = heads();
-            assert!(heads.extend(&slices, PATH, Key::TOP, &page(0..rows)));
-            assert_eq!(heads.extend(&slices, PATH, key(0), &page(-1..0)), grows);
+            let (shards, heads) = heads();
+            assert!(heads.extend(&shards, PATH, Key::TOP, &page(0..rows)));
+            assert_eq!(heads.extend(&shards, PATH, key(0), &page(-1..0)), grows);
         }
     }
 
     #[test]
     fn store_f17_tags_that_share_a_key_in_the_cache_do_not_share_rows() {
-        let ((slices, heads), shared) = (heads(), head_key(PATH.0, PATH.1, Key::TOP));
-        assert!(heads.overview(&slices, PATH.0).is_none());
-        assert!(heads.overview(&slices, shared).is_none());
+        let ((shards, heads), shared) = (heads(), head_key(PATH.0, PATH.1, Key::TOP));
+        assert!(heads.overview(&shards, PATH.0).is_none());
+        assert!(heads.overview(&shards, shared).is_none());
         assert_eq!(
-            heads.page(&slices, (head_key(shared, 7, Key::TOP), 7), Key::TOP, usize::MAX),
+            heads.page(&shards, (head_key(shared, 7, Key::TOP), 7), Key::TOP, usize::MAX),
             None
         );
     }

@@ -1,4 +1,4 @@
-//! The waiting rows of the tag index. What an event's rows share is kept once.
+//! The unflushed rows of the tag index. What an event's rows share is kept once.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -19,7 +19,7 @@ pub const WAITING_ROW_BYTES: u64 = 128;
 /// The most bytes of the directories of runs, for each row that may wait.
 pub(crate) const DIRECTORY_BYTES: u64 = 64;
 
-/// The events that have waiting rows, in order.
+/// The events that have unflushed rows, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     /// The number of the first. Numbers begin again after the largest.
@@ -63,7 +63,7 @@ impl Events {
     }
 }
 
-/// The newest waiting rows within a range of keys.
+/// The newest unflushed rows within a range of keys.
 #[derive(Debug)]
 pub(crate) struct Newest {
     /// The rows, in no order.
@@ -113,7 +113,7 @@ impl Newest {
 /// A row of a tag: the number of its event, the kind, and the mark.
 pub(crate) type Posting = (u32, u16, Mark);
 
-/// The kinds of a query. A busy author has thousands of waiting rows, of which the mask rules most out at a glance.
+/// The kinds of a query. A busy author has thousands of unflushed rows, of which the mask rules most out at a glance.
 pub(crate) struct Kinds<'k> {
     sorted: Option<&'k [u16]>,
     mask: u64,
@@ -133,16 +133,16 @@ impl<'k> Kinds<'k> {
     }
 }
 
-/// The rows of one slice.
+/// The rows of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Memtable {
+pub(crate) struct ShardMemtable {
     /// Rows up to this `seq` were dropped, because the file has them.
-    pub(crate) given_up_to: i64,
+    pub(crate) dropped_up_to: i64,
     tags: HashMap<i64, SmallVec<[Posting; 1]>, DefaultHashBuilder>,
     len: usize,
 }
 
-impl Memtable {
+impl ShardMemtable {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -184,11 +184,11 @@ impl Memtable {
     }
 
     /// Drops the rows up to `seq`, because the file has them.
-    pub(crate) fn give_up_to(&mut self, seq: i64, events: &Events) {
-        if seq <= self.given_up_to {
+    pub(crate) fn drop_up_to(&mut self, seq: i64, events: &Events) {
+        if seq <= self.dropped_up_to {
             return;
         }
-        self.given_up_to = seq;
+        self.dropped_up_to = seq;
         self.tags.retain(|_, rows| {
             rows.retain(|(event, ..)| events.get(*event).0.key.seq > seq);
             !rows.is_empty()

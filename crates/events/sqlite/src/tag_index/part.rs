@@ -129,7 +129,7 @@ impl BlockIndex {
 
 /// The word of a filter that a tag belongs to, and its bits there.
 fn probe(tag: i64, words: usize) -> (usize, u64) {
-    // The first bits of a slice's tags are equal.
+    // The first bits of a shard's tags are equal.
     let mixed = tag.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let word = usize::try_from((u128::from(mixed) * words as u128) >> 64).expect("it is below `words`");
     (

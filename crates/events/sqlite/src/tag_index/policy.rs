@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 /// A bulk load merges at least this many runs at once.
 const WIDE: usize = 16;
 
-/// How soon a run is merged with the smaller ones. The ratio differs between slices, so that their large merges do not all come at the
+/// How soon a run is merged with the smaller ones. The ratio differs between shards, so that their large merges do not all come at the
 /// same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CompactionStrategy {
@@ -16,15 +16,15 @@ pub(super) enum CompactionStrategy {
 }
 
 impl CompactionStrategy {
-    /// The number of a slice's smallest runs that should be merged, from the rows of each in ascending order.
-    pub(super) fn due(self, slice: usize, sizes: impl Iterator<Item = usize>) -> usize {
+    /// The number of a shard's smallest runs that should be merged, from the rows of each in ascending order.
+    pub(super) fn due(self, shard: usize, sizes: impl Iterator<Item = usize>) -> usize {
         let divisor = match self {
             Self::Lazy => 20,
             Self::Eager => 8,
         };
         let (mut due, mut smaller) = (0, 0_usize);
         for (number, rows) in (1..).zip(sizes) {
-            if number > 1 && rows <= smaller.saturating_mul(12 + slice % 16) / divisor {
+            if number > 1 && rows <= smaller.saturating_mul(12 + shard % 16) / divisor {
                 due = number;
             }
             smaller = smaller.saturating_add(rows);

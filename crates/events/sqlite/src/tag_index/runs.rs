@@ -1,4 +1,4 @@
-//! The runs of each slice, as one snapshot has them.
+//! The runs of each shard, as one snapshot has them.
 
 use std::{
     cmp::Reverse,
@@ -15,14 +15,14 @@ use crate::{
         Row,
         cursor::MergeIterator,
         part::{self, BlockIndex, Part},
-        slices::{SLICES, Slices, slice_of},
+        shards::{SHARDS, Shards, shard_of},
     },
 };
 
 /// The parts of a run, in order.
 pub(super) type Parts = Arc<[Part]>;
 
-/// The runs of a slice that readers use.
+/// The runs of a shard that readers use.
 #[derive(Debug)]
 struct Listing {
     stamp: i64,
@@ -55,7 +55,7 @@ impl FilterSize {
     /// always keep theirs. Among large runs, those of ids come first.
     fn choose(part: &Part, used: u64, capacity: u64) -> Self {
         let eighth = capacity / 8;
-        let is_small_run = part.run_blocks <= eighth / SLICES as u64 / BYTES_PER_BLOCK;
+        let is_small_run = part.run_blocks <= eighth / SHARDS as u64 / BYTES_PER_BLOCK;
         let limit = if part.has_ids() { 7 * eighth } else { 6 * eighth };
         if is_small_run || used < 2 * eighth {
             Self::Whole
@@ -80,8 +80,8 @@ impl RunCache {
     /// Keeps directories up to a number of bytes.
     pub(crate) fn new(bytes: u64) -> Self {
         Self {
-            listings: (0..SLICES).map(|_| Mutex::default()).collect(),
-            // Few entries are expected, so that the cache has few shards, each with room for many filters.
+            listings: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            // Few entries are expected, so that the cache has few shards, each with space for many filters.
             directories: Cache::with_weighter(
                 usize::try_from(bytes >> 16).unwrap_or(usize::MAX),
                 bytes,
@@ -126,7 +126,7 @@ impl RunCache {
 pub(crate) struct Runs<'c> {
     pub(crate) sql: &'c Connection,
     cache: &'c RunCache,
-    pub(crate) slices: Slices,
+    pub(crate) shards: Shards,
 }
 
 impl<'c> Runs<'c> {
@@ -134,7 +134,7 @@ impl<'c> Runs<'c> {
         Ok(Self {
             sql,
             cache,
-            slices: Slices::read(sql)?,
+            shards: Shards::read(sql)?,
         })
     }
 
@@ -143,15 +143,15 @@ impl<'c> Runs<'c> {
         self.cursor(first, first.tag, i64::MIN)
     }
 
-    /// The rows from `first` down to those of `last_tag`, which is in the same slice. It skips the runs that end before `since`.
+    /// The rows from `first` down to those of `last_tag`, which is in the same shard. It skips the runs that end before `since`.
     pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<MergeIterator<'c>, Error> {
-        let listing = self.of_slice(slice_of(first.tag))?;
+        let listing = self.of_shard(shard_of(first.tag))?;
         let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
         MergeIterator::new(
             self.sql,
             self.cache,
             runs.map(|(newest, parts)| (*newest, parts)),
-            self.slices.has_unpacked,
+            self.shards.has_unpacked,
             first,
             last_tag,
         )
@@ -159,18 +159,18 @@ impl<'c> Runs<'c> {
 
     /// A key that no row of a tag is above. It needs no look-up.
     pub(crate) fn bound(&self, tag: i64) -> Result<Key, Error> {
-        if self.slices.has_unpacked {
+        if self.shards.has_unpacked {
             return Ok(Key::TOP);
         }
-        let listing = self.of_slice(slice_of(tag))?;
+        let listing = self.of_shard(shard_of(tag))?;
         let time = listing.runs.first().map_or(i64::MIN, |(newest, _)| *newest);
         Ok(Key { time, ..Key::TOP })
     }
 
-    fn of_slice(&self, slice: usize) -> Result<Arc<Listing>, Error> {
-        let stamp = self.slices.stamps[slice];
+    fn of_shard(&self, shard: usize) -> Result<Arc<Listing>, Error> {
+        let stamp = self.shards.stamps[shard];
         let known = || {
-            self.cache.listings[slice]
+            self.cache.listings[shard]
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
@@ -180,7 +180,7 @@ impl<'c> Runs<'c> {
         let mut statement = self
             .sql
             .prepare_cached("SELECT run, newest FROM esker_tag_runs WHERE slice = ?1 AND state = 'live'")?;
-        let (mut rows, mut runs) = (statement.query([slice])?, Vec::new());
+        let (mut rows, mut runs) = (statement.query([shard])?, Vec::new());
         while let Some(row) = rows.next()? {
             runs.push((row.get(1)?, part::list(self.sql, row.get(0)?)?.into()));
         }

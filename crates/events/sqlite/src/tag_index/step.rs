@@ -8,7 +8,7 @@ use crate::tag_index::{
     part::Packed,
     removed::Removed,
     runs::{Parts, RunCache},
-    slices::slice_start,
+    shards::shard_start,
 };
 
 /// A merge reads this many rows at a time, so that they stay in the processor's cache until they are packed.
@@ -16,7 +16,7 @@ const CHUNK: usize = 2_048;
 
 /// A merge that has begun, as one snapshot has it.
 pub(super) struct Compaction {
-    pub(super) slice: usize,
+    pub(super) shard: usize,
     pub(super) output: i64,
     /// The rows of the output so far.
     pub(super) written: usize,
@@ -63,7 +63,7 @@ impl Compaction {
             self.inputs.iter().map(|parts| (i64::MAX, parts)),
             false,
             self.first,
-            slice_start(self.slice),
+            shard_start(self.shard),
         )?;
         let (mut packed, mut rows, mut read) = (Packed::default(), Vec::new(), 0);
         while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {

@@ -9,17 +9,17 @@ use esker_testing::{random::Random, thorough::scaled};
 use super::{
     Row,
     compaction::{Compactor, Task},
+    integrity,
+    maintenance::next_task,
     policy::CompactionStrategy,
     removed::{self, Known, Removed},
     rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
-    slices::{SLICES, slice_start},
-    soundness,
-    upkeep::next_task,
+    shards::{SHARDS, shard_start},
 };
 use crate::{keys::Key, rows, schema::SCHEMA};
 
-const SLICE: usize = SLICES - 1;
+const SHARD: usize = SHARDS - 1;
 
 fn unmarked(row: &Row) -> Row {
     Row::unmarked(row.tag, row.kind, row.key)
@@ -83,7 +83,7 @@ impl File {
         let descending: Vec<Row> = rows.iter().rev().copied().collect();
         Compactor::new(&self.sql, &self.cache, 0)
             .unwrap()
-            .add(SLICE, &descending)
+            .add(SHARD, &descending)
             .unwrap();
         self.live.extend(rows);
     }
@@ -91,20 +91,20 @@ impl File {
     fn rewrite(&self, without: &[Row]) {
         Compactor::new(&self.sql, &self.cache, 0)
             .unwrap()
-            .rewrite(SLICE, without)
+            .rewrite(SHARD, without)
             .unwrap();
-        assert!(soundness::is_sound(&self.sql, SLICE).unwrap());
+        assert!(integrity::is_sound(&self.sql, SHARD).unwrap());
     }
 
     /// Takes a step of a large purge, as a sweep does.
     fn purge_step(&self, known: &mut Known) {
-        let (mut merger, purge) = (
+        let (mut compactor, purge) = (
             Compactor::new(&self.sql, &self.cache, 0).unwrap(),
-            Task::Purge { slice: SLICE },
+            Task::Purge { shard: SHARD },
         );
-        merger.perform(purge).unwrap();
-        let step = merger.prepare(purge, known).unwrap().unwrap();
-        merger.apply(step).unwrap();
+        compactor.perform(purge).unwrap();
+        let step = compactor.prepare(purge, known).unwrap().unwrap();
+        compactor.apply(step).unwrap();
     }
 
     fn count(&self, rows: &str) -> i64 {
@@ -187,16 +187,16 @@ fn store_k09_a_cursor_finds_every_row_whatever_the_runs_and_merges() {
             file.compare(other, other.tag, 300);
             file.compare_group(other, 1 + seq.unsigned_abs() % 400);
             file.compare(Row::first_of(other.tag), other.tag, 20);
-            file.compare(other, slice_start(SLICE), 50);
+            file.compare(other, shard_start(SHARD), 50);
             unfinished += file.count("esker_tag_runs WHERE state = 'building'");
         }
-        assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
-        file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+        assert!(integrity::is_sound(&file.sql, SHARD).unwrap());
+        file.compare(Row::FIRST, shard_start(SHARD), usize::MAX);
         let packed = file.live.iter().rfind(|row| row.mark != UNMARKED).copied();
         file.rewrite(packed.as_slice());
         rows::delete(&file.sql, &unmarked(&packed.unwrap()).to_index_row()).unwrap();
         file.live.remove(&packed.unwrap());
-        file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+        file.compare(Row::FIRST, shard_start(SHARD), usize::MAX);
     }
     assert!(unfinished > 0, "no merge took several writes");
 }
@@ -220,7 +220,7 @@ fn store_k09_a_scan_reads_an_older_run_only_when_it_reaches_its_time() {
     for rows in [&old, &new] {
         Compactor::new(&file.sql, &file.cache, 0)
             .unwrap()
-            .add(SLICE, rows)
+            .add(SHARD, rows)
             .unwrap();
     }
     assert_eq!(file.count("esker_tag_runs WHERE state = 'live'"), 2);
@@ -266,24 +266,29 @@ fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
 
 #[test]
 fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written() {
-    let (mut file, purge) = (File::new(1), Task::Purge { slice: SLICE });
+    let (mut file, purge) = (File::new(1), Task::Purge { shard: SHARD });
     file.add(70_000);
-    let merger = || Compactor::new(&file.sql, &file.cache, 0).unwrap();
-    let mut first = merger();
+    let compactor = || Compactor::new(&file.sql, &file.cache, 0).unwrap();
+    let mut first = compactor();
     first.perform(purge).unwrap();
     assert_eq!((first.spent, first.has_time()), (0, false));
     for rows in [65_536, 4_464] {
-        let steps = [(); 2].map(|()| merger().prepare(purge, &mut Known::default()).unwrap().unwrap());
+        let steps = [(); 2].map(|()| {
+            compactor()
+                .prepare(purge, &mut Known::default())
+                .unwrap()
+                .unwrap()
+        });
         let spent = steps.map(|step| {
-            let mut merger = merger();
-            merger.apply(step).unwrap();
-            merger.spent
+            let mut compactor = compactor();
+            compactor.apply(step).unwrap();
+            compactor.spent
         });
         assert_eq!(spent, [rows, 0]);
     }
     assert_eq!(file.count("esker_tag_runs WHERE state = 'building'"), 0);
-    assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
-    file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+    assert!(integrity::is_sound(&file.sql, SHARD).unwrap());
+    file.compare(Row::FIRST, shard_start(SHARD), usize::MAX);
 }
 
 #[test]
@@ -312,10 +317,10 @@ fn store_k06_a_repair_keeps_the_rows_that_an_unfinished_merge_has_dropped() {
     let seq = file.live.last().unwrap().key.seq;
     removed::set(&file.sql, seq, true).unwrap();
     file.purge_step(&mut known);
-    soundness::keep_rows(&file.sql, seq).unwrap();
+    integrity::keep_rows(&file.sql, seq).unwrap();
     file.purge_step(&mut known);
     file.purge_step(&mut known);
-    file.compare(Row::FIRST, slice_start(SLICE), usize::MAX);
+    file.compare(Row::FIRST, shard_start(SHARD), usize::MAX);
     assert_eq!(file.count("esker_tag_runs WHERE state = 'building'"), 0);
 }
 
@@ -338,33 +343,33 @@ fn store_k09_a_new_block_takes_the_page_of_an_obsolete_one() {
 }
 
 #[test]
-fn store_k09_slices_of_one_size_are_not_merged_at_the_same_time() {
+fn store_k09_shards_of_one_size_are_not_merged_at_the_same_time() {
     let merged = |policy: CompactionStrategy, rows| {
-        (0..SLICES)
-            .filter(|slice| policy.due(*slice, [100, rows].into_iter()) > 0)
+        (0..SHARDS)
+            .filter(|shard| policy.due(*shard, [100, rows].into_iter()) > 0)
             .count()
     };
     for (policy, sizes) in [
         (CompactionStrategy::Lazy, [60, 100, 140]),
         (CompactionStrategy::Eager, [150, 250, 340]),
     ] {
-        assert_eq!(sizes.map(|rows| merged(policy, rows)), [SLICES, SLICES / 2, 0]);
+        assert_eq!(sizes.map(|rows| merged(policy, rows)), [SHARDS, SHARDS / 2, 0]);
     }
 }
 
 #[test]
 fn store_f17_directories_take_their_memory_from_the_cache_of_events() {
     let (mut file, events) = (File::new(1), Cache::new(8_000));
-    let room = || {
+    let space = || {
         events.clear();
         (0..100).for_each(|key| events.keep(key, &[&[0; 400]]));
         (0..100).filter_map(|key| events.read(key, |_| Some(()))).count()
     };
-    let before = room();
+    let before = space();
     file.cache = RunCache::new(1 << 20).borrowing_from(events.clone());
     file.add(10_000);
     file.compare(Row::FIRST, i64::MAX, 5);
-    assert!(room() + 4 <= before);
+    assert!(space() + 4 <= before);
 }
 
 #[test]
@@ -374,20 +379,20 @@ fn store_k10_merges_never_delay_a_purge() {
         (1, 'obsolete', 9, 50, 0), (2, 'live', 9, 50, 0), (2, 'live', 9, 50, 0), (3, 'building', 0, 50, 0), \
         (4, 'obsolete', 9, 10, 0), (5, 'live', 9, 10, 0)";
     sql.execute_batch(runs).unwrap();
-    for (slice, task) in [
+    for (shard, task) in [
         (4, Task::Delete { run: 5 }),
-        (5, Task::Purge { slice: 5 }),
+        (5, Task::Purge { shard: 5 }),
         (
             3,
             Task::Compaction {
-                slice: 3,
+                shard: 3,
                 policy: CompactionStrategy::Eager,
             },
         ),
         (
             2,
             Task::Compaction {
-                slice: 2,
+                shard: 2,
                 policy: CompactionStrategy::Eager,
             },
         ),
@@ -397,7 +402,7 @@ fn store_k10_merges_never_delay_a_purge() {
             next_task(&sql, |_| true, CompactionStrategy::Eager, 20, 1).unwrap(),
             Some(task)
         );
-        sql.execute("DELETE FROM esker_tag_runs WHERE slice = ?1", [slice])
+        sql.execute("DELETE FROM esker_tag_runs WHERE slice = ?1", [shard])
             .unwrap();
     }
 }
@@ -433,18 +438,18 @@ fn store_k06_damage_to_a_run_is_found() {
     ] {
         let mut file = File::new(1);
         file.add(1_000);
-        assert!(soundness::is_sound(&file.sql, SLICE).unwrap());
+        assert!(integrity::is_sound(&file.sql, SHARD).unwrap());
         file.sql.execute_batch(damage).unwrap();
-        assert!(!soundness::is_sound(&file.sql, SLICE).unwrap(), "{damage}");
+        assert!(!integrity::is_sound(&file.sql, SHARD).unwrap(), "{damage}");
         file.rewrite(&[]);
-        soundness::delete_orphans(&file.sql).unwrap();
+        integrity::delete_orphans(&file.sql).unwrap();
         let known = "esker_tag_parts, esker_tag_blocks WHERE block - first_block BETWEEN 0 AND blocks - 1";
         assert_eq!(file.count("esker_tag_blocks"), file.count(known), "{damage}");
     }
 }
 
 #[test]
-fn store_k09_a_filter_saves_the_read_of_a_block_while_there_is_room_for_it() {
+fn store_k09_a_filter_saves_the_read_of_a_block_while_there_is_space_for_it() {
     let mut file = File::new(1);
     file.add(1_000);
     file.sql.execute_batch("DELETE FROM esker_tag_blocks").unwrap();

@@ -9,7 +9,7 @@ use std::{
 use esker_db_sqlite::{Error, Savepoint};
 use esker_events_api::indexes::IndexStates;
 
-use crate::{tag_index::TagCache, view::newest_offset};
+use crate::{tag_index::Memtable, view::newest_offset};
 
 /// The key of each id, and of each tag with which an event may get an audience, with the event's `seq`. After a savepoint was rolled back, some lead to other events or to none.
 #[derive(Debug, Default)]
@@ -23,12 +23,12 @@ pub(crate) struct Added {
 
 impl Added {
     /// The events that earlier writes of this transaction have added. Each write that changes events or the tag index begins with this: the
-    /// first brings the tag cache up to the newest commit.
-    pub(crate) fn of(savepoint: &mut Savepoint<'_>, tag_cache: &TagCache) -> Result<Rc<Self>, Error> {
+    /// first brings the memtable up to the newest commit.
+    pub(crate) fn of(savepoint: &mut Savepoint<'_>, memtable: &Memtable) -> Result<Rc<Self>, Error> {
         let added = savepoint.shared::<Self>();
         if !added.is_begun.get() {
             let sql = savepoint.connection();
-            tag_cache.derive(sql, newest_offset(sql)?)?;
+            memtable.derive(sql, newest_offset(sql)?)?;
             added.is_begun.set(true);
         }
         added

@@ -13,7 +13,7 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, PublicKey};
 use crate::{
     damage,
     keys::{self, Secret},
-    tag_index::{Row, TagCache, runs::Runs},
+    tag_index::{Memtable, Row, runs::Runs},
     vanishing::Vanishing,
     writing::{
         added::Added,
@@ -28,7 +28,7 @@ pub(crate) struct FileFacts<'c> {
     pub(crate) secret: Secret,
     pub(crate) vanishing: Vanishing,
     /// The events whose ids are not in the file yet.
-    pub(crate) waiting: (&'c TagCache, &'c Added),
+    pub(crate) unflushed: (&'c Memtable, &'c Added),
     /// The last version that was found at an address, with its `seq`. An insert usually removes it next.
     pub(crate) version: Option<(i64, Event)>,
 }
@@ -50,9 +50,9 @@ impl FileFacts<'_> {
 
     /// The events from an indexed time on that may have a tag or an id with this key, and a few others.
     pub(crate) fn with_key(&self, key: i64, since: i64) -> Result<Vec<i64>, Error> {
-        let (tag_cache, added) = self.waiting;
+        let (memtable, added) = self.unflushed;
         let (mut seqs, mut rows) = (
-            tag_cache.seqs(key),
+            memtable.seqs(key),
             self.runs.cursor(Row::first_of(key), key, since)?,
         );
         while let Some(row) = rows.next()? {
@@ -64,8 +64,8 @@ impl FileFacts<'_> {
 
     /// Returns `false` if no event has a tag with this key. It reads at most one row.
     pub(crate) fn may_have_key(&self, key: i64) -> Result<bool, Error> {
-        let (tag_cache, added) = self.waiting;
-        if !added.seqs(key).is_empty() || !tag_cache.seqs(key).is_empty() {
+        let (memtable, added) = self.unflushed;
+        if !added.seqs(key).is_empty() || !memtable.seqs(key).is_empty() {
             return Ok(true);
         }
         let mut rows = self.runs.cursor(Row::first_of(key), key, i64::MIN)?;
@@ -97,7 +97,7 @@ impl FileFacts<'_> {
 
     /// The earliest time under which the index may have an event.
     fn earliest(&self, event: &Event) -> i64 {
-        if self.waiting.1.has_audiences.get() {
+        if self.unflushed.1.has_audiences.get() {
             i64::MIN
         } else {
             event.created_at()

@@ -88,7 +88,7 @@ impl EventWriter {
                 tally,
                 changes,
             )?;
-            self.keep(facts.sql, facts.waiting.1, &to, None, &mut done)?;
+            self.keep(facts.sql, facts.unflushed.1, &to, None, &mut done)?;
             batch.take(done);
         }
         Ok(events)

@@ -1,4 +1,4 @@
-//! Checks that the runs of a slice can be searched (STORE-K06).
+//! Checks that the runs of a shard can be searched (STORE-K06).
 
 use esker_db_sqlite::{
     Error,
@@ -9,7 +9,7 @@ use crate::tag_index::{
     Row,
     part::{self, BlockIndex, FencePointer, Part},
     removed,
-    slices::slice_of,
+    shards::shard_of,
 };
 
 /// Blocks that belong to no part, and parts that belong to no run.
@@ -18,17 +18,17 @@ const ORPHANS: &str = "
     DELETE FROM esker_tag_blocks WHERE block >= coalesce(
         (SELECT first_block + blocks FROM esker_tag_parts WHERE first_block <= block ORDER BY first_block DESC LIMIT 1), 0)";
 
-/// The number, the state, the rows and the newest time of each run of a slice.
-fn runs(sql: &Connection, slice: usize) -> Result<Vec<(i64, String, usize, i64)>, Error> {
+/// The number, the state, the rows and the newest time of each run of a shard.
+fn runs(sql: &Connection, shard: usize) -> Result<Vec<(i64, String, usize, i64)>, Error> {
     let mut statement =
         sql.prepare_cached("SELECT run, state, rows, newest FROM esker_tag_runs WHERE slice = ?1")?;
-    let runs = statement.query_map([slice], |row: &rusqlite::Row<'_>| row.try_into())?;
+    let runs = statement.query_map([shard], |row: &rusqlite::Row<'_>| row.try_into())?;
     Ok(runs.collect::<Result<_, _>>()?)
 }
 
-/// Returns `true` if a look-up finds every row that the runs of a slice should have.
-pub(crate) fn is_sound(sql: &Connection, slice: usize) -> Result<bool, Error> {
-    for (run, _, expected, newest) in runs(sql, slice)?
+/// Returns `true` if a look-up finds every row that the runs of a shard should have.
+pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
+    for (run, _, expected, newest) in runs(sql, shard)?
         .into_iter()
         .filter(|(_, state, ..)| state != "obsolete")
     {
@@ -38,7 +38,7 @@ pub(crate) fn is_sound(sql: &Connection, slice: usize) -> Result<bool, Error> {
                 return Ok(false);
             };
             for row in rows {
-                if Some(row) > most || slice_of(row.tag) != slice || row.key.time > newest {
+                if Some(row) > most || shard_of(row.tag) != shard || row.key.time > newest {
                     return Ok(false);
                 }
                 (count, most) = (count + 1, row.below());

@@ -13,7 +13,7 @@ use esker_nostr::{Event, EventFields, PublicKey};
 const PUT: &str = "INSERT OR REPLACE INTO esker_quarantine (case_number, id, address, owner, time, json) \
     VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 
-/// The plus signs keep SQLite from walking all events of the owner.
+/// The plus signs keep SQLite from scanning all events of the owner.
 const DELETE: &str =
     "DELETE FROM esker_quarantine WHERE (id = ?1 OR address = ?1) AND +owner = ?2 AND +time <= ?3";
 

@@ -1,41 +1,41 @@
-//! The walks and rows that together lead to all matches of a filter.
+//! The scans and rows that together lead to all matches of a filter.
 
 use esker_db_sqlite::Error;
 
 use crate::{
     keys::Key,
     queries::{
+        index_scan::{Cost, IndexEntry, IndexScan, Path, Range, USUAL_KINDS, overview},
+        memtable_scan::MemtableScan,
         proof::Covers,
-        waiting::WaitingWalk,
-        walk::{Cost, Lead, Path, Range, USUAL_KINDS, Walk, overview},
     },
     view::View,
 };
 
-/// So few kinds are walked without an overview of the tag.
+/// So few kinds are scanned without an overview of the tag.
 pub(crate) const DIRECT_KINDS: usize = 2;
-/// For more kinds than this, a tag has no walk for each, so that the work does not grow with the product of two long lists.
+/// For more kinds than this, a tag has no scan for each, so that the work does not grow with the product of two long lists.
 pub(crate) const FEW_KINDS: usize = 16;
-/// So few tags are looked up at once, so that their walks can share the limit.
+/// So few tags are looked up at once, so that their scans can share the limit.
 const FEW_TAGS: usize = 8;
-/// The first page of a walk whose rows are counted.
+/// The first page of a scan whose rows are counted.
 const COUNTED_PAGE: usize = 32;
 
 /// One filter's sources of rows.
 #[derive(Debug, Default)]
-pub(crate) struct Walks {
+pub(crate) struct ScanSet {
     /// Each with a key that none of its rows is above.
     pub(crate) paths: Vec<(Path, Key)>,
     /// The tags that were not [looked up](Self::look_up) yet, each with such a key. A feed mostly fills with the rows in memory, and
     /// never needs them.
     pub(crate) tags: Vec<(i64, Key)>,
     /// Rows that were looked up. Some may be outside of the range.
-    pub(crate) leads: Vec<Lead>,
-    pub(crate) waiting: Option<WaitingWalk>,
+    pub(crate) entries: Vec<IndexEntry>,
+    pub(crate) memtable: Option<MemtableScan>,
     pub(crate) covers: Covers,
 }
 
-impl Walks {
+impl ScanSet {
     /// The sources of the rows with these tags. `None` if the snapshot is too old for the tag rows in memory.
     pub(crate) fn of_tags(
         view: &View<'_>,
@@ -45,11 +45,11 @@ impl Walks {
         cost: &mut Cost,
     ) -> Result<Option<Self>, Error> {
         let page = usize::try_from(wanted).unwrap_or(usize::MAX);
-        let Some(waiting) = WaitingWalk::begin(view, tags.clone(), kinds, range, page)? else {
+        let Some(memtable) = MemtableScan::begin(view, tags.clone(), kinds, range, page)? else {
             return Ok(None);
         };
-        let mut walks = Self {
-            waiting: Some(waiting),
+        let mut scans = Self {
+            memtable: Some(memtable),
             ..Self::default()
         };
         let are_few = tags.len() <= FEW_TAGS;
@@ -57,12 +57,12 @@ impl Walks {
             let bound = view.runs()?.bound(tag)?;
             match kinds {
                 _ if bound.time < range.since => {}
-                Some(kinds) if kinds.len() <= DIRECT_KINDS => walks.add_paths(tag, kinds, bound),
-                _ if are_few => walks.look_up(view, (tag, bound), kinds, range, cost)?,
-                _ => walks.tags.push((tag, bound)),
+                Some(kinds) if kinds.len() <= DIRECT_KINDS => scans.add_paths(tag, kinds, bound),
+                _ if are_few => scans.look_up(view, (tag, bound), kinds, range, cost)?,
+                _ => scans.tags.push((tag, bound)),
             }
         }
-        Ok(Some(walks))
+        Ok(Some(scans))
     }
 
     fn add_paths(&mut self, tag: i64, kinds: &[u16], bound: Key) {
@@ -70,7 +70,7 @@ impl Walks {
             .extend(kinds.iter().map(|&kind| (Path::Tag { tag, kind }, bound)));
     }
 
-    /// Adds the rows of a tag's rare kinds, and a walk for each of its other kinds.
+    /// Adds the rows of a tag's rare kinds, and a scan for each of its other kinds.
     pub(crate) fn look_up(
         &mut self,
         view: &View<'_>,
@@ -101,8 +101,8 @@ impl Walks {
                     self.paths.push((path, Key { time, ..Key::TOP }));
                 }
             } else if time >= range.since {
-                self.leads
-                    .extend(rows.iter().map(|row| path.lead((row.key, row.mark))));
+                self.entries
+                    .extend(rows.iter().map(|row| path.entry((row.key, row.mark))));
             }
         }
         Ok(())
@@ -111,7 +111,7 @@ impl Walks {
     /// Drops the rows and paths that are known to have one of these kinds, which are sorted.
     pub(crate) fn leave_out(&mut self, kinds: &[u16]) {
         let stays = |kind: Option<u16>| kind.is_none_or(|kind| kinds.binary_search(&kind).is_err());
-        self.leads.retain(|lead| stays(lead.kind));
+        self.entries.retain(|entry| stays(entry.kind));
         self.paths.retain(|(path, _)| stays(path.kind()));
     }
 
@@ -124,15 +124,15 @@ impl Walks {
         most: usize,
         cost: &mut Cost,
     ) -> Result<usize, Error> {
-        let waiting = self.waiting.as_ref().map_or(0, WaitingWalk::len);
-        while waiting + self.leads.len() < most {
+        let memtable = self.memtable.as_ref().map_or(0, MemtableScan::len);
+        while memtable + self.entries.len() < most {
             if let Some(&(path, _)) = self.paths.last() {
-                let known = self.leads.len();
-                let mut walk = Walk::new(path, range, COUNTED_PAGE.min(most - waiting - known), false);
-                while let Some(lead) = walk.next(view, cost)? {
-                    self.leads.push(lead);
-                    if waiting + self.leads.len() == most {
-                        self.leads.truncate(known);
+                let known = self.entries.len();
+                let mut scan = IndexScan::new(path, range, COUNTED_PAGE.min(most - memtable - known), false);
+                while let Some(entry) = scan.next(view, cost)? {
+                    self.entries.push(entry);
+                    if memtable + self.entries.len() == most {
+                        self.entries.truncate(known);
                         return Ok(most);
                     }
                 }
@@ -143,6 +143,6 @@ impl Walks {
                 break;
             }
         }
-        Ok(waiting + self.leads.len())
+        Ok(memtable + self.entries.len())
     }
 }

@@ -25,12 +25,12 @@ pub(crate) const PURGE_AFTER: i64 = 86_400;
 pub(crate) const SWEEP_ROWS: usize = 16 * PART_ROWS;
 /// The work of a commit itself, in rows.
 const COMMIT: usize = 1_024;
-/// The workers that share the slices at the end of a bulk load, so that neither the readers nor the writer run out of steps.
+/// The workers that share the shards at the end of a bulk load, so that neither the readers nor the writer run out of steps.
 const WORKERS: usize = 4;
 
 const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) FROM esker_event_removals), 0)) FROM esker_event_store";
 
-/// The most urgent task in a share of the slices. Runs are purged if they were begun up to a time, and before the removal at an offset.
+/// The most urgent task in a share of the shards. Runs are purged if they were begun up to a time, and before the removal at an offset.
 pub(super) fn next_task(
     sql: &Connection,
     share: impl Fn(usize) -> bool,
@@ -44,22 +44,22 @@ pub(super) fn next_task(
     let mut found = statement.query([began, removed_to])?;
     let (mut sizes, mut building, mut delete) = (Vec::<(usize, usize)>::new(), None, None);
     while let Some(row) = found.next()? {
-        let (run, slice, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
+        let (run, shard, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
         // Purges come first, because a busy store always has merges.
         match state.as_str() {
-            _ if !share(slice) => {}
-            "building" | "live" if is_old => return Ok(Some(Task::Purge { slice })),
-            "building" => building = Some(Task::Compaction { slice, policy }),
-            "live" => sizes.push((slice, rows)),
+            _ if !share(shard) => {}
+            "building" | "live" if is_old => return Ok(Some(Task::Purge { shard })),
+            "building" => building = Some(Task::Compaction { shard, policy }),
+            "live" => sizes.push((shard, rows)),
             _ if is_old => return Ok(Some(Task::Delete { run })),
             _ => delete = Some(Task::Delete { run }),
         }
     }
     sizes.sort_unstable();
     let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|runs| {
-        let slice = runs[0].0;
-        (policy.due(slice, runs.iter().map(|(_, rows)| *rows)) > 0)
-            .then_some(Task::Compaction { slice, policy })
+        let shard = runs[0].0;
+        (policy.due(shard, runs.iter().map(|(_, rows)| *rows)) > 0)
+            .then_some(Task::Compaction { shard, policy })
     });
     // A merge uses the pages of obsolete runs, which is cheaper than to delete them first.
     Ok(building.or(merge).or(delete))
@@ -69,19 +69,19 @@ impl SqliteStore {
     /// Makes the inserts of this handle write less, but queries slower, until [`end_bulk_load`](Self::end_bulk_load). If that is never
     /// called, sweeps and the inserts of other handles catch up (STORE-K09).
     pub fn begin_bulk_load(&self) {
-        self.writer.tag_cache.bulk_load.begin();
+        self.writer.memtable.bulk_load.begin();
     }
 
     /// Does the merges that a bulk load has put off. The work is in proportion to the load, whatever the size of the store. Obsolete
     /// runs are left to sweeps, because a further load can take their pages for less than it costs to delete them.
     pub async fn end_bulk_load(&self) -> Result<(), esker_events_api::Error> {
-        let rows = self.writer.tag_cache.bulk_load.end().saturating_mul(EFFORT);
+        let rows = self.writer.memtable.bulk_load.end().saturating_mul(EFFORT);
         let left = AtomicUsize::new(rows);
         let worker = |number| {
             let due = move |sql: &Connection| {
                 let task = next_task(
                     sql,
-                    |slice| slice % WORKERS == number,
+                    |shard| shard % WORKERS == number,
                     CompactionStrategy::Lazy,
                     i64::MIN,
                     i64::MIN,
@@ -122,22 +122,22 @@ impl SqliteStore {
             let writer = self.writer.clone();
             let prepare = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
-                let step = due(sql)?.map(|task| writer.merger(sql)?.prepare(task, &mut known));
+                let step = due(sql)?.map(|task| writer.compactor(sql)?.prepare(task, &mut known));
                 Ok::<_, Error>(step.transpose()?.map(|step| (step, known)))
             };
             let Some((step, read)) = self.database.read(Duration::MAX, prepare).await? else {
                 break;
             };
             known = read;
-            let spent = self.merge(move |merger, sql| {
-                step.map_or(Ok(()), |step| merger.apply(step))?;
-                // Many small slices share a commit.
-                while merger.has_time()
+            let spent = self.merge(move |compactor, sql| {
+                step.map_or(Ok(()), |step| compactor.apply(step))?;
+                // Many small shards share a commit.
+                while compactor.has_time()
                     && let Some(task) = due(sql)?
                 {
-                    merger.perform(task)?;
+                    compactor.perform(task)?;
                 }
-                Ok(merger.spent.max(COMMIT))
+                Ok(compactor.spent.max(COMMIT))
             });
             let spent = spent.await?;
             left.store(left.load(Relaxed).saturating_sub(spent), Relaxed);
@@ -153,7 +153,7 @@ impl SqliteStore {
         let writer = self.writer.clone();
         let write = move |savepoint: &mut Savepoint<'_>| {
             let sql = savepoint.connection();
-            work(&mut writer.merger(sql)?, sql)
+            work(&mut writer.compactor(sql)?, sql)
         };
         self.database.checkpoint_early();
         self.database.write(write).await

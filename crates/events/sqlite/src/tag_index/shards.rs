@@ -1,37 +1,37 @@
-//! The slices of the tag index: equal ranges of its key, each with the `seq` up to which it is complete.
+//! The shards of the tag index: equal ranges of its key, each with the `seq` up to which it is complete.
 
 use esker_db_sqlite::{
     Error,
     rusqlite::{Connection, params},
 };
 
-/// The number of slices. It is part of the file format.
-pub(crate) const SLICES: usize = 128;
+/// The number of shards. It is part of the file format.
+pub(crate) const SHARDS: usize = 128;
 
-/// The slice of a tag key. A slice is a range of keys, and has runs of its own.
-pub(crate) fn slice_of(tag: i64) -> usize {
-    let spread = u128::from(tag.cast_unsigned() ^ (1 << 63)) * SLICES as u128;
-    usize::try_from(spread >> 64).expect("a slice is below SLICES")
+/// The shard of a tag key. A shard is a range of keys, and has runs of its own.
+pub(crate) fn shard_of(tag: i64) -> usize {
+    let spread = u128::from(tag.cast_unsigned() ^ (1 << 63)) * SHARDS as u128;
+    usize::try_from(spread >> 64).expect("a shard is below SHARDS")
 }
 
-/// The lowest tag key of a slice.
-pub(crate) fn slice_start(slice: usize) -> i64 {
-    let start = ((slice as u128) << 64).div_ceil(SLICES as u128);
+/// The lowest tag key of a shard.
+pub(crate) fn shard_start(shard: usize) -> i64 {
+    let start = ((shard as u128) << 64).div_ceil(SHARDS as u128);
     (u64::try_from(start).unwrap_or(u64::MAX) ^ (1 << 63)).cast_signed()
 }
 
-/// The highest tag key of a slice.
-pub(crate) fn slice_end(slice: usize) -> i64 {
-    if slice + 1 < SLICES {
-        slice_start(slice + 1) - 1
+/// The highest tag key of a shard.
+pub(crate) fn shard_end(shard: usize) -> i64 {
+    if shard + 1 < SHARDS {
+        shard_start(shard + 1) - 1
     } else {
         i64::MAX
     }
 }
 
-/// The state of all slices.
+/// The state of all shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Slices {
+pub(crate) struct Shards {
     /// The `seq` up to which the file has the rows of each.
     pub(crate) complete_to: Box<[i64]>,
     /// A random number for each, which changes with its runs.
@@ -42,22 +42,22 @@ pub(crate) struct Slices {
     pub(crate) has_unpacked: bool,
 }
 
-/// Tells all processes that the rows of a slice have changed.
-pub(crate) fn restamp(sql: &Connection, slice: usize) -> Result<(), Error> {
+/// Tells all processes that the rows of a shard have changed.
+pub(crate) fn restamp(sql: &Connection, shard: usize) -> Result<(), Error> {
     let mut read = sql.prepare_cached("SELECT stamps, random() FROM esker_event_store")?;
-    let (mut stamps, stamp): ([u8; 8 * SLICES], i64) = read.query_row([], |row| row.try_into())?;
-    stamps[8 * slice..][..8].copy_from_slice(&stamp.to_be_bytes());
+    let (mut stamps, stamp): ([u8; 8 * SHARDS], i64) = read.query_row([], |row| row.try_into())?;
+    stamps[8 * shard..][..8].copy_from_slice(&stamp.to_be_bytes());
     sql.prepare_cached("UPDATE esker_event_store SET stamps = ?1")?
         .execute([stamps])?;
     Ok(())
 }
 
-impl Slices {
+impl Shards {
     pub(crate) fn read(sql: &Connection) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT slices, stamps, flushes, EXISTS (SELECT 1 FROM esker_unpacked_tag_rows) FROM esker_event_store",
         )?;
-        let numbers = |bytes: [u8; 8 * SLICES]| {
+        let numbers = |bytes: [u8; 8 * SHARDS]| {
             bytes
                 .as_chunks()
                 .0
@@ -66,7 +66,7 @@ impl Slices {
                 .map(i64::from_be_bytes)
                 .collect()
         };
-        let slices = statement.query_row([], |row| {
+        let shards = statement.query_row([], |row| {
             Ok(Self {
                 complete_to: numbers(row.get(0)?),
                 stamps: numbers(row.get(1)?),
@@ -74,31 +74,31 @@ impl Slices {
                 has_unpacked: row.get(3)?,
             })
         })?;
-        Ok(slices)
+        Ok(shards)
     }
 
     /// Writes what a flush changes.
     pub(crate) fn write(&self, sql: &Connection) -> Result<(), Error> {
-        let slices: Vec<u8> = self
+        let shards: Vec<u8> = self
             .complete_to
             .iter()
             .flat_map(|seq| seq.to_be_bytes())
             .collect();
         sql.prepare_cached("UPDATE esker_event_store SET slices = ?1, flushes = ?2")?
-            .execute(params![slices, self.flushes])?;
+            .execute(params![shards, self.flushes])?;
         Ok(())
     }
 
-    /// The slice that is flushed next.
+    /// The shard that is flushed next.
     pub(crate) fn next(&self) -> usize {
-        usize::try_from(self.flushes % SLICES as u64).expect("a slice is below SLICES")
+        usize::try_from(self.flushes % SHARDS as u64).expect("a shard is below SHARDS")
     }
 
     pub(crate) fn stamp_of(&self, tag: i64) -> i64 {
-        self.stamps[slice_of(tag)]
+        self.stamps[shard_of(tag)]
     }
 
-    /// The `seq` up to which every slice is complete.
+    /// The `seq` up to which every shard is complete.
     pub(crate) fn least(&self) -> i64 {
         self.complete_to.iter().copied().min().unwrap_or(0)
     }
@@ -109,12 +109,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_cover_the_whole_range_of_tag_keys() {
-        assert_eq!((slice_start(0), slice_of(i64::MIN)), (i64::MIN, 0));
-        assert_eq!(slice_of(i64::MAX), SLICES - 1);
-        for slice in 1..SLICES {
-            assert_eq!(slice_of(slice_start(slice)), slice);
-            assert_eq!(slice_of(slice_start(slice) - 1), slice - 1);
+    fn shards_cover_the_whole_range_of_tag_keys() {
+        assert_eq!((shard_start(0), shard_of(i64::MIN)), (i64::MIN, 0));
+        assert_eq!(shard_of(i64::MAX), SHARDS - 1);
+        for shard in 1..SHARDS {
+            assert_eq!(shard_of(shard_start(shard)), shard);
+            assert_eq!(shard_of(shard_start(shard) - 1), shard - 1);
         }
     }
 }

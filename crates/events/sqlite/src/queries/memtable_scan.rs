@@ -1,16 +1,16 @@
-//! A walk over the rows that wait in memory. Busy authors have thousands there, of which a query mostly needs few.
+//! A scan over the rows that wait in memory. Busy authors have thousands there, of which a query mostly needs few.
 
 use esker_db_sqlite::Error;
 
 use crate::{
-    queries::walk::{Lead, Range},
+    queries::index_scan::{IndexEntry, Range},
     tag_index::{Newest, Row},
     view::View,
 };
 
-/// The waiting rows of some tags and kinds, newest first, a page at a time.
+/// The unflushed rows of some tags and kinds, newest first, a page at a time.
 #[derive(Debug)]
-pub(crate) struct WaitingWalk {
+pub(crate) struct MemtableScan {
     tags: Vec<i64>,
     kinds: Option<Vec<u16>>,
     /// The rows at hand, the newest last.
@@ -23,7 +23,7 @@ pub(crate) struct WaitingWalk {
 /// The snapshot is too old for the rows in memory.
 pub(crate) struct Stale;
 
-impl WaitingWalk {
+impl MemtableScan {
     /// Reads at least the first `page` rows. `None` if the snapshot is too old for them.
     pub(crate) fn begin(
         view: &View<'_>,
@@ -32,14 +32,14 @@ impl WaitingWalk {
         range: Range,
         page: usize,
     ) -> Result<Option<Self>, Error> {
-        let mut walk = Self {
+        let mut scan = Self {
             tags,
             kinds: kinds.map(<[u16]>::to_vec),
             rows: Vec::new(),
             rest: Some(range),
             page,
         };
-        Ok(walk.fill(view)?.ok().map(|()| walk))
+        Ok(scan.fill(view)?.ok().map(|()| scan))
     }
 
     /// The number of rows at hand.
@@ -48,12 +48,12 @@ impl WaitingWalk {
     }
 
     /// The rows at hand.
-    pub(crate) fn at_hand(self) -> impl Iterator<Item = Lead> {
-        self.rows.into_iter().map(Lead::from)
+    pub(crate) fn into_buffered(self) -> impl Iterator<Item = IndexEntry> {
+        self.rows.into_iter().map(IndexEntry::from)
     }
 
-    pub(crate) fn next(&mut self, view: &View<'_>) -> Result<Result<Option<Lead>, Stale>, Error> {
-        Ok(self.fill(view)?.map(|()| self.rows.pop().map(Lead::from)))
+    pub(crate) fn next(&mut self, view: &View<'_>) -> Result<Result<Option<IndexEntry>, Stale>, Error> {
+        Ok(self.fill(view)?.map(|()| self.rows.pop().map(IndexEntry::from)))
     }
 
     fn fill(&mut self, view: &View<'_>) -> Result<Result<(), Stale>, Error> {

@@ -1,7 +1,7 @@
-//! Walks over the index tables, newest first, a page of keys at a time.
+//! Scans over the index tables, newest first, a page of keys at a time.
 //!
-//! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number of walks,
-//! and no walk holds anything while its keys are used.
+//! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number of scans,
+//! and no scan holds anything while its keys are used.
 
 use esker_db_sqlite::{
     Error,
@@ -34,7 +34,7 @@ pub(crate) enum Path {
 
 /// An index row that points to an event. Outside the tag index it has no tag or mark, and only the index by kind has a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Lead {
+pub(crate) struct IndexEntry {
     pub(crate) key: Key,
     pub(crate) tag: i64,
     pub(crate) kind: Option<u16>,
@@ -42,7 +42,7 @@ pub(crate) struct Lead {
     pub(crate) id_rest: IdRest,
 }
 
-impl From<Key> for Lead {
+impl From<Key> for IndexEntry {
     fn from(key: Key) -> Self {
         Self {
             key,
@@ -54,7 +54,7 @@ impl From<Key> for Lead {
     }
 }
 
-impl From<tag_index::Row> for Lead {
+impl From<tag_index::Row> for IndexEntry {
     fn from(
         tag_index::Row {
             tag,
@@ -82,10 +82,10 @@ impl Path {
         }
     }
 
-    pub(crate) fn lead(self, (key, mark): (Key, Mark)) -> Lead {
+    pub(crate) fn entry(self, (key, mark): (Key, Mark)) -> IndexEntry {
         match self {
             Self::Time => key.into(),
-            Self::Kind(kind) => Lead {
+            Self::Kind(kind) => IndexEntry {
                 kind: Some(kind),
                 ..key.into()
             },
@@ -116,7 +116,7 @@ pub(crate) const BY_KIND_WITH_AUTHOR: &str = "
     WHERE kind = ?6 AND (time, id_order, seq) < (?1, ?2, ?3) AND time >= ?4
     ORDER BY time DESC, id_order DESC, seq DESC LIMIT ?5";
 
-/// The bounds of a walk.
+/// The bounds of a scan.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Range {
     /// Keys below this one.
@@ -159,7 +159,7 @@ impl Range {
     }
 }
 
-/// The cost of one query's walks. Tests assert it, so that no query shape grows with the store unnoticed.
+/// The cost of one query's scans. Tests assert it, so that no query shape grows with the store unnoticed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cost {
     /// Statements run, and look-ups in the tag index.
@@ -226,7 +226,7 @@ pub(crate) fn pick_keys(
     Ok(last)
 }
 
-/// Runs one of the walks' statements to its end; `leading` are the values of its leading columns.
+/// Runs one of the scans' statements to its end; `leading` are the values of its leading columns.
 fn read(
     sql: &Connection,
     statement: &str,
@@ -258,7 +258,7 @@ fn key(row: &Row<'_>) -> Result<Key, rusqlite::Error> {
 }
 
 /// The most rows of a kind that an overview has.
-const RARE: usize = 8;
+const MAX_OVERVIEW_ROWS: usize = 8;
 /// An overview with more kinds than this is not kept.
 pub(crate) const USUAL_KINDS: usize = 64;
 
@@ -270,7 +270,7 @@ pub(crate) fn overview(
     cost: &mut Cost,
 ) -> Result<Option<Vec<Listed>>, Error> {
     let runs = view.runs()?;
-    if let Some(known) = view.heads().overview(&runs.slices, tag) {
+    if let Some(known) = view.heads().overview(&runs.shards, tag) {
         return Ok(Some(known));
     }
     let mut rows = runs.of_tag(tag_index::Row::first_of(tag))?;
@@ -292,7 +292,7 @@ pub(crate) fn overview(
             has_more: false,
         };
         overview.push(listed);
-        if overview.len() - first_of_kind > RARE || overview[first_of_kind].has_more {
+        if overview.len() - first_of_kind > MAX_OVERVIEW_ROWS || overview[first_of_kind].has_more {
             let mut newest = overview.split_off(first_of_kind);
             newest.dedup_by_key(|row| row.is_public());
             overview.extend(newest.into_iter().map(|row| Listed {
@@ -307,16 +307,16 @@ pub(crate) fn overview(
         }
     }
     if kinds <= USUAL_KINDS {
-        view.heads().keep_overview(&runs.slices, tag, &overview);
+        view.heads().keep_overview(&runs.shards, tag, &overview);
     }
     Ok(Some(overview))
 }
 
-/// A walk over one path. Its pages grow, because most walks end early.
+/// A scan over one path. Its pages grow, because most scans end early.
 ///
-/// A walk through the tag index begins with the head that earlier walks have left, and leaves a longer one if it reads further.
+/// A scan through the tag index begins with the head that earlier scans have left, and leaves a longer one if it reads further.
 #[derive(Debug)]
-pub(crate) struct Walk {
+pub(crate) struct IndexScan {
     path: Path,
     range: Range,
     page: usize,
@@ -334,7 +334,7 @@ const LARGEST_PAGE: usize = 2_048;
 /// few rows, so reading far ahead does not pay.
 const TABLE_PAGE: usize = 64;
 
-impl Walk {
+impl IndexScan {
     pub(crate) fn new(path: Path, range: Range, first_page: usize, needs_ids: bool) -> Self {
         Self {
             path,
@@ -350,7 +350,7 @@ impl Walk {
         }
     }
 
-    pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<Lead>, Error> {
+    pub(crate) fn next(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<Option<IndexEntry>, Error> {
         loop {
             while self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
                 self.read_page(view, cost)?;
@@ -359,17 +359,17 @@ impl Walk {
             self.next += 1;
             match key.filter(|(key, _)| key.time >= self.range.since) {
                 Some((key, _)) if view.is_known_as_removed(key)? => {}
-                key => return Ok(key.map(|_| self.lead(self.next - 1))),
+                key => return Ok(key.map(|_| self.entry(self.next - 1))),
             }
         }
     }
 
     /// The row that was given last and the further ones at hand, as far as the next one has another sort key.
-    pub(crate) fn ahead(&self) -> impl Iterator<Item = Lead> {
+    pub(crate) fn ahead(&self) -> impl Iterator<Item = IndexEntry> {
         let pairs = self.read.keys[self.next - 1..].windows(2);
         let pairs = pairs
             .take_while(|pair| pair[1].0.time >= self.range.since && !pair[0].0.same_sort_key(pair[1].0));
-        pairs.zip(self.next - 1..).map(|(_, place)| self.lead(place))
+        pairs.zip(self.next - 1..).map(|(_, place)| self.entry(place))
     }
 
     /// The keys at hand, from the row that was given last.
@@ -381,27 +381,27 @@ impl Walk {
     }
 
     /// Passes some of the rows that are [ahead](Self::ahead), and gives the next.
-    pub(crate) fn pass(&mut self, rows: usize) -> Lead {
+    pub(crate) fn pass(&mut self, rows: usize) -> IndexEntry {
         self.next += rows;
-        self.lead(self.next - 1)
+        self.entry(self.next - 1)
     }
 
-    fn lead(&self, place: usize) -> Lead {
-        Lead {
+    fn entry(&self, place: usize) -> IndexEntry {
+        IndexEntry {
             id_rest: self.ids.as_ref().map_or(NO_REST, |ids| ids[place]),
-            ..self.path.lead(self.read.keys[place])
+            ..self.path.entry(self.read.keys[place])
         }
     }
 
     fn read_page(&mut self, view: &View<'_>, cost: &mut Cost) -> Result<(), Error> {
         let below = self.read.floor;
         let head = match self.path {
-            Path::Tag { tag, kind } if self.ids.is_none() => Some((view.slices()?, (tag, kind))),
+            Path::Tag { tag, kind } if self.ids.is_none() => Some((view.shards()?, (tag, kind))),
             _ => None,
         };
         self.next = 0;
         let wanted = self.page.max(4 * self.read.keys.len());
-        if let Some(known) = head.and_then(|(slices, path)| view.heads().page(slices, path, below, wanted)) {
+        if let Some(known) = head.and_then(|(shards, path)| view.heads().page(shards, path, below, wanted)) {
             self.read = known;
             return Ok(());
         }
@@ -414,7 +414,7 @@ impl Walk {
         })?;
         let end_of_full_page = keys.get(self.page - 1).map(|(key, _)| *key);
         self.read.floor = end_of_full_page.unwrap_or(rest.floor());
-        let is_head = head.is_some_and(|(slices, path)| view.heads().extend(slices, path, below, &self.read));
+        let is_head = head.is_some_and(|(shards, path)| view.heads().extend(shards, path, below, &self.read));
         self.rows_read = self.rows_read.saturating_add(self.read.keys.len());
         let largest = match self.path {
             Path::Time | Path::Kind(_) => (self.rows_read / 8).clamp(TABLE_PAGE, LARGEST_PAGE),

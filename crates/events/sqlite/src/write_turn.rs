@@ -18,14 +18,14 @@ use crate::{
     writing::{added::Added, facts::FileFacts},
 };
 
-struct Turn<'s>(&'s SqliteStore);
+struct WriteTurn<'s>(&'s SqliteStore);
 
 pub(crate) async fn begin(store: &SqliteStore) -> Result<Begun<'_>, Error> {
     let held = store.database.begin().await.map_err(error)?;
-    Ok((Box::new(Turn(store)), Box::new(held)))
+    Ok((Box::new(WriteTurn(store)), Box::new(held)))
 }
 
-impl Turn<'_> {
+impl WriteTurn<'_> {
     fn run<'t, T: Send + 'static>(
         &self,
         held: Lent<'t>,
@@ -39,7 +39,7 @@ impl Turn<'_> {
     }
 }
 
-impl EngineTurn for Turn<'_> {
+impl EngineTurn for WriteTurn<'_> {
     fn insert<'t>(
         &'t mut self,
         held: Lent<'t>,
@@ -82,15 +82,15 @@ fn find(
     savepoint: &mut Savepoint<'_>,
     ids: &[EventId],
 ) -> Result<Vec<i64>, DatabaseError> {
-    let tag_cache = &*store.writer.tag_cache;
-    let added = Added::of(savepoint, tag_cache)?;
+    let memtable = &*store.writer.memtable;
+    let added = Added::of(savepoint, memtable)?;
     let sql = savepoint.connection();
     let facts = FileFacts {
         sql,
-        runs: &Runs::read(sql, &tag_cache.runs)?,
+        runs: &Runs::read(sql, &memtable.runs)?,
         secret: store.writer.secret,
         vanishing: Vanishing::read(sql)?,
-        waiting: (tag_cache, &added),
+        unflushed: (memtable, &added),
         version: None,
     };
     ids.iter().filter_map(|id| facts.find(*id).transpose()).collect()
