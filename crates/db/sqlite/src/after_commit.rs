@@ -40,7 +40,8 @@ impl AfterCommit {
         self.wakes.truncate(wakes);
     }
 
-    /// Wakes this process's listeners, then runs the hooks in order. Wakes come first, so that no hook delays them.
+    /// Wakes this process's listeners, then runs the hooks in order. Wakes come first, so that no hook delays
+    /// them.
     pub(crate) fn run(self, hub: &WakeHub) {
         self.wakes.send(hub);
         for hook in self.hooks {

@@ -29,9 +29,9 @@ const READ_ROW: Duration = Duration::from_secs(10);
 
 /// A handle on one database file. Clones share it.
 ///
-/// When the last clone is dropped, the submitted work is still done and the file is closed, in the background.
-/// [`close`](Self::close) waits for that. A handle belongs to the process that opened it. In a fork of that process,
-/// calls return [`Error::Forked`].
+/// When the last clone is dropped, the submitted work is still done and the file is closed, in the
+/// background. [`close`](Self::close) waits for that. A handle belongs to the process that opened it. In a
+/// fork of that process, calls return [`Error::Forked`].
 #[derive(Clone)]
 pub struct Database {
     pub(crate) handle: Arc<Handle>,
@@ -49,11 +49,12 @@ impl WeakDatabase {
 }
 
 impl Database {
-    /// Opens the file at `path`, or creates it, and brings the tables of `schemas` up to date in one transaction.
-    /// Blocks until that is done. A file that is up to date is not written.
+    /// Opens the file at `path`, or creates it, and brings the tables of `schemas` up to date in one
+    /// transaction. Blocks until that is done. A file that is up to date is not written.
     ///
-    /// Many processes may open a new file at the same time. The call refuses a SQLite library older than 3.51.3, a
-    /// network file system, a file of another program, and tables that are newer than `schemas` (CX-09).
+    /// Many processes may open a new file at the same time. The call refuses a SQLite library older than
+    /// 3.51.3, a network file system, a file of another program, and tables that are newer than `schemas`
+    /// (CX-09).
     pub fn open(path: &Path, options: Options, schemas: &[Schema]) -> Result<Self, Error> {
         options.check()?;
         let handle = Handle::open(file_path(path)?, options, schemas)?;
@@ -62,12 +63,13 @@ impl Database {
         })
     }
 
-    /// Runs `work` on the writer thread, in a savepoint of the next group commit. Resolves when the commit is durable
-    /// (see [`Synchronous`](crate::Synchronous)) and its [after-commit hooks](Savepoint::after_commit) have run.
+    /// Runs `work` on the writer thread, in a savepoint of the next group commit. Resolves when the commit is
+    /// durable (see [`Synchronous`](crate::Synchronous)) and its
+    /// [after-commit hooks](Savepoint::after_commit) have run.
     ///
-    /// An error or a panic ([`Error::Panicked`]) of `work` undoes its own work only. If the commit fails, every write
-    /// in it gets the error. When [`Options::write_queue`] writes are waiting, this waits for capacity. After that,
-    /// dropping the future does not undo the work; it only loses the answer (CX-10).
+    /// An error or a panic ([`Error::Panicked`]) of `work` undoes its own work only. If the commit fails,
+    /// every write in it gets the error. When [`Options::write_queue`] writes are waiting, this waits for
+    /// capacity. After that, dropping the future does not undo the work; it only loses the answer (CX-10).
     pub async fn write<T, E, F>(&self, work: F) -> Result<T, E>
     where
         F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
@@ -79,9 +81,9 @@ impl Database {
         answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
     }
 
-    /// Runs `work` on a reader, in one read transaction that may take `budget` from its start. After that time its
-    /// statements are interrupted and the result is [`Error::OverBudget`]. A read is skipped if its future was dropped
-    /// before the start.
+    /// Runs `work` on a reader, in one read transaction that may take `budget` from its start. After that
+    /// time its statements are interrupted and the result is [`Error::OverBudget`]. A read is skipped if its
+    /// future was dropped before the start.
     pub async fn read<T, E, F>(&self, budget: Duration, work: F) -> Result<T, E>
     where
         F: FnOnce(&mut Snapshot<'_>) -> Result<T, E> + Send + 'static,
@@ -94,8 +96,8 @@ impl Database {
         answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
     }
 
-    /// Runs `work` as [`read`](Self::read) does, but on this thread if a reader is free. That saves two changes of thread, and
-    /// blocks this one: use it for reads of a millisecond at most.
+    /// Runs `work` as [`read`](Self::read) does, but on this thread if a reader is free. That saves two
+    /// changes of thread, and blocks this one: use it for reads of a millisecond at most.
     pub async fn read_short<T, E, F>(&self, budget: Duration, work: F) -> Result<T, E>
     where
         F: FnOnce(&mut Snapshot<'_>) -> Result<T, E> + Send + 'static,
@@ -126,8 +128,9 @@ impl Database {
         self.handle.shared.hub.wake(channel);
     }
 
-    /// Listens to a channel. The receiver gets every wake after this resolves, from this process and from others
-    /// (CW-06), and none that was committed before the call (CW-01). It ends when the handle is closed, when the file is replaced, or when the watcher fails (CW-03).
+    /// Listens to a channel. The receiver gets every wake after this resolves, from this process and from
+    /// others (CW-06), and none that was committed before the call (CW-01). It ends when the handle is
+    /// closed, when the file is replaced, or when the watcher fails (CW-03).
     pub async fn listen(&self, channel: Channel) -> Result<WakeReceiver, Error> {
         self.handle.check_process()?;
         let shared = &self.handle.shared;
@@ -147,8 +150,9 @@ impl Database {
         Ok(receiver)
     }
 
-    /// The number that tells this store from its [backups](Self::back_up). An offset of one means nothing in another. A backup
-    /// chooses its own when it is first asked for. It has the number 0 while it is open for reading only.
+    /// The number that tells this store from its [backups](Self::back_up). An offset of one means nothing in
+    /// another. A backup chooses its own when it is first asked for. It has the number 0 while it is open for
+    /// reading only.
     pub async fn epoch(&self) -> Result<u64, Error> {
         let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(epoch::read(snapshot.connection())?);
         loop {
@@ -169,9 +173,9 @@ impl Database {
         WeakDatabase(Arc::downgrade(&self.handle))
     }
 
-    /// Copies the newest state of the whole store to a new file, while others read and write (DB-06). The copy is checked and
-    /// flushed before it gets its name. `progress` gets the number of copied bytes, and returns `false` to stop.
-    /// Returns `false` if it was stopped; nothing is left then.
+    /// Copies the newest state of the whole store to a new file, while others read and write (DB-06). The
+    /// copy is checked and flushed before it gets its name. `progress` gets the number of copied bytes, and
+    /// returns `false` to stop. Returns `false` if it was stopped; nothing is left then.
     pub async fn back_up(
         &self,
         to: &Path,
@@ -188,8 +192,8 @@ impl Database {
         answer.await.unwrap_or(Err(Error::Lost))
     }
 
-    /// Fails if the files of the store were replaced or removed (DB-01), or could not be flushed (DB-21). It reads only their
-    /// metadata.
+    /// Fails if the files of the store were replaced or removed (DB-01), or could not be flushed (DB-21). It
+    /// reads only their metadata.
     pub fn check_files(&self) -> Result<(), Error> {
         let shared = self.shared();
         // SQLite has removed the log by then.
@@ -199,8 +203,8 @@ impl Database {
         shared.check_files().map(drop)
     }
 
-    /// Fails if writes would fail now, for example on a full disk. It writes nothing itself, unless the last write failed:
-    /// then it tries a small one.
+    /// Fails if writes would fail now, for example on a full disk. It writes nothing itself, unless the last
+    /// write failed: then it tries a small one.
     pub async fn check_writable(&self) -> Result<(), Error> {
         self.check_files()?;
         let shared = self.shared();
@@ -213,9 +217,9 @@ impl Database {
             .await
     }
 
-    /// Closes the handle for all its clones. New work is refused ([`Error::Closed`]) and a held transaction is rolled
-    /// back. Submitted work is done and answered. Then the log is emptied and the file closed. Resolves when that is
-    /// done, for every caller.
+    /// Closes the handle for all its clones. New work is refused ([`Error::Closed`]) and a held transaction
+    /// is rolled back. Submitted work is done and answered. Then the log is emptied and the file closed.
+    /// Resolves when that is done, for every caller.
     pub async fn close(&self) {
         self.handle.close().await;
     }
@@ -225,8 +229,8 @@ impl Database {
         self.handle.closed()
     }
 
-    /// Returns `true` if all later work will be refused: the handle was closed, its files were replaced or could not be
-    /// flushed, or this process is a fork of the one that opened the file.
+    /// Returns `true` if all later work will be refused: the handle was closed, its files were replaced or
+    /// could not be flushed, or this process is a fork of the one that opened the file.
     pub fn is_closed(&self) -> bool {
         let shared = self.shared();
         shared.writes.is_closed() || shared.check_intact().is_err() || self.handle.check_process().is_err()
@@ -243,15 +247,15 @@ impl Database {
         &self.shared().location.path
     }
 
-    /// Makes the next checkpoint come at 4 MiB of log. Writes wait for a checkpoint, so call this before each slice of
-    /// background work that changes many pages.
+    /// Makes the next checkpoint come at 4 MiB of log. Writes wait for a checkpoint, so call this before each
+    /// slice of background work that changes many pages.
     pub fn checkpoint_early(&self) {
         self.shared().wants_short_log.store(true, Relaxed);
     }
 
-    /// Lets the log grow to a sixteenth of the file, up to 1 GiB, while no other process uses the file (DB-03). A page that changes often is
-    /// then copied less often, but a checkpoint can take seconds. This is for bulk loads, and overrides
-    /// [`checkpoint_early`](Self::checkpoint_early).
+    /// Lets the log grow to a sixteenth of the file, up to 1 GiB, while no other process uses the file
+    /// (DB-03). A page that changes often is then copied less often, but a checkpoint can take seconds. This
+    /// is for bulk loads, and overrides [`checkpoint_early`](Self::checkpoint_early).
     pub fn checkpoint_late(&self) {
         self.shared().wants_long_log.store(true, Relaxed);
     }

@@ -1,13 +1,14 @@
-//! The flusher makes commits durable on a thread of its own. Callers are answered once their commit is on the disk, and
-//! the writer continues in the meantime.
+//! The flusher makes commits durable on a thread of its own. Callers are answered once their commit is on the
+//! disk, and the writer continues in the meantime.
 //!
-//! With `synchronous = NORMAL`, SQLite commits into the write-ahead log without a flush. It flushes only around a
-//! checkpoint. The flusher adds one `fdatasync` of the log for all commits that wait for one. After it, each of them is
-//! either in the flushed log or in the database file, which the checkpoint has flushed. That is as durable as
-//! `synchronous = FULL`, which flushes in the writer.
+//! With `synchronous = NORMAL`, SQLite commits into the write-ahead log without a flush. It flushes only
+//! around a checkpoint. The flusher adds one `fdatasync` of the log for all commits that wait for one. After
+//! it, each of them is either in the flushed log or in the database file, which the checkpoint has flushed.
+//! That is as durable as `synchronous = FULL`, which flushes in the writer.
 //!
-//! The log may be opened and closed by its path: SQLite's locks are on the database file and its `-shm`, and SQLite deletes
-//! the log only after the last connection. After each flush, a check confirms that nobody else has removed it (DB-01).
+//! The log may be opened and closed by its path: SQLite's locks are on the database file and its `-shm`, and
+//! SQLite deletes the log only after the last connection. After each flush, a check confirms that nobody else
+//! has removed it (DB-01).
 
 use std::{
     panic::AssertUnwindSafe,
@@ -34,7 +35,8 @@ type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 #[derive(Default)]
 pub(crate) struct Flushes {
     tickets: AtomicU64,
-    /// Without the wrapper, `Database` would not be `UnwindSafe`.
+    /// The highest ticket that a flush has covered. Without the wrapper, `Database` would not be
+    /// `UnwindSafe`.
     covered: AssertUnwindSafe<watch::Sender<u64>>,
     /// The thread's queue and the number of entries in it. Empty if the handle flushes nothing.
     queue: OnceLock<(Weak<SyncSender<Callback>>, Arc<AtomicUsize>)>,
@@ -46,11 +48,13 @@ impl Flushes {
         self.tickets.fetch_add(1, SeqCst) + 1
     }
 
-    /// Resolves after a flush of all commits so far, whether or not it succeeds. Those of this handle need no further one.
+    /// Resolves after a flush of all commits so far, whether or not it succeeds. With `only_own`, it requests
+    /// no new flush, because this handle's commits have already requested theirs.
     pub(crate) async fn wait(&self, only_own: bool) -> Result<(), Error> {
         let Some((sender, waiting)) = self.queue.get() else {
             return Ok(());
         };
+
         let ticket = if only_own {
             self.tickets.load(SeqCst)
         } else {
@@ -63,6 +67,7 @@ impl Flushes {
             }
             ticket
         };
+
         let mut covered = self.covered.subscribe();
         let done = covered.wait_for(|covered| *covered >= ticket).await;
         done.map(drop).map_err(|_| Error::Closed)
@@ -83,7 +88,8 @@ impl Flusher {
     pub(crate) fn start(shared: &Arc<Shared>) -> Result<Self, Error> {
         let log = log_path(&shared.location.path);
         let file = system::open_for_flush(&log).map_err(|error| Error::io(&log, error))?;
-        let (confirming, queue) = (shared.clone(), shared.clone());
+        let confirming = shared.clone();
+        let queue = shared.clone();
         let flush = move || {
             let tickets = confirming.flushes.tickets.load(SeqCst);
             if *confirming.flushes.covered.borrow() >= tickets {
@@ -102,11 +108,13 @@ impl Flusher {
                 .watch(flushed)
                 .and_then(|()| confirming.confirm_commits())
                 .inspect(|()| confirming.counters.flushes.increment());
+
             // No flush follows a failed one.
             let covered = if confirmed.is_ok() { tickets } else { u64::MAX };
             confirming.flushes.covered.send_replace(covered);
             confirmed
         };
+
         let flusher = Self::with(move || queue.writes.recheck(), flush)?;
         let sender = flusher.sender.as_ref().map_or_else(Weak::new, Arc::downgrade);
         drop(shared.flushes.queue.set((sender, flusher.waiting.clone())));
@@ -122,6 +130,7 @@ impl Flusher {
         let waiting = Arc::new(AtomicUsize::new(0));
         let first_error = OnceLock::new();
         let still_waiting = waiting.clone();
+
         let thread = thread::Builder::new()
             .name("esker-flusher".to_owned())
             .spawn(move || {
@@ -137,6 +146,7 @@ impl Flusher {
                 }
             })
             .map_err(|error| Error::io("esker-flusher", error))?;
+
         Ok(Self {
             sender: Some(Arc::new(sender)),
             thread: Some(thread),
@@ -175,6 +185,8 @@ fn next_group(receiver: &Receiver<Callback>) -> Option<Vec<Callback>> {
     Some(group)
 }
 
+/// Flushes, unless an earlier flush has failed. The system may have dropped the unwritten pages then, so a
+/// later success would prove nothing.
 fn flush_once(failed: &OnceLock<Error>, flush: &mut impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
     if let Some(error) = failed.get() {
         return Err(error.clone());

@@ -44,7 +44,8 @@ impl Handle {
         } = open::open(path, &options, schemas, &counters)?;
         let shared = Arc::new(Shared::new(location, files, options, counters));
         let (ending, ended) = watch::channel(());
-        // Made first: if a thread cannot start, the drop of this ends those that run.
+        // The handle exists before its threads, so that its drop ends the running ones if another cannot
+        // start.
         let handle = Self {
             shared: shared.clone(),
             process: process::id(),
@@ -61,12 +62,14 @@ impl Handle {
             let run = move || of_reader.readers.run_queue(&of_reader);
             readers.push(shared.spawn(format!("esker-reader-{n}"), run)?);
         }
+
         let flusher = match shared.options.synchronous {
-            // It flushes the commits of others for its readers, if there is a log.
+            // A read-only handle flushes the commits of other processes for its readers, if there is a log.
             Synchronous::Full if shared.options.read_only => Flusher::start(&shared).ok(),
             Synchronous::Full => Some(Flusher::start(&shared)?),
             Synchronous::Normal => None,
         };
+
         let writer = Writer::new(shared.clone(), writer, readers, flusher, ending);
         let thread = shared.spawn("esker-writer".to_owned(), move || writer.run())?;
         handle.set_writer(Some(thread));
@@ -79,8 +82,8 @@ impl Handle {
         self.shared.writes.push(request).await.map_err(|_| Error::Closed)
     }
 
-    /// Refuses calls in a fork of the process, which has neither the threads nor the locks. The fork must not close the
-    /// handle either: it shares the descriptor that stops the watcher.
+    /// Refuses calls in a fork of the process, which has neither the threads nor the locks. The fork must not
+    /// close the handle either: it shares the descriptor that stops the watcher.
     pub(crate) fn check_process(&self) -> Result<(), Error> {
         if self.process == process::id() {
             Ok(())

@@ -1,5 +1,5 @@
-//! The readers: connections for reading, and the threads that use them. Each read runs in a read transaction and under a
-//! time budget.
+//! The readers: connections for reading, and the threads that use them. Each read runs in a read transaction
+//! and under a time budget.
 
 use std::{
     mem::take,
@@ -29,7 +29,7 @@ const STEPS: i32 = 1000;
 /// The time between a reader's checks that no file was replaced. The writer checks at each commit.
 const FILE_CHECK: Duration = Duration::from_millis(100);
 
-/// The readers that nobody uses now. The last one that came back is the next to go, because its page cache is warm.
+/// The pool of idle readers. The one returned last is used first, because its page cache is warm.
 #[derive(Default)]
 pub(crate) struct Readers {
     idle: Mutex<Vec<Reader>>,
@@ -71,12 +71,14 @@ impl Readers {
         }
     }
 
-    /// Runs a read on this thread if a reader is idle and no read waits for one. Otherwise it gives the read back.
+    /// Runs a read on this thread if a reader is idle and no read waits for one. Otherwise it gives the read
+    /// back.
     pub(crate) fn run_here(&self, shared: &Shared, read: Box<dyn Read>) -> Result<(), Box<dyn Read>> {
         let mut idle = self.lock();
         if shared.reads.len() > 0 || shared.reads.is_closed() {
             return Err(read);
         }
+
         let Some(reader) = idle.pop() else {
             return Err(read);
         };
@@ -134,15 +136,19 @@ impl Reader {
     }
 
     fn read(&mut self, shared: &Shared, read: &mut dyn Read) -> Result<(), Error> {
-        let (started, budget) = (Instant::now(), read.budget());
+        let started = Instant::now();
+        let budget = read.budget();
         self.check_file(shared, started)?;
+
         execute(&self.conn, "BEGIN")?;
         let counters = &shared.counters;
         counters.reads.increment();
+
         self.deadline.set(started, budget);
         let failed = read.run(&mut Snapshot::new(&self.conn, &self.deadline, budget));
         let over_budget = self.deadline.clear();
         roll_back(&self.conn);
+
         // The closure may have turned SQLite's interruption into an error of its own.
         if failed && over_budget {
             counters.reads_over_budget.increment();

@@ -14,7 +14,8 @@ use crate::{Error, after_commit::AfterCommit, wakes::Listeners};
 /// The savepoint of one write in the shared transaction.
 ///
 /// Only the writer begins, commits and rolls back the transaction. A closure that does so itself, through
-/// [`connection`](Self::connection), undoes the work of every write in the transaction, and all callers get an error.
+/// [`connection`](Self::connection), undoes the work of every write in the transaction, and all callers get
+/// an error.
 pub struct Savepoint<'c> {
     conn: &'c Connection,
     after: &'c mut AfterCommit,
@@ -25,7 +26,8 @@ impl<'c> Savepoint<'c> {
         Self { conn, after }
     }
 
-    /// The connection, for the caller's own statements. Prepare them with `prepare_cached`, and step them to their end.
+    /// The connection, for the caller's own statements. Prepare them with `prepare_cached`, and step them to
+    /// their end.
     pub fn connection(&self) -> &Connection {
         self.conn
     }
@@ -38,11 +40,11 @@ impl<'c> Savepoint<'c> {
         self.after.page_limit
     }
 
-    /// Runs `work` in a nested savepoint. An error or a panic undoes the work of this savepoint only; the panic then
-    /// continues.
+    /// Runs `work` in a nested savepoint. An error or a panic undoes the work of this savepoint only; the
+    /// panic then continues.
     ///
-    /// Returns [`Error::RolledBack`] when SQLite rolled back the whole transaction in the meantime. The closure may
-    /// continue after that, but nothing that it writes is kept.
+    /// Returns [`Error::RolledBack`] when SQLite rolled back the whole transaction in the meantime. The
+    /// closure may continue after that, but nothing that it writes is kept.
     pub fn savepoint<T, E: From<Error> + 'static>(
         &mut self,
         work: impl FnOnce(&mut Savepoint<'_>) -> Result<T, E>,
@@ -50,6 +52,7 @@ impl<'c> Savepoint<'c> {
         if self.conn.is_autocommit() {
             return Err(Error::RolledBack.into());
         }
+
         execute(self.conn, "SAVEPOINT esker").map_err(Error::from)?;
         let before = self.after.len();
         let mut nested = Savepoint {
@@ -81,42 +84,45 @@ impl<'c> Savepoint<'c> {
         }
     }
 
-    /// The value of this type that all writes of the transaction share, on one connection. The first to ask gets the default. It is
-    /// dropped when the transaction ends; a savepoint that is rolled back leaves it as it is.
+    /// The value of this type that all writes of the transaction share, on one connection. The first to ask
+    /// gets the default. It is dropped when the transaction ends; a savepoint that is rolled back leaves it
+    /// as it is.
     pub fn shared<T: Default + 'static>(&mut self) -> Rc<T> {
         let value = self.after.shared.entry(TypeId::of::<T>());
         let value = value.or_insert_with(|| Rc::new(T::default()));
         Rc::clone(value).downcast().expect("the key is the type")
     }
 
-    /// Adds an after-commit hook. Hooks run on the writer thread, in commit order, before the caller is answered. A
-    /// savepoint that is rolled back drops its hooks.
+    /// Adds an after-commit hook. Hooks run on the writer thread, in commit order, before the caller is
+    /// answered. A savepoint that is rolled back drops its hooks.
     ///
-    /// A hook delays every other write, so it should only send, wake or count. A panic in it is logged and has no other
-    /// effect.
+    /// A hook delays every other write, so it should only send, wake or count. A panic in it is logged and
+    /// has no other effect.
     pub fn after_commit(&mut self, hook: impl FnOnce() + Send + 'static) {
         self.after.hooks.push(Box::new(hook));
     }
 
-    /// Wakes the channel's listeners in every process after the commit (CW-01, CW-05). This process's listeners are
-    /// woken at once, before the commit is flushed. A commit wakes each channel once. A savepoint that is rolled back
-    /// wakes nobody.
+    /// Wakes the channel's listeners in every process after the commit (CW-01, CW-05). This process's
+    /// listeners are woken at once, before the commit is flushed. A commit wakes each channel once. A
+    /// savepoint that is rolled back wakes nobody.
     pub fn wake(&mut self, channel: &Channel) {
         self.after.wakes.push(channel, Listeners::All);
     }
 
-    /// Wakes the channel's listeners in other processes, as [`wake`](Self::wake) does. This handle's own are not woken.
+    /// Wakes the channel's listeners in other processes, as [`wake`](Self::wake) does. This handle's own are
+    /// not woken.
     pub fn wake_others(&mut self, channel: &Channel) {
         self.after.wakes.push(channel, Listeners::Others);
     }
 
-    /// Undoes the innermost savepoint. If that fails, it rolls back the whole transaction, so that no half of a write
-    /// stays.
+    /// Undoes the innermost savepoint. If that fails, it rolls back the whole transaction, so that no half of
+    /// a write stays.
     fn undo(&mut self, before: (usize, usize)) {
         self.after.truncate(before);
         if self.conn.is_autocommit() {
             return;
         }
+
         let undone =
             execute(self.conn, "ROLLBACK TO esker").and_then(|()| execute(self.conn, "RELEASE esker"));
         if let Err(error) = undone {

@@ -12,8 +12,8 @@ use rusqlite::Connection;
 
 use crate::{Error, integrity, savepoint::execute};
 
-/// The read transaction of one read. All its statements see the same commits: those made before its first statement. It
-/// cannot write.
+/// The read transaction of one read. All its statements see the same commits: those made before its first
+/// statement. It cannot write.
 pub struct Snapshot<'c> {
     conn: &'c Connection,
     deadline: &'c Deadline,
@@ -29,14 +29,14 @@ impl<'c> Snapshot<'c> {
         }
     }
 
-    /// The connection, for the caller's own statements. Prepare them with `prepare_cached`. After the deadline they
-    /// fail, and the read returns [`Error::OverBudget`].
+    /// The connection, for the caller's own statements. Prepare them with `prepare_cached`. After the
+    /// deadline they fail, and the read returns [`Error::OverBudget`].
     pub fn connection(&self) -> &Connection {
         self.conn
     }
 
-    /// Ends the read transaction and begins a new one, which sees the newest commits. A long read that refreshes does
-    /// not keep the write-ahead log from being reused. The time budget stays the same.
+    /// Ends the read transaction and begins a new one, which sees the newest commits. A long read that
+    /// refreshes does not keep the write-ahead log from being reused. The time budget stays the same.
     pub fn refresh(&mut self) -> Result<(), Error> {
         self.check()?;
         execute(self.conn, "COMMIT")?;

@@ -8,8 +8,8 @@ use std::{
 
 use tokio::sync::Semaphore;
 
-/// Callers wait for capacity asynchronously, threads block until there is an item. A closed queue accepts no more items,
-/// but threads still get those that it has.
+/// Callers wait for capacity asynchronously, threads block until there is an item. A closed queue accepts no
+/// more items, but threads still get those that it has.
 pub(crate) struct WorkQueue<T> {
     state: Mutex<State<T>>,
     ready: Condvar,
@@ -18,8 +18,8 @@ pub(crate) struct WorkQueue<T> {
 
 struct State<T> {
     items: VecDeque<T>,
-    /// An upper bound of the threads that sleep and were not woken. A push wakes one only if this is not zero, which
-    /// saves a system call.
+    /// An upper bound of the threads that sleep and were not woken. A push wakes one only if this is not
+    /// zero, which saves a system call.
     asleep: usize,
     closed: bool,
 }
@@ -62,6 +62,8 @@ impl<T> WorkQueue<T> {
             state.asleep = state.asleep.saturating_sub(1);
             wake
         };
+
+        // The thread that takes the item returns the permit.
         slot.forget();
         if wake {
             self.ready.notify_one();
@@ -83,6 +85,7 @@ impl<T> WorkQueue<T> {
         };
         let waited = self.ready.wait_timeout_while(self.lock(), wait, sleeps);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+
         match state.items.pop_front() {
             Some(item) => {
                 drop(state);
@@ -94,7 +97,8 @@ impl<T> WorkQueue<T> {
         }
     }
 
-    /// Waits for the next item while `waiting` returns true. Call [`recheck`](Self::recheck) when its answer changes.
+    /// Waits for the next item while `waiting` returns true. Call [`recheck`](Self::recheck) when its answer
+    /// changes.
     pub(crate) fn pop_while(&self, waiting: impl Fn() -> bool) -> Option<T> {
         let mut state = self.lock();
         loop {
@@ -103,6 +107,7 @@ impl<T> WorkQueue<T> {
                 self.free_slots.add_permits(1);
                 return Some(item);
             }
+
             if state.closed || !waiting() {
                 return None;
             }
@@ -113,8 +118,8 @@ impl<T> WorkQueue<T> {
 
     /// Lets the threads in [`pop_while`](Self::pop_while) check their condition again.
     pub(crate) fn recheck(&self) {
-        // The lock keeps this from falling between a thread's check and its sleep, where the notification would be
-        // lost.
+        // The lock keeps this from falling between a thread's check and its sleep, where the notification
+        // would be lost.
         let _state = self.lock();
         self.ready.notify_all();
     }
@@ -132,7 +137,8 @@ impl<T> WorkQueue<T> {
         }
     }
 
-    /// Closes the queue. Callers that wait for capacity are refused, and threads that wait for an item are woken.
+    /// Closes the queue. Callers that wait for capacity are refused, and threads that wait for an item are
+    /// woken.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.free_slots.close();

@@ -12,14 +12,15 @@ use crate::{Error, Savepoint};
 
 /// A write of any type. It keeps its result until the commit has succeeded or failed.
 pub(crate) trait Write: Send {
-    /// Runs the closure in a savepoint, once, and keeps its result. Returns `false` when the savepoint was rolled back.
+    /// Runs the closure in a savepoint, once, and keeps its result. Returns `false` when the savepoint was
+    /// rolled back.
     fn run(&mut self, savepoint: &mut Savepoint<'_>) -> bool;
     /// Returns `true` if the write needs a transaction of its own, because it runs without a savepoint.
     fn is_alone(&self) -> bool;
     /// Replaces a success by this error. An error stays, because that write was undone already.
     fn fail(&mut self, error: &Error);
-    /// Returns `true` if the result says that the disk is full. This works only if the closure's error type is
-    /// [`Error`].
+    /// Returns `true` if the result says that the disk is full. This works only if the closure's error type
+    /// is [`Error`].
     fn found_disk_full(&self) -> bool;
     /// Sends the result to the caller, if it still waits.
     fn answer(self: Box<Self>);
@@ -72,6 +73,7 @@ where
         let Some(work) = self.work.take() else {
             return false;
         };
+
         let is_alone = self.is_alone;
         let run = || {
             if is_alone {

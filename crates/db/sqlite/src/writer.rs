@@ -1,4 +1,20 @@
 //! The writer thread: group commits, held transactions, and checkpoints between them.
+//!
+//! SQLite allows one writer at a time, and a durable commit costs far more than a small write. So callers
+//! queue their writes as closures, and this thread runs those that are waiting in one transaction: a group
+//! commit. While the flusher syncs that commit to disk (`flusher.rs`), the next group forms. Groups therefore
+//! grow with the load, and a lone write waits for no timer.
+//!
+//! # Invariants
+//!
+//! - Writes run in the order of the queue. A held transaction, which a caller keeps open over several calls,
+//!   shares its commit with no other write.
+//! - Each write has its own savepoint, so its error or panic undoes only that write. If the transaction
+//!   itself fails, every write of the group fails.
+//! - Wakes and after-commit hooks run in commit order, and only for writes that were committed. They do not
+//!   wait for the flush.
+//! - A caller is told that its write has committed only once the commit is as durable as
+//!   [`Options::synchronous`](crate::Options::synchronous) asks.
 
 use std::{
     collections::VecDeque,
@@ -29,15 +45,16 @@ use crate::{
     write::Write,
 };
 
-/// The time that the lock stays free after a commit while other processes write too. It is twice their pause between
-/// two attempts, so that each of them gets a turn.
+/// How long the lock stays free after a commit while other processes write too. It is twice their pause
+/// between two attempts, so that each of them has a chance to take the lock.
 const YIELD: Duration = LOCK_POLL.saturating_mul(2);
 
-/// The time for which another process counts as writing after one of its commits was seen. It is longer than one turn,
+/// How long another process counts as writing after one of its commits was seen. This spans several yields,
 /// because a process can miss one on a loaded machine.
 const CONTENDED: Duration = Duration::from_millis(100);
 
-/// The changed rows from which a commit takes no further write. Its flush then runs beside the next write.
+/// A group takes no further write once it has changed this many rows. Its flush then overlaps with the next
+/// write.
 const MANY_ROWS: u64 = 10_000;
 
 pub(crate) struct Writer {
@@ -62,10 +79,10 @@ pub(crate) struct Writer {
     yields_until: Option<Instant>,
     /// The last write found the disk full. Only a change of this is logged.
     disk_full: bool,
-    /// SQLite's counter of changed rows when the disk was found full. Only a commit that changes rows shows that there
-    /// is space again.
+    /// SQLite's counter of changed rows when the disk was found full. Only a commit that changes rows shows
+    /// that there is space again.
     changes_when_full: u64,
-    /// Its drop ends the wait in [`Handle::close`](crate::handle::Handle::close).
+    /// Dropping this sender ends the wait in [`Handle::close`](crate::handle::Handle::close).
     _ended: watch::Sender<()>,
 }
 
@@ -100,7 +117,8 @@ impl Writer {
         }
     }
 
-    /// Serves requests until the queue is closed and empty. Then it waits for the other threads and empties the log.
+    /// Serves requests until the queue is closed and empty. Then it waits for the other threads and empties
+    /// the log.
     pub(crate) fn run(mut self) {
         let _guard = CloseOnPanic(self.shared.clone());
         while let Some(request) = self.next_request() {
@@ -111,12 +129,15 @@ impl Writer {
             self.checkpoints
                 .run(&self.db, &self.shared, self.growth.is_stopped);
         }
+
+        // Dropping the flusher waits until every commit is flushed and answered.
         self.flusher = None;
         for reader in self.readers.drain(..) {
             drop(reader.join());
         }
         self.shared.readers.close(self.shared.options.readers);
         self.shared.watcher.join();
+
         if self.shared.options.read_only {
             return;
         }
@@ -175,6 +196,7 @@ impl Writer {
         let is_alone = first.is_alone();
         let mut next = Some(first);
         let full_at = self.db.conn.total_changes() + MANY_ROWS;
+
         let result = self.begin().and_then(|()| {
             after.page_limit = self.growth.limit;
             while let Some(mut write) = next.take() {
@@ -184,6 +206,7 @@ impl Writer {
                 if is_alone || self.db.conn.total_changes() >= full_at {
                     break;
                 }
+
                 // Writes that arrived in the meantime join this commit.
                 if self.pending.is_empty() {
                     self.take_waiting(most.saturating_sub(done.len()));
@@ -197,9 +220,11 @@ impl Writer {
             }
             self.commit(&after)
         });
+
         if after.found_damage || result.as_ref().is_err_and(Error::is_damage) {
             self.shared.note_damage();
         }
+
         match result {
             Ok(()) => {
                 self.note_disk_full(after.found_no_space || done.iter().any(|write| write.found_disk_full()));
@@ -215,8 +240,8 @@ impl Writer {
                 self.history.after_commit(&self.db.conn, &self.shared);
             }
             Err(error) => {
-                // If the transaction could not begin, the writes behind the first have waited for the lock as long as
-                // it has, and fail with it.
+                // If the transaction could not begin, the writes behind the first have waited for the lock as
+                // long as it has, and fail with it.
                 if let Some(first) = next {
                     done.push(first);
                     while done.len() < most
@@ -225,6 +250,7 @@ impl Writer {
                         done.push(write);
                     }
                 }
+
                 for write in &mut done {
                     write.fail(&error);
                 }
@@ -248,8 +274,8 @@ impl Writer {
         }
     }
 
-    /// Waits for one more request while earlier commits are being flushed. To commit now would gain nothing: the commit
-    /// would only wait for the disk.
+    /// Waits for one more request while earlier commits are being flushed. To commit now would gain nothing:
+    /// the commit would only wait for the disk.
     fn wait_while_flushing(&mut self) {
         if let Some(flusher) = &self.flusher
             && let Some(request) = self.shared.writes.pop_while(|| flusher.is_busy())
@@ -268,6 +294,7 @@ impl Writer {
                 roll_back(&self.db.conn);
             }
         }
+
         if self.db.conn.is_autocommit() {
             counters.rollbacks.increment();
             return Err(Error::RolledBack);
@@ -280,9 +307,11 @@ impl Writer {
         if self.shared.options.read_only {
             return Err(Error::ReadOnly);
         }
+
         if let Some(until) = self.yields_until.take() {
             sleep(until.saturating_duration_since(Instant::now()));
         }
+
         self.shared.check_intact()?;
         let conn = &self.db.conn;
         roll_back(conn);
@@ -302,6 +331,7 @@ impl Writer {
                 self.contended_until = Some(Instant::now() + CONTENDED);
                 self.shared.wants_long_log.store(false, Relaxed);
             }
+
             self.data_version = version;
             self.log_mark.after_begin(conn, version);
             Ok(self.growth.check(conn, &self.shared)?)
@@ -317,6 +347,7 @@ impl Writer {
             if self.log_mark.before_commit(conn, database_size) {
                 self.checkpoints.note_commit();
             }
+
             self.db.allow_commit();
             // SQLite flushes the header of a restarted log.
             execute(conn, "COMMIT").map_err(|cause| {
@@ -336,6 +367,7 @@ impl Writer {
             Ok(())
         });
         self.db.may_commit.store(false, Relaxed);
+
         match &committed {
             Ok(()) => {
                 self.shared.counters.commits.increment();
@@ -348,6 +380,7 @@ impl Writer {
                 roll_back(conn);
             }
         }
+
         if let Some(until) = self.contended_until {
             let now = Instant::now();
             self.contended_until = Some(until).filter(|until| *until > now);
@@ -384,11 +417,13 @@ impl Writer {
         if caller.is_closed() {
             return;
         }
+
         // From here on, closing the database ends this transaction too.
         if !self.shared.hold(&calls) {
             drop(caller.send(Err(Error::Closed)));
             return;
         }
+
         match self.begin() {
             Ok(()) => {
                 drop(caller.send(Ok(())));
@@ -407,6 +442,7 @@ impl Writer {
             page_limit: self.growth.limit,
             ..AfterCommit::default()
         };
+
         let reason = loop {
             match calls.queue.pop_within(idle) {
                 Popped::Item(HeldCall::Run(mut write)) => {
@@ -448,6 +484,7 @@ impl Writer {
                 Popped::Closed => break Error::Closed,
             }
         };
+
         self.undo_held();
         reason
     }
@@ -468,8 +505,8 @@ fn answer(write: Box<dyn Write>) {
     }
 }
 
-/// Closes the handle if the writer itself panics, so that callers get [`Error::Lost`] or [`Error::Closed`] and do not
-/// wait for ever.
+/// Closes the handle if the writer itself panics, so that callers get [`Error::Lost`] or [`Error::Closed`]
+/// and do not wait for ever.
 struct CloseOnPanic(Arc<Shared>);
 
 impl Drop for CloseOnPanic {

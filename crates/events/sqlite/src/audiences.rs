@@ -1,4 +1,5 @@
-//! Reads that know the audiences of events (STORE-A04). `writing/audience_assignment.rs` gives them.
+//! The entry points of pages, counts and index-only results, which respect the audiences of events
+//! (STORE-A04). An event's audience is its NIP-29 room, and is set in `writing/audience_assignment.rs`.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -44,7 +45,8 @@ pub(crate) fn switch_on(sql: &Connection) -> Result<(), DatabaseError> {
 }
 
 pub(crate) fn of_removed(sql: &Connection, ids: &[EventId]) -> Result<Vec<(EventId, String)>, DatabaseError> {
-    let (mut statement, mut rooms) = (sql.prepare_cached(REMOVED)?, Vec::new());
+    let mut statement = sql.prepare_cached(REMOVED)?;
+    let mut rooms = Vec::new();
     for id in ids {
         let room = statement.query_row([id.0], |row| row.get(0)).optional()?;
         rooms.extend(room.map(|room| (*id, room)));
@@ -66,7 +68,8 @@ pub(crate) fn removed_in_public(sql: &Connection, ids: &[EventId]) -> Result<Vec
 }
 
 impl SqliteStore {
-    /// Counts a part of a query's result, with or without the events of rooms. The last value is the newest offset that it saw.
+    /// Counts a part of a query's result, with or without the events of rooms. The last value is the newest
+    /// offset that it saw.
     pub(crate) async fn count_within(
         &self,
         query: Query,
@@ -78,6 +81,7 @@ impl SqliteStore {
         {
             return Ok((counted, None, as_of));
         }
+
         let reach = if with_rooms {
             Reaches::default()
         } else {
@@ -127,9 +131,11 @@ impl Audiences for SqliteStore {
             let take = move |found: &mut Vec<(i64, Bytes)>, seq, event: Bytes| {
                 let size = event.len();
                 let full = found.len() >= limits.events || bytes + size > limits.bytes;
+                // A page takes its first event whatever its size, so that the query makes progress.
                 if full && !found.is_empty() {
                     return Take::Full;
                 }
+
                 bytes += size;
                 found.push((seq, event));
                 if found.len() >= limits.events {
@@ -138,6 +144,7 @@ impl Audiences for SqliteStore {
                     Take::More
                 }
             };
+
             let ((found, _), next, as_of) = self.run_within(query, reach, (Vec::new(), take)).await?;
             let (offsets, events) = found.into_iter().unzip();
             Ok(Page {
@@ -161,7 +168,8 @@ impl Audiences for SqliteStore {
                 most: query.limits.events.saturating_mul(Outline::PAGES),
             };
             let (OutlineSink { mut outline, .. }, next, as_of) = self.run_within(query, reach, sink).await?;
-            (outline.next, outline.as_of) = (next, as_of);
+            outline.next = next;
+            outline.as_of = as_of;
             Ok(outline)
         })
     }

@@ -25,7 +25,7 @@ pub(crate) fn read<'r>(row: &'r Row<'_>) -> (&'r [u8], bool) {
     }
 }
 
-/// The same bytes if they are intact. Otherwise the event is noted.
+/// Returns the JSON of a row as [`read`] does, if it is intact. Otherwise it records the event in `damage`.
 pub(crate) fn intact<'r>(row: &'r Row<'_>, seq: i64, damage: &Damage) -> Option<&'r [u8]> {
     let (json, is_intact) = read(row);
     if !is_intact {
@@ -36,16 +36,20 @@ pub(crate) fn intact<'r>(row: &'r Row<'_>, seq: i64, damage: &Damage) -> Option<
 
 /// Gives the intact events after an offset to `each`, until it breaks. Returns `true` if it did.
 ///
-/// They come in the order of the file. An offset that is out of order is noted, but its event is given: the damage may be in the row before.
+/// They come in the order of the file. An offset that is out of order is noted, but its event is given: the
+/// damage may be in the row before.
 pub(crate) fn scan(
     sql: &Connection,
     damage: &Damage,
     mut after: i64,
     mut each: impl FnMut(i64, &[u8]) -> Result<ControlFlow<()>, Error>,
 ) -> Result<bool, Error> {
-    let (mut statement, newest) = (sql.prepare_cached(SCAN)?, newest_offset(sql)?);
+    let mut statement = sql.prepare_cached(SCAN)?;
+    let newest = newest_offset(sql)?;
     while after < newest {
-        let (start, mut previous, mut rows) = (after, after, statement.query([after])?);
+        let start = after;
+        let mut previous = after;
+        let mut rows = statement.query([after])?;
         loop {
             let row = match rows.next().map_err(Error::from) {
                 Ok(Some(row)) => row,
@@ -53,6 +57,7 @@ pub(crate) fn scan(
                 Err(error) if error.is_damage() => break,
                 Err(error) => return Err(error),
             };
+
             let seq = row.get(2)?;
             if seq <= previous || seq > newest {
                 damage.note(seq, read(row).0);
@@ -60,13 +65,16 @@ pub(crate) fn scan(
             if seq <= start || seq > newest {
                 continue;
             }
-            (previous, after) = (seq, after.max(seq));
+
+            previous = seq;
+            after = after.max(seq);
             if let Some(json) = intact(row, seq, damage)
                 && each(seq, json)?.is_break()
             {
                 return Ok(true);
             }
         }
+
         after = end_of_damage(sql, after, newest)?;
         damage.note(after, &[]);
     }
@@ -85,17 +93,23 @@ fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error
             .filter(|error| !error.is_damage())
             .map_or(Ok(None), Err),
     };
+
     if let Some(row) = seek(after)? {
         return Ok(row.min(newest).max(after + 1));
     }
-    let (mut bad, mut step) = (after, 1_i64);
+
+    // An exponential search finds a readable offset, and a binary search then finds the first one.
+    let mut bad = after;
+    let mut step = 1_i64;
     let mut good = loop {
         let next = bad.saturating_add(step);
         if next >= newest || seek(next)?.is_some() {
             break next.min(newest).max(after + 1);
         }
-        (bad, step) = (next, step.saturating_mul(2));
+        bad = next;
+        step = step.saturating_mul(2);
     };
+
     while good - bad > 1 {
         let middle = bad.midpoint(good);
         *if seek(middle)?.is_some() {
@@ -133,6 +147,7 @@ pub(crate) fn set_aside(sql: &Connection, seq: i64) -> Result<bool, Error> {
     if fetch(sql, seq)?.is_some() {
         return Ok(false);
     }
+
     let (author, time) = request(sql, seq)?.unzip();
     let keep = "INSERT OR REPLACE INTO esker_damaged_events \
         SELECT seq, ?2, ?3, ifnull(CAST(json AS BLOB), x'') FROM esker_events WHERE seq = ?1";

@@ -1,7 +1,8 @@
 //! The events that queries have read last (STORE-F17).
 //!
-//! SQLite empties the page cache of each reader after every commit, so that one is of little use on a busy relay. This cache
-//! outlasts commits, because it follows the removals in the change log, also those of other processes.
+//! SQLite empties the page cache of each reader after every commit, so that one is of little use on a busy
+//! relay. This cache outlasts commits, because it follows the removals in the change log, also those of other
+//! processes.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
@@ -53,6 +54,7 @@ impl EventCache {
                 Some(ids) => ids.iter().for_each(|id| self.events.forget(*id)),
                 None => self.events.clear(),
             }
+
             if removals.is_none_or(|ids| !ids.is_empty()) {
                 log.last_removal = log.last_removal.max(last);
             }

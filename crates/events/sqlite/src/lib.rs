@@ -1,6 +1,7 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
-//! The event store on one SQLite file: statements and transactions. Every decision is made by `esker_events_api`.
+//! The event store on one SQLite file: statements and transactions. Every decision is made by
+//! `esker_events_api`.
 //!
 //! # Code map
 //!
@@ -9,7 +10,7 @@
 //! - `removal.rs` removes many events in short transactions. `vanishing.rs`: vanished events that still have
 //!   rows.
 //! - `log.rs`: the change log. `observers.rs`: observers, and the commits of other processes.
-//! - `queries.rs` returns the events that index scans (scans) find. `event_cache.rs` caches them.
+//! - `queries.rs` returns the events that index scans find. `event_cache.rs` caches them.
 //! - `sums.rs`: the sums of ids for reconciliations.
 //! - `check/` verifies and repairs the tables. `damage.rs` reads around damaged rows and pages.
 //!
@@ -22,12 +23,12 @@
 //! - `feed.rs` picks the events of many authors out of the newest events.
 //!
 //! The tag index, in `tag_index/`, finds events by tag value, author and id. It is a log-structured merge
-//! tree (LSM tree), stored in tables of the same file and split into shards (slices) by key range:
+//! tree (LSM tree), stored in tables of the same file and split into shards by key range:
 //!
 //! - `memtable.rs`: the memtable, which holds the newest rows. `flush.rs` writes it.
 //! - `part.rs` and `block.rs`: the format of the sorted, immutable runs. `cursor.rs` reads them.
-//! - `compaction.rs`: merges of runs. `policy.rs` decides when it is due, and `step.rs` divides it into steps that a
-//!   reader can prepare.
+//! - `compaction.rs`: merges of runs. `policy.rs` decides when it is due, and `step.rs` divides it into steps
+//!   that a reader can prepare.
 //! - `heads.rs` caches the first rows of scans.
 
 mod audiences;

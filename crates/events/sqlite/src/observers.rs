@@ -1,10 +1,11 @@
 //! Tells the observers of every change once and in order, whichever process committed it (LIVE-13).
 //!
-//! A store tells its observers of its own commits directly, unless other processes have committed before. It then leaves the
-//! stored events and removals to a thread that reads them from the change log, and so does that thread after a wake.
-//! The thread runs only while the store has observers (STORE-I04).
+//! A handle reports its own commits directly, unless the observers have yet to hear of an earlier commit of
+//! another process. In that case, and whenever another process wakes it, a follower thread reads the changes
+//! from the change log. The thread runs only while the store has observers (STORE-I04).
 //!
-//! Ephemeral events are not in the log. While other processes follow it, they pass through a small table (LIVE-14).
+//! Ephemeral events are not in the log. While other processes follow it, they pass through a small table
+//! (LIVE-14).
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -55,7 +56,7 @@ pub(crate) struct Observers {
     list: RwLock<Vec<Observer>>,
     /// Locked while an observer is added or removed, which may start or stop the thread.
     changing: Mutex<()>,
-    /// Locked while they are told of changes, so that they hear of them in order.
+    /// Locked while the observers are called, so that they receive the changes in order.
     known: Mutex<Known>,
     /// The offsets that may be given to readers who save them (STORE-L08).
     pub(crate) durable: Watermark,
@@ -65,7 +66,7 @@ pub(crate) struct Observers {
 /// The changes that the observers were told of.
 #[derive(Default)]
 struct Known {
-    /// They were told of the changes up to this offset. `None` if this handle does not follow the log.
+    /// The offset of the last reported change. `None` if this handle does not follow the log.
     offset: Option<i64>,
     /// The newest offset that this handle has committed.
     committed: i64,
@@ -145,14 +146,16 @@ impl Observers {
         }
     }
 
-    /// Without changes, this tells of a jump.
+    /// Calls every observer. An empty list tells them to read the log again, as after its offsets have
+    /// jumped.
     fn call_with(&self, changes: &[Change]) {
         for observer in self.list.read().unwrap_or_else(PoisonError::into_inner).iter() {
             observer(changes);
         }
     }
 
-    /// Tells of a write's changes after its commit: the observers of this handle, and the followers in other processes.
+    /// Tells of a write's changes after its commit: the observers of this handle, and the followers in other
+    /// processes.
     pub(crate) fn tell_after_commit(
         self: &Arc<Self>,
         savepoint: &mut Savepoint<'_>,
@@ -161,11 +164,13 @@ impl Observers {
         if changes.is_empty() {
             return Ok(());
         }
+
         let now = self.clock.now();
         if has_others(savepoint.connection(), self.follower, now)? {
             broadcast(savepoint.connection(), self.follower, now, &changes)?;
             savepoint.wake_others(&channel());
         }
+
         let observers = Arc::clone(self);
         savepoint.after_commit(move || observers.committed(&changes));
         Ok(())
@@ -181,11 +186,14 @@ impl Observers {
         let last = offsets.next_back().unwrap_or(first);
         known.committed = last;
         self.durable.commit(last);
+
         if known.offset.is_none_or(|offset| offset + 1 == first) {
             known.offset = known.offset.and(Some(last));
             return self.call(changes);
         }
-        // Others committed before, or the thread was quicker. It tells of everything that has an offset.
+
+        // Another process committed in between, or the follower thread was quicker. That thread reports every
+        // change that has an offset.
         let ephemeral = changes.iter().filter(|change| change.offset().is_none());
         self.call(&ephemeral.cloned().collect::<Vec<_>>());
     }
@@ -269,7 +277,9 @@ impl Observers {
                 (known.offset, known.ephemeral)
             };
             let Some(after) = offset else { return Ok(()) };
-            let (follower, damage) = (self.follower, Arc::clone(&self.damage));
+
+            let follower = self.follower;
+            let damage = Arc::clone(&self.damage);
             let read = move |snapshot: &mut Snapshot<'_>| {
                 let sql = snapshot.connection();
                 let changes = log::changes(sql, &damage, after, after, PageLimits::default())?;
@@ -282,17 +292,21 @@ impl Observers {
                 up_to,
                 is_end,
             } = next;
+
             let mut known = self.known();
             if (known.offset, known.ephemeral) != (offset, ephemeral) {
                 // Another thread has told of these changes, or of later ones.
                 continue;
             }
-            (known.offset, known.ephemeral) = (Some(up_to), newest);
+
+            known.offset = Some(up_to);
+            known.ephemeral = newest;
             if has_jumped {
                 self.call_with(&[]);
             }
             self.call(&changes);
             self.call(&broadcast);
+
             if is_end && known.committed <= up_to {
                 return Ok(());
             }
@@ -323,8 +337,8 @@ impl Observers {
         Ok(())
     }
 
-    /// Tells the observers of everything that was committed, and other processes that this handle follows no more. If that
-    /// fails, its row expires.
+    /// Tells the observers of everything that was committed, and other processes that this handle follows no
+    /// more. If that fails, its row expires.
     pub(crate) async fn end(&self, database: &Database) {
         // The handle may be closed already.
         let _ = self.tell_next(database).await;
@@ -358,6 +372,7 @@ fn broadcast(sql: &Connection, follower: i64, now: i64, changes: &[Change]) -> R
         Change::Accepted(Accepted { event, .. }) if kind::is_ephemeral(event.kind()) => Some(event),
         _ => None,
     });
+
     let add = "INSERT INTO esker_ephemeral_events (follower, time, json) VALUES (?1, ?2, ?3)";
     let mut any = false;
     for event in ephemeral {
@@ -378,7 +393,8 @@ pub(crate) fn has_old_ephemeral(sql: &Connection, now: i64) -> Result<bool, Erro
     Ok(oldest.is_some_and(|time| time < now.saturating_sub(EPHEMERAL_KEPT)))
 }
 
-/// Deletes the ephemeral events that every follower has read. They are the first ones, so no others are looked at.
+/// Deletes the ephemeral events that every follower has read. They are the first ones, so no others are
+/// looked at.
 pub(crate) fn forget_ephemeral(sql: &Connection, now: i64) -> Result<(), Error> {
     let forget = "DELETE FROM esker_ephemeral_events WHERE number < coalesce(\
         (SELECT number FROM esker_ephemeral_events WHERE time >= ?1 ORDER BY number LIMIT 1), 9223372036854775807)";
@@ -397,7 +413,9 @@ fn ephemeral_after(sql: &Connection, after: i64, follower: i64) -> Result<(Vec<C
     let next = "SELECT number, follower, json FROM esker_ephemeral_events WHERE number > ?1 ORDER BY number";
     let mut statement = sql.prepare_cached(next)?;
     let mut rows = statement.query([after])?;
-    let (mut changes, mut newest) = (Vec::new(), after);
+
+    let mut changes = Vec::new();
+    let mut newest = after;
     while let Some(row) = rows.next()? {
         newest = row.get(0)?;
         if row.get::<_, i64>(1)? != follower && is_intact(blob(row, 2)?, None) {

@@ -1,5 +1,9 @@
-//! Answers queries: the scans of all filters are merged into one order, and each candidate is compared with the event. A count or an
-//! outline takes a candidate by its index row where that proves the match.
+//! Executes queries. `plan.rs` chooses the index scans of each filter, and `merge.rs` merges their entries
+//! into one order, newest first.
+//!
+//! An entry is only a candidate, because index keys are hashes and a scan may cover only some of a filter's
+//! conditions. So each candidate's event is read and compared with the filter. Counts and index-only results
+//! skip that read where the entry proves the match (`proof.rs`).
 
 mod budget;
 pub(crate) mod counting;
@@ -33,7 +37,7 @@ use crate::{
     view::{EVENT, View},
 };
 
-/// The end of an execution.
+/// The reason why [`execute`] returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
     /// There are no more events.
@@ -42,11 +46,13 @@ pub(crate) enum Ended {
     Full,
     /// The time was over, after some events.
     OutOfTime,
-    /// The snapshot is too old for the tag rows in memory, or the work is too much for this thread. Continue on a new one.
+    /// The snapshot is too old for the memtable, or the work is too much for this thread. The query must
+    /// continue on a reader, in a new snapshot.
     Stale,
 }
 
-/// The index scans of a query that leaves its caller's thread. A reader continues them, unless the store has changed meanwhile.
+/// The index scans of a query that leaves its caller's thread. A reader continues them, unless the store has
+/// changed meanwhile.
 pub(crate) struct SuspendedMerge {
     merge: Merge,
     proofs: Option<bool>,
@@ -60,14 +66,17 @@ impl SuspendedMerge {
     }
 }
 
-/// The candidates between two looks at the clock, and the most if their rows are enough.
+/// The number of candidates between two checks of the page's deadline.
 const CANDIDATES_PER_CLOCK_CHECK: u32 = 16;
+/// The upper limit of that number when index entries prove their match, which is much cheaper.
 const MAX_PROVEN_PER_CLOCK_CHECK: u32 = 512;
 
-/// Continues a query and gives each event once, in order. `progress` is kept up to date, also after an error.
+/// Continues a query, and passes each matching event to `sink` once, in order. `progress` is kept up to date,
+/// even after an error.
 ///
-/// It ends after `time`, counted from the first event, so that a query with many scans still makes progress. Each page starts
-/// its scans again. If that takes longer than `time`, a reader goes on for as long, or the starts would use up the query's budget (STORE-K05).
+/// `time` counts from when the scans have started, so that a query with many scans still makes progress. Each
+/// page starts its scans again. If that takes longer than `time`, a reader goes on for equally long, because
+/// the starts would otherwise use up the query's budget (STORE-K05).
 pub(crate) fn execute<S: Sink>(
     view: &View<'_>,
     progress: &mut Progress,
@@ -83,13 +92,16 @@ pub(crate) fn execute<S: Sink>(
         Some(suspended) if suspended.is_valid(view, proofs)? => suspended.merge,
         _ => Merge::begin(view, progress, proofs, cost)?,
     };
+
     let may_extend = view.may_run_long && !time.is_zero();
     let time = if may_extend {
         time.max(began.elapsed())
     } else {
         time
     };
-    let (until, filters) = (Instant::now().checked_add(time), progress.filters.clone());
+    let until = Instant::now().checked_add(time);
+
+    let filters = progress.filters.clone();
     let mut emitter = Emitter {
         view,
         as_of: progress.as_of.unwrap_or(i64::MAX).min(view.last),
@@ -100,13 +112,16 @@ pub(crate) fn execute<S: Sink>(
         progress,
         sink,
     };
-    let (mut group, mut since_clock_check) = (Vec::new(), 0_u32);
+
+    let mut group = Vec::new();
+    let mut since_clock_check = 0_u32;
     while let Some(key) = merge.next_group(view, emitter.progress, &mut group, cost)? {
         let mut taken = match emitter.by_row(key, &group)? {
             Some(taken) => taken,
             None => emitter.by_events(key, &group, &merge, cost)?,
         };
         since_clock_check += 1;
+
         if S::TAKES_ROWS && taken == Take::More {
             merge.take_proven(&filters, |filter, entry| {
                 if taken != Take::More
@@ -116,13 +131,15 @@ pub(crate) fn execute<S: Sink>(
                     return Ok(false);
                 }
                 let answer = emitter.row(entry, [filter])?;
-                (taken, since_clock_check) = (answer.unwrap_or(Take::More), since_clock_check + 1);
+                taken = answer.unwrap_or(Take::More);
+                since_clock_check += 1;
                 Ok(answer.is_some_and(|answer| answer != Take::Full))
             })?;
         }
         if taken != Take::More {
             return Ok(Ended::Full);
         }
+
         if since_clock_check >= CANDIDATES_PER_CLOCK_CHECK {
             since_clock_check = 0;
             if until.is_some_and(|until| Instant::now() >= until) {
@@ -138,6 +155,7 @@ pub(crate) fn execute<S: Sink>(
             }
         }
     }
+
     Ok(if merge.is_stale {
         Ended::Stale
     } else {
@@ -145,24 +163,28 @@ pub(crate) fn execute<S: Sink>(
     })
 }
 
-/// Gives the matches among the candidates of one sort key after another.
+/// Checks candidates against their filters, and passes the matches to the sink.
 struct Emitter<'g, 'c, S> {
     view: &'g View<'c>,
     progress: &'g mut Progress,
     sink: &'g mut S,
+    /// Events with a higher `seq` arrived after the query began, and are left out.
     as_of: i64,
+    /// The sorted `seq`s of expired events, which an index entry cannot reveal.
     hidden: Vec<i64>,
     statement: CachedStatement<'c>,
+    /// This and `matched` are scratch buffers, which save allocations.
     events: Vec<(i64, Bytes)>,
     matched: Vec<usize>,
 }
 
 impl<S: Sink> Emitter<'_, '_, S> {
-    /// `None` if the events must be read.
+    /// Emits a group of candidates from its index entries alone. Returns `None` if the events must be read.
     fn by_row(&mut self, key: Key, group: &[Candidate]) -> Result<Option<Take>, Error> {
         let Some(entry) = group[0].proven.filter(|_| S::TAKES_ROWS) else {
             return Ok(None);
         };
+
         // Only whole ids tell the order of events with one sort key, and which of them were given already.
         let is_begun = |after: Position| Key::after(after).same_sort_key(key);
         if group
@@ -172,16 +194,18 @@ impl<S: Sink> Emitter<'_, '_, S> {
         {
             return Ok(None);
         }
+
         self.row(entry, group.iter().map(|candidate| candidate.filter))
     }
 
-    /// Gives a row that proves its match with some filters.
+    /// Emits an entry that is a proven match of `filters`. Returns `None` if the sink needs the event.
     fn row(
         &mut self,
         entry: IndexEntry,
         filters: impl IntoIterator<Item = usize>,
     ) -> Result<Option<Take>, Error> {
-        let (key, mut taken) = (entry.key, Some(Take::More));
+        let key = entry.key;
+        let mut taken = Some(Take::More);
         if key.seq <= self.as_of
             && self.hidden.binary_search(&key.seq).is_err()
             && !self.view.is_removed(key)?
@@ -194,10 +218,12 @@ impl<S: Sink> Emitter<'_, '_, S> {
                 self.progress.remaining[filter] -= 1;
             }
         }
+
         self.progress.after = Some(key.position());
         Ok(taken)
     }
 
+    /// Reads the events of a group of candidates, and emits those that match.
     fn by_events(
         &mut self,
         key: Key,
@@ -224,6 +250,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
                 events.extend(json.map(|json| (seq, json)));
             }
         }
+
         // The ids of these events agree in their first 64 bits. The whole id decides.
         events.sort_by_key(|(_, json)| Canonical::new(json).id());
         for (seq, json) in events.drain(..) {
@@ -232,6 +259,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
                 created_at: key.time,
                 id: event.id(),
             });
+
             let filters = group
                 .iter()
                 .filter(|other| other.key.seq == seq)
@@ -243,6 +271,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
             if matched.is_empty() || position <= progress.after {
                 continue;
             }
+
             let taken = self.sink.event(seq, json);
             if taken != Take::Full {
                 progress.after = position;
@@ -254,6 +283,7 @@ impl<S: Sink> Emitter<'_, '_, S> {
                 return Ok(taken);
             }
         }
+
         progress.after = Some(key.position());
         Ok(Take::More)
     }

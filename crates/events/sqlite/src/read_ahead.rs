@@ -1,5 +1,6 @@
-//! Reads events that are neighbours in the file with one statement (STORE-F09). Most events arrive in the order of their times,
-//! so a scan by time needs adjacent rows, and would otherwise search the table for each.
+//! Reads events that are neighbours in the file with one statement (STORE-F09). Most events arrive in the
+//! order of their times, so a scan by time needs adjacent rows, and would otherwise search the table for
+//! each.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 use esker_events_api::recent::Stored;
@@ -41,7 +42,8 @@ struct OffsetWindow {
 }
 
 impl OffsetWindow {
-    /// Collects an offset and the upcoming ones, until one is far away. Returns `None` if they are few or sparse.
+    /// Collects an offset and the upcoming ones, until one is far away. Returns `None` if they are few or
+    /// sparse.
     fn around(seq: i64, upcoming: impl Iterator<Item = i64>) -> Option<Self> {
         let mut window = Self {
             first: seq,
@@ -57,6 +59,7 @@ impl OffsetWindow {
             let bits = window.bits << (window.first - first) | 1 << (next - first);
             window = Self { first, last, bits };
         }
+
         let events = window.bits.count_ones();
         let is_dense = window.last.abs_diff(window.first) < u64::from(events) * ROWS_PER_EVENT;
         (events >= MIN_EVENTS && is_dense).then_some(window)
@@ -64,7 +67,8 @@ impl OffsetWindow {
 }
 
 impl ReadAhead {
-    /// Returns an event that was or can be read with its neighbours. Otherwise the caller reads it alone, and so notices any damage.
+    /// Returns an event that was or can be read with its neighbours. Otherwise the caller reads it alone, and
+    /// so notices any damage.
     pub(crate) fn take(
         &mut self,
         sql: &Connection,
@@ -85,6 +89,7 @@ impl ReadAhead {
                 _ => self.events.reverse(),
             }
         }
+
         let index = self.events.iter().rposition(|(own, _)| *own == seq);
         self.used += usize::from(index.is_some());
         Ok(index.map(|index| self.events.swap_remove(index).1))
@@ -93,6 +98,7 @@ impl ReadAhead {
     fn read(&mut self, sql: &Connection, window: OffsetWindow) -> Result<(), Error> {
         let mut statement = sql.prepare_cached(NEIGHBOURS)?;
         let mut rows = statement.query([window.first, window.last, window.bits])?;
+
         let mut bytes = 0;
         while bytes < MAX_BYTES
             && let Some(row) = rows.next()?

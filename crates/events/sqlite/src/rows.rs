@@ -1,6 +1,7 @@
 //! The index tables, and the rows that an event has in them. Inserts, removals and checks use the same.
 //!
-//! The rows of the tag index are written later, and only those of an older version have a table (see `tag_index.rs`).
+//! The rows of the tag index are written later, and only those of an older version have a table (see
+//! `tag_index.rs`).
 
 use std::sync::LazyLock;
 
@@ -97,7 +98,8 @@ impl Statements {
                 .map(|column| format!("{column} = {}", parameter(column)));
             equal.collect::<Vec<_>>().join(" AND ")
         };
-        let (names, keys) = (all.join(", "), key.join(", "));
+        let names = all.join(", ");
+        let keys = key.join(", ");
         Self {
             insert: format!(
                 "INSERT OR REPLACE INTO {name} ({names}) VALUES ({})",
@@ -116,8 +118,10 @@ impl Statements {
 /// The rows of an event in all tables but the tag index. A request to vanish has one more if it is honoured.
 pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> Vec<IndexRow> {
     let Key { time, id_order, .. } = Key::of(event, seq);
-    let (kind, author) = (i64::from(event.kind()), keys::author(event.pubkey()));
+    let kind = i64::from(event.kind());
+    let author = keys::author(event.pubkey());
     let [first, second, third] = id_rest(event.id());
+
     let mut rows = Vec::with_capacity(TABLES.len());
     rows.push(IndexRow::new(0, seq, [time, id_order, first, second, third]));
     rows.push(IndexRow::new(1, seq, [kind, time, id_order, author]));
@@ -174,7 +178,8 @@ pub(crate) fn next(sql: &Connection, table: usize, after: Option<IndexRow>) -> R
 
 fn read(row: &Row<'_>, table: usize) -> Result<IndexRow, Error> {
     let names = TABLES[table].columns;
-    let (mut columns, mut next) = ([0; 7], 0);
+    let mut columns = [0; 7];
+    let mut next = 0;
     for (index, name) in names.iter().enumerate() {
         if *name == ID_REST {
             let (numbers, _) = blob(row, index)?.as_chunks::<8>();

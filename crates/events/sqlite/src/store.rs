@@ -45,15 +45,18 @@ use crate::{
 pub struct Settings {
     /// The options of the database handle.
     pub database: esker_db_sqlite::Options,
-    /// The number of tag rows that may wait in memory before they are written. After a restart they are derived again from
-    /// the events, which takes a fraction of a second. The tag index takes [`WAITING_ROW_BYTES`](crate::WAITING_ROW_BYTES) for each.
+    /// The capacity of the tag index's memtable, in rows. After a restart, its rows are derived again from
+    /// the events, which takes a fraction of a second. Each takes
+    /// [`WAITING_ROW_BYTES`](crate::WAITING_ROW_BYTES).
     pub waiting_tag_rows: usize,
-    /// Removes the rows of vanished events in the background (STORE-D07), also those that an earlier process left: each
-    /// insert looks for them. Otherwise, only [`finish_removals`](EventStore::finish_removals) and the sweeps remove them.
-    /// That suits short work beside a relay, whose observers then hear of the removals.
+    /// Removes the rows of vanished events in the background (STORE-D07), also those that an earlier process
+    /// left: each insert looks for them. Otherwise, only [`finish_removals`](EventStore::finish_removals) and
+    /// the sweeps remove them. That suits short work beside a relay, whose observers then hear of the
+    /// removals.
     pub background_removal: bool,
-    /// The time for which a query with few look-ups may run on the thread of its caller, while a reader is free. That saves
-    /// two changes of thread. A reader continues a query that takes longer. With zero, readers do all the work.
+    /// The time for which a query with few look-ups may run on the thread of its caller, while a reader is
+    /// free. That saves two changes of thread. A reader continues a query that takes longer. With zero,
+    /// readers do all the work.
     pub short_read: Duration,
 }
 
@@ -108,8 +111,8 @@ impl SqliteStore {
         Self::on(database, options, &settings)
     }
 
-    /// Puts the store on a handle that other components share. The handle was opened with [`SCHEMA`] among its schemas, and
-    /// with its own options: those in `settings` have no effect.
+    /// Puts the store on a handle that other components share. The handle was opened with [`SCHEMA`] among
+    /// its schemas, and with its own options: those in `settings` have no effect.
     ///
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub fn on(database: Database, options: Options, settings: &Settings) -> Result<Self, Error> {
@@ -117,6 +120,7 @@ impl SqliteStore {
         let damage = Arc::default();
         let observers = Arc::new(Observers::new(options.clock.clone(), Arc::clone(&damage)));
         block_on(sums::ensure_built(&database)).map_err(error)?;
+
         let cached_bytes = options.cached_bytes;
         let recent = Recent::new(cached_bytes);
         Ok(Self {
@@ -150,10 +154,12 @@ impl SqliteStore {
     }
 
     /// Inserts events within a write of the caller, on the [`database`](Self::database) of this store: in
-    /// [`Database::write`], or in a held transaction. They commit together with everything else in it, or not at all.
+    /// [`Database::write`], or in a held transaction. They commit together with everything else in it, or not
+    /// at all.
     ///
-    /// Outcomes are in input order, and hold once the write has committed. Observers are called after the commit. A
-    /// refused or [`Failed`](Outcome::Failed) event does not undo the write. A caller that wants that returns an error.
+    /// Outcomes are in input order, and hold once the write has committed. Observers are called after the
+    /// commit. A refused or [`Failed`](Outcome::Failed) event does not undo the write. A caller that wants
+    /// that returns an error.
     ///
     /// ```
     /// # use std::sync::Arc;
@@ -180,7 +186,7 @@ impl SqliteStore {
         self.insert_with(savepoint, events, Priority::Bulk)
     }
 
-    /// The same, with a priority in a file that is nearly full (DB-20).
+    /// Like [`insert_in`](Self::insert_in), with a priority for when the file is nearly full (DB-20).
     pub(crate) fn insert_with(
         &self,
         savepoint: &mut Savepoint<'_>,
@@ -190,7 +196,8 @@ impl SqliteStore {
         self.insert_moving(savepoint, (events, &audience::Lacking::default()), priority)
     }
 
-    /// The same, and some stored events get their audiences.
+    /// Like [`insert_with`](Self::insert_with), but also moves the stored events that lack an audience into
+    /// their rooms.
     pub(crate) fn insert_moving(
         &self,
         savepoint: &mut Savepoint<'_>,
@@ -204,6 +211,7 @@ impl SqliteStore {
             is_vanishing,
         } = self.writer.insert_batch(savepoint, events, priority)?;
         self.observers.tell_after_commit(savepoint, changes)?;
+
         let store = self.clone();
         savepoint.after_commit(move || {
             if store.writer.memtable.is_behind(newest) {
@@ -216,7 +224,7 @@ impl SqliteStore {
         Ok(outcomes)
     }
 
-    /// The number of rows of the tag index that wait in the memory of this process.
+    /// The number of rows in this process's memtable.
     pub fn waiting_tag_rows(&self) -> usize {
         self.writer.memtable.len()
     }
@@ -233,7 +241,8 @@ impl SqliteStore {
         + Send
         + 'static,
     ) -> Result<T, DatabaseError> {
-        let (writer, observers) = (self.writer.clone(), self.observers.clone());
+        let writer = self.writer.clone();
+        let observers = self.observers.clone();
         self.database
             .write(move |savepoint: &mut Savepoint<'_>| {
                 let (value, changes) = work(&writer, savepoint)?;
@@ -243,7 +252,7 @@ impl SqliteStore {
             .await
     }
 
-    /// The offset of each of these events that there is.
+    /// Returns the offsets of the events with these ids, leaving out the missing ones.
     pub(crate) async fn offsets(
         &self,
         ids: impl Iterator<Item = EventId>,
@@ -258,8 +267,8 @@ impl SqliteStore {
         Ok(offsets)
     }
 
-    /// Fills the memtable up to the newest commit. It lacks rows after the first write of this process, and after a
-    /// write of another process.
+    /// Fills the memtable up to the newest commit. It lacks rows after the first write of this process, and
+    /// after a write of another process.
     pub(crate) async fn catch_up(&self) -> Result<(), DatabaseError> {
         let memtable = Arc::clone(&self.writer.memtable);
         let derive = move |snapshot: &mut Snapshot<'_>| {
@@ -280,7 +289,7 @@ impl SqliteStore {
     }
 }
 
-/// The contract's error for the database's.
+/// Converts an error of the database handle into one of the event store.
 pub(crate) fn error(error: DatabaseError) -> Error {
     match error {
         DatabaseError::Closed => Error::Closed,
@@ -311,6 +320,7 @@ impl EventStore for SqliteStore {
                 Self::Failed(error)
             }
         }
+
         Box::pin(async move {
             let store = self.clone();
             let write = move |savepoint: &mut Savepoint<'_>| {
@@ -335,7 +345,7 @@ impl EventStore for SqliteStore {
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
         Box::pin(async move {
             let found = self.offsets(ids.iter().copied(), Scope::Stored).await?;
-            // Callers acknowledge these events.
+            // Callers acknowledge these events, so they must be durable first.
             self.flushed(found.values().copied().max().unwrap_or(0)).await?;
             Ok(ids.iter().map(|id| found.contains_key(id)).collect())
         })
@@ -453,6 +463,7 @@ impl EventStore for SqliteStore {
                 .read(Duration::MAX, maintenance::database_bytes)
                 .await
                 .map_err(error)?;
+
             self.remove_vanished().await?;
             self.complete_indexes().await.map_err(error)?;
             self.purge_tag_rows(i64::MAX, usize::MAX).await.map_err(error)?;

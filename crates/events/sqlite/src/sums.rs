@@ -1,7 +1,8 @@
-//! Sums of ids over runs of events (`esker_event_sums`), and the reconciliations that they answer (STORE-N02).
+//! Sums of ids over runs of events (`esker_event_sums`), and the reconciliations that they answer
+//! (STORE-N02).
 //!
-//! Each write changes the rows of the runs that it touches. An answer reads all rows, some 60 bytes for 750 events, and the ids
-//! of the few runs that the other side's ranges divide.
+//! Each write changes the rows of the runs that it touches. An answer reads all rows, some 60 bytes for 750
+//! events, and the ids of the few runs that the other side's ranges divide.
 
 use std::time::Duration;
 
@@ -67,10 +68,12 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
             .query_row(params![start.time, start.id_prefix], read_start)
             .optional()?;
         let end = next.unwrap_or(Item::END.into());
+
         let mut sum = sum + change;
         while let Some((_, change)) = changes.next_if(|(key, _)| *key < end) {
             sum = sum + change;
         }
+
         if sum.all.count > RUN_MAX {
             for run in cut_run(start, events(sql, start, end)?, next.is_none()) {
                 put(sql, run)?;
@@ -99,8 +102,8 @@ pub(crate) fn join(sql: &Connection) -> Result<(), DatabaseError> {
 /// The runs that are checked at once.
 const CHECKED: usize = 20;
 
-/// Compares some runs with their events, from the one that begins at `start`, and writes those that are wrong if this is a repair.
-/// Gives the problems, and the beginning of the next run.
+/// Compares some runs with their events, from the one that begins at `start`, and writes those that are wrong
+/// if this is a repair. Gives the problems, and the beginning of the next run.
 pub(crate) fn check(
     sql: &Connection,
     start: RunStart,
@@ -114,6 +117,7 @@ pub(crate) fn check(
     if start == FIRST && runs.first().is_none_or(|(first, _)| *first != FIRST) {
         runs.insert(0, (FIRST, RunSum::default()));
     }
+
     let mut problems = Vec::new();
     for (index, (start, sum)) in runs.iter().enumerate() {
         let end = runs.get(index + 1).map(|(start, _)| *start).or(next);
@@ -155,6 +159,7 @@ fn build(sql: &Connection) -> Result<(), DatabaseError> {
     if is_built(sql)? {
         return Ok(());
     }
+
     // The first time after as many events as fit into memory easily.
     let mut ahead =
         sql.prepare("SELECT time FROM esker_events_by_time WHERE time > ?1 ORDER BY time LIMIT 1 OFFSET ?2")?;
@@ -214,6 +219,7 @@ fn events(sql: &Connection, start: RunStart, end: RunStart) -> Result<RunEvents,
     };
     let mut statement = sql.prepare_cached(statement)?;
     let mut rows = statement.query(params![start.time, !start.id_prefix, end.time, !end.id_prefix])?;
+
     let mut events = RunEvents::default();
     while let Some(row) = rows.next()? {
         events.all.push(item(row)?);
@@ -247,7 +253,8 @@ fn item(row: &Row<'_>) -> Result<Item, DatabaseError> {
 }
 
 impl SqliteStore {
-    /// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums lack.
+    /// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums
+    /// lack.
     pub(crate) async fn answer(&self, step: Reconcile, others: Vec<Item>) -> Result<Answer, Error> {
         let writer = self.writer.clone();
         let budget = writer.options.query_budget;
@@ -289,6 +296,7 @@ fn answer(
     let mut set = Set::of_sums(sums, hidden)
         .with(others)
         .within(step.since, step.until);
+
     loop {
         match step.step(&set) {
             Ok(Step::Done(answer)) => return Ok(Ok(answer)),
@@ -303,8 +311,9 @@ fn answer(
     }
 }
 
-/// The events that the sums contain but no answer may have: those of kinds that are left out, expired ones, if those are hidden (STORE-W05), and
-/// vanished ones (STORE-D07). `None` if the snapshot is too old for the tag rows in memory.
+/// Lists the events that the sums contain but an answer must leave out: those of excluded kinds, expired ones
+/// if they are hidden (STORE-W05), and vanished ones (STORE-D07). Returns `None` if the snapshot is too old
+/// for the memtable.
 fn hidden(
     sql: &Connection,
     writer: &EventWriter,
@@ -315,6 +324,7 @@ fn hidden(
     for kind in step.without.iter().filter(|kind| step.counts(**kind)) {
         of_kind(sql, *kind, range, &mut hidden)?;
     }
+
     let mut hide = |event: &Canonical<'_>| {
         if step.counts(event.kind()) && event.audience().is_none() {
             hidden.push(Item::of(event));
@@ -329,6 +339,7 @@ fn hidden(
             }
         }
     }
+
     for request in Unfinished::all(sql)? {
         let query = request.query();
         let mut progress = Progress {
@@ -351,6 +362,7 @@ fn hidden(
             }
             Take::More
         };
+
         if execute(
             &view,
             &mut progress,

@@ -1,16 +1,23 @@
-//! The tag index, which is a log-structured merge tree (LSM tree). Its newest rows wait in a memtable for each shard, are read from
-//! there, and are flushed shard by shard.
+//! The tag index: a log-structured merge tree (LSM tree) inside the SQLite file.
 //!
-//! An event has a row for each of its tags, for its author and for its id. Their keys are random, so in a B-tree each would change a page of
-//! its own. The rows of a shard of the key range are therefore written together, as a packed run that never changes (`part.rs`), and runs
-//! are merged as they add up (`compaction.rs`). The rows are a set: no run overrides another, and a removal only sets a bit (`removed.rs`).
+//! An event has a row for each indexed tag, for its author and for its id. The code calls all three keys
+//! "tags". They are random, so in a B-tree each row would dirty a page of its own. Instead, new rows collect
+//! in the [`Memtable`]. The key range is split into shards, and a flush writes one shard's rows together, as
+//! a sorted run (`flush.rs`, `part.rs`). Compaction merges a shard's runs as they add up (`compaction.rs`). A
+//! query reads both the memtable and the runs.
 //!
-//! The file records for each shard up to which `seq` it has all rows (`shards.rs`). Later rows are derived from the events themselves,
-//! which every process can do. [`Memtable`] keeps the derived rows, and nothing is lost with it.
+//! # Invariants
 //!
-//! Every reader sees every committed event, because it checks the cache against its own snapshot. It derives rows that
-//! the cache does not have yet. It takes a newer snapshot if the cache has dropped rows that it needs, because their
-//! shard was flushed or their event was removed.
+//! - A shard's runs have the rows of all stored events up to the `seq` in [`Shards::complete_to`]. A flush
+//!   writes the run and that number in one transaction.
+//! - Any process can derive the later rows from the events. So the memtable needs no log of its own, and a
+//!   crash loses nothing.
+//! - The memtable has only committed rows, and drops them only after their flush has committed.
+//! - A live run never changes, and no run overrides another. Removing an event only sets a bit
+//!   (`removed.rs`), and compaction drops its rows later.
+//! - A reader finds every event of its snapshot. If the memtable is behind, the reader derives the missing
+//!   rows. If the memtable is ahead and lacks rows that the snapshot needs, the reader takes a newer
+//!   snapshot.
 
 mod block;
 pub(crate) mod compaction;
@@ -69,7 +76,8 @@ fn damaged() -> Error {
     rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(text.into())).into()
 }
 
-/// The waiting tag rows, as far as this process knows them.
+/// The unflushed rows of the tag index, as far as this process knows them. It also owns the caches of the
+/// flushed rows, `heads` and `runs`.
 #[derive(Debug)]
 pub(crate) struct Memtable {
     secret: Secret,
@@ -120,8 +128,8 @@ impl Memtable {
         self.read().shards.iter().map(ShardMemtable::len).sum()
     }
 
-    /// Gathers the unflushed rows with these tags and kinds, for a snapshot whose newest `seq` is `last`. Returns `false` if the
-    /// snapshot is too old for the cache.
+    /// Collects the rows with these tags and kinds into `newest`, for a snapshot whose newest `seq` is
+    /// `last`. Returns `false` if the snapshot is too old for the memtable.
     pub(crate) fn gather(
         &self,
         last: i64,
@@ -130,8 +138,10 @@ impl Memtable {
         kinds: Option<&[u16]>,
         newest: &mut Newest,
     ) -> bool {
-        let (rows, kinds) = (self.read(), Kinds::new(kinds));
-        // In a loop of their own, these look-ups wait for the memory at the same time.
+        let rows = self.read();
+        let kinds = Kinds::new(kinds);
+
+        // A separate loop lets the processor overlap the cache misses of these look-ups.
         let found: Vec<_> = tags
             .iter()
             .map(|&tag| (tag, rows.shards[shard_of(tag)].of(tag)))
@@ -139,27 +149,33 @@ impl Memtable {
         for of_tag in found {
             newest.gather(of_tag, &kinds, last, &rows.events);
         }
+
         tags.iter().map(|tag| shard_of(*tag)).all(|shard| {
             last >= rows.oldest_snapshot && shards.complete_to[shard] >= rows.shards[shard].dropped_up_to
         })
     }
 
-    /// Fills the cache up to `last`, the newest `seq` of a snapshot, and drops the rows that other processes have flushed.
+    /// Fills the memtable up to `last`, the newest `seq` of a snapshot, and drops the rows that other
+    /// processes have flushed.
     pub(crate) fn derive(&self, sql: &Connection, last: i64) -> Result<(), Error> {
         if !self.is_behind(last) {
             return Ok(());
         }
+
         let _deriving = self.deriving.lock().unwrap_or_else(PoisonError::into_inner);
         let shards = Shards::read(sql)?;
         let from = self.read().derived_to.unwrap_or(0).max(shards.least());
         let derived = self.derive_rows(sql, from, last)?;
+        // A gap in the `seq`s may be a removed event, which an older snapshot still sees.
         let complete = i64::try_from(derived.len()).unwrap_or(i64::MAX) >= last - from;
+
         let mut rows = self.write();
         rows.shards.resize_with(SHARDS, ShardMemtable::default);
         rows.drop_flushed(shards.complete_to.iter().copied().enumerate());
         if !complete {
             rows.oldest_snapshot = rows.oldest_snapshot.max(last);
         }
+
         for event in derived {
             rows.add(&event);
         }
@@ -167,9 +183,9 @@ impl Memtable {
         Ok(())
     }
 
-    /// Adds the rows of events that this process has just committed: all with a `seq` above `after`, up to `last`. If
-    /// the cache has a gap below them, because another process wrote or nothing was read yet, it leaves them to be
-    /// derived.
+    /// Adds the rows of the events that this process has just committed, with `after < seq <= last`. If the
+    /// memtable lacks earlier events, as after another process's write, it leaves all of them to
+    /// [`derive`](Self::derive).
     pub(crate) fn committed(&self, after: i64, last: i64, events: &[TagRows]) {
         let mut rows = self.write();
         if rows
@@ -178,25 +194,26 @@ impl Memtable {
         {
             return;
         }
+
         for event in events {
             rows.add(event);
         }
         rows.derived_to = Some(last);
     }
 
-    /// The waiting events of one tag, for the writer, whose snapshot is never too old.
+    /// Returns the `seq`s under one tag. This is for the writer, whose snapshot is never too old.
     pub(crate) fn seqs(&self, tag: i64) -> Vec<i64> {
         let rows = self.read();
         let shard = rows.shards.get(shard_of(tag));
         shard.map_or(Vec::new(), |shard| shard.seqs(tag, &rows.events))
     }
 
-    /// True if the cache lacks the rows of events up to `last`.
+    /// Returns `true` if the memtable has not caught up with `last`.
     pub(crate) fn is_behind(&self, last: i64) -> bool {
         self.read().derived_to.is_none_or(|derived_to| derived_to < last)
     }
 
-    /// The rows of a shard that wait above `complete`, and the `seq` up to which they are all here.
+    /// Returns the `seq` up to which a flush would complete a shard, and the shard's rows above `complete`.
     pub(crate) fn unflushed(&self, shard: usize, complete: i64) -> (i64, Vec<Row>) {
         let rows = self.read();
         let derived_to = rows.derived_to.expect("a flush derives the rows first");
@@ -211,9 +228,11 @@ impl Memtable {
         self.write().drop_flushed(complete_to);
     }
 
-    /// The rows of the stored events with `from < seq <= last`, in order and with one entry per `seq`, even in a damaged file.
+    /// The rows of the stored events with `from < seq <= last`, in order and with one entry per `seq`, even
+    /// in a damaged file.
     fn derive_rows(&self, sql: &Connection, from: i64, last: i64) -> Result<Vec<TagRows>, Error> {
-        let (mut derived, indexes) = (Vec::new(), crate::indexes::read(sql)?);
+        let mut derived = Vec::new();
+        let indexes = crate::indexes::read(sql)?;
         damage::scan(sql, &self.damage, from, |seq, json| {
             if seq > last {
                 return Ok(ControlFlow::Break(()));
@@ -221,6 +240,7 @@ impl Memtable {
             derived.push(TagRows::of(&Canonical::new(json), seq, self.secret, &indexes));
             Ok(ControlFlow::Continue(()))
         })?;
+
         derived.sort_unstable_by_key(|event| event.shared.key.seq);
         derived.dedup_by_key(|event| event.shared.key.seq);
         Ok(derived)
@@ -246,6 +266,7 @@ impl Rows {
         for (shard, seq) in complete_to {
             self.shards[shard].drop_up_to(seq, &self.events);
         }
+
         let in_file = self.shards.iter().map(|shard| shard.dropped_up_to).min();
         self.events.forget_up_to(in_file.unwrap_or(i64::MIN));
     }
@@ -257,6 +278,7 @@ impl Rows {
         {
             return;
         }
+
         let number = self.events.push(event.shared);
         for row in event.rows() {
             let shard = &mut self.shards[shard_of(row.tag)];

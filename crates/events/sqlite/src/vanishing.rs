@@ -1,8 +1,9 @@
 //! Vanish requests whose events still have rows (STORE-D07).
 //!
 //! A request removes its author's older events at once, however many they are: it commits with one row of
-//! `esker_vanishing`, and from then on every answer leaves out the events that this row covers. Their own rows are removed
-//! afterwards, slice by slice (`removal.rs`). A process that is killed meanwhile leaves the row, and the next one goes on.
+//! `esker_vanishing`, and from then on every answer leaves out the events that this row covers. Their own
+//! rows are removed afterwards, slice by slice (`removal.rs`). A process that is killed meanwhile leaves the
+//! row, and the next one goes on.
 
 use bytes::Bytes;
 use esker_db_sqlite::{
@@ -14,7 +15,8 @@ use esker_nostr::{Canonical, EventFields, Filter, PublicKey, TagCondition, kind}
 
 use crate::writing::remove::fetch;
 
-/// Tells which events are removed although they still have rows. Without an unfinished request, that costs nothing.
+/// Tells which events are removed although they still have rows. Without an unfinished request, that costs
+/// nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Vanishing {
     /// True if a request is unfinished.
@@ -35,6 +37,7 @@ impl Vanishing {
         if !self.any {
             return Ok(false);
         }
+
         let owner = event.owner();
         let mut requests =
             sql.prepare_cached("SELECT before FROM esker_vanishing WHERE owner = ?1 AND seq > ?2")?;
@@ -99,8 +102,8 @@ impl Unfinished {
         Ok(())
     }
 
-    /// A query that finds every event that the request removes, and some others: those that the author signed, and the
-    /// gift wraps that name the author (STORE-W06).
+    /// A query that finds every event that the request removes, and some others: those that the author
+    /// signed, and the gift wraps that name the author (STORE-W06).
     pub(crate) fn query(&self) -> Query {
         let signed = Filter {
             authors: Some([self.owner].into_iter().collect()),

@@ -31,7 +31,8 @@ use crate::{
 
 pub(crate) const EVENT: &str = "SELECT json, checksum, expires FROM esker_events WHERE seq = ?1";
 
-/// After this many rows of removed events, asking for the bit of each row is cheaper than for its event.
+/// After this many index rows of removed events, checking each row's removal bit is cheaper than looking for
+/// its event.
 const MISSES: u32 = 8;
 
 /// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
@@ -51,14 +52,15 @@ pub(crate) enum Scope {
     Present,
 }
 
-/// The source of an operation's reads.
+/// One operation's access to a snapshot, the memtable and the caches.
 pub(crate) struct View<'c> {
     pub(crate) sql: &'c Connection,
     pub(crate) secret: Secret,
     memtable: &'c Memtable,
     /// `None` unless the operation is a query.
     cached: Option<Cached<'c>>,
-    /// Whether the operation may derive missing tag rows and extend its page's time. False on a thread that others wait for.
+    /// Whether the operation may derive missing tag rows and extend its page's time. False on a thread that
+    /// others wait for.
     pub(crate) may_run_long: bool,
     /// The events among which each filter looks.
     pub(crate) reach: &'c [Reach],
@@ -123,8 +125,8 @@ impl<'c> View<'c> {
         }
     }
 
-    /// The JSON of an event that the operation sees. `statement` is [`EVENT`], and `reads` counts the events that come from the file.
-    /// `upcoming` has the offsets of the events that will probably be needed next.
+    /// The JSON of an event that the operation sees. `statement` is [`EVENT`], and `reads` counts the events
+    /// that come from the file. `upcoming` has the offsets of the events that will probably be needed next.
     pub(crate) fn event(
         &self,
         key: Key,
@@ -171,7 +173,8 @@ impl<'c> View<'c> {
         let mut rows = statement.query([key.seq])?;
         let row = match rows.next().map_err(Error::from) {
             Ok(Some(row)) => row,
-            // The index rows of a removed event are removed later. If it was not removed, its row is lost or out of place.
+            // The index rows of a removed event are removed later. If it was not removed, its row is lost or
+            // out of place.
             Ok(None) => {
                 self.misses.set(self.misses.get().saturating_add(1));
                 if key.seq <= self.last && !self.is_removed(key)? {
@@ -212,7 +215,7 @@ impl<'c> View<'c> {
         self.removed.borrow_mut().has(key.seq)
     }
 
-    /// Returns `true` for a removed event, once the operation has met some.
+    /// Returns `true` for a removed event, but checks only after [`MISSES`] reads have found no event.
     pub(crate) fn is_known_as_removed(&self, key: Key) -> Result<bool, Error> {
         Ok(self.misses.get() >= MISSES && self.is_removed(key)?)
     }
@@ -232,8 +235,8 @@ impl<'c> View<'c> {
         self.memtable.is_behind(self.last)
     }
 
-    /// Gathers the rows with these tags and kinds that are not in the file yet. Returns `false` if the snapshot is too old for the rows
-    /// in memory, or if rows are missing there that this thread may not derive.
+    /// Collects the memtable's rows with these tags and kinds. Returns `false` if the snapshot is too old for
+    /// the memtable, or if the memtable is behind and this thread may not fill it.
     pub(crate) fn gather(
         &self,
         tags: &[i64],
@@ -243,6 +246,7 @@ impl<'c> View<'c> {
         if !self.may_run_long && self.is_memtable_behind() {
             return Ok(false);
         }
+
         self.memtable.derive(self.sql, self.last)?;
         Ok(self
             .memtable
@@ -252,7 +256,7 @@ impl<'c> View<'c> {
     /// The tag index in the file. Its state is read once.
     pub(crate) fn runs(&self) -> Result<&Runs<'c>, Error> {
         if self.runs.get().is_none() {
-            // It is empty, and one thread uses it.
+            // This cannot fail: the cell is empty, and only one thread uses it.
             let _ = self.runs.set(Runs::read(self.sql, &self.memtable.runs)?);
         }
         Ok(self.runs.get().expect("it was just set"))

@@ -1,4 +1,10 @@
-//! Inserts and removes events, with all their rows, in the writer's transaction.
+//! Inserts and removes events in the writer's transaction.
+//!
+//! For each event, `admission::decide` consults the stored events (`facts.rs`). If it keeps the event, the
+//! events that it replaces or deletes are removed, and its own rows are written. Only its rows in the tag
+//! index are deferred: they enter the memtable after the commit.
+//!
+//! An event's `seq` is its offset in the change log, and the primary key of its row.
 
 pub(crate) mod added;
 mod audience_assignment;
@@ -48,7 +54,7 @@ pub(crate) struct EventWriter {
     pub(crate) secret: Secret,
     pub(crate) memtable: Arc<Memtable>,
     pub(crate) event_cache: Arc<EventCache>,
-    /// The number of tag rows that may wait. Above it, each write flushes as many rows as it adds.
+    /// The memtable's capacity, in rows. Above it, each write flushes at least as many rows as it adds.
     pub(crate) waiting_tag_rows: usize,
 }
 
@@ -106,9 +112,10 @@ struct EventResult {
 impl EventWriter {
     /// Inserts a batch in the writer's transaction (STORE-W08).
     ///
-    /// The events share one savepoint, because each savepoint copies every page that changes in it. If an event fails,
-    /// the batch is repeated with a savepoint for each event, so that the others are stored. The `lacking` events get their
-    /// audiences first.
+    /// The events share one savepoint, because each savepoint copies every page that changes in it. If an
+    /// event fails, the batch is repeated with a savepoint for each event, so that the others are stored.
+    ///
+    /// `lacking` names stored events that still need an audience (their NIP-29 room). They get it first.
     pub(crate) fn insert_batch(
         &self,
         savepoint: &mut Savepoint<'_>,
@@ -119,10 +126,13 @@ impl EventWriter {
         if Assignment::is_needed(events) {
             audiences::switch_on(savepoint.connection())?;
         }
+
         let added = Added::of(savepoint, &self.memtable)?;
         let before = newest_offset(savepoint.connection())?;
         let mut vanishing = Vanishing::read(savepoint.connection())?;
-        let (mut moves, mut events) = (Batch::default(), Cow::Borrowed(events));
+
+        let mut moves = Batch::default();
+        let mut events = Cow::Borrowed(events);
         if added.has_audiences.get() {
             let sql = savepoint.connection();
             let facts = FileFacts {
@@ -135,13 +145,12 @@ impl EventWriter {
             };
             events = Cow::Owned(self.assign(&facts, (&events, lacking), now, &mut moves)?);
         }
+
         let events = &*events;
         let together = savepoint.savepoint(|savepoint| {
             let headroom = Headroom::measure(savepoint)?;
-            let (mut batch, runs) = (
-                Batch::default(),
-                Runs::read(savepoint.connection(), &self.memtable.runs)?,
-            );
+            let mut batch = Batch::default();
+            let runs = Runs::read(savepoint.connection(), &self.memtable.runs)?;
             for event in events {
                 let mut done = EventResult::default();
                 let outcome = self.insert(&runs, &added, event, now, &mut vanishing, &mut done)?;
@@ -156,6 +165,7 @@ impl EventWriter {
             Err(error) if savepoint.connection().is_autocommit() => return Err(error),
             Err(_) => self.insert_one_by_one(savepoint, &added, events, priority, now, &mut vanishing)?,
         };
+
         let Batch {
             outcomes,
             changes,
@@ -164,11 +174,14 @@ impl EventWriter {
         } = moves.followed_by(batch);
         tally.write(savepoint.connection())?;
         self.flush_if_full(savepoint, rows.iter().map(|event| event.tags.len()).sum())?;
+
+        // The memtable cannot roll back, so it gets the new rows only after the commit.
         let newest = rows.last().map_or(before, |event| event.shared.key.seq);
         if newest > before {
             let memtable = Arc::clone(&self.memtable);
             savepoint.after_commit(move || memtable.committed(before, newest, &rows));
         }
+
         Ok(BatchResult {
             outcomes,
             changes,
@@ -193,10 +206,13 @@ impl EventWriter {
                 let mut done = EventResult::default();
                 let runs = Runs::read(savepoint.connection(), &self.memtable.runs)?;
                 let outcome = self.insert(&runs, added, event, now, vanishing, &mut done)?;
+
+                // Deletions may use the reserve of a nearly full disk, because they free space.
                 let withdraws = matches!(event.kind(), kind::DELETION | kind::VANISH);
                 headroom.check(savepoint, if withdraws { Priority::Urgent } else { priority })?;
                 Ok::<_, Error>((outcome, done))
             });
+
             match inserted {
                 Ok((outcome, done)) => batch.absorb(outcome, done),
                 Err(error) if savepoint.connection().is_autocommit() => return Err(error),
@@ -206,7 +222,7 @@ impl EventWriter {
         Ok(batch)
     }
 
-    /// Removes up to [`SLICE`] events. Gives the changes, and the number of events that were stored until now.
+    /// Removes up to [`SLICE`] events. Returns how many of them had not already vanished, and the changes.
     pub(crate) fn remove_slice(
         &self,
         savepoint: &mut Savepoint<'_>,
@@ -215,8 +231,10 @@ impl EventWriter {
     ) -> Result<(u64, Vec<Change>), Error> {
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
-        let (before, now) = (newest_offset(sql)?, self.options.clock.now());
+        let before = newest_offset(sql)?;
+        let now = self.options.clock.now();
         let vanishing = Vanishing::read(sql)?;
+
         let mut stored = 0;
         let mut tally = Tally::default();
         let mut changes = Vec::with_capacity(seqs.len());
@@ -225,6 +243,7 @@ impl EventWriter {
             let has_vanished = vanishing.hides(sql, seq, Canonical::new(&json))?;
             stored += u64::from(!has_vanished);
             let reason = if has_vanished { Reason::Vanished } else { reason };
+
             let event = parse_stored(json)?;
             remove(
                 sql,
@@ -236,14 +255,16 @@ impl EventWriter {
                 &mut changes,
             )?;
         }
+
         tally.write(sql)?;
-        let (memtable, newest) = (Arc::clone(&self.memtable), newest_offset(sql)?);
+        let memtable = Arc::clone(&self.memtable);
+        let newest = newest_offset(sql)?;
         savepoint.after_commit(move || memtable.committed(before, newest, &[]));
         Ok((stored, changes))
     }
 
-    /// Makes room for new tag rows by flushing as many as were added, in one or a few shards, so that no write waits
-    /// for all of them.
+    /// Flushes if `added` more rows would overfill the memtable. The work is proportional to the new rows, so
+    /// that no write pays for flushing the whole memtable.
     fn flush_if_full(&self, savepoint: &mut Savepoint<'_>, added: usize) -> Result<(), Error> {
         let excess = (self.memtable.len() + added).saturating_sub(self.waiting_tag_rows);
         if excess == 0 {
@@ -252,6 +273,7 @@ impl EventWriter {
         self.flush(savepoint, SHARDS, added.max(excess / SHARDS).max(1))
     }
 
+    /// Decides on one event, and applies the decision.
     fn insert(
         &self,
         runs: &Runs<'_>,
@@ -270,6 +292,7 @@ impl EventWriter {
             unflushed: (&self.memtable, added),
             version: None,
         };
+
         match admission::decide(event, now, &self.options, &mut facts)? {
             Decision::Refuse(outcome) => Ok(outcome),
             Decision::Broadcast => {
@@ -298,6 +321,7 @@ impl EventWriter {
                         )?;
                     }
                 }
+
                 quarantine_rows::delete_named(sql, event, &effects)?;
                 self.keep(sql, added, event, effects.vanished, done)?;
                 vanishing.any |= effects.vanished.is_some();
@@ -306,6 +330,7 @@ impl EventWriter {
         }
     }
 
+    /// Stores an admitted event, and lets the later events of this transaction find it.
     fn keep(
         &self,
         sql: &Connection,
@@ -315,6 +340,7 @@ impl EventWriter {
         done: &mut EventResult,
     ) -> Result<(), Error> {
         let seq = self.add(sql, event, vanished)?;
+
         added.insert(keys::id(event.id()), seq);
         if added.has_audiences.get() && audience::held::is_unassigned(event) {
             for (name, value) in audience::answered(event) {
@@ -324,6 +350,7 @@ impl EventWriter {
         if audience::held::is_held(event) {
             added.insert(self.held_key(), seq);
         }
+
         done.tally.stored(event);
         done.changes.push(Change::Accepted(Accepted {
             offset: Some(seq),
@@ -333,7 +360,7 @@ impl EventWriter {
         Ok(())
     }
 
-    /// Writes the event's rows, except those of the tag index, which wait. Returns its `seq`.
+    /// Writes the event's rows, except those of the tag index. Returns its `seq`.
     fn add(&self, sql: &Connection, event: &Event, vanished: Option<(PublicKey, i64)>) -> Result<i64, Error> {
         sql.prepare_cached(
             "INSERT INTO esker_events (kind, expires, json, checksum) VALUES (?1, ?2, ?3, ?4)",
@@ -345,6 +372,7 @@ impl EventWriter {
             checksum(event.stored())
         ])?;
         let seq = sql.last_insert_rowid();
+
         for row in rows::of(event, seq, self.secret, vanished.is_some()) {
             rows::insert(sql, &row)?;
         }

@@ -1,4 +1,5 @@
-//! Queries on the database's readers, each within its time budget (STORE-K05).
+//! Runs each query within its time budget (STORE-K05). A cheap query starts on its caller's thread, which
+//! saves two thread switches, and moves to a reader's thread if it takes too long.
 
 use std::{
     sync::PoisonError,
@@ -22,17 +23,17 @@ use crate::{
 
 /// The most look-ups in the file with which a query begins on the thread of its caller.
 const MAX_SHORT_LOOKUPS: usize = 128;
-/// The number of remembered heads that take as long as one look-up in the file.
+/// The number of cached heads that take as long to read as one look-up in the file.
 const HEADS_PER_LOOKUP: usize = 32;
 
-/// True if the query may begin with few look-ups. The scans of authors count as remembered: if too many are not, a reader
-/// continues.
+/// Estimates whether a query is cheap enough for its caller's thread. This assumes that the first rows of
+/// authors are cached. If too many are not, a reader takes over.
 fn is_short(filters: &[Filter]) -> bool {
     let lookups = filters.iter().map(|filter| {
         let ids = filter.ids.iter().map(|ids| ids.len());
         let authors = filter.authors.iter().map(|authors| authors.len());
         let kinds = filter.kinds.as_ref().map_or(1, |kinds| kinds.len());
-        // One look-up serves all kinds of a value, if they are more.
+        // With more kinds, one overview of the value serves them all.
         let per_value = if kinds <= DIRECT_KINDS { kinds } else { 1 };
         let tags = filter
             .tags
@@ -41,6 +42,7 @@ fn is_short(filters: &[Filter]) -> bool {
             .map(|tag| tag.values.len());
         let others = ids.chain(tags).reduce(usize::saturating_mul);
         let scans = authors.fold(per_value, usize::saturating_mul);
+
         match (others, &filter.kinds) {
             (None, Some(_)) => scans.div_ceil(HEADS_PER_LOOKUP).max(kinds),
             // Without rows for the pairs of authors and values, each list is looked up alone.
@@ -50,18 +52,19 @@ fn is_short(filters: &[Filter]) -> bool {
             _ => scans.saturating_mul(others.unwrap_or(1)),
         }
     });
+
     lookups.fold(0, usize::saturating_add) <= MAX_SHORT_LOOKUPS
 }
 
 /// The thread that a part of a query runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Thread {
-    /// Others wait for it, so it leaves long work to a reader.
+    /// Other tasks wait for this thread, so it leaves long work to a reader.
     Caller,
     Reader,
 }
 
-/// A query at work. It can stop on one thread and continue on another.
+/// A running query. It can stop on one thread and continue on another.
 struct Execution<S> {
     writer: EventWriter,
     scope: Scope,
@@ -71,7 +74,7 @@ struct Execution<S> {
     sink: S,
     cost: Cost,
     spent: Duration,
-    /// The end of the last part. A query that has not begun needs a new snapshot, too.
+    /// Why the last part ended. A new query starts as `Stale`, because it too needs a snapshot.
     ended: Ended,
 }
 
@@ -111,6 +114,7 @@ impl<S: Sink> Execution<S> {
         )?;
         view.reach = &self.reach;
         view.may_run_long = thread == Thread::Reader;
+
         let ended = execute(
             &view,
             &mut self.progress,
@@ -119,6 +123,7 @@ impl<S: Sink> Execution<S> {
             &mut self.cost,
             &mut self.sink,
         );
+
         if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != Ended::Stale) {
             // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);
@@ -126,7 +131,7 @@ impl<S: Sink> Execution<S> {
         ended
     }
 
-    /// True if the page is not over after a part that may have been shorter.
+    /// Returns `true` if the page needs another part, on a reader.
     fn continues(&self, page_time: Duration) -> bool {
         match self.ended {
             Ended::Complete | Ended::Full => false,
@@ -137,8 +142,8 @@ impl<S: Sink> Execution<S> {
 }
 
 impl SqliteStore {
-    /// Runs a query until it ends or `page_time` is over, and keeps its cost. Gives the sink, the query that continues if
-    /// there may be more, and the newest sequence number that the query sees. Only queries for
+    /// Runs a query until it ends or `page_time` is over, and keeps its cost. Gives the sink, the query that
+    /// continues if there may be more, and the newest sequence number that the query sees. Only queries for
     /// [visible](Scope::Visible) events have a budget.
     pub(crate) async fn run<S: Sink + Send + 'static>(
         &self,
@@ -151,7 +156,7 @@ impl SqliteStore {
             .await
     }
 
-    /// The same for a page of the visible events within some reach.
+    /// Like [`run`](Self::run), for one page of the visible events within `reach`.
     pub(crate) async fn run_within<S: Sink + Send + 'static>(
         &self,
         query: Query,
@@ -178,6 +183,7 @@ impl SqliteStore {
         if left.is_zero() {
             return Err(over_budget());
         }
+
         let page_time = page_time.map_or(left, |time| time.min(left));
         let mut work = Execution {
             writer: self.writer.clone(),
@@ -190,18 +196,19 @@ impl SqliteStore {
             spent: Duration::ZERO,
             ended: Ended::Stale,
         };
-        // A query that has proved slow would start its scans on the caller's thread for each page, and have no time left to read.
+
+        // A query that has proved slow would start its scans on the caller's thread for each page, and have
+        // no time left to read.
         let has_proved_slow = query.spent > page_time;
         let mut thread = if !self.short_read.is_zero() && !has_proved_slow && is_short(&query.filters) {
             Thread::Caller
         } else {
             Thread::Reader
         };
+
         while work.continues(page_time) {
-            let (left, time) = (
-                left.saturating_sub(work.spent),
-                page_time.saturating_sub(work.spent),
-            );
+            let left = left.saturating_sub(work.spent);
+            let time = page_time.saturating_sub(work.spent);
             let result = if thread == Thread::Caller {
                 let time = time.min(self.short_read);
                 let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
@@ -212,20 +219,24 @@ impl SqliteStore {
                 let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
                 self.database.read(left, part).await
             };
+
             work = result.map_err(|failed| match failed {
                 DatabaseError::OverBudget(_) => over_budget(),
                 failed => error(failed),
             })?;
             thread = Thread::Reader;
         }
+
         if scope == Scope::Visible {
             *self.last_cost.lock().unwrap_or_else(PoisonError::into_inner) = work.cost;
         }
+
         let is_complete = work.ended == Ended::Complete;
         let spent = query.spent + work.spent;
         if !is_complete && spent >= budget {
             return Err(over_budget());
         }
+
         let as_of = work.progress.as_of.expect("a query that has ended has it");
         let next = (!is_complete).then(|| Query {
             cursor: Some(Cursor::new(work.progress)),
@@ -250,6 +261,7 @@ impl SqliteStore {
             .hide_expired
             .then(|| self.writer.options.clock.now());
         let budget = self.writer.options.query_budget;
+
         let counted = self
             .database
             .read(budget, move |snapshot: &mut Snapshot<'_>| {

@@ -17,9 +17,9 @@ pub(crate) const COUNT_KIND: &str =
 const COUNT_KIND_ALL: &str = "SELECT coalesce(sum(max(events - iif(?1, 0, room_events), 0)), 0) FROM esker_event_kinds WHERE kind = ?2";
 const HIDDEN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events_by_expiry WHERE expires <= ?1)";
 
-/// The count of a [plain](esker_events_api::Progress::plain) filter. `expired_by` is the time by which expired events are
-/// hidden. While such an event waits for the sweep, or a vanished one still has rows, an index cannot count, and this gives
-/// `None`.
+/// The count of a [plain](esker_events_api::Progress::plain) filter. `expired_by` is the time by which
+/// expired events are hidden. While such an event waits for the sweep, or a vanished one still has rows, an
+/// index cannot count, and this gives `None`.
 pub(crate) fn fast_count(
     sql: &Connection,
     filter: &Filter,
@@ -30,6 +30,7 @@ pub(crate) fn fast_count(
     if Vanishing::read(sql)?.any || expired_by.map_or(Ok(false), is_hidden)? {
         return Ok(None);
     }
+
     let mut count = 0;
     if filter.since.is_none() && filter.until.is_none() {
         match &filter.kinds {
@@ -62,5 +63,6 @@ pub(crate) fn fast_count(
             }
         }
     }
+
     Ok(Some(filter.limit.map_or(count, |limit| count.min(limit))))
 }

@@ -1,5 +1,5 @@
-//! A feed of many authors: a scan over a kind that picks out their events, while that is cheaper than a scan for each
-//! author.
+//! A feed of many authors: a scan over a kind that picks out their events, while that is cheaper than a scan
+//! for each author.
 
 use esker_db_sqlite::{Error, rusqlite::Connection};
 
@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Feed {
     kinds: Vec<u16>,
-    /// Sorted.
+    /// The authors' index keys, sorted.
     authors: Vec<i64>,
     range: Range,
     slots: Vec<Slot>,
@@ -70,7 +70,8 @@ impl Feed {
         }
     }
 
-    /// The scans by author that give the same events, or `None` if the snapshot is too old for the rows in memory.
+    /// The scans by author that give the same events, or `None` if the snapshot is too old for the rows in
+    /// memory.
     pub(crate) fn leave(
         &self,
         view: &View<'_>,
@@ -99,11 +100,13 @@ impl Feed {
             let Some(range) = below.map(|below| Range { below, ..self.range }) else {
                 return Ok(Refill::Ended);
             };
+
             let rows_before = cost.rows;
             *below = pick_keys(sql, self.kinds[slot], &self.authors, range, PAGE, keys, cost)?;
             keys.reverse();
             self.scanned += cost.rows - rows_before;
             self.picked += keys.len() as u64;
+
             if below.is_some() && self.should_leave() {
                 return Ok(Refill::TooExpensive);
             }
@@ -121,14 +124,14 @@ impl Feed {
     }
 }
 
-/// Estimates the remaining rows of a scan from its match rate. One more event counts as picked, so that there is a rate from the
-/// beginning.
+/// Estimates the remaining rows of a scan from its match rate. One more event counts as picked, so that there
+/// is a rate from the beginning.
 fn rows_to_scan(scanned: u64, picked: u64, wanted: u64) -> u64 {
     wanted.saturating_sub(picked).saturating_mul(scanned) / (picked + 1)
 }
 
-/// True if the rest of the feed, at the rate so far, costs more than a search for each author and kind. The rows so far have a
-/// bound too, because one kind may have enough events while another has none.
+/// True if the rest of the feed, at the rate so far, costs more than a search for each author and kind. The
+/// rows so far have a bound too, because one kind may have enough events while another has none.
 fn too_expensive(scanned: u64, picked: u64, wanted: u64, searches: usize) -> bool {
     let to_scan = rows_to_scan(scanned, picked, wanted);
     to_scan.max(scanned / 2) > (searches as u64).saturating_mul(ROWS_PER_SEARCH)

@@ -1,7 +1,7 @@
-//! Scans over the index tables, newest first, a page of keys at a time.
+//! Index scans, which read newest first, a page of keys at a time.
 //!
-//! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number of scans,
-//! and no scan holds anything while its keys are used.
+//! Each page is read by a statement that runs to its end. One prepared statement therefore serves any number
+//! of scans, and no scan holds a cursor while its keys are used.
 
 use esker_db_sqlite::{
     Error,
@@ -20,7 +20,7 @@ use crate::{
     view::View,
 };
 
-/// A path through one table: equal leading columns, then newest first.
+/// An access path: an index, and the values of its leading columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Path {
     Time,
@@ -32,7 +32,8 @@ pub(crate) enum Path {
     },
 }
 
-/// An index row that points to an event. Outside the tag index it has no tag or mark, and only the index by kind has a kind.
+/// An index row that points to an event. Outside the tag index it has no tag or mark, and only the index by
+/// kind has a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IndexEntry {
     pub(crate) key: Key,
@@ -119,9 +120,9 @@ pub(crate) const BY_KIND_WITH_AUTHOR: &str = "
 /// The bounds of a scan.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Range {
-    /// Keys below this one.
+    /// The exclusive upper bound of the keys.
     pub(crate) below: Key,
-    /// Times from this one on.
+    /// The inclusive lower bound of the times.
     pub(crate) since: i64,
 }
 
@@ -131,7 +132,8 @@ impl Range {
         since: i64::MIN,
     };
 
-    /// The rows that a half has of the events in this range of times.
+    /// Maps this range to one half of the index. Events of rooms are indexed under shifted times, below all
+    /// public events.
     pub(crate) fn within(self, half: Half) -> Self {
         let (since, time) = half.times(self.since, self.below.time);
         let below = if created_at(time) == self.below.time {
@@ -149,7 +151,7 @@ impl Range {
         key < self.below && key.time >= self.since
     }
 
-    /// The lower bound of its keys.
+    /// The inclusive lower bound of the keys.
     pub(crate) fn floor(&self) -> Key {
         Key {
             time: self.since,
@@ -184,13 +186,12 @@ pub(crate) fn read_keys(
         Path::Time => read(view.sql, BY_TIME, &[], range, limit, cost, plain),
         Path::Kind(kind) => read(view.sql, BY_KIND, &[kind.into()], range, limit, cost, plain),
         Path::Tag { tag, kind } => {
-            let (bound, end) = (
-                tag_index::Row::highest(tag, kind, range.below),
-                cost.rows + limit as u64,
-            );
+            let bound = tag_index::Row::highest(tag, kind, range.below);
+            let end = cost.rows + limit as u64;
             let mut rows = view.runs()?.cursor(bound, tag, range.since)?;
             rows.seek(bound.below());
             cost.statements += 1;
+
             rows.take_down_to((tag, kind), range.floor(), |row| {
                 each(row.key, row.mark, &row.id_rest);
                 cost.rows += 1;
@@ -200,8 +201,8 @@ pub(crate) fn read_keys(
     }
 }
 
-/// Reads up to `limit` rows of one kind, and adds the keys of these authors, who are sorted, to `keys`. Gives the key of the last
-/// row, unless there were fewer.
+/// Reads up to `limit` rows of one kind, and adds those of the sorted `authors` to `keys`. Returns the key at
+/// which to continue, or `None` at the end of the range.
 pub(crate) fn pick_keys(
     sql: &Connection,
     kind: u16,
@@ -211,7 +212,8 @@ pub(crate) fn pick_keys(
     keys: &mut Vec<Key>,
     cost: &mut Cost,
 ) -> Result<Option<Key>, Error> {
-    let (mut rows, mut last) = (0, None);
+    let mut rows = 0;
+    let mut last = None;
     let each = |row: &Row<'_>| {
         if authors.binary_search(&row.get(3)?).is_ok() {
             keys.push(key(row)?);
@@ -222,6 +224,7 @@ pub(crate) fn pick_keys(
         }
         Ok(())
     };
+
     read(sql, BY_KIND_WITH_AUTHOR, &[kind.into()], range, limit, cost, each)?;
     Ok(last)
 }
@@ -239,9 +242,11 @@ fn read(
     let Key { time, id_order, seq } = range.below;
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
     let bounds = [time, id_order, seq, range.since, limit];
+
     let mut statement = sql.prepare_cached(statement)?;
     let mut rows = statement.query(params_from_iter(bounds.iter().chain(leading)))?;
     cost.statements += 1;
+
     while let Some(row) = rows.next()? {
         cost.rows += 1;
         each(row)?;
@@ -262,7 +267,8 @@ const MAX_OVERVIEW_ROWS: usize = 8;
 /// An overview with more kinds than this is not kept.
 pub(crate) const USUAL_KINDS: usize = 64;
 
-/// All kinds of a tag or author, with one look-up. `None` if they are more than `most`.
+/// Lists the kinds of a tag or author with one look-up: all rows of each rare kind, and the newest rows of
+/// each frequent one. Returns `None` if the file has more than `most` kinds.
 pub(crate) fn overview(
     view: &View<'_>,
     tag: i64,
@@ -273,18 +279,23 @@ pub(crate) fn overview(
     if let Some(known) = view.heads().overview(&runs.shards, tag) {
         return Ok(Some(known));
     }
+
     let mut rows = runs.of_tag(tag_index::Row::first_of(tag))?;
     cost.statements += 1;
+
     let mut overview: Vec<Listed> = Vec::new();
-    let (mut kinds, mut first_of_kind) = (0, 0);
+    let mut kinds = 0;
+    let mut first_of_kind = 0;
     while let Some(row) = rows.next()? {
         cost.rows += 1;
         if overview.last().is_none_or(|last| last.kind != row.kind) {
             if kinds == most {
                 return Ok(None);
             }
-            (kinds, first_of_kind) = (kinds + 1, overview.len());
+            kinds += 1;
+            first_of_kind = overview.len();
         }
+
         let listed = Listed {
             key: row.key,
             mark: row.mark,
@@ -292,6 +303,8 @@ pub(crate) fn overview(
             has_more: false,
         };
         overview.push(listed);
+
+        // Of a frequent kind, the overview keeps the newest row in each half, and skips the rest.
         if overview.len() - first_of_kind > MAX_OVERVIEW_ROWS || overview[first_of_kind].has_more {
             let mut newest = overview.split_off(first_of_kind);
             newest.dedup_by_key(|row| row.is_public());
@@ -306,32 +319,36 @@ pub(crate) fn overview(
             });
         }
     }
+
     if kinds <= USUAL_KINDS {
         view.heads().keep_overview(&runs.shards, tag, &overview);
     }
     Ok(Some(overview))
 }
 
-/// A scan over one path. Its pages grow, because most scans end early.
+/// A scan of one access path. Its pages start small and grow, because most scans end early.
 ///
-/// A scan through the tag index begins with the head that earlier scans have left, and leaves a longer one if it reads further.
+/// A scan of the tag index begins with the rows that earlier scans have cached (`heads.rs`), and extends them
+/// if it reads further.
 #[derive(Debug)]
 pub(crate) struct IndexScan {
     path: Path,
     range: Range,
+    /// The size of the next page, in rows.
     page: usize,
     /// The number of rows read from the file so far.
     rows_read: usize,
-    /// The keys at hand, and the place of the next one among them.
+    /// The buffered page.
     read: Page,
+    /// The index of the next key in that page.
     next: usize,
-    /// The rest of the id of each key at hand, if that is needed. Heads do not have it.
+    /// The rest of the id of each buffered key, if the sink needs it. Cached heads lack it.
     ids: Option<Vec<IdRest>>,
 }
 
 const LARGEST_PAGE: usize = 2_048;
-/// The size of a table's further pages, until an eighth of the rows so far is more. A seek in a table costs only as much as a
-/// few rows, so reading far ahead does not pay.
+/// The size of a table's further pages, until an eighth of the rows so far is more. A seek in a table costs
+/// only as much as a few rows, so reading far ahead does not pay.
 const TABLE_PAGE: usize = 64;
 
 impl IndexScan {
@@ -355,6 +372,7 @@ impl IndexScan {
             while self.next == self.read.keys.len() && self.read.floor > self.range.floor() {
                 self.read_page(view, cost)?;
             }
+
             let key = self.read.keys.get(self.next).copied();
             self.next += 1;
             match key.filter(|(key, _)| key.time >= self.range.since) {
@@ -364,7 +382,8 @@ impl IndexScan {
         }
     }
 
-    /// The row that was given last and the further ones at hand, as far as the next one has another sort key.
+    /// The buffered entries from the one returned last, for as long as each is known not to share its sort
+    /// key with its successor.
     pub(crate) fn ahead(&self) -> impl Iterator<Item = IndexEntry> {
         let pairs = self.read.keys[self.next - 1..].windows(2);
         let pairs = pairs
@@ -372,7 +391,7 @@ impl IndexScan {
         pairs.zip(self.next - 1..).map(|(_, place)| self.entry(place))
     }
 
-    /// The keys at hand, from the row that was given last.
+    /// The buffered keys, from the one returned last.
     pub(crate) fn upcoming(&self) -> &[(Key, Mark)] {
         self.read
             .keys
@@ -380,7 +399,7 @@ impl IndexScan {
             .unwrap_or_default()
     }
 
-    /// Passes some of the rows that are [ahead](Self::ahead), and gives the next.
+    /// Skips some of the entries that are [ahead](Self::ahead), and returns the next.
     pub(crate) fn pass(&mut self, rows: usize) -> IndexEntry {
         self.next += rows;
         self.entry(self.next - 1)
@@ -400,12 +419,15 @@ impl IndexScan {
             _ => None,
         };
         self.next = 0;
+
         let wanted = self.page.max(4 * self.read.keys.len());
         if let Some(known) = head.and_then(|(shards, path)| view.heads().page(shards, path, below, wanted)) {
             self.read = known;
             return Ok(());
         }
-        let (rest, keys) = (Range { below, ..self.range }, &mut self.read.keys);
+
+        let rest = Range { below, ..self.range };
+        let keys = &mut self.read.keys;
         keys.clear();
         self.ids.iter_mut().for_each(Vec::clear);
         read_keys(view, self.path, rest, self.page, cost, |key, mark, id_rest| {
@@ -414,6 +436,7 @@ impl IndexScan {
         })?;
         let end_of_full_page = keys.get(self.page - 1).map(|(key, _)| *key);
         self.read.floor = end_of_full_page.unwrap_or(rest.floor());
+
         let is_head = head.is_some_and(|(shards, path)| view.heads().extend(shards, path, below, &self.read));
         self.rows_read = self.rows_read.saturating_add(self.read.keys.len());
         let largest = match self.path {

@@ -1,4 +1,5 @@
-//! A scan over the rows that wait in memory. Busy authors have thousands there, of which a query mostly needs few.
+//! A scan of the memtable. It reads in pages, because a busy author has thousands of rows there, and a query
+//! usually needs few.
 
 use esker_db_sqlite::Error;
 
@@ -13,7 +14,7 @@ use crate::{
 pub(crate) struct MemtableScan {
     tags: Vec<i64>,
     kinds: Option<Vec<u16>>,
-    /// The rows at hand, the newest last.
+    /// The buffered rows, the newest last.
     rows: Vec<Row>,
     /// The range of the further rows, if there may be any.
     rest: Option<Range>,
@@ -42,12 +43,12 @@ impl MemtableScan {
         Ok(scan.fill(view)?.ok().map(|()| scan))
     }
 
-    /// The number of rows at hand.
+    /// The number of buffered rows.
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// The rows at hand.
+    /// Returns the buffered rows, without reading a further page.
     pub(crate) fn into_buffered(self) -> impl Iterator<Item = IndexEntry> {
         self.rows.into_iter().map(IndexEntry::from)
     }
@@ -56,10 +57,12 @@ impl MemtableScan {
         Ok(self.fill(view)?.map(|()| self.rows.pop().map(IndexEntry::from)))
     }
 
+    /// Reads the next page if the buffer is empty.
     fn fill(&mut self, view: &View<'_>) -> Result<Result<(), Stale>, Error> {
         let Some(range) = self.rest.filter(|_| self.rows.is_empty()) else {
             return Ok(Ok(()));
         };
+
         let mut newest = Newest {
             rows: Vec::new(),
             floor: range.floor(),
@@ -69,11 +72,13 @@ impl MemtableScan {
         if !view.gather(&self.tags, self.kinds.as_deref(), &mut newest)? {
             return Ok(Err(Stale));
         }
+
         self.rest = (newest.floor > range.floor()).then_some(Range {
             below: newest.floor,
             ..range
         });
-        (self.rows, self.page) = (newest.rows, self.page.saturating_mul(4));
+        self.rows = newest.rows;
+        self.page = self.page.saturating_mul(4);
         self.rows.sort_unstable_by_key(|row| row.key);
         Ok(Ok(()))
     }

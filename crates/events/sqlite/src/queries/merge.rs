@@ -1,4 +1,7 @@
-//! Merges the scans of all filters into one order.
+//! A k-way merge of the index scans of all filters, newest first.
+//!
+//! A scan starts only when the merge reaches the upper bound of its keys. A query for many authors therefore
+//! usually fills its limit without reading the rows of the quiet ones.
 
 use std::collections::BinaryHeap;
 
@@ -25,19 +28,21 @@ pub(super) struct Candidate {
     pub(super) key: Key,
     pub(super) filter: usize,
     source: usize,
-    /// Its row, if that proves the match.
+    /// The candidate's index entry, if that proves the match.
     pub(super) proven: Option<IndexEntry>,
 }
 
-/// The sources of all filters, with the newest key on top. Both heaps have their keys [in order](Key::in_order).
+/// The sources of all filters, with the newest key on top. Both heaps have their keys
+/// [in order](Key::in_order).
 pub(super) struct Merge {
     sources: Vec<Source>,
+    /// The next key of each source, with the source's index in `sources`.
     heads: BinaryHeap<(Key, usize)>,
     feeds: Vec<Feed>,
-    /// The proof of each filter, or none.
+    /// The proof of each filter. Empty if every event must be read.
     proofs: Vec<Proof>,
     needs_ids: bool,
-    /// Each with a key that none of its rows is above, and the number of its [`ScanParameters`]. Most of a feed's never get their turn.
+    /// The scans that have not started, each with an upper bound of its keys and an index into `starts`.
     pending: BinaryHeap<(Key, PendingScan, usize)>,
     starts: Vec<ScanParameters>,
     /// True if sources are missing ([`Ended::Stale`](super::Ended::Stale)).
@@ -59,9 +64,10 @@ struct ScanParameters {
     first_page: usize,
 }
 
+/// One sorted input of the merge.
 struct Source {
     filter: usize,
-    /// The row whose key is among the heads.
+    /// The source's next entry, whose key is in `heads`.
     entry: IndexEntry,
     input: Input,
 }
@@ -75,12 +81,13 @@ enum Input {
         feed: usize,
         slot: usize,
     },
-    /// A feed that was left.
+    /// A feed that was replaced by a scan for each author.
     Nothing,
 }
 
 impl Merge {
-    /// `proofs` is given if rows may prove their match, and tells whether they need their whole ids.
+    /// Plans the open filters and starts their first scans. `proofs` is `Some` if index entries may prove
+    /// their match, and `Some(true)` if the sink also needs whole ids.
     pub(super) fn begin(
         view: &View<'_>,
         progress: &Progress,
@@ -100,10 +107,12 @@ impl Merge {
         if proofs.is_some() {
             merge.proofs.resize_with(progress.filters.len(), Proof::default);
         }
+
         for (index, filter) in progress.filters.iter().enumerate() {
             if merge.is_stale || !progress.is_open(index) {
                 continue;
             }
+
             let mut below = progress.after.map_or(Key::TOP, Key::after);
             if let Some(until) = filter.until {
                 below = below.min(Key {
@@ -117,6 +126,7 @@ impl Merge {
             };
             merge.add_filter(view, progress, index, range, cost)?;
         }
+
         merge.begin_scans(view, progress, None, cost)?;
         Ok(merge)
     }
@@ -130,7 +140,8 @@ impl Merge {
         range: Range,
         cost: &mut Cost,
     ) -> Result<(), Error> {
-        let (filter, wanted) = (&progress.filters[index], progress.remaining[index]);
+        let filter = &progress.filters[index];
+        let wanted = progress.remaining[index];
         let reach = Reach::at(view.reach, index);
         let found = match look_up(view, filter, cost)?.transpose() {
             Ok(found) => found,
@@ -139,9 +150,11 @@ impl Merge {
                 return Ok(());
             }
         };
+
         let mut covered = None;
         for &half in view.halves(&reach)? {
-            let (range, narrowed) = (range.within(half), reach.narrowed(filter, half));
+            let range = range.within(half);
+            let narrowed = reach.narrowed(filter, half);
             let planned = match found.clone() {
                 Some(entries) => Some(Plan::Scans(ScanSet {
                     entries,
@@ -149,11 +162,13 @@ impl Merge {
                 })),
                 None => plan(view, narrowed.as_ref().unwrap_or(filter), range, wanted, cost)?,
             };
+
             let covers = match &planned {
                 Some(Plan::Scans(scans)) if covered.is_none_or(|other| other == scans.covers) => scans.covers,
                 _ => Covers::Part,
             };
             covered = Some(covers);
+
             match planned {
                 None => self.is_stale = true,
                 Some(Plan::Scans(scans)) => self.add_scans(view, progress, index, scans, range)?,
@@ -163,6 +178,7 @@ impl Merge {
                 }
             }
         }
+
         if let Some(proof) = self.proofs.get_mut(index) {
             *proof = Proof::new(view, filter, covered.unwrap_or_default());
         }
@@ -175,7 +191,7 @@ impl Merge {
         self.sources[source].entry = entry;
     }
 
-    /// Adds a source whose newest key was taken from it, unless it had none.
+    /// Adds a source whose `newest` entry was already taken from `input`. An empty source is dropped.
     fn add(&mut self, filter: usize, newest: Option<IndexEntry>, input: Input) {
         if let Some(entry) = newest {
             self.heads.push((entry.key.in_order(), self.sources.len()));
@@ -196,6 +212,8 @@ impl Merge {
             let newest = self.or_stale(memtable.next(view)?);
             self.add(filter, newest, Input::Memtable(memtable));
         }
+
+        // Each scan first reads twice its even share of the limit.
         let count = scans.paths.len() + scans.tags.len();
         let share = wanted.saturating_mul(2) / count.max(1) as u64;
         let first_page = usize::try_from(share).unwrap_or(usize::MAX).clamp(2, 128);
@@ -205,6 +223,7 @@ impl Merge {
         } else {
             first_page
         };
+
         self.starts.push(ScanParameters {
             filter,
             range,
@@ -214,8 +233,11 @@ impl Merge {
         Ok(())
     }
 
+    /// Adds the entries that were already read from the file, and queues the scans that must still read it.
     fn add_file_sources(&mut self, progress: &Progress, mut scans: ScanSet, start: usize) {
         let ScanParameters { filter, range, .. } = self.starts[start];
+
+        // An unauthenticated reader sees no private event, so those kinds need no scan.
         if let Some(stranger) = progress.filters[filter]
             .reader
             .as_ref()
@@ -223,6 +245,7 @@ impl Merge {
         {
             scans.leave_out(&stranger.private_kinds);
         }
+
         let ScanSet {
             paths,
             tags,
@@ -232,6 +255,7 @@ impl Merge {
         entries.retain(|entry| range.contains(entry.key));
         let mut entries = BinaryHeap::from(entries);
         self.add(filter, entries.pop(), Input::Entries(entries));
+
         let paths = paths
             .into_iter()
             .map(|(path, bound)| (PendingScan::Path(path), bound));
@@ -250,7 +274,7 @@ impl Merge {
         next.unwrap_or_default()
     }
 
-    /// Begins the scans that may have a row with the newest time and id, or with those of a `group`.
+    /// Starts the pending scans whose upper bound reaches the sort key of `group`, or else the newest head.
     fn begin_scans(
         &mut self,
         view: &View<'_>,
@@ -267,6 +291,7 @@ impl Merge {
                 range,
                 first_page,
             } = self.starts[start];
+
             match next {
                 _ if progress.remaining[filter] == 0 => {}
                 PendingScan::Path(path) => {
@@ -274,13 +299,16 @@ impl Merge {
                     self.add(filter, scan.next(view, cost)?, Input::IndexScan(scan));
                 }
                 PendingScan::Tag(tag) => {
-                    let (mut scans, kinds) = (ScanSet::default(), progress.filters[filter].kinds.as_deref());
+                    let mut scans = ScanSet::default();
+                    let kinds = progress.filters[filter].kinds.as_deref();
+
                     // A quiet author waits for the time of their newest row, which a feed may never reach.
                     let own_bound = view.heads().bound(view.shards()?, tag, kinds, range);
                     if let Some(lower) = own_bound.map(Key::in_order).filter(|own| *own < bound) {
                         self.pending.push((lower, next, start));
                         continue;
                     }
+
                     scans.look_up(view, (tag, bound), kinds, range, cost)?;
                     self.add_file_sources(progress, scans, start);
                 }
@@ -297,9 +325,11 @@ impl Merge {
         feed: Feed,
         cost: &mut Cost,
     ) -> Result<(), Error> {
-        let (slots, below) = (feed.slots(), feed.range().below);
+        let slots = feed.slots();
+        let below = feed.range().below;
         let feed_number = self.feeds.len();
         self.feeds.push(feed);
+
         let first = self.sources.len();
         for slot in 0..slots {
             let input = Input::Feed {
@@ -312,6 +342,7 @@ impl Merge {
                 input,
             });
         }
+
         for slot in 0..slots {
             match self.feeds[feed_number].next(view.sql, slot, cost)? {
                 Refill::Key(key) => self.push(first + slot, key.into()),
@@ -339,6 +370,7 @@ impl Merge {
                 source.input = Input::Nothing;
             }
         }
+
         let feed = &self.feeds[feed];
         let range = Range {
             below,
@@ -351,7 +383,8 @@ impl Merge {
         self.add_scans(view, progress, filter, scans, range)
     }
 
-    /// The next sort key; `None` at the end, or if sources are missing. `group` gets its candidates, in order.
+    /// Fills `group` with all candidates that have the next sort key, and returns that key. Returns `None` at
+    /// the end, or if sources are missing.
     pub(super) fn next_group(
         &mut self,
         view: &View<'_>,
@@ -363,6 +396,7 @@ impl Merge {
         if self.is_stale || progress.remaining.iter().all(|remaining| *remaining == 0) {
             return Ok(None);
         }
+
         let mut group_key: Option<Key> = None;
         loop {
             self.begin_scans(view, progress, group_key, cost)?;
@@ -372,11 +406,13 @@ impl Merge {
             if group_key.is_some_and(|first| !first.same_sort_key(key)) {
                 break;
             }
+
             self.heads.pop();
             let Source { filter, entry, .. } = self.sources[source];
             if matches!(self.sources[source].input, Input::Nothing) || progress.remaining[filter] == 0 {
                 continue;
             }
+
             group_key = Some(key);
             let proof = self
                 .proofs
@@ -390,6 +426,8 @@ impl Merge {
             });
             self.advance(view, progress, source, entry.key, cost)?;
         }
+
+        // Several scans of one filter may have found the same event.
         group.sort_unstable_by_key(|candidate| {
             (candidate.key.seq, candidate.filter, candidate.proven.is_some())
         });
@@ -406,8 +444,9 @@ impl Merge {
         keys.iter().map(|(key, _)| key.seq)
     }
 
-    /// Gives the next rows to `take`, with their filter, while they come from scans, prove their match and have a sort key of their
-    /// own. A row that `take` refuses stays the next. This spares long scans most of the work of merging.
+    /// Passes the next entries to `take`, with their filter, while they come from index scans, prove their
+    /// match and have a unique sort key. An entry that `take` refuses remains the next one. This fast path
+    /// spares long scans most heap operations.
     pub(super) fn take_proven(
         &mut self,
         filters: &[Filter],
@@ -427,6 +466,7 @@ impl Merge {
             let other = other
                 .max(self.pending.peek().map(|(bound, ..)| *bound))
                 .map(sort_key);
+
             let mut taken = 0;
             for next in scan.ahead() {
                 let is_first = Some(sort_key(next.key.in_order())) > other;
@@ -435,6 +475,7 @@ impl Merge {
                 }
                 taken += 1;
             }
+
             *entry = scan.pass(taken);
             self.heads.push((entry.key.in_order(), number));
             if taken == 0 {
@@ -444,6 +485,7 @@ impl Merge {
         Ok(())
     }
 
+    /// Puts a source's next entry on the heap. `key` is that of the entry which was just taken.
     fn advance(
         &mut self,
         view: &View<'_>,
@@ -462,7 +504,8 @@ impl Merge {
             }
             Input::Nothing => None,
             Input::Feed { feed, slot } => {
-                let (feed, slot) = (*feed, *slot);
+                let feed = *feed;
+                let slot = *slot;
                 match self.feeds[feed].next(view.sql, slot, cost)? {
                     Refill::Key(key) => Some(key.into()),
                     Refill::Ended => None,
@@ -470,6 +513,7 @@ impl Merge {
                 }
             }
         };
+
         if let Some(next) = next {
             self.push(source, next);
         }

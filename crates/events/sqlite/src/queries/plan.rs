@@ -12,8 +12,8 @@
 //! | kinds | a scan per kind |
 //! | nothing but times | a scan by time |
 //!
-//! A condition counts only if its optional index is complete (STORE-I01). Scans are merged newest first. Each event that a path yields is compared with the filter (STORE-F06),
-//! unless its row is enough (`proof.rs`).
+//! A condition counts only if its optional index is complete (STORE-I01). Scans are merged newest first. Each
+//! event that a path yields is compared with the filter (STORE-F06), unless its row is enough (`proof.rs`).
 
 use std::borrow::Cow;
 
@@ -56,7 +56,8 @@ const PROBES: [usize; 3] = [32, 256, 2048];
 /// The number of events that take as long to read as a tag's rows, which are in several runs.
 const EVENTS_PER_LOOKUP: usize = 3;
 
-/// Chooses the path for a filter that can match something, and that cannot be [looked up](look_up). `None` if the snapshot is too old for the tag rows in memory.
+/// Chooses the access path for a filter that can match something, and that cannot be [looked up](look_up).
+/// Returns `None` if the snapshot is too old for the memtable.
 pub(crate) fn plan(
     view: &View<'_>,
     filter: &Filter,
@@ -72,7 +73,9 @@ pub(crate) fn plan(
         IndexStates::default()
     };
     let covered = indexes.covered(filter);
-    let (is_whole, filter) = (matches!(covered, Cow::Borrowed(_)), &*covered);
+    let is_whole = matches!(covered, Cow::Borrowed(_));
+    let filter = &*covered;
+
     let mut scans = if let (Some(authors), Some(kinds)) = (&filter.authors, &filter.kinds)
         && !has_tags(filter)
         && is_feed(authors, kinds, wanted)
@@ -94,14 +97,16 @@ pub(crate) fn plan(
             ..ScanSet::default()
         })
     };
+
+    // A condition without an index was left out, so only the event can confirm a match.
     if let Some(scans) = scans.as_mut().filter(|_| !is_whole) {
         scans.covers = Covers::Part;
     }
     Ok(scans.map(Plan::Scans))
 }
 
-/// The most addresses that are looked up. Apps ask for many articles with a list of authors and a list of names. Few of all these pairs
-/// exist, so the rows of the names or the authors are a shorter way.
+/// The most addresses that are looked up. Apps ask for many articles with a list of authors and a list of
+/// names. Few of all these pairs exist, so the rows of the names or the authors are a shorter way.
 fn most_addresses(filter: &Filter) -> usize {
     let authors = filter.authors.as_ref().map_or(0, |authors| authors.len());
     authors.saturating_mul(2).clamp(64, MAX_COMBINED_KEYS)
@@ -111,8 +116,8 @@ fn has_tags(filter: &Filter) -> bool {
     !filter.tags.is_empty() || !filter.tags_all.is_empty()
 }
 
-/// True if a scan per kind may be cheaper than one per author. Of a replaceable kind an author has one event, and
-/// nothing is cheaper than looking that up.
+/// True if a scan per kind may be cheaper than one per author. Of a replaceable kind an author has one event,
+/// and nothing is cheaper than looking that up.
 fn is_feed(authors: &[PublicKey], kinds: &[u16], wanted: u64) -> bool {
     authors.len() >= FEED_AUTHORS
         && wanted <= FEED_LIMIT
@@ -134,6 +139,7 @@ pub(crate) fn look_up(
     if let Some(ids) = &filter.ids {
         return by_ids(view, ids, cost).map(Some);
     }
+
     let addresses = Address::named_by(filter, most_addresses(filter))
         .or_else(|| addresses_without_memtable(view, filter));
     addresses
@@ -160,17 +166,20 @@ fn by_ids(
     ids: &[EventId],
     cost: &mut Cost,
 ) -> Result<Result<Vec<IndexEntry>, Stale>, Error> {
-    let (mut found, mut unknown) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut unknown = Vec::new();
     for &id in ids {
         match view.known_key(id) {
             Some(key) => found.push(key.into()),
             None => unknown.push(keys::id(id)),
         }
     }
+
     let Some(memtable) = MemtableScan::begin(view, unknown.clone(), None, Range::ALL, usize::MAX)? else {
         return Ok(Err(Stale));
     };
     found.extend(memtable.into_buffered());
+
     for tag in unknown {
         cost.statements += 1;
         let mut rows = view.runs()?.of_tag(Row::first_of(tag))?;
@@ -203,15 +212,16 @@ fn by_addresses(view: &View<'_>, addresses: &[Address], cost: &mut Cost) -> Resu
     Ok(found)
 }
 
-/// The keys of authors in the tag index. Authors that share their first 64 bits share their rows, and are neighbours in a sorted
-/// list.
+/// The keys of authors in the tag index. Authors that share their first 64 bits share their rows, and are
+/// neighbours in a sorted list.
 fn author_tags(authors: &[PublicKey]) -> Vec<i64> {
     let mut tags: Vec<i64> = authors.iter().map(|author| keys::author(*author)).collect();
     tags.dedup();
     tags
 }
 
-/// A path for each replaceable kind that the filter may find. Their events have an empty `d` without a row for it.
+/// A path for each replaceable kind that the filter may find. Their events have an empty `d` without a row
+/// for it.
 fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Result<Vec<(Path, Key)>, Error> {
     let kinds = match &filter.kinds {
         Some(kinds) => kinds.to_vec(),
@@ -222,6 +232,7 @@ fn replaceable_paths(view: &View<'_>, filter: &Filter, cost: &mut Cost) -> Resul
             kinds.collect::<Result<_, _>>()?
         }
     };
+
     let replaceable = kinds.into_iter().filter(|kind| kind::is_replaceable(*kind));
     Ok(replaceable.map(|kind| (Path::Kind(kind), Key::TOP)).collect())
 }
@@ -234,20 +245,24 @@ fn by_tags(
     (range, wanted): (Range, u64),
     cost: &mut Cost,
 ) -> Result<Option<ScanSet>, Error> {
-    let (ways, mut alternatives) = (tag_alternatives(view, filter, has_pairs), Vec::<ScanSet>::new());
-    // Their unflushed rows count too, as far as a probe does.
+    let ways = tag_alternatives(view, filter, has_pairs);
+    let mut alternatives = Vec::<ScanSet>::new();
+
+    // The alternatives are compared by their row counts, so each reads enough of the memtable for the largest
+    // probe.
     let wanted = if ways.len() > 1 {
         wanted.max(PROBES[2] as u64)
     } else {
         wanted
     };
+
     for Alternative {
         tags,
         empty_d,
         covers,
     } in ways
     {
-        // So few events are read sooner than the next condition is looked up.
+        // If the previous alternative has few events, reading them is cheaper than looking up this one.
         let few = tags.len().saturating_mul(EVENTS_PER_LOOKUP).min(PROBES[2]);
         if few >= PROBES[0]
             && let Some(last) = alternatives.last_mut()
@@ -255,6 +270,7 @@ fn by_tags(
         {
             break;
         }
+
         let Some(mut scans) = ScanSet::of_tags(view, tags, filter.kinds.as_deref(), (range, wanted), cost)?
         else {
             return Ok(None);
@@ -266,13 +282,14 @@ fn by_tags(
         }
         alternatives.push(scans);
     }
+
     smallest(view, alternatives, filter, range, cost).map(Some)
 }
 
 /// Tag keys that lead to all matches.
 struct Alternative {
     tags: Vec<i64>,
-    /// True if one of them is an empty `d`.
+    /// True if one of the tags is an empty `d`.
     empty_d: bool,
     covers: Covers,
 }
@@ -290,6 +307,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
                 .flat_map(|TagCondition { name, values }| values.iter().map(|value| (*name, vec![value]))),
         )
         .collect();
+
     let all_if = |is_all: bool| if is_all { Covers::All } else { Covers::Part };
     let is_alone = conditions.len() == 1;
     let authors = filter.authors.as_deref().unwrap_or_default();
@@ -320,6 +338,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
                 covers: all_if(is_alone),
             });
         }
+
         let covers = all_if(is_alone && filter.authors.is_none());
         alternatives.push(Alternative {
             tags,
@@ -327,10 +346,12 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
             covers,
         });
     }
+
     // The rows of an author and a value together are never more than those of either.
     if !pairs.is_empty() {
         return pairs;
     }
+
     if filter.authors.is_some() {
         let covers = if has_tags(filter) {
             Covers::Part
@@ -346,7 +367,8 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
     alternatives
 }
 
-/// The alternative with the fewest rows, counted only until it is known.
+/// Picks the alternative with the fewest rows. Counting stops at growing limits, so that a large alternative
+/// is never read in full.
 fn smallest(
     view: &View<'_>,
     mut alternatives: Vec<ScanSet>,
@@ -356,7 +378,8 @@ fn smallest(
 ) -> Result<ScanSet, Error> {
     if alternatives.len() > 1 {
         for probe in PROBES {
-            let (mut best, mut fewest) = (None, probe);
+            let mut best = None;
+            let mut fewest = probe;
             for (number, alternative) in alternatives.iter_mut().enumerate() {
                 let rows = alternative.rows_up_to(view, filter.kinds.as_deref(), range, fewest, cost)?;
                 if rows < fewest {
@@ -368,5 +391,6 @@ fn smallest(
             }
         }
     }
+
     Ok(alternatives.swap_remove(0))
 }

@@ -4,7 +4,8 @@ use esker_nostr::Filter;
 
 use crate::{keys, queries::index_scan::IndexEntry, tag_index::rows::Mark, view::View};
 
-/// The conditions of a filter that index rows alone can verify. These always include its kinds and time range.
+/// The conditions of a filter that index rows alone can verify. These always include its kinds and time
+/// range.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Covers {
     /// The filter has further conditions.
@@ -37,12 +38,14 @@ impl Proof {
             .map(|author| (keys::author(*author), view.secret.author_mark(*author)))
             .collect();
         authors.sort_unstable();
+
         let reader = filter.reader.as_ref().zip(filter.authors.as_ref());
         let are_own = reader.is_some_and(|(reader, authors)| {
             authors
                 .iter()
                 .all(|author| reader.keys.binary_search(author).is_ok())
         });
+
         Self {
             covers,
             authors,
@@ -50,6 +53,7 @@ impl Proof {
         }
     }
 
+    /// Returns `true` if the entry's event certainly matches, and the filter's reader may see it.
     pub(crate) fn holds(&self, filter: &Filter, entry: IndexEntry) -> bool {
         let is_public = |reader: &esker_nostr::Reader| {
             entry

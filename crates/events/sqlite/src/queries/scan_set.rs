@@ -12,11 +12,12 @@ use crate::{
     view::View,
 };
 
-/// So few kinds are scanned without an overview of the tag.
+/// Up to this many kinds are scanned directly, without an overview of the tag.
 pub(crate) const DIRECT_KINDS: usize = 2;
-/// For more kinds than this, a tag has no scan for each, so that the work does not grow with the product of two long lists.
+/// For more kinds than this, a tag has no scan for each, so that the work does not grow with the product of
+/// two long lists.
 pub(crate) const FEW_KINDS: usize = 16;
-/// So few tags are looked up at once, so that their scans can share the limit.
+/// Up to this many tags are looked up immediately, so that their scans can share the limit.
 const FEW_TAGS: usize = 8;
 /// The first page of a scan whose rows are counted.
 const COUNTED_PAGE: usize = 32;
@@ -24,10 +25,10 @@ const COUNTED_PAGE: usize = 32;
 /// One filter's sources of rows.
 #[derive(Debug, Default)]
 pub(crate) struct ScanSet {
-    /// Each with a key that none of its rows is above.
+    /// The paths to scan, each with an upper bound of its keys.
     pub(crate) paths: Vec<(Path, Key)>,
-    /// The tags that were not [looked up](Self::look_up) yet, each with such a key. A feed mostly fills with the rows in memory, and
-    /// never needs them.
+    /// The tags that were not [looked up](Self::look_up) yet, each with an upper bound of its keys. A feed
+    /// usually fills its limit from the memtable, and never needs them.
     pub(crate) tags: Vec<(i64, Key)>,
     /// Rows that were looked up. Some may be outside of the range.
     pub(crate) entries: Vec<IndexEntry>,
@@ -52,6 +53,7 @@ impl ScanSet {
             memtable: Some(memtable),
             ..Self::default()
         };
+
         let are_few = tags.len() <= FEW_TAGS;
         for tag in tags {
             let bound = view.runs()?.bound(tag)?;
@@ -85,16 +87,15 @@ impl ScanSet {
             self.add_paths(tag, kinds.unwrap_or_default(), bound);
             return Ok(());
         };
+
         let is_asked = |kind: u16| kinds.is_none_or(|kinds| kinds.binary_search(&kind).is_ok());
         let of_kinds = overview.chunk_by(|a, b| a.kind == b.kind);
         for rows in of_kinds.filter(|rows| is_asked(rows[0].kind)) {
-            let (path, time) = (
-                Path::Tag {
-                    tag,
-                    kind: rows[0].kind,
-                },
-                rows[0].key.time,
-            );
+            let path = Path::Tag {
+                tag,
+                kind: rows[0].kind,
+            };
+            let time = rows[0].key.time;
             if rows[0].has_more {
                 if let Some(newest) = rows.iter().find(|row| !row.is_in_higher_half(range)) {
                     let time = newest.key.time;
@@ -115,7 +116,8 @@ impl ScanSet {
         self.paths.retain(|(path, _)| stays(path.kind()));
     }
 
-    /// The number of rows, counted until it reaches `most`. A path that ends before is replaced with its rows, so it is not read again.
+    /// Counts the rows, stopping at `most`. A path that ends earlier is replaced with its entries, so that it
+    /// is not read again.
     pub(crate) fn rows_up_to(
         &mut self,
         view: &View<'_>,
@@ -143,6 +145,7 @@ impl ScanSet {
                 break;
             }
         }
+
         Ok(memtable + self.entries.len())
     }
 }

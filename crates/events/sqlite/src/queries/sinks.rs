@@ -1,4 +1,4 @@
-//! Consumers of query results: they collect, count or outline the events.
+//! Sinks consume a query's matches: they collect events, count them, or build an index-only result.
 
 use bytes::Bytes;
 use esker_db_sqlite::Error;
@@ -33,12 +33,12 @@ pub(crate) trait Sink {
 
     fn event(&mut self, seq: i64, json: Bytes) -> Take;
 
-    /// Returns `true` if it needs the whole id of each row.
+    /// Returns `true` if the sink needs the whole id of each entry.
     fn needs_ids(&self) -> bool {
         false
     }
 
-    /// Takes an event by its row, unless it needs more.
+    /// Takes a match by its index entry. Returns `None` if the sink needs the event itself.
     fn row(&mut self, _view: &View<'_>, _lead: IndexEntry) -> Result<Option<Take>, Error> {
         Ok(None)
     }
@@ -68,7 +68,7 @@ impl Sink for Count {
     }
 }
 
-/// Outlines up to a number of events.
+/// Builds an index-only result of up to `most` matches.
 pub(crate) struct OutlineSink {
     pub(crate) outline: Outline,
     pub(crate) most: usize,
@@ -109,6 +109,7 @@ impl Sink for OutlineSink {
             }
             authors.add_mark(mark);
         }
+
         if let Some(positions) = &mut self.outline.positions {
             let id = if id_rest == NO_REST {
                 let mut statement = view.sql.prepare_cached(ID_REST)?;
@@ -123,6 +124,7 @@ impl Sink for OutlineSink {
                 id,
             });
         }
+
         self.outline.offsets.push(key.seq);
         Ok(Some(self.taken()))
     }

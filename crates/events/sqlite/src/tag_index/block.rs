@@ -7,8 +7,9 @@
 //! | group | the tag (8 bytes), the kind (2), the length of its rows (2), the rows |
 //! | row | `id_order` (8 bytes), the mark (2), the rest of the id (24), then the time and the `seq`, each as its distance from that of the group's previous row |
 //!
-//! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0. The highest bit of a
-//! length says that the rows have marks, and the next that they have the rest of the id. Groups in a row may differ only in that.
+//! Fixed numbers are big-endian. A distance is a zigzag number in LEB128, and the first ones count from 0.
+//! The highest bit of a length says that the rows have marks, and the next that they have the rest of the id.
+//! Groups in a row may differ only in that.
 
 use crate::{
     keys::Key,
@@ -37,7 +38,9 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
         block.extend(first.tag.to_be_bytes());
         block.extend(first.kind.to_be_bytes());
         block.extend([0; 2]);
-        let (start, mut previous) = (block.len(), ZERO);
+
+        let start = block.len();
+        let mut previous = ZERO;
         let has_ids = first.id_rest != NO_REST;
         let is_alike = |row: &&Row| row.group() == first.group() && (row.id_rest != NO_REST) == has_ids;
         for Row {
@@ -51,15 +54,19 @@ pub(super) fn pack(rows: &[Row], block: &mut Vec<u8>) -> usize {
             }
             push_distance(block, previous.time, key.time);
             push_distance(block, previous.seq, key.seq);
-            (previous, packed) = (*key, packed + 1);
+            previous = *key;
+            packed += 1;
             if block.len() >= FULL {
                 break;
             }
         }
+
+        // The group's length is known only now, and replaces the placeholder in its header.
         let length = u16::try_from(block.len() - start).expect("a block is small");
         let flags = if has_ids { HAS_MARKS | HAS_IDS } else { HAS_MARKS };
         block[start - 2..start].copy_from_slice(&(length | flags).to_be_bytes());
     }
+
     debug_assert!(
         rows[..packed].is_sorted_by(|a, b| *a > b.at_most()),
         "a block has each row once, in descending order"
@@ -112,6 +119,7 @@ impl BlockDecoder {
                 self.at = self.group_end;
                 continue;
             }
+
             self.read_row()?;
             if self.row <= *most {
                 return Ok(Some(self.row));
@@ -120,17 +128,20 @@ impl BlockDecoder {
         Ok(None)
     }
 
-    /// Gives the next rows of the last row's group to `take`, while they are above `floor` and it wants more. Returns the last.
+    /// Gives the next rows of the last row's group to `take`, while they are above `floor` and it wants more.
+    /// Returns the last.
     pub(super) fn take_above(
         &mut self,
         floor: Key,
         mut take: impl FnMut(&Row) -> bool,
     ) -> Result<Row, Malformed> {
         while self.at < self.group_end {
-            let (at, row) = (self.at, self.row);
+            let at = self.at;
+            let row = self.row;
             self.read_row()?;
             if self.row.key <= floor || self.row.key >= row.key {
-                (self.at, self.row) = (at, row);
+                self.at = at;
+                self.row = row;
                 break;
             }
             if !take(&self.row) {
@@ -140,7 +151,8 @@ impl BlockDecoder {
         Ok(self.row)
     }
 
-    /// Adds the next rows to `rows`, while they descend and are wanted. Returns the last row that was read, which may not have been added.
+    /// Adds the next rows to `rows`, while they descend and are wanted. Returns the last row that was read,
+    /// which may not have been added.
     pub(super) fn extend(
         &mut self,
         rows: &mut Vec<Row>,
@@ -180,6 +192,7 @@ impl BlockDecoder {
         if self.flags & HAS_IDS != 0 {
             self.row.id_rest = self.take()?;
         }
+
         self.row.key = Key {
             id_order,
             time: self.row.key.time.wrapping_add(self.distance()?),

@@ -1,7 +1,8 @@
 //! Adds runs to a shard and merges them, so that a shard has few (STORE-K09).
 //!
-//! A merge writes its output in parts, over several transactions if it is large, and any process may write the next. Readers use the
-//! inputs until the output is complete. Then the inputs are obsolete, and give up their pages to later parts.
+//! A merge writes its output in parts, over several transactions if it is large, and any process may write
+//! the next. Readers use the inputs until the output is complete. Then the inputs are obsolete, and give up
+//! their pages to later parts.
 
 use std::mem::take;
 
@@ -23,11 +24,13 @@ use crate::{
     view::newest_offset,
 };
 
-/// The rows that may be merged for each new row. Merges keep up while a row is merged less often than that in its life.
+/// The rows that may be merged for each new row. Merges keep up while a row is merged less often than that in
+/// its life.
 pub(super) const EFFORT: usize = 16;
 /// A merge takes at most this many steps, unless its parts would be too large.
 const STEPS: usize = 16;
-/// A task leaves the reading of a merge with more rows to a reader, so that other writes need not wait for it.
+/// A task leaves the reading of a merge with more rows to a reader, so that other writes need not wait for
+/// it.
 const LARGE: usize = PART_ROWS / 4;
 /// The work of deleting a block, in rows.
 const DELETION: usize = 25;
@@ -36,11 +39,11 @@ const DELETION: usize = 25;
 struct Run {
     number: i64,
     state: State,
-    /// Its rows so far.
+    /// The number of rows written so far.
     rows: usize,
-    /// The output of the merge that it is an input of.
+    /// The run into which this one is being merged.
     output: Option<i64>,
-    /// The first row that its merge has not read yet.
+    /// For the output of an unfinished merge, the first input row that was not read yet.
     rest: Option<[u8; Row::BYTES]>,
 }
 
@@ -105,11 +108,13 @@ impl<'c> Compactor<'c> {
             rows.iter().all(|row| shard_of(row.tag) == shard),
             "a run has the rows of one shard"
         );
+
         let mut live = rows.to_vec();
         self.removed.drop_from(&mut live)?;
         if live.is_empty() {
             return Ok(());
         }
+
         let run = self.create(shard)?;
         for rows in live.chunks(PART_ROWS) {
             let mut packed = Packed::default();
@@ -117,6 +122,7 @@ impl<'c> Compactor<'c> {
             self.append(run, packed)?;
         }
         self.publish(shard, run, live.len())?;
+
         self.work(shard, CompactionStrategy::Lazy, EFFORT * live.len(), usize::MAX)
     }
 
@@ -128,7 +134,8 @@ impl<'c> Compactor<'c> {
             .try_for_each(|rows| self.add(shard_of(rows[0].tag), rows))
     }
 
-    /// Writes the runs of a shard again, with the rows that can still be read, apart from some, which are in ascending order.
+    /// Rewrites the runs of a shard from the rows that are still readable, leaving out the sorted rows in
+    /// `without`.
     pub(crate) fn rewrite(&mut self, shard: usize, without: &[Row]) -> Result<(), Error> {
         let runs = self.list(shard)?;
         let mut parts = Vec::new();
@@ -139,6 +146,7 @@ impl<'c> Compactor<'c> {
                     .map(|part| (part, run.state)),
             );
         }
+
         // New runs must get other numbers, and must not be merged with these.
         self.sql
             .execute("UPDATE esker_tag_runs SET slice = -1 WHERE slice = ?1", [shard])?;
@@ -156,6 +164,7 @@ impl<'c> Compactor<'c> {
             self.add_all(rows)?;
             part::delete(self.sql, &part, usize::MAX)?;
         }
+
         self.sql
             .execute("DELETE FROM esker_tag_runs WHERE slice = -1", [])?;
         shards::restamp(self.sql, shard)
@@ -174,6 +183,7 @@ impl<'c> Compactor<'c> {
         let Some(merge) = self.newest_merge(shard, &self.list(shard)?)? else {
             return Ok(None);
         };
+
         let identity = merge.identity();
         let mut removed = Removed::resume(self.sql, self.newest, take(known), &identity);
         let step = merge.step(self.sql, self.cache, &mut removed, PART_ROWS)?;
@@ -209,7 +219,8 @@ impl<'c> Compactor<'c> {
         }
     }
 
-    /// Merges about `budget` rows, but stops at a merge of more than `largest`. Small merges come first, because they keep the runs few.
+    /// Merges about `budget` rows, but stops at a merge of more than `largest`. Small merges come first,
+    /// because they keep the runs few.
     fn work(
         &mut self,
         shard: usize,
@@ -226,6 +237,7 @@ impl<'c> Compactor<'c> {
                 self.begin(shard, due.iter().copied())?;
                 continue;
             }
+
             let Some(merge) = self.newest_merge(shard, &runs)? else {
                 break;
             };
@@ -233,6 +245,7 @@ impl<'c> Compactor<'c> {
                 self.needs_reader = true;
                 break;
             }
+
             let most = budget
                 .max(merge.total / STEPS)
                 .min(merge.total + 1)
@@ -250,6 +263,7 @@ impl<'c> Compactor<'c> {
         let Some(output) = in_state(State::Building).max_by_key(|run| run.number) else {
             return Ok(None);
         };
+
         let inputs = in_state(State::Live).filter(|run| run.output == Some(output.number));
         let parts = |run: &Run| part::list(self.sql, run.number).map(Into::into);
         Ok(Some(Compaction {
@@ -278,6 +292,7 @@ impl<'c> Compactor<'c> {
                 rest: row.get(4)?,
             })
         };
+
         let mut statement = self
             .sql
             .prepare_cached("SELECT run, state, rows, output, rest FROM esker_tag_runs WHERE slice = ?1")?;
@@ -293,6 +308,7 @@ impl<'c> Compactor<'c> {
         Ok(self.sql.last_insert_rowid())
     }
 
+    /// Begins a merge by creating its output run, and assigning the inputs to it.
     fn begin<'r>(&self, shard: usize, inputs: impl IntoIterator<Item = &'r Run>) -> Result<(), Error> {
         let output = self.create(shard)?;
         let mut statement = self
@@ -306,15 +322,18 @@ impl<'c> Compactor<'c> {
 
     /// Writes the next part of a merge.
     fn write(&mut self, step: CompactionStep) -> Result<(), Error> {
-        let (merge, rows) = (&step.merge, step.merge.written + step.packed.rows);
+        let merge = &step.merge;
+        let rows = step.merge.written + step.packed.rows;
         self.spent += step.read;
         self.append(merge.output, step.packed)?;
+
         if let Some(rest) = step.rest {
             self.sql
                 .prepare_cached("UPDATE esker_tag_runs SET rows = ?2, rest = ?3 WHERE run = ?1")?
                 .execute(params![merge.output, rows, rest.bytes()])?;
             return Ok(());
         }
+
         for part in merge.inputs.iter().flat_map(|run| &**run) {
             self.cache.forget(part);
         }
@@ -332,8 +351,9 @@ impl<'c> Compactor<'c> {
         shards::restamp(self.sql, shard)
     }
 
-    /// Adds a part to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted block too, so a page that is used
-    /// again in the same transaction saves a write. The newest go first, because the log may have their pages already.
+    /// Adds a part to the end of a run, in place of obsolete blocks. SQLite writes the page of a deleted
+    /// block too, so a page that is used again in the same transaction saves a write. The newest go first,
+    /// because the log may have their pages already.
     fn append(&self, run: i64, packed: Packed) -> Result<(), Error> {
         // The plus sign keeps SQLite from reading all runs through their index.
         let mut newest_obsolete = self.sql.prepare_cached(
@@ -345,16 +365,19 @@ impl<'c> Compactor<'c> {
         {
             needed -= self.shorten(obsolete, needed)?;
         }
+
         packed.append(self.sql, run)
     }
 
-    /// Deletes up to a number of blocks from the last part of an obsolete run, and the run once it is empty. Returns their number.
+    /// Deletes up to `most` blocks from the last part of an obsolete run, and the run once it is empty.
+    /// Returns the number of deleted blocks.
     fn shorten(&self, run: i64, most: usize) -> Result<usize, Error> {
         let mut deleted = 0;
         if let Some(part) = part::list(self.sql, run)?.last() {
             self.cache.forget(part);
             deleted = part::delete(self.sql, part, most)?;
         }
+
         self.sql
             .prepare_cached("DELETE FROM esker_tag_runs WHERE run = ?1 AND NOT EXISTS (SELECT 1 FROM esker_tag_parts WHERE run = ?1)")?
             .execute([run])?;

@@ -14,16 +14,17 @@ use crate::{
     },
 };
 
-/// A place among the rows of some runs. It only moves down, and gives a row once even if several runs have it.
+/// A cursor over several runs. It only moves down, and returns a row once even if several runs have it.
 pub(crate) struct MergeIterator<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
     sources: Vec<Source>,
-    /// The number of the first sources, which were not read yet. The last of them has the newest rows.
+    /// `sources[..unread]` were not read yet. The last of them has the newest rows.
     unread: usize,
-    /// The row that each source gave last, with its number, in ascending order. A source that has ended has none.
+    /// The row that each source gave last, with its number, in ascending order. A source that has ended has
+    /// none.
     heads: Vec<(Row, usize)>,
-    /// The next row is not above this one. `None` at the end.
+    /// The inclusive upper bound of the next row. `None` at the end.
     most: Option<Row>,
     last_tag: i64,
 }
@@ -34,18 +35,18 @@ enum Source {
 }
 
 struct Run {
-    /// None of its rows has a later time.
+    /// An upper bound of the times of the run's rows.
     newest: i64,
     parts: Parts,
     /// The next block to read is at least this one: a part, and a block within it.
     next: (usize, usize),
     directory: Option<(usize, Arc<BlockIndex>)>,
-    /// The block at hand, with its fence.
+    /// The current block, with its fence pointer.
     block: Option<(FencePointer, block::BlockDecoder)>,
 }
 
 impl<'c> MergeIterator<'c> {
-    /// Each run comes with a time that none of its rows is after, the latest first.
+    /// Each run comes with an upper bound of its times. The latest run must come first.
     pub(super) fn new<'r>(
         sql: &'c Connection,
         cache: &'c RunCache,
@@ -60,6 +61,7 @@ impl<'c> MergeIterator<'c> {
             let number =
                 parts.partition_point(|part| part.last > FencePointer::of(&Row::first_of(first.tag)));
             let Some(part) = parts.get(number) else { continue };
+
             let directory = cache.directory(sql, part)?;
             if first.tag != last_tag || directory.may_have(last_tag) {
                 let run = Run {
@@ -72,6 +74,7 @@ impl<'c> MergeIterator<'c> {
                 sources.push(Source::Run(run));
             }
         }
+
         sources.reverse();
         sources.extend(has_unpacked.then(|| Source::Unpacked(Pages::default())));
         Ok(Self {
@@ -94,7 +97,7 @@ impl<'c> MergeIterator<'c> {
         self.next_row(false)
     }
 
-    /// A key that no row of an unread source is above.
+    /// An upper bound of the keys in the unread sources.
     fn unread_bound(&self) -> Option<Key> {
         Some(match self.sources[..self.unread].last()? {
             Source::Run(run) => Key {
@@ -110,9 +113,11 @@ impl<'c> MergeIterator<'c> {
         let Some(most) = self.most.filter(|most| most.tag >= self.last_tag) else {
             return Ok(None);
         };
+
         while let Some((_, number)) = self.heads.pop_if(|(row, _)| *row > most) {
             self.advance(number, &most)?;
         }
+
         while let Some(bound) = self.unread_bound() {
             let is_newer = |(row, _): &(Row, usize)| row.group() == most.group() && row.key > bound;
             if is_lazy && self.heads.last().is_some_and(is_newer) {
@@ -121,6 +126,7 @@ impl<'c> MergeIterator<'c> {
             self.unread -= 1;
             self.advance(self.unread, &most)?;
         }
+
         let next = self.heads.last().map(|(row, _)| *row);
         self.most = next.and_then(Row::below);
         Ok(next)
@@ -145,8 +151,8 @@ impl<'c> MergeIterator<'c> {
         }
     }
 
-    /// Reads on in the block of the last row, which often has the next rows too. `read` also gets the highest row of the other sources, and
-    /// returns the last row that it has read.
+    /// Reads on in the block of the last row, which often has the next rows too. `read` also gets the highest
+    /// row of the other sources, and returns the last row that it has read.
     fn streak(
         &mut self,
         read: impl FnOnce(&mut block::BlockDecoder, Option<&Row>) -> Result<Row, block::Malformed>,
@@ -161,6 +167,7 @@ impl<'c> MergeIterator<'c> {
         else {
             return Ok(None);
         };
+
         let last = read(block, others.last().map(|(row, _)| row)).map_err(|_| damaged())?;
         self.heads.pop();
         self.add_head(last, number);
@@ -169,7 +176,9 @@ impl<'c> MergeIterator<'c> {
 
     /// Adds the next rows to `rows`, up to a number, and returns how many there were.
     pub(super) fn take(&mut self, count: usize, rows: &mut Vec<Row>) -> Result<usize, Error> {
-        let (before, most, last_tag) = (rows.len(), rows.len() + count, self.last_tag);
+        let before = rows.len();
+        let most = rows.len() + count;
+        let last_tag = self.last_tag;
         while rows.len() < most
             && let Some(row) = self.next()?
         {
@@ -245,10 +254,12 @@ impl Run {
         let Some(part) = self.parts.get(number) else {
             return Ok(false);
         };
+
         let directory = match self.directory.take() {
             Some((own, directory)) if own == number => directory,
             _ => cache.directory(sql, part)?,
         };
+
         let place = directory
             .fences
             .partition_point(|fence| *fence > wanted)
@@ -259,6 +270,7 @@ impl Run {
             .zip(part.blocks.clone().nth(place))
             .ok_or_else(damaged)?;
         self.block = Some((*fence, part::read_block(sql, block)?.ok_or_else(damaged)?));
+
         self.next = if place + 1 < directory.fences.len() {
             (number, place + 1)
         } else {

@@ -10,13 +10,16 @@ use crate::{
 };
 
 impl EventWriter {
-    /// Flushes up to `most` shards in turn, until `due` rows have stopped waiting.
+    /// Flushes shards in round-robin order, until `most` shards or at least `due` rows are written.
     pub(crate) fn flush(&self, savepoint: &mut Savepoint<'_>, most: usize, due: usize) -> Result<(), Error> {
         Added::of(savepoint, &self.memtable)?;
         let sql = savepoint.connection();
-        let (mut shards, mut compactor) = (Shards::read(sql)?, self.compactor(sql)?);
+        let mut shards = Shards::read(sql)?;
+        let mut compactor = self.compactor(sql)?;
         compactor.least_inputs = self.memtable.bulk_load.least_inputs();
-        let (mut flushed, mut done) = (Vec::new(), 0);
+
+        let mut flushed = Vec::new();
+        let mut done = 0;
         while flushed.len() < most && done < due {
             let shard = shards.next();
             let (derived_to, mut rows) = self.memtable.unflushed(shard, shards.complete_to[shard]);
@@ -25,14 +28,20 @@ impl EventWriter {
                     .all(|row| (shards.complete_to[shard] + 1..=derived_to).contains(&row.key.seq)),
                 "a flush writes only rows that the file lacks, and all are within the new bound"
             );
+
             rows.sort_unstable_by(|a, b| b.cmp(a));
             compactor.add(shard, &rows)?;
-            (shards.complete_to[shard], shards.flushes) = (derived_to, shards.flushes + 1);
+
+            shards.complete_to[shard] = derived_to;
+            shards.flushes += 1;
             flushed.push((shard, derived_to));
             done += rows.len();
         }
+
         shards.write(sql)?;
         self.memtable.bulk_load.count(done);
+
+        // Readers need these rows in the memtable until the new runs are committed.
         let memtable = Arc::clone(&self.memtable);
         savepoint.after_commit(move || memtable.flushed(flushed));
         Ok(())

@@ -1,6 +1,7 @@
-//! The newest rows that the file has for a tag or author, as far as queries have read them (STORE-F17).
+//! Caches the newest flushed rows of a tag or author, as far as queries have read them (STORE-F17).
 //!
-//! Each is kept with the stamp of its shard. So it holds for every snapshot with that stamp, also if other processes write.
+//! Each entry carries the stamp of its shard. It is valid for every snapshot with that stamp, even if other
+//! processes write.
 
 use esker_events_api::{audience::Half, cache::Cache};
 
@@ -19,7 +20,7 @@ pub(crate) const LONG_HEAD: usize = 512;
 const FEWEST_COPIED: usize = 8;
 const COPIED: usize = 64;
 
-/// A stretch of a scan.
+/// Consecutive keys of a scan.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Page {
     /// The keys with their marks, newest first.
@@ -28,7 +29,8 @@ pub(crate) struct Page {
     pub(crate) floor: Key,
 }
 
-/// A row in the overview of a tag. That has all rows of the kinds that have few, and the newest in each half of each other kind.
+/// A row in the overview of a tag. An overview has all rows of the tag's rare kinds, and for each other kind
+/// the newest row in each half of the index.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Listed {
     pub(crate) key: Key,
@@ -54,7 +56,8 @@ impl Listed {
 
     fn pack(self) -> Packed {
         let Key { time, id_order, seq } = self.key;
-        let ([m0, m1], [k0, k1]) = (self.mark.to_ne_bytes(), self.kind.to_ne_bytes());
+        let [m0, m1] = self.mark.to_ne_bytes();
+        let [k0, k1] = self.kind.to_ne_bytes();
         let rest = [m0, m1, k0, k1, self.has_more.into(), 0, 0, 0];
         [
             time.to_ne_bytes(),
@@ -75,18 +78,19 @@ impl Listed {
     }
 }
 
-/// Overviews of tags, and the beginnings of scans through one kind of a tag, their *heads*. Each value begins with its [`label`], and the
-/// last row of a head is its floor.
+/// Overviews of tags, and the beginnings of scans through one kind of a tag, their *heads*. Each value begins
+/// with its [`label`], and the last row of a head is its floor.
 #[derive(Debug)]
 pub(crate) struct Heads(Cache);
 
 impl Heads {
-    /// Keeps them under the negative keys of a cache.
+    /// Uses only the negative keys of `cache`, which it shares with the cached events.
     pub(crate) fn new(cache: Cache) -> Self {
         Self(cache)
     }
 
-    /// About `wanted` keys below a key, if the head in a snapshot with these shards reaches there.
+    /// Returns about `wanted` keys below `below`, if a cached head is valid for `shards` and reaches that
+    /// far.
     pub(crate) fn page(
         &self,
         shards: &Shards,
@@ -98,11 +102,13 @@ impl Heads {
         let is_passed = |row: &Packed| Listed::unpack(row).key >= below;
         self.0.read(head_key(tag, kind, below), |value| {
             let (rows, floor) = head(value, shards, tag).filter(|(_, floor)| *floor < below)?;
-            // Most scans begin at the first row, and each step of a binary search would wait for the memory.
+            // Most scans begin at the first row, and each step of a binary search would miss the processor's
+            // cache.
             let rows = match rows.first() {
                 Some(first) if is_passed(first) => &rows[rows.partition_point(is_passed)..],
                 _ => rows,
             };
+
             let copied = rows.iter().take(count).map(Listed::unpack);
             let keys: Vec<_> = copied.map(|row| (row.key, row.mark)).collect();
             let floor = if rows.len() > count {
@@ -114,7 +120,8 @@ impl Heads {
         })
     }
 
-    /// Adds the page that was read below a key to the head. Returns `false` if the head does not end there, or is long enough.
+    /// Adds the page that was read below a key to the head. Returns `false` if the head does not end there,
+    /// or is long enough.
     pub(crate) fn extend(&self, shards: &Shards, (tag, kind): (i64, u16), below: Key, page: &Page) -> bool {
         let known = if below == Key::TOP || below == top_of_rooms() {
             Some(Vec::new())
@@ -125,6 +132,7 @@ impl Heads {
             })
         };
         let Some(mut rows) = known else { return false };
+
         for (key, mark) in page.keys.iter().copied().chain([(page.floor, UNMARKED)]) {
             let row = Listed {
                 key,
@@ -145,7 +153,8 @@ impl Heads {
         })
     }
 
-    /// Returns an upper bound for a tag's rows with these sorted kinds in a range, if the tag's overview is known.
+    /// Returns an upper bound for a tag's rows with these sorted kinds in a range, if the tag's overview is
+    /// known.
     pub(crate) fn bound(
         &self,
         shards: &Shards,
@@ -186,7 +195,7 @@ fn overview_key(tag: i64) -> i64 {
     tag | i64::MIN
 }
 
-/// It differs for each kind of a tag, for the half that has the rows below a key, and from the key of the overview.
+/// The cache key of a head. It differs between kinds, between halves, and from the key of the overview.
 fn head_key(tag: i64, kind: u16, below: Key) -> i64 {
     let of_rooms = i64::from(Half::of(below.time) == Half::Rooms);
     overview_key(tag) ^ ((i64::from(kind) + 1) << 16) ^ (of_rooms << 40)
@@ -209,7 +218,7 @@ fn rows<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<&'v [Packed]> 
     )
 }
 
-/// The same for a head, with its floor.
+/// Splits a cached head into its rows and its floor, if it is valid for this tag and snapshot.
 fn head<'v>(value: &'v [u8], shards: &Shards, tag: i64) -> Option<(&'v [Packed], Key)> {
     let (floor, rows) = rows(value, shards, tag)?.split_last()?;
     Some((rows, Listed::unpack(floor).key))

@@ -1,4 +1,4 @@
-//! The unflushed rows of the tag index. What an event's rows share is kept once.
+//! The data structures of the memtable. The fields that an event's rows share are stored once, in [`Events`].
 
 use std::collections::{HashMap, VecDeque};
 
@@ -13,18 +13,18 @@ use crate::{
     },
 };
 
-/// The bytes of the tag index for each row that may wait: the row, its part of the event, the room in which the tables grow, and
-/// as much again for flushes and merges.
+/// The memory to allow for each row of the memtable, in bytes: the row, its share of the event, the spare
+/// capacity of the hash tables, and as much again for flushes and merges.
 pub const WAITING_ROW_BYTES: u64 = 128;
-/// The most bytes of the directories of runs, for each row that may wait.
+/// The most bytes of the directories of runs, for each row of the memtable's capacity.
 pub(crate) const DIRECTORY_BYTES: u64 = 64;
 
 /// The events that have unflushed rows, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
-    /// The number of the first. Numbers begin again after the largest.
+    /// The number of the first event. Numbers wrap around.
     first: u32,
-    /// Each with the greatest time among it and those before it.
+    /// Each event with the running maximum of the times, which lets a backward search stop early.
     events: VecDeque<(Shared, i64)>,
 }
 
@@ -38,6 +38,7 @@ impl Events {
                 .is_none_or(|(last, _)| last.key.seq < event.key.seq),
             "events come in the order of the log"
         );
+
         let latest = self.events.back().map_or(i64::MIN, |(_, latest)| *latest);
         self.events.push_back((event, latest.max(event.key.time)));
         self.first.wrapping_add(place)
@@ -49,6 +50,8 @@ impl Events {
             self.events.pop_front();
             self.first = self.first.wrapping_add(1);
         }
+
+        // A forgotten event may have set the running maximum of those after it.
         let mut greatest = i64::MIN;
         for (event, latest) in &mut self.events {
             greatest = greatest.max(event.key.time);
@@ -68,7 +71,7 @@ impl Events {
 pub(crate) struct Newest {
     /// The rows, in no order.
     pub(crate) rows: Vec<Row>,
-    /// The rows have keys from this one on. It rises whenever they get too many.
+    /// The inclusive lower bound of the keys. It rises whenever there are too many rows.
     pub(crate) floor: Key,
     pub(crate) below: Key,
     /// The number of rows that are kept at least.
@@ -113,7 +116,8 @@ impl Newest {
 /// A row of a tag: the number of its event, the kind, and the mark.
 pub(crate) type Posting = (u32, u16, Mark);
 
-/// The kinds of a query. A busy author has thousands of unflushed rows, of which the mask rules most out at a glance.
+/// The kinds of a query. A busy author has thousands of unflushed rows, and the bit mask rules out most of
+/// them without a search.
 pub(crate) struct Kinds<'k> {
     sorted: Option<&'k [u16]>,
     mask: u64,
@@ -188,11 +192,13 @@ impl ShardMemtable {
         if seq <= self.dropped_up_to {
             return;
         }
+
         self.dropped_up_to = seq;
         self.tags.retain(|_, rows| {
             rows.retain(|(event, ..)| events.get(*event).0.key.seq > seq);
             !rows.is_empty()
         });
+
         self.tags.shrink_to_fit();
         self.len = self.tags.values().map(SmallVec::len).sum();
     }

@@ -1,5 +1,5 @@
-//! A part of a run: the blocks that one write has added, and the directory that finds a row among them. This is part of the file
-//! format.
+//! A part of a run: the blocks that one write has added, and the directory that finds a row among them. This
+//! is part of the file format.
 
 use std::ops::Range;
 
@@ -69,14 +69,14 @@ pub(super) struct Part {
     pub(super) blocks: Range<i64>,
     /// A random number. Unlike the numbers of blocks, it is not used again after a rollback or a merge.
     pub(super) stamp: i64,
-    /// The fence of its last block.
+    /// The fence pointer of the part's last block.
     pub(super) last: FencePointer,
-    /// The number of blocks in its whole run.
+    /// The number of blocks in the whole run.
     pub(super) run_blocks: u64,
 }
 
 impl Part {
-    /// True if its rows are among those of ids, in which each insert looks for a duplicate.
+    /// Returns `true` if the part reaches into the keys of ids, which every insert searches for a duplicate.
     pub(super) fn has_ids(&self) -> bool {
         self.last.tag <= keys::id(EventId([0; 32]))
     }
@@ -99,6 +99,7 @@ impl BlockIndex {
         )?;
         let mut rows = statement.query(params![part.blocks.start, with_filter])?;
         let row = rows.next()?.ok_or_else(damaged)?;
+
         let fences = blob(row, 0)?.chunks_exact(FencePointer::NARROW.max(row.get(2)?));
         let (words, _) = blob(row, 1)?.as_chunks();
         Ok(Self {
@@ -108,7 +109,8 @@ impl BlockIndex {
         })
     }
 
-    /// Halves a filter that was just read, by joining neighbouring words. One absent tag in eight then passes.
+    /// Halves a filter that was just read, by joining neighbouring words. One absent tag in eight then
+    /// passes.
     pub(super) fn fold(&mut self) {
         let pairs = self.filter.chunks(2);
         self.filter = pairs.map(|pair| pair[0] | pair[pair.len() - 1]).collect();
@@ -129,7 +131,7 @@ impl BlockIndex {
 
 /// The word of a filter that a tag belongs to, and its bits there.
 fn probe(tag: i64, words: usize) -> (usize, u64) {
-    // The first bits of a shard's tags are equal.
+    // The tags of a shard share their first bits, so the bits must be mixed.
     let mixed = tag.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let word = usize::try_from((u128::from(mixed) * words as u128) >> 64).expect("it is below `words`");
     (
@@ -186,15 +188,18 @@ pub(super) struct Packed {
 }
 
 impl Packed {
-    /// Packs the next rows and returns their number. Unless they are the last, it leaves those that might not fill a block.
+    /// Packs the next rows and returns their number. Unless they are the last, it leaves those that might not
+    /// fill a block.
     pub(super) fn add(&mut self, rows: &[Row], are_last: bool) -> usize {
-        let (mut done, left) = (0, if are_last { 0 } else { block::MOST_ROWS });
+        let mut done = 0;
+        let left = if are_last { 0 } else { block::MOST_ROWS };
         while done + left < rows.len() {
             let mut block = Vec::with_capacity(4 << 10);
             done += block::pack(&rows[done..], &mut block);
             self.blocks.push(block);
             self.fences.push(FencePointer::of(&rows[done - 1]));
         }
+
         for row in &rows[..done] {
             self.newest = self.newest.max(Some(row.key.time));
             if self.tags.last() != Some(&row.tag) {
@@ -205,7 +210,7 @@ impl Packed {
         done
     }
 
-    /// Adds it to the end of a run, unless it is empty.
+    /// Writes the part at the end of a run, unless the part is empty.
     pub(super) fn append(self, sql: &Connection, run: i64) -> Result<(), Error> {
         let Self {
             blocks,
@@ -219,12 +224,14 @@ impl Packed {
         let Some(last) = fences.rchunks_exact(width).next() else {
             return Ok(());
         };
+
         let first: i64 = sql.prepare_cached(NEXT_BLOCK)?.query_row([], |row| row.get(0))?;
         let mut insert =
             sql.prepare_cached("INSERT INTO esker_tag_blocks (block, packed) VALUES (?1, ?2)")?;
         for (number, block) in (first..).zip(&blocks) {
             insert.execute(params![number, block])?;
         }
+
         sql.prepare_cached(
             "INSERT INTO esker_tag_parts (first_block, blocks, run, stamp, last, fences, filter) \
              VALUES (?1, ?2, ?3, random(), ?4, ?5, ?6)",
@@ -245,7 +252,8 @@ fn filter(tags: &[i64]) -> Vec<u8> {
     words.into_iter().flat_map(u64::to_be_bytes).collect()
 }
 
-/// Deletes up to a number of a part's blocks, and with the last of them the part. Returns their number.
+/// Deletes up to `most` blocks of a part, and the part itself once it is empty. Returns the number of deleted
+/// blocks.
 pub(super) fn delete(sql: &Connection, part: &Part, most: usize) -> Result<usize, Error> {
     let Range { start, end } = part.blocks;
     let from = end.saturating_sub_unsigned(most as u64).max(start);
@@ -258,6 +266,7 @@ pub(super) fn delete(sql: &Connection, part: &Part, most: usize) -> Result<usize
         )?
         .execute([start, from])?;
     }
+
     let mut blocks = sql.prepare_cached("DELETE FROM esker_tag_blocks WHERE block >= ?1 AND block < ?2")?;
     blocks.execute([from, end])?;
     Ok((from..end).count())

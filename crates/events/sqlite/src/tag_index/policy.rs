@@ -5,13 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 /// A bulk load merges at least this many runs at once.
 const WIDE: usize = 16;
 
-/// How soon a run is merged with the smaller ones. The ratio differs between shards, so that their large merges do not all come at the
-/// same time.
+/// How soon a run is merged with the smaller ones. The ratio differs between shards, so that their large
+/// merges do not all come at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CompactionStrategy {
-    /// Once it has at most 0.6 to 1.4 times their rows. That rewrites less, so it is for the writes that somebody waits for.
+    /// Merges a run that has at most 0.6 to 1.4 times the rows of all smaller ones. This rewrites less, so it
+    /// suits writes that a caller waits for.
     Lazy,
-    /// Once it has at most 1.5 to 3.4 times their rows. That leaves fewer runs to read, so it is for sweeps.
+    /// Merges a run that has at most 1.5 to 3.4 times the rows of all smaller ones. This leaves fewer runs to
+    /// read, so it suits sweeps.
     Eager,
 }
 
@@ -22,7 +24,8 @@ impl CompactionStrategy {
             Self::Lazy => 20,
             Self::Eager => 8,
         };
-        let (mut due, mut smaller) = (0, 0_usize);
+        let mut due = 0;
+        let mut smaller = 0_usize;
         for (number, rows) in (1..).zip(sizes) {
             if number > 1 && rows <= smaller.saturating_mul(12 + shard % 16) / divisor {
                 due = number;
@@ -46,7 +49,7 @@ impl BulkLoad {
         self.is_running.store(true, Relaxed);
     }
 
-    /// Returns the number of rows that it has written.
+    /// Ends the bulk load, and returns the number of rows that it has flushed.
     pub(super) fn end(&self) -> usize {
         if self.is_running.swap(false, Relaxed) {
             self.rows.load(Relaxed)

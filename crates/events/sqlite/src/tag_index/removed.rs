@@ -1,4 +1,4 @@
-//! A bit for each removed event. Its rows stay in their runs until a merge drops them.
+//! A bitmap of the removed events, by `seq`. Their index rows stay in the runs until a merge drops them.
 
 use esker_db_sqlite::{
     Error,
@@ -22,12 +22,14 @@ impl Pages {
 
     #[inline]
     fn slot(&mut self, page: usize) -> &mut Option<Bits> {
-        let (number, index) = (page / Self::CHUNK, page % Self::CHUNK);
+        let number = page / Self::CHUNK;
+        let index = page % Self::CHUNK;
         let found = self.0.iter().position(|(other, _)| *other == number);
         let found = found.unwrap_or_else(|| {
             self.0.push((number, Vec::new()));
             self.0.len() - 1
         });
+
         let chunk = &mut self.0[found].1;
         if index >= chunk.len() {
             chunk.resize(index + 1, None);
@@ -63,6 +65,7 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
     } else {
         bits[byte] & !bit
     };
+
     sql.prepare_cached(
         "INSERT INTO esker_removed_events (page, bits) VALUES (?1, ?2) ON CONFLICT DO UPDATE SET bits = excluded.bits",
     )?
@@ -70,7 +73,8 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
     Ok(())
 }
 
-/// The bits that the earlier steps of a merge have read. Each step needs nearly all of them, and they grow with the store.
+/// The bits that the earlier steps of a merge have read. Each step needs nearly all of them, and they grow
+/// with the store.
 ///
 /// Later removals may be missing, because the output is only clean up to the merge's beginning.
 #[derive(Default)]
@@ -117,11 +121,12 @@ impl<'c> Removed<'c> {
 
     /// Drops the rows of removed events.
     pub(super) fn drop_from(&mut self, rows: &mut Vec<Row>) -> Result<(), Error> {
-        // In a loop of their own, these look-ups wait for the memory at the same time.
+        // A separate loop lets the processor overlap the cache misses of these look-ups.
         let mut are_removed = vec![false; rows.len()];
         for (is_removed, row) in are_removed.iter_mut().zip(&*rows) {
             *is_removed = self.has(row.key.seq)?;
         }
+
         let mut are_removed = are_removed.into_iter();
         rows.retain(|_| are_removed.next() == Some(false));
         Ok(())
@@ -132,6 +137,7 @@ impl<'c> Removed<'c> {
         if seq > self.last {
             return Ok(false);
         }
+
         let (page, byte, bit) = place(seq);
         let bits = match self.pages.slot(page) {
             Some(bits) => bits,

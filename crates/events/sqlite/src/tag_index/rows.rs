@@ -8,7 +8,8 @@ use crate::{
     rows::BY_TAG,
 };
 
-/// What a row knows of its event's author, so that a count needs no event (STORE-C03). This is part of the file format.
+/// What a row knows of its event's author, so that a count needs no event (STORE-C03). This is part of the
+/// file format.
 ///
 /// | the row of | its mark |
 /// |---|---|
@@ -19,13 +20,14 @@ pub(crate) type Mark = u16;
 /// The mark of a row that an older version wrote.
 pub(crate) const UNMARKED: Mark = 0;
 
-/// The id of a row's event after its first 64 bits, so that a reconciliation of an author's events needs no other table.
+/// The id of a row's event after its first 64 bits, so that a reconciliation of an author's events needs no
+/// other table.
 pub(crate) type IdRest = [u8; 24];
-/// That of a row without one. Only the marked rows of authors have it.
+/// The placeholder in rows that lack the rest of the id. Only the marked rows of authors have a real one.
 pub(crate) const NO_REST: IdRest = [0; 24];
 
-/// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes first. Rows that
-/// differ only after their keys are one row, which is the highest of them.
+/// A row of the tag index. Runs have them in descending order, so the newest event of a tag and kind comes
+/// first. Rows that differ only after their keys are one row, which is the highest of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
     pub(crate) tag: i64,
@@ -56,7 +58,7 @@ impl Row {
         }
     }
 
-    /// The lowest, as an older version wrote it.
+    /// The lowest possible row with a tag, a kind and a key, which is how an older version wrote it.
     pub(crate) const fn unmarked(tag: i64, kind: u16, key: Key) -> Self {
         Self {
             tag,
@@ -67,7 +69,7 @@ impl Row {
         }
     }
 
-    /// This row with any mark is not above the result.
+    /// The highest possible row with the same tag, kind and key.
     pub(crate) fn at_most(self) -> Self {
         Self::highest(self.tag, self.kind, self.key)
     }
@@ -181,7 +183,8 @@ impl Shared {
     }
 }
 
-/// The keys of an event's tags, author and id, each once and with its mark, and the columns that its rows share.
+/// The keys of an event's tags, author and id, each once and with its mark, and the columns that its rows
+/// share.
 #[derive(Debug, Clone)]
 pub(crate) struct TagRows {
     pub(crate) kind: u16,
@@ -201,11 +204,13 @@ impl TagRows {
         });
         tags.sort_unstable();
         tags.dedup_by_key(|(key, _)| *key);
+
         if !indexes.has_marks(seq) {
             for (_, mark) in &mut tags {
                 *mark = UNMARKED;
             }
         }
+
         Self {
             kind: event.kind(),
             shared: Shared {

@@ -26,7 +26,7 @@ pub(super) type Parts = Arc<[Part]>;
 #[derive(Debug)]
 struct Listing {
     stamp: i64,
-    /// Each with a time that none of its rows is after, the latest first.
+    /// Each run with an upper bound of its times, the latest first.
     runs: Vec<(i64, Parts)>,
 }
 
@@ -51,8 +51,8 @@ enum FilterSize {
 }
 
 impl FilterSize {
-    /// Fences must fit, while filters only save reads. A filter saves as many reads in a small run as in a large one, so small runs
-    /// always keep theirs. Among large runs, those of ids come first.
+    /// Fences must fit, while filters only save reads. A filter saves as many reads in a small run as in a
+    /// large one, so small runs always keep theirs. Among large runs, those of ids come first.
     fn choose(part: &Part, used: u64, capacity: u64) -> Self {
         let eighth = capacity / 8;
         let is_small_run = part.run_blocks <= eighth / SHARDS as u64 / BYTES_PER_BLOCK;
@@ -67,7 +67,8 @@ impl FilterSize {
     }
 }
 
-/// What a process remembers of the runs. Everything is kept by a stamp, so nothing is ever out of date.
+/// Caches the list of each shard's runs, and the directories of their parts. Entries are identified by random
+/// stamps that change with the data, so a stale entry is never used.
 #[derive(Debug)]
 pub(crate) struct RunCache {
     listings: Box<[Mutex<Option<Arc<Listing>>>]>,
@@ -81,7 +82,8 @@ impl RunCache {
     pub(crate) fn new(bytes: u64) -> Self {
         Self {
             listings: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            // Few entries are expected, so that the cache has few shards, each with space for many filters.
+            // A low estimate of the entries gives the cache few partitions, each large enough for many
+            // filters.
             directories: Cache::with_weighter(
                 usize::try_from(bytes >> 16).unwrap_or(usize::MAX),
                 bytes,
@@ -103,11 +105,13 @@ impl RunCache {
         if let Some(directory) = self.directories.get(&part.stamp) {
             return Ok(directory);
         }
+
         let size = FilterSize::choose(part, self.directories.weight(), self.directories.capacity());
         let mut directory = BlockIndex::read(sql, part, size != FilterSize::None)?;
         if size == FilterSize::Half {
             directory.fold();
         }
+
         let directory = Arc::new(directory);
         self.directories.insert(part.stamp, Arc::clone(&directory));
         if let Some(lender) = &self.lender {
@@ -143,7 +147,8 @@ impl<'c> Runs<'c> {
         self.cursor(first, first.tag, i64::MIN)
     }
 
-    /// The rows from `first` down to those of `last_tag`, which is in the same shard. It skips the runs that end before `since`.
+    /// The rows from `first` down to those of `last_tag`, which is in the same shard. It skips the runs that
+    /// end before `since`.
     pub(crate) fn cursor(&self, first: Row, last_tag: i64, since: i64) -> Result<MergeIterator<'c>, Error> {
         let listing = self.of_shard(shard_of(first.tag))?;
         let runs = listing.runs.iter().take_while(|(newest, _)| *newest >= since);
@@ -157,7 +162,7 @@ impl<'c> Runs<'c> {
         )
     }
 
-    /// A key that no row of a tag is above. It needs no look-up.
+    /// An upper bound of a tag's keys, found without reading a block.
     pub(crate) fn bound(&self, tag: i64) -> Result<Key, Error> {
         if self.shards.has_unpacked {
             return Ok(Key::TOP);
@@ -177,14 +182,17 @@ impl<'c> Runs<'c> {
         if let Some(listing) = known().as_ref().filter(|listing| listing.stamp == stamp) {
             return Ok(Arc::clone(listing));
         }
+
         let mut statement = self
             .sql
             .prepare_cached("SELECT run, newest FROM esker_tag_runs WHERE slice = ?1 AND state = 'live'")?;
-        let (mut rows, mut runs) = (statement.query([shard])?, Vec::new());
+        let mut rows = statement.query([shard])?;
+        let mut runs = Vec::new();
         while let Some(row) = rows.next()? {
             runs.push((row.get(1)?, part::list(self.sql, row.get(0)?)?.into()));
         }
         runs.sort_by_key(|(newest, _)| Reverse(*newest));
+
         let listing = Arc::new(Listing { stamp, runs });
         *known() = Some(Arc::clone(&listing));
         Ok(listing)

@@ -1,4 +1,4 @@
-//! The shards of the tag index: equal ranges of its key, each with the `seq` up to which it is complete.
+//! The shards of the tag index: equal ranges of its keys. The tables call a shard `slice`.
 
 use esker_db_sqlite::{
     Error,
@@ -32,13 +32,13 @@ pub(crate) fn shard_end(shard: usize) -> i64 {
 /// The state of all shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Shards {
-    /// The `seq` up to which the file has the rows of each.
+    /// For each shard, the `seq` up to which its runs have all rows.
     pub(crate) complete_to: Box<[i64]>,
-    /// A random number for each, which changes with its runs.
+    /// For each shard, a random number that changes with its runs. Caches use it to detect stale entries.
     pub(crate) stamps: Box<[i64]>,
     /// The number of flushes so far.
     pub(crate) flushes: u64,
-    /// True if the plain table has rows.
+    /// True if rows remain in the table of an older format (`unpacked.rs`).
     pub(crate) has_unpacked: bool,
 }
 
@@ -66,6 +66,7 @@ impl Shards {
                 .map(i64::from_be_bytes)
                 .collect()
         };
+
         let shards = statement.query_row([], |row| {
             Ok(Self {
                 complete_to: numbers(row.get(0)?),

@@ -43,7 +43,7 @@ impl Compaction {
         self.first == other.first && self.identity() == other.identity()
     }
 
-    /// The number of a run may be used again, but the stamps of its parts are not.
+    /// Identifies this merge by the stamps of its inputs, because the number of a run may be used again.
     pub(super) fn identity(&self) -> Vec<i64> {
         let parts = self.inputs.iter().flat_map(|run| &**run);
         parts.map(|part| part.stamp).chain([self.output]).collect()
@@ -65,13 +65,17 @@ impl Compaction {
             self.first,
             shard_start(self.shard),
         )?;
-        let (mut packed, mut rows, mut read) = (Packed::default(), Vec::new(), 0);
+
+        let mut packed = Packed::default();
+        let mut rows = Vec::new();
+        let mut read = 0;
         while let taken @ 1.. = cursor.take(CHUNK.min(most - read), &mut rows)? {
             read += taken;
             removed.drop_from(&mut rows)?;
             rows.drain(..packed.add(&rows, false));
         }
         packed.add(&rows, true);
+
         Ok(CompactionStep {
             merge: self,
             packed,

@@ -11,7 +11,9 @@ use esker_events_api::indexes::IndexStates;
 
 use crate::{tag_index::Memtable, view::newest_offset};
 
-/// The key of each id, and of each tag with which an event may get an audience, with the event's `seq`. After a savepoint was rolled back, some lead to other events or to none.
+/// Maps index keys to the `seq`s of uncommitted events. It has the key of each id, and of each tag through
+/// which an event may get an audience. After a savepoint was rolled back, some keys lead to other events or
+/// to none.
 #[derive(Debug, Default)]
 pub(crate) struct Added {
     is_begun: Cell<bool>,
@@ -22,8 +24,9 @@ pub(crate) struct Added {
 }
 
 impl Added {
-    /// The events that earlier writes of this transaction have added. Each write that changes events or the tag index begins with this: the
-    /// first brings the memtable up to the newest commit.
+    /// Returns the events that earlier writes of this transaction have added. Every write that changes events
+    /// or the tag index must call this first, so that the memtable catches up before the connection sees
+    /// uncommitted events.
     pub(crate) fn of(savepoint: &mut Savepoint<'_>, memtable: &Memtable) -> Result<Rc<Self>, Error> {
         let added = savepoint.shared::<Self>();
         if !added.is_begun.get() {
@@ -31,6 +34,7 @@ impl Added {
             memtable.derive(sql, newest_offset(sql)?)?;
             added.is_begun.set(true);
         }
+
         added
             .indexes
             .replace(crate::indexes::read(savepoint.connection())?);

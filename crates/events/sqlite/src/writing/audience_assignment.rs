@@ -23,7 +23,8 @@ impl EventWriter {
         self.secret.tag(TAG, &name)
     }
 
-    /// Returns the events with their audiences. The moves of the answers, and of the `lacking` events, are added to `batch`.
+    /// Returns the events with their audiences. The moves of the answers, and of the `lacking` events, are
+    /// added to `batch`.
     pub(super) fn assign(
         &self,
         facts: &FileFacts<'_>,
@@ -32,10 +33,13 @@ impl EventWriter {
         batch: &mut Batch,
     ) -> Result<Vec<Arc<Event>>, Error> {
         let mut assignment = Assignment::new(events, lacking);
-        let (targets, mut found, mut missing) = (assignment.targets(), Vec::new(), Vec::new());
+        let targets = assignment.targets();
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
         let needs_public = assignment.needs_public_targets();
         let is_needed = |audience: Option<&str>| needs_public || audience.is_some();
         let is_unassigned = |audience: Option<&str>| audience.is_none_or(|room| room == HELD);
+
         for id in targets.ids {
             match facts.json_of(id)? {
                 Some(json) if is_needed(Canonical::new(&json).audience().as_deref()) => {
@@ -52,6 +56,7 @@ impl EventWriter {
                     .map(|(_, event)| event),
             );
         }
+
         assignment.found(&found, audiences::of_removed(facts.sql, &missing)?);
         if needs_public {
             assignment.found_removed_in_public(audiences::removed_in_public(facts.sql, &missing)?);
@@ -63,6 +68,7 @@ impl EventWriter {
             // Without held replies, the lookups skip the runs that have only events of rooms.
             let has_held = facts.may_have_key(self.held_key())?;
             let (public_since, _) = Half::Public.times(i64::MIN, i64::MAX);
+
             let mut seqs = Vec::new();
             for (name, value) in tags {
                 let since = if has_held {
@@ -78,7 +84,8 @@ impl EventWriter {
         let (moved, events) = assignment.finish();
         for Moved { offset, from, to, .. } in moved {
             let mut done = EventResult::default();
-            let (tally, changes) = (&mut done.tally, &mut done.changes);
+            let tally = &mut done.tally;
+            let changes = &mut done.changes;
             remove(
                 facts.sql,
                 self.secret,
@@ -95,7 +102,7 @@ impl EventWriter {
     }
 }
 
-/// Those of some stored events whose audience passes a test.
+/// Reads the stored events among `seqs` whose audience passes `is_wanted`.
 fn read(
     facts: &FileFacts<'_>,
     mut seqs: Vec<i64>,

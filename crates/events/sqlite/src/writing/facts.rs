@@ -27,7 +27,7 @@ pub(crate) struct FileFacts<'c> {
     pub(crate) runs: &'c Runs<'c>,
     pub(crate) secret: Secret,
     pub(crate) vanishing: Vanishing,
-    /// The events whose ids are not in the file yet.
+    /// The index rows that no run has yet: those of committed events, and those of this transaction.
     pub(crate) unflushed: (&'c Memtable, &'c Added),
     /// The last version that was found at an address, with its `seq`. An insert usually removes it next.
     pub(crate) version: Option<(i64, Event)>,
@@ -43,22 +43,23 @@ impl FileFacts<'_> {
         Ok(found)
     }
 
-    /// The events whose id may be this one, some of them more than once. Those before a time may be missing.
+    /// Returns the `seq`s of the events that may have this id, possibly with repeats. Events before `since`
+    /// may be missing.
     fn with_id(&self, id: EventId, since: i64) -> Result<Vec<i64>, Error> {
         self.with_key(keys::id(id), since)
     }
 
-    /// The events from an indexed time on that may have a tag or an id with this key, and a few others.
+    /// Returns the `seq`s under a key of the tag index, from the indexed time `since` on. Keys can collide,
+    /// so the caller must check the events.
     pub(crate) fn with_key(&self, key: i64, since: i64) -> Result<Vec<i64>, Error> {
         let (memtable, added) = self.unflushed;
-        let (mut seqs, mut rows) = (
-            memtable.seqs(key),
-            self.runs.cursor(Row::first_of(key), key, since)?,
-        );
+        let mut seqs = memtable.seqs(key);
+        let mut rows = self.runs.cursor(Row::first_of(key), key, since)?;
         while let Some(row) = rows.next()? {
             seqs.extend((row.key.time >= since).then_some(row.key.seq));
         }
         seqs.extend(added.seqs(key));
+
         Ok(seqs)
     }
 
@@ -85,7 +86,8 @@ impl FileFacts<'_> {
         self.find_since(id, i64::MIN)
     }
 
-    /// The event with this id, even if it has vanished and still has rows. The log does not have its removal yet.
+    /// The event with this id, even if it has vanished and still has rows. The log does not have its removal
+    /// yet.
     pub(crate) fn json_of(&self, id: EventId) -> Result<Option<Bytes>, Error> {
         for seq in self.with_id(id, i64::MIN)? {
             if let Some(json) = fetch(self.sql, seq)?.filter(|json| Canonical::new(json).id() == id) {
@@ -136,8 +138,8 @@ impl FileFacts<'_> {
         }
     }
 
-    /// The events that a new event may remove, each once, oldest first: those that it names, and those with its own id or
-    /// address. Events that it removes as a vanish request are not among them.
+    /// The events that a new event may remove, each once, oldest first: those that it names, and those with
+    /// its own id or address. Events that it removes as a vanish request are not among them.
     pub(crate) fn removable(&self, event: &Event, effects: &Effects) -> Result<Vec<i64>, Error> {
         let mut seqs = Vec::new();
         // An event that has vanished may still have rows with the new event's id or address.
@@ -147,6 +149,7 @@ impl FileFacts<'_> {
                 seqs.extend(self.at_address(&address)?);
             }
         }
+
         if effects.replaced.is_some() {
             seqs.extend(self.version.as_ref().map(|(seq, _)| *seq));
         }
@@ -156,6 +159,7 @@ impl FileFacts<'_> {
         for address in &effects.deleted.addresses {
             seqs.extend(self.at_address(address)?);
         }
+
         seqs.sort_unstable();
         seqs.dedup();
         Ok(seqs)
@@ -199,6 +203,7 @@ impl Facts for FileFacts<'_> {
             Some(self.secret.deleted_id(id)),
             address.map(|address| self.secret.deleted_address(address)),
         ];
+
         for target in targets.into_iter().flatten() {
             for seq in self.indexed("SELECT seq FROM esker_deletions WHERE target = ?1", target)? {
                 let Some(json) = self.vanishing.stored(self.sql, seq)? else {

@@ -22,7 +22,9 @@ const VANISH: &str = "DELETE FROM esker_quarantine WHERE cursor IN \
 
 pub(crate) fn put(sql: &Connection, case: i64, event: &Event) -> Result<(), Error> {
     let address = Address::of(event).as_ref().map(address_key);
-    let (id, owner, json) = (event.id().0, event.owner().0, &event.stored()[..]);
+    let id = event.id().0;
+    let owner = event.owner().0;
+    let json = &event.stored()[..];
     sql.prepare_cached(PUT)?
         .execute(params![case, id, address, owner, event.created_at(), json])?;
     Ok(())

@@ -1,5 +1,5 @@
-//! The number of events and bytes of each kind, counted with each write so that figures are cheap (STORE-K01). The sums of
-//! ids change together with them.
+//! Counts the events and bytes of each kind with every write, so that statistics are cheap (STORE-K01). The
+//! sums of ids are updated at the same time.
 
 use esker_db_sqlite::{
     Error,
