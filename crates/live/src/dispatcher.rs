@@ -1,4 +1,7 @@
-//! The dispatcher: a thread that owns the filter index and delivers each committed event to the matching subscribers.
+//! The dispatcher: a thread that owns the filter index and delivers each committed event to its subscribers.
+//!
+//! A registration is known by its *slot*, a small number that the queue assigns. A slot is reused only after
+//! this thread has handled the end of its registration, so no command can reach the wrong subscriber.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -26,13 +29,13 @@ pub use crate::{Registration, Sink};
 /// The options of a dispatcher.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Bytes of committed events that may wait for the dispatcher. It may be working on as many again. A commit
-    /// above this limit waits, and the store's writer with it ([`Counters::waits`]).
+    /// Bytes of committed events that may wait for the dispatcher, which may be working on as many again. A
+    /// commit above this limit blocks the store's writer ([`Counters::waits`]).
     pub backlog_bytes: usize,
     /// The budget that counts each event for as long as a connection keeps it.
     pub memory: Arc<Budget>,
-    /// The dispatcher compares events with the searches of filters (RELAY-05), as the store does it
-    /// ([`has_search`](esker_events_api::EventStore::has_search)). Otherwise filters with a search get no events.
+    /// Whether events are matched against the searches of filters (RELAY-05), as in a store that
+    /// [`has_search`](esker_events_api::EventStore::has_search). If not, such filters get no events.
     pub search: bool,
 }
 
@@ -49,11 +52,11 @@ impl Default for Options {
 /// Delivers committed events to sinks, in commit order (LIVE-11).
 ///
 /// Commits and registrations go through one queue, first in, first out. The store calls the
-/// [observer](Dispatcher::observer) after each commit, in order. So a registration that is made before a query
-/// takes its snapshot is in the queue before every commit that the snapshot does not contain, and gets all of them.
-/// Neither side has to wait for the other (LIVE-10).
+/// [observer](Dispatcher::observer) after each commit, in order. So a registration that is made before a
+/// query takes its snapshot precedes every commit that the snapshot lacks, and gets all of them. Neither side
+/// has to wait for the other (LIVE-10).
 ///
-/// The thread takes the whole queue at once, and holds no lock while it looks up, matches and delivers. When the
+/// The thread takes the whole queue at once, and holds no lock while it matches and delivers. When the
 /// dispatcher is dropped, the thread dispatches the rest of the queue and ends. Later commits are ignored.
 pub struct Dispatcher {
     pub(crate) queue: Arc<Queue>,
@@ -65,18 +68,20 @@ impl Dispatcher {
     pub fn start(options: &Options) -> io::Result<Self> {
         let queue = Arc::new(Queue::new(options, Arc::default()));
         let thread = {
-            let (queue, memory) = (Arc::clone(&queue), Arc::clone(&options.memory));
+            let queue = Arc::clone(&queue);
+            let memory = Arc::clone(&options.memory);
             thread::Builder::new()
                 .name("esker-dispatch".into())
                 .spawn(move || run(&queue, &memory))?
         };
+
         Ok(Self {
             queue,
             thread: Some(thread),
         })
     }
 
-    /// The function that the store has to call after each commit, see [`esker_events_api::EventStore::observe`].
+    /// The callback for [`esker_events_api::EventStore::observe`], which the store calls after each commit.
     pub fn observer(&self) -> Observer {
         let queue = Arc::clone(&self.queue);
         Arc::new(move |changes| queue.commit(changes))
@@ -89,15 +94,14 @@ impl Dispatcher {
         self.register_target(filters, Target::Sink(sink), None)
     }
 
-    /// Replaces a registration with a new one, in one step between two commits. So each event goes to exactly one
-    /// of them.
+    /// Replaces a registration atomically between two commits, so each event goes to exactly one of the two.
     pub fn replace(&self, mut replaced: Registration, filters: Filters, sink: Arc<dyn Sink>) -> Registration {
         let replaced = replaced.take_slot();
         self.register_target(filters, Target::Sink(sink), replaced)
     }
 
-    /// Streams matching inserts and removals, from now on. The stream buffers at most `capacity` changes, and ends
-    /// if its reader does not keep up (LIVE-15).
+    /// Streams matching inserts and removals, from now on. The stream buffers at most `capacity` changes, and
+    /// ends if its reader does not keep up (LIVE-15).
     pub fn observe(&self, filters: Filters, capacity: usize) -> Observation {
         Observation::begin(Arc::clone(&self.queue), filters, capacity, Delivery::Changes)
     }
@@ -106,7 +110,7 @@ impl Dispatcher {
     pub fn flush(&self) {
         let (done, wait) = mpsc::sync_channel(1);
         self.queue.flush(done);
-        // An error is a dispatcher that has stopped, with an empty queue.
+        // An error means that the dispatcher has stopped, so there is nothing to wait for.
         let _ = wait.recv();
     }
 
@@ -127,7 +131,7 @@ impl Drop for Dispatcher {
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
         {
-            // An error is a panic of the thread, which the panic hook has reported.
+            // An error means that the thread has panicked, which the panic hook has reported.
             let _ = thread.join();
         }
     }
@@ -142,6 +146,7 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
         }
     }
     let _abandon = Abandon(queue);
+
     let mut dispatch = Dispatch::new(queue, memory);
     let mut commands = VecDeque::new();
     while queue.drain(&mut commands, &mut dispatch.forgotten) {
@@ -156,11 +161,12 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
 /// The capacity above which the memory of a batch is freed.
 const KEPT_CAPACITY: usize = 1024;
 
-/// A registration with more values than this is wide. Indexing it costs about as much as matching it against [`TRIAL`] events, and apps
-/// close most wide subscriptions at `EOSE`, so it is matched directly against its first events and indexed only if it outlives them.
+/// A filter with more values than this is wide. Apps close most wide subscriptions at `EOSE`, so their
+/// indexing is deferred, and until then they are matched against every event.
 const NARROW: usize = 32;
+/// The number of events for which indexing is deferred. Matching them costs about as much as indexing.
 const TRIAL: u64 = 32;
-/// The most registrations on trial.
+/// The most registrations whose indexing is deferred at once.
 const MOST_ON_TRIAL: usize = 64;
 
 /// The state of the dispatcher's thread.
@@ -168,19 +174,21 @@ struct Dispatch<'a> {
     queue: &'a Queue,
     memory: &'a Arc<Budget>,
     index: FilterIndex<u32>,
-    // By slot.
+    /// The registrations, by slot.
     entries: Vec<Option<Entry>>,
-    // The slots that are not in the index yet. Those of a query that is closed at once never get there.
+    /// The slots that are not in the index yet. A subscription that is closed at once never gets there.
     new: HashSet<u32>,
-    // The wide slots that are not indexed by their values yet, each with the number of events at which its trial began.
+    /// The slots whose indexing is deferred, oldest first, each with the value of `events` at its start.
     on_trial: VecDeque<(u32, u64)>,
+    /// The number of events dispatched so far.
     events: u64,
-    // The slots of observers.
+    /// The slots of observers.
     observers: Vec<u32>,
-    // Sinks that panicked and observations that lag. They are removed after the lookup, which borrows the index.
+    /// Sinks that panicked and observations that lag. They are removed once the lookup releases the index.
     failed: Vec<u32>,
+    /// The slots that the queue may reuse.
     forgotten: Vec<u32>,
-    // The last offset that was dispatched.
+    /// The last offset that was dispatched.
     last: Option<i64>,
     batch_end: BatchEnd,
 }
@@ -230,17 +238,20 @@ impl<'a> Dispatch<'a> {
                     self.forget(replaced);
                     self.forgotten.push(replaced);
                 }
+
                 let index = slot as usize;
                 if self.entries.len() <= index {
                     self.entries.resize_with(index + 1, || None);
                 }
                 self.new.insert(slot);
+
                 if let Target::Sink(sink) = &target
                     && catch_unwind(AssertUnwindSafe(|| sink.in_force(self.last))).is_err()
                 {
                     self.queue.counters.panics.add(1);
                     self.failed.push(slot);
                 }
+
                 if let Target::Observer(_) = &target {
                     self.observers.push(slot);
                 }
@@ -264,7 +275,7 @@ impl<'a> Dispatch<'a> {
                 }
             }
             Command::Flush(done) => {
-                // An error is a caller that has gone.
+                // An error means that the caller no longer waits.
                 let _ = done.send(());
             }
         }
@@ -285,6 +296,7 @@ impl<'a> Dispatch<'a> {
         }
     }
 
+    /// Indexes the wide registrations that have outlived their deferral.
     fn end_trials(&mut self) {
         while let Some((slot, _)) = self
             .on_trial
@@ -297,8 +309,13 @@ impl<'a> Dispatch<'a> {
         }
     }
 
+    /// Delivers an accepted event to every registration that matches it.
     fn inserted(&mut self, accepted: &Accepted) {
-        let (mut candidates, mut matches, mut deliveries) = (0, 0, 0);
+        let mut candidates = 0;
+        let mut matches = 0;
+        let mut deliveries = 0;
+
+        // All sinks share one body, which is charged to the memory budget when the first needs it.
         let mut body = None;
         let event = Candidate::new(&accepted.event);
         let counters = &self.queue.counters;
@@ -309,12 +326,15 @@ impl<'a> Dispatch<'a> {
             failed,
             ..
         } = self;
+
         index.for_each_candidate(&*accepted.event, |slot| {
             candidates += 1;
             let Some(entry) = &entries[slot as usize] else {
                 return;
             };
-            // This covers the matching too, so that a panic there ends only the one subscription.
+
+            // A panic in matching or delivering ends only this subscription. The result is `None` without a
+            // match, and otherwise says whether the receiver keeps up.
             let delivered = catch_unwind(AssertUnwindSafe(|| {
                 if !entry.matcher.matches(&event) {
                     return None;
@@ -334,6 +354,7 @@ impl<'a> Dispatch<'a> {
                     }
                 })
             }));
+
             match delivered {
                 Ok(None) => {}
                 Ok(Some(true)) => deliveries += 1,
@@ -344,17 +365,20 @@ impl<'a> Dispatch<'a> {
                 }
             }
         });
+
         self.last = accepted.offset.or(self.last);
         counters.events.add(1);
         counters.candidates.add(candidates);
         counters.matches.add(matches);
         counters.deliveries.add(deliveries);
+
         self.forget_failed();
         self.events += 1;
         self.end_trials();
     }
 
-    /// Dispatches a removal. Only observers get them. Without the event's content, each of them decides for itself.
+    /// Delivers a removal to the matching observers, or to all if the event's content is unknown. Sinks get
+    /// no removals.
     fn removed(&mut self, removal: &Removal) {
         let Self {
             queue,
@@ -364,6 +388,7 @@ impl<'a> Dispatch<'a> {
             failed,
             ..
         } = self;
+
         let event = removal.event.as_ref().map(|json| Canonical::new(json));
         let mut tell = |slot: u32| {
             let Some(Entry {
@@ -378,6 +403,7 @@ impl<'a> Dispatch<'a> {
             if !event.is_none_or(concerns) {
                 return;
             }
+
             if observer.send(Change::Removed(removal.clone())) {
                 queue.counters.deliveries.add(1);
             } else {
@@ -385,6 +411,7 @@ impl<'a> Dispatch<'a> {
                 failed.push(slot);
             }
         };
+
         match &event {
             Some(event) => index.for_each_candidate(event, tell),
             None => observers.iter().for_each(|slot| tell(*slot)),

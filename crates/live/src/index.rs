@@ -1,4 +1,7 @@
-//! The filter index: it finds the subscribers that an event could match without asking each one (LIVE-01 to LIVE-05).
+//! The filter index: finds the subscribers that an event could match without asking each (LIVE-01 to 05).
+//!
+//! Each indexed value has a bucket of subscribers. A bucket's `Member` and the subscriber's `Entry` always
+//! hold each other's position, so removing a subscriber needs no search.
 
 use std::{
     collections::{HashMap, HashSet, hash_map},
@@ -10,20 +13,20 @@ use esker_nostr::{EventFields, Filter, TagCondition};
 
 /// An inverted index of filters, by the values that an event must have (LIVE-01).
 ///
-/// A filter is entered under one dimension, its most selective (LIVE-02): ids, else authors, else its first tag
-/// (plain tags before `&x`), else kinds, else a pool that every event visits. A lookup finds a superset of the
-/// matches, and [`Filter::matches`] decides (LIVE-03).
+/// A filter is entered under its most selective dimension (LIVE-02): ids, else authors, else its first tag
+/// (plain tags before `&x`), else kinds, else a pool that every event visits. A lookup finds a superset of
+/// the matches, and [`Filter::matches`] decides (LIVE-03).
 ///
-/// An index has one owner and no lock, and a lookup allocates nothing. The cost of registering and unregistering
-/// depends on the subscriber's own filters, not on the size of the index or its buckets (LIVE-04), and
-/// unregistering removes everything (LIVE-05).
+/// An index has one owner and no lock, and a lookup allocates nothing. The cost of registering and
+/// unregistering depends on the subscriber's own filters, not on the size of the index or its buckets
+/// (LIVE-04), and unregistering removes everything (LIVE-05).
 pub struct FilterIndex<S> {
-    // Bucket keys are 64-bit hashes with a random key, so that no client can cause collisions on purpose. A chance
-    // collision costs one candidate that does not match.
+    // Bucket keys are 64-bit hashes with a random key, so that no client can cause collisions on purpose. A
+    // chance collision costs one candidate that does not match.
     hasher: RandomState,
     buckets: HashMap<u64, Bucket, BuildHasherDefault<IdentityHasher>>,
-    // By slot. They are separate from the entries because a lookup reads only these, and packed they stay in the
-    // cache.
+    // `visits` and `entries` are indexed by slot. A lookup reads only `visits`, so keeping them apart lets
+    // more of them fit into the CPU's cache.
     visits: Vec<Visit<S>>,
     entries: Vec<Vec<Entry>>,
     free: Vec<u32>,
@@ -105,8 +108,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         }
     }
 
-    /// Adds filters to a subscriber, as alternatives to those that it has. A filter that can match nothing is left
-    /// out.
+    /// Adds filters to a subscriber, as alternatives to its others. Filters that match nothing are skipped.
     pub fn register(&mut self, filters: &[Filter], subscriber: S) {
         let mut keys = Vec::new();
         for filter in filters {
@@ -125,6 +127,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         let Some(slot) = self.by_subscriber.remove(&subscriber) else {
             return false;
         };
+
         while let Some(entry) = self.entries[slot as usize].pop() {
             self.remove_entry(&entry);
         }
@@ -146,6 +149,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
         } = self;
         #[cfg(test)]
         let touched = &mut self.touched;
+
         let mut visit = |key: u64| {
             let members = match buckets.get_mut(&key) {
                 None => return,
@@ -169,6 +173,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
                 }
             }
         };
+
         if counts.any(Dimension::Id) {
             visit(key(hasher, Dimension::Id, event.id()).0);
         }
@@ -226,6 +231,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
             None if keys.is_empty() => return,
             None => self.take_slot(subscriber),
         };
+
         let entries = &mut self.entries[slot as usize];
         entries.reserve_exact(keys.len());
         for (key, dimension) in keys {
@@ -271,6 +277,7 @@ impl<S: Copy + Eq + Hash> FilterIndex<S> {
                 }
             }
         }
+
         self.counts.change(entry.dimension, -1);
         #[cfg(test)]
         {
@@ -317,6 +324,7 @@ fn keys_of(hasher: &RandomState, filter: &Filter, keys: &mut Vec<(u64, Dimension
     if filter.matches_nothing() {
         return;
     }
+
     let is_letter = |tag: &&TagCondition| tag.name != TagCondition::LONG;
     if let Some(ids) = &filter.ids {
         keys.extend(ids.iter().map(|id| key(hasher, Dimension::Id, id)));
@@ -358,15 +366,15 @@ fn to_u32(n: usize) -> u32 {
     u32::try_from(n).expect("an index holds fewer than four thousand million entries")
 }
 
-/// The number of entries in each dimension. A lookup skips the values of an event that no filter asks for, which
-/// are most of its tags.
+/// The number of entries in each dimension. It lets a lookup skip the values of an event that no filter asks
+/// for, which are most of its tags.
 struct EntryCounts {
     ids: usize,
     authors: usize,
     kinds: usize,
     unindexed: usize,
     tags: usize,
-    // By ASCII name; the last one counts all other names.
+    // The tag entries by their ASCII name. The last element counts all other names.
     names: [usize; 129],
 }
 

@@ -3,19 +3,19 @@
 //! Delivery of accepted events to subscribers.
 //!
 //! - [`FilterIndex`] finds the subscriptions that an event could match without asking each one.
-//! - [`Dispatcher`] is a thread with such an index. It gets each commit in order and delivers its events to the
-//!   matching [`Sink`]s and [`Observation`]s.
+//! - [`Dispatcher`] is a thread with such an index. It gets each commit in order and delivers its events to
+//!   the matching [`Sink`]s and [`Observation`]s.
 //! - [`Subscription`] is the sink of one `REQ`. It joins stored and live events so that each arrives once.
 //! - [`LiveQuery`] is a sorted result that follows the store, and [`LiveResults`] is its stream.
 //! - [`Subscriber`] is an app's stream of matching changes.
-//! - [`Outbound`] is a connection's outgoing buffer. It is bounded, so a client that stops reading harms only itself.
+//! - [`Outbound`] is a connection's bounded outgoing buffer. A client that stops reading harms only itself.
 //! - [`Budget`] bounds the memory that all connections hold together.
 //!
 //! A `REQ` is served without lost or repeated events in these steps (LIVE-10):
 //!
 //! 1. create a [`Subscription`] on the connection's [`Outbound`], and [`Dispatcher::register`] it;
-//! 2. read a [`Selection`](esker_events_api::Selection) page by page; before each page wait for [`Outbound::room`],
-//!    after it call [`Subscription::stored`] with its events;
+//! 2. read a [`Selection`](esker_events_api::Selection) page by page; before each page wait for free space
+//!    with [`Outbound::room`], and after it call [`Subscription::stored`] with its events;
 //! 3. when the selection has ended, [`Subscription::stored_done`];
 //! 4. at `CLOSE`, [`Subscription::cancel`] and drop the [`Registration`].
 //!

@@ -1,8 +1,8 @@
 //! One budget for all the memory that connections hold.
 //!
-//! Everything that a client can make the process keep has a [`Charge`]: beginnings of messages, filters, waiting events and
-//! frames. A charge counts for the [`Account`] of its connection, and all accounts for one [`Budget`]. When the budget is
-//! exceeded, the connections that hold the most have to end.
+//! Everything that a client can make the process keep has a [`Charge`]: incomplete messages, filters, waiting
+//! events and frames. A charge counts for the [`Account`] of its connection, and all accounts for one
+//! [`Budget`]. When the budget is exceeded, the connections that hold the most are closed.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError, Weak,
@@ -24,7 +24,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// A budget of so many bytes.
+    /// A budget of `limit` bytes.
     pub fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
@@ -42,6 +42,8 @@ impl Budget {
             is_revoked: AtomicBool::new(false),
             revoked: Notify::new(),
         });
+
+        // Ended accounts are pruned only when the list is full, which keeps the amortised cost constant.
         let mut accounts = self.lock();
         if accounts.len() == accounts.capacity() {
             accounts.retain(|account| account.strong_count() > 0);
@@ -64,19 +66,22 @@ impl Budget {
         }
     }
 
-    /// Revokes the accounts that hold the most, until the others hold at most seven eighths of the limit. The rest is
-    /// room for what comes next, so that this is not needed again at once.
+    /// Revokes the accounts that hold the most, until the others hold at most seven eighths of the limit. The
+    /// margin keeps the next allocation from exceeding the budget again.
     pub fn revoke_largest(&self) {
         let accounts: Vec<_> = self.lock().iter().filter_map(Weak::upgrade).collect();
         let (revoked, mut others): (Vec<_>, Vec<_>) = accounts
             .into_iter()
             .map(|account| (account.held(), account))
             .partition(|(_, account)| account.is_revoked());
+
+        // Accounts that are already revoked will free their memory soon, so no other has to end for it.
         let leaving: usize = revoked.iter().map(|(held, _)| held).sum();
         let mut used = self.used().saturating_sub(leaving);
         if used <= self.limit {
             return;
         }
+
         others.sort_unstable_by_key(|(held, _)| std::cmp::Reverse(*held));
         for (held, account) in others {
             if used <= self.limit - self.limit / 8 {
@@ -87,7 +92,7 @@ impl Budget {
         }
     }
 
-    /// Makes a body that counts once, for as long as anybody keeps it, and however many do.
+    /// Wraps a body so that it counts once in the budget, until its last clone is dropped.
     pub(crate) fn share(self: &Arc<Self>, body: Bytes) -> Bytes {
         let bytes = body.len();
         self.add(bytes);
@@ -169,7 +174,7 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// A charge of nothing yet.
+    /// A charge of zero bytes.
     pub fn new(account: &Arc<Account>) -> Self {
         Self {
             account: Arc::clone(account),
@@ -178,36 +183,41 @@ impl Charge {
         }
     }
 
-    /// The account that it counts for.
+    /// The account that is charged.
     pub fn account(&self) -> &Arc<Account> {
         &self.account
     }
 
-    /// The bytes that it counts for now.
+    /// The number of bytes that are charged.
     pub fn bytes(&self) -> usize {
         self.own + self.shared
     }
 
-    /// Sets the bytes that it counts for.
+    /// Sets the number of bytes that are charged.
     pub fn set(&mut self, bytes: usize) {
         self.set_with_shared(bytes, 0);
     }
 
-    /// Sets the bytes that it counts for. The shared ones are those of [`Budget::share`]: they count in the budget already.
+    /// Like `set`, but `shared` bytes count only for the account: [`Budget::share`] has charged the budget.
     pub(crate) fn set_with_shared(&mut self, own: usize, shared: usize) {
         let Account { budget, held, .. } = &*self.account;
-        let (before, now) = (self.own + self.shared, own + shared);
+
+        let before = self.own + self.shared;
+        let now = own + shared;
         if now > before {
             held.fetch_add(now - before, Ordering::Relaxed);
         } else if now < before {
             held.fetch_sub(before - now, Ordering::Relaxed);
         }
+
         if own > self.own {
             budget.add(own - self.own);
         } else if own < self.own {
             budget.remove(self.own - own);
         }
-        (self.own, self.shared) = (own, shared);
+
+        self.own = own;
+        self.shared = shared;
     }
 }
 
@@ -304,7 +314,7 @@ mod tests {
         // No other has to end while the first is on its way.
         budget.revoke_largest();
         assert_eq!(revoked(&charges), [false, true, false, false, false]);
-        // The rest may hold 700, so that some room is left.
+        // The rest may hold 700, so that some free space is left.
         charges[0].set(450);
         budget.revoke_largest();
         assert_eq!(revoked(&charges), [true, true, false, false, false]);

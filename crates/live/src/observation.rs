@@ -1,5 +1,5 @@
-//! Observations: streams of matching inserts and removals, so that code in the process can keep a view up to date
-//! (LIVE-15).
+//! Observations: streams of matching inserts and removals, with which code in the process keeps a view up to
+//! date (LIVE-15).
 
 use std::{
     future::poll_fn,
@@ -24,8 +24,8 @@ use crate::{
 /// The reason for which an observation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Ended {
-    /// It did not keep up, and later changes are missing; or the store has failed over, and earlier changes may be lost. Start
-    /// again with a new observation and a new query.
+    /// The reader did not keep up, and later changes are missing; or the store has failed over, and earlier
+    /// changes may be lost. Start again with a new observation and a new query.
     Lagged,
     /// The dispatcher has stopped.
     Stopped,
@@ -33,8 +33,8 @@ pub enum Ended {
 
 /// A stream of matching changes, in commit order and without gaps. Dropping it ends it.
 ///
-/// To keep a view, first observe, then query, then apply every change in order, including inserts that the query
-/// returned already. Each change is idempotent, and the last change of an event counts.
+/// To keep a view, first observe, then query, then apply every change in order, including inserts that the
+/// query returned already. Each change is idempotent, and the last change of an event counts.
 pub struct Observation {
     receiver: mpsc::Receiver<Message>,
     lagged: Arc<AtomicBool>,
@@ -72,14 +72,14 @@ impl Observation {
         let message = ready!(self.receiver.poll_recv(cx));
         Poll::Ready(message.ok_or_else(|| {
             let lagged = self.lagged.load(Ordering::SeqCst);
-            *self
-                .ended
-                .insert(if lagged { Ended::Lagged } else { Ended::Stopped })
+            let reason = if lagged { Ended::Lagged } else { Ended::Stopped };
+            self.ended = Some(reason);
+            reason
         }))
     }
 
-    /// The next change. `None` after the end, for the reason that [`Observation::ended`] gives. Dropping the future
-    /// loses nothing.
+    /// Waits for the next change. Returns `None` after the end, whose reason [`Observation::ended`] gives.
+    /// This method is cancel safe.
     pub async fn recv(&mut self) -> Option<Observed> {
         loop {
             match poll_fn(|cx| self.poll_message(cx)).await.ok()? {

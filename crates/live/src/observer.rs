@@ -25,7 +25,7 @@ pub enum Observed {
 /// An item in an observation's buffer.
 pub(crate) enum Message {
     Change(Change),
-    /// It follows the last matching change of each batch, if the observer has asked for that.
+    /// Follows the last matching change of each batch, with [`Delivery::Batches`].
     BatchEnd(BatchEnd),
 }
 

@@ -1,5 +1,5 @@
-//! The outgoing buffer of a connection. It is bounded, so that a client that stops reading harms only itself
-//! (LIVE-12).
+//! The outgoing buffer of a connection. It is bounded, so that a client that stops reading harms only
+//! itself (LIVE-12).
 
 use std::{
     borrow::Cow,
@@ -12,8 +12,8 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use crate::{Account, Budget, Charge, Counters, Frame, unanswered::Unanswered};
 
-/// The limits of an outgoing buffer. Live events that a subscription holds back count too. An empty buffer takes
-/// one frame of any size.
+/// The limits of an outgoing buffer. Live events that a subscription holds back count too. An empty buffer
+/// takes one frame of any size.
 #[derive(Debug, Clone, Copy)]
 pub struct OutboundLimits {
     /// Bytes of payload.
@@ -36,7 +36,7 @@ impl Default for OutboundLimits {
 pub struct Closing {
     /// The status code.
     pub code: u16,
-    /// The reason in words. A close frame has room for 123 bytes.
+    /// The reason in words. A close frame holds at most 123 bytes of it.
     pub reason: Cow<'static, str>,
 }
 
@@ -48,13 +48,14 @@ const SLOW_READER: Closing = Closing {
 
 /// The frames that wait to be sent on one connection, in order.
 ///
-/// Producers [`push`](Self::push) and never wait. One writer task takes batches with [`next`](Self::next). A query,
-/// which sends much at once, waits for [`room`](Self::room) first, so that it goes at the speed of the socket. When
-/// a limit is reached, the waiting frames are dropped, the connection is closed with a reason, and the overflow is
-/// counted.
+/// Producers [`push`](Self::push) and never wait. One writer task takes batches with [`next`](Self::next). A
+/// query sends much at once, so it first waits for [free space](Self::room), and goes at the speed of the
+/// socket. When a limit is reached, the waiting frames are dropped, the connection is closed with a reason,
+/// and the overflow is counted.
 ///
-/// An event that the client has published itself is [announced](Self::announce) before it is stored. Its frames wait beside
-/// the queue and follow its [answer](Self::answer), and the frames behind them do not wait (LIVE-18).
+/// A client must get the `OK` for its own event before the event itself. Such an event is therefore
+/// [announced](Self::announce) before it is stored. Its frames wait outside the queue for its
+/// [answer](Self::answer), without holding up other frames (LIVE-18).
 ///
 /// An idle connection has no buffer.
 pub struct Outbound {
@@ -68,17 +69,17 @@ pub struct Outbound {
     drained: Notify,
     // Notified when the waiting frames were dropped.
     aborted: Notify,
-    // The permit to fill the free room.
+    // Only one query at a time may fill the free space, or their pages together could overflow it.
     turn: Semaphore,
 }
 
 struct State {
     queue: VecDeque<Frame>,
     bytes: usize,
-    /// The part of these bytes that other connections may keep as well.
+    /// The part of `bytes` that other connections may keep as well.
     shared: usize,
     held: Held,
-    /// The client's own events, and the frames that wait for their answers. Their bytes count as if they were in the queue.
+    /// The client's own events, and the frames that wait for their answers. Those frames count in `bytes`.
     /// `None` if no event is announced, so that an idle connection takes less memory.
     unanswered: Option<Box<Unanswered>>,
     memory: Charge,
@@ -86,7 +87,7 @@ struct State {
     aborted: bool,
 }
 
-/// The live events that subscriptions hold back until their stored events are sent. They count against the limits.
+/// The space reserved for live events that subscriptions hold back until their stored events are sent.
 #[derive(Default)]
 struct Held {
     frames: usize,
@@ -94,7 +95,7 @@ struct Held {
 }
 
 /// The permit to fill an [`Outbound`]. Its holder keeps it until the frames are pushed.
-#[must_use = "the turn ends when this is dropped"]
+#[must_use = "the permit is released when this is dropped"]
 pub struct Room<'a> {
     _turn: SemaphorePermit<'a>,
 }
@@ -155,6 +156,7 @@ impl Outbound {
         if state.closing.is_some() {
             return false;
         }
+
         let was_empty = state.queue.is_empty();
         for frame in frames {
             if !state.fits(&self.limits, frame.len()) {
@@ -163,6 +165,7 @@ impl Outbound {
             state.append(frame);
         }
         state.charge();
+
         let wake = was_empty && !state.queue.is_empty();
         drop(state);
         if wake {
@@ -176,7 +179,8 @@ impl Outbound {
         self.lock().unanswered.get_or_insert_default().announce(id);
     }
 
-    /// Appends the answer to an announced event, and behind it the frames of the event. `false` as for [`push`](Self::push).
+    /// Appends the answer to an announced event, and then the frames that waited for it. Returns `false` as
+    /// [`push`](Self::push) does.
     pub fn answer(&self, id: EventId, answer: Frame) -> bool {
         let mut state = self.lock();
         let waited = state.answered(id);
@@ -186,10 +190,12 @@ impl Outbound {
         if !state.fits(&self.limits, answer.len()) {
             return self.overflow(state);
         }
+
         let was_empty = state.queue.is_empty();
         state.append(answer);
         state.queue.extend(waited);
         state.charge();
+
         drop(state);
         if was_empty {
             self.ready.notify_one();
@@ -197,14 +203,14 @@ impl Outbound {
         true
     }
 
-    /// Returns when no frame whose head begins like this waits for an answer.
+    /// Returns once no frame whose head starts with `head` waits for an answer.
     pub(crate) async fn all_answered(&self, head: &str) {
         let waiting = || {
             let mut state = self.lock();
             state.unanswered.as_mut().and_then(|events| events.wait(head))
         };
         while let Some(ended) = waiting() {
-            // The sender is dropped, not used.
+            // The signal is the drop of the sender, so the error is expected.
             let _ = ended.await;
         }
     }
@@ -221,11 +227,11 @@ impl Outbound {
         }
     }
 
-    /// Waits for the permit to fill the buffer, and until the buffer is at most a quarter full. `None` once it is
-    /// closed. The permit is given in the order of the calls.
+    /// Waits for the permit to fill the buffer, and until the buffer is at most a quarter full. Returns
+    /// `None` once it is closed. The permit is given in the order of the calls.
     ///
-    /// A query calls this before each page. So it goes at the speed of the socket, and the queries of a connection
-    /// take turns. A page of at most half the limits leaves a quarter of them for live events.
+    /// A query calls this before each page. So it goes at the speed of the socket, and the queries of a
+    /// connection take turns. A page of at most half the limits leaves a quarter of them for live events.
     pub async fn room(&self) -> Option<Room<'_>> {
         let turn = self.turn.acquire().await.ok()?;
         loop {
@@ -263,8 +269,8 @@ impl Outbound {
         );
     }
 
-    /// Returns when the waiting frames were dropped by an overflow or [`abort`](Self::abort). A writer that hangs
-    /// in its socket needs this.
+    /// Returns when an overflow or [`abort`](Self::abort) has dropped the waiting frames. This lets a writer
+    /// give up a blocked socket.
     pub async fn aborted(&self) {
         loop {
             let notified = self.aborted.notified();
@@ -309,6 +315,7 @@ impl Outbound {
         if !state.fits(&self.limits, bytes) {
             return self.overflow(state);
         }
+
         state.held.frames += 1;
         state.held.bytes += bytes;
         state.charge();
@@ -334,6 +341,7 @@ impl Outbound {
             }
         }
         state.charge();
+
         drop(state);
         self.ready.notify_one();
     }
@@ -343,6 +351,7 @@ impl Outbound {
         if state.queue.is_empty() {
             return state.closing.clone().map(Err);
         }
+
         let mut taken = 0;
         while taken == 0 || taken < max_bytes {
             let Some(frame) = state.queue.pop_front() else {
@@ -354,13 +363,15 @@ impl Outbound {
             state.shared -= frame.shared();
             into.push(frame);
         }
+
         state.charge();
         if state.queue.is_empty() && state.queue.capacity() > KEPT_CAPACITY {
             state.queue = VecDeque::new();
         }
-        let room = state.has_room(&self.limits);
+
+        let has_room = state.has_room(&self.limits);
         drop(state);
-        if room {
+        if has_room {
             self.drained.notify_one();
         }
         Some(Ok(()))
@@ -377,7 +388,10 @@ impl Outbound {
     fn end_at_once(&self, mut state: MutexGuard<'_, State>, closing: Closing) {
         state.closing.get_or_insert(closing);
         state.aborted = true;
-        (state.bytes, state.shared) = (0, 0);
+        state.bytes = 0;
+        state.shared = 0;
+
+        // The frames are freed after the lock is released, so that producers do not wait for that.
         let dropped = (std::mem::take(&mut state.queue), state.unanswered.take());
         state.charge();
         self.notify_end(state);
@@ -439,7 +453,7 @@ impl State {
         frames
     }
 
-    /// Charges what waits. Live events count once in the memory budget, however many connections keep them.
+    /// Updates the memory charge. Live events count once in the budget, however many connections keep them.
     fn charge(&mut self) {
         let frames = self.frames() * size_of::<Frame>();
         let own = frames + self.bytes - self.shared;

@@ -30,17 +30,18 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// True if somebody waits for it. A new registration has no effect before the next commit, which follows it in the queue.
+    /// Returns `true` if somebody waits for the command. A new registration can wait, because it has no
+    /// effect before the next commit, which follows it in the queue.
     fn is_urgent(&self) -> bool {
         !matches!(self, Self::Register { replaced: None, .. } | Self::Unregister(_))
     }
 }
 
-/// The time for which commands that are not urgent gather after one of them. To wake the dispatcher for each would cost as much
-/// as a short query.
+/// The time for which commands that are not urgent are batched. Waking the dispatcher for each would cost as
+/// much as a short query.
 const GATHER: Duration = Duration::from_millis(2);
 
-/// The number of commands that end the gathering.
+/// The number of waiting commands that ends that delay early.
 const GATHERED: usize = 32;
 
 /// The receiver of a registration's events.
@@ -49,8 +50,8 @@ pub(crate) enum Target {
     Observer(ObservationSender),
 }
 
-/// The queue. Commits are bounded in bytes and wait for room. Registrations need no bound here, because the limits of
-/// connections bound them, and unregistering must always be possible.
+/// Commits are bounded in bytes, and wait for free space. Registrations need no bound here, because the
+/// limits of connections bound them, and unregistering must always be possible.
 pub(crate) struct Queue {
     state: Mutex<State>,
     ready: Condvar,
@@ -65,9 +66,9 @@ pub(crate) struct Queue {
 #[derive(Default)]
 struct State {
     commands: VecDeque<Command>,
-    // The size of the commits among them.
+    /// The size of the queued commits.
     bytes: usize,
-    /// Set when one of them is urgent, or when they are many.
+    /// Set when a queued command is urgent, or when many are queued.
     is_due: bool,
     stopped: bool,
     // Slots are assigned here, so that a registration knows its own at once. They are free again when the
@@ -91,9 +92,11 @@ impl Queue {
 
     /// Queues a commit. Waits while the queue would exceed its limit.
     pub(crate) fn commit(&self, changes: &[Change]) {
+        // The store signals a fail-over with an empty batch.
         if changes.is_empty() {
             return self.append(self.lock(), Command::FailOver);
         }
+
         let removals = self.observations.load(Ordering::SeqCst) > 0;
         let changes: Vec<_> = changes
             .iter()
@@ -103,8 +106,10 @@ impl Queue {
         if changes.is_empty() {
             return;
         }
+
         let bytes = changes.iter().map(weight).sum::<usize>();
         let mut state = self.lock();
+        // A queue without commits accepts one of any size, which would otherwise wait forever.
         let is_full = |state: &mut State| {
             !state.stopped && state.bytes > 0 && state.bytes.saturating_add(bytes) > self.backlog_bytes
         };
@@ -112,6 +117,7 @@ impl Queue {
             self.counters.waits.add(1);
             state = self.room.wait_while(state, is_full).expect(HELD);
         }
+
         state.bytes += bytes;
         self.append(state, Command::Commit(changes));
     }
@@ -121,6 +127,7 @@ impl Queue {
             self.observations.fetch_add(1, Ordering::SeqCst);
         }
         let matcher = Matcher::new(filters, self.search);
+
         let mut state = self.lock();
         let slot = state.free.pop().unwrap_or_else(|| {
             state.slots += 1;
@@ -146,7 +153,7 @@ impl Queue {
         self.observations.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Signals `done` when everything queued before is dispatched. If the dispatcher has stopped, `done` is dropped.
+    /// Signals `done` once all earlier commands are dispatched. A stopped dispatcher drops `done` instead.
     pub(crate) fn flush(&self, done: SyncSender<()>) {
         self.append(self.lock(), Command::Flush(done));
     }
@@ -170,6 +177,7 @@ impl Queue {
     pub(crate) fn drain(&self, into: &mut VecDeque<Command>, forgotten: &mut Vec<u32>) -> bool {
         let mut state = self.lock();
         state.free.append(forgotten);
+
         state = self
             .ready
             .wait_while(state, |state| state.commands.is_empty() && !state.stopped)
@@ -178,6 +186,7 @@ impl Queue {
             .ready
             .wait_timeout_while(state, GATHER, |state| !state.is_due && !state.stopped)
             .expect(HELD);
+
         state.is_due = false;
         std::mem::swap(&mut state.commands, into);
         if std::mem::take(&mut state.bytes) > 0 {
@@ -192,10 +201,12 @@ impl Queue {
             drop(state);
             return;
         }
+
         let becomes_due = !state.is_due && (command.is_urgent() || state.commands.len() >= GATHERED);
         state.is_due |= becomes_due;
         let wake = becomes_due || state.commands.is_empty();
         state.commands.push_back(command);
+
         drop(state);
         if wake {
             self.ready.notify_one();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::queue::Queue;
 
-/// A registration. Dropping it ends it, but events that were committed before may still be delivered shortly
-/// afterwards. A sink that must not get them has to refuse them itself, as after [`crate::Subscription::cancel`].
+/// A registration, which ends when it is dropped. Events that were committed before may still arrive shortly
+/// afterwards. A sink that must not get them has to ignore them, as after [`crate::Subscription::cancel`].
 #[must_use = "dropping it ends the registration"]
 pub struct Registration {
     /// `None` once another registration has replaced this one.

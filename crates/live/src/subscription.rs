@@ -17,22 +17,23 @@ use crate::{Frame, Outbound, Sink};
 
 /// One `REQ`: it sends the stored events, `EOSE`, then the live events, each event once, whatever the timing.
 ///
-/// Live events are all those that are dispatched after the subscription is in force. A limit cuts only the stored
-/// events. If the query takes its snapshot later than that, an event can come from both sides. So the subscription
-/// remembers the offsets of sent stored events that may still be dispatched, and drops their second copy. Events
-/// are dispatched in ascending order of offsets, so each event lets it forget the smaller ones.
+/// A subscription is *in force* once the dispatcher has handled its registration, and all events dispatched
+/// after that are live events. A limit cuts only the stored events. If the query takes its snapshot later, an
+/// event can come from both sides. So the subscription remembers the offsets of sent stored events that may
+/// still be dispatched, and drops their second copy. Events are dispatched in ascending order of offsets, so
+/// each event lets it forget the smaller ones.
 ///
-/// Live events are held back until [`stored_done`](Self::stored_done). Meanwhile they count against the limits of the
-/// connection's [`Outbound`].
+/// Live events are held back until [`stored_done`](Self::stored_done). Meanwhile they count against the
+/// limits of the connection's [`Outbound`].
 ///
 /// The subscription must be registered with the dispatcher before its query begins.
 pub struct Subscription {
     id: Box<str>,
     /// The beginning of each event's message.
     head: Arc<str>,
-    /// The head is followed by the event's offset.
+    /// True if the head is followed by the event's offset.
     has_offsets: bool,
-    /// The newest offset that waits for a flush, if events do.
+    /// Publishes the newest offset that waits for a flush. `None` if live events need not be durable.
     unflushed: Option<watch::Sender<i64>>,
     outbound: Arc<Outbound>,
     state: Mutex<State>,
@@ -40,7 +41,7 @@ pub struct Subscription {
 
 struct State {
     phase: Phase,
-    /// Set when a successor waits to replace this subscription. It gets live events until then, but no stored ones.
+    /// Set while a successor waits to take over. Until then, this one sends live events, but no stored ones.
     replaced: bool,
     /// The subscription that this one replaces once it is in force.
     replaces: Option<Arc<Subscription>>,
@@ -102,8 +103,8 @@ impl Subscription {
         subscription
     }
 
-    /// Holds back each live event until [`flushed`](Self::flushed) has its offset, because the client saves that (STORE-L08).
-    /// `unflushed` gets the newest offset that waits.
+    /// Holds back each live event until [`flushed`](Self::flushed) covers its offset, because the client
+    /// saves that offset (STORE-L08). `unflushed` gets the newest offset that waits.
     #[must_use]
     pub fn after_flushes(mut self, unflushed: watch::Sender<i64>) -> Self {
         self.unflushed = Some(unflushed);
@@ -132,9 +133,9 @@ impl Subscription {
 
     /// Makes this the successor of another subscription with the same id.
     ///
-    /// The stored part of the first ends now, without an `EOSE`. Its live events go on until everything that was
-    /// committed before the successor's registration is dispatched. Then it ends, and the successor is
-    /// [in force](Self::when_in_force). The successor's query may begin after that. Cancelling the successor cancels both.
+    /// The stored part of the first ends now, without an `EOSE`. Its live events go on until everything that
+    /// was committed before the successor's registration is dispatched. Then it ends, and the successor is
+    /// [in force](Self::when_in_force) and may begin its query. Cancelling the successor cancels both.
     #[must_use]
     pub fn replacing(self, first: Arc<Self>) -> Self {
         first.lock().replaced = true;
@@ -142,26 +143,28 @@ impl Subscription {
         self
     }
 
-    /// Sets a function that is called when the dispatcher has begun to serve the subscription. It is called on the
-    /// dispatcher's thread, where it must not block.
+    /// Sets a callback for when the dispatcher begins to serve the subscription. It runs on the dispatcher's
+    /// thread, where it must not block.
     #[must_use]
     pub fn when_in_force(self, then: impl FnOnce() + Send + 'static) -> Self {
         self.lock().then = Some(Box::new(then));
         self
     }
 
-    /// Returns when nothing of an earlier subscription with the same id can follow (LIVE-18). The query may begin then.
+    /// Returns when no frame of an earlier subscription with the same id can follow (LIVE-18). The query may
+    /// begin then.
     pub async fn earlier_sent(&self) {
         self.outbound.all_answered(&self.head).await;
     }
 
-    /// Sends one page of stored events, each with its offset ([`esker_events_api::Page::offsets`]). `false` if the
-    /// query should end, because the subscription has ended.
+    /// Sends one page of stored events, each with its offset ([`esker_events_api::Page::offsets`]). Returns
+    /// `false` if the query should end, because the subscription has ended.
     pub fn stored(&self, events: impl IntoIterator<Item = (i64, Bytes)>) -> bool {
         let mut state = self.lock();
         if state.phase != Phase::Stored || state.replaced {
             return false;
         }
+
         let State { sent, last, .. } = &mut *state;
         let pushed = self.outbound.push_all(events.into_iter().map(|(offset, body)| {
             if last.is_none_or(|last| offset > last) {
@@ -175,13 +178,13 @@ impl Subscription {
         pushed
     }
 
-    /// Ends the stored part: sends `EOSE` with its hint, then the live events that were held back. Later ones are sent
-    /// as they come.
+    /// Ends the stored part: sends `EOSE` with its hint, then the live events that were held back. Later ones
+    /// are sent as they come.
     pub fn stored_done(&self, completeness: Option<Completeness>) -> bool {
         self.done(&RelayMessage::Eose(&self.id, completeness), None)
     }
 
-    /// Ends the stored part in the same way, but tells the client that more events may match after an `AUTH`.
+    /// Like [`stored_done`](Self::stored_done), but tells the client that more may match after an `AUTH`.
     pub fn stored_done_before_auth(&self, completeness: Option<Completeness>) -> bool {
         self.done(&RelayMessage::EoseBeforeAuth(&self.id, completeness), None)
     }
@@ -200,6 +203,7 @@ impl Subscription {
             self.end(&mut state);
             return false;
         }
+
         state.phase = Phase::Live;
         state.complete_to = complete_to;
         self.send_held(&mut state);
@@ -213,14 +217,17 @@ impl Subscription {
         self.end(&mut state);
     }
 
+    /// Sends the held events up to `flushed_to`, except those that the query has already sent.
     fn send_held(&self, state: &mut State) {
         let flushed = state
             .held
             .partition_point(|held| held.offset <= Some(state.flushed_to));
         let later = state.held.split_off(flushed);
         let held = std::mem::replace(&mut state.held, later);
-        let (twice, held): (Vec<_>, Vec<_>) = held.into_iter().partition(|held| state.was_sent(held.offset));
-        let (frames, bytes) = measure(twice.into_iter().map(|held| held.frame));
+
+        let (duplicates, held): (Vec<_>, Vec<_>) =
+            held.into_iter().partition(|held| state.was_sent(held.offset));
+        let (frames, bytes) = measure(duplicates.into_iter().map(|held| held.frame));
         self.outbound.release(frames, bytes);
         self.outbound.push_held(held.into_iter().map(|held| held.frame));
     }
@@ -239,7 +246,8 @@ impl Subscription {
 
     fn end(&self, state: &mut State) {
         self.end_alone(state);
-        // A loop, since a client may have replaced several subscriptions before the dispatcher got to the first.
+
+        // Predecessors form a chain if a client replaces subscriptions faster than the dispatcher works.
         let mut waiting = state.replaces.take();
         while let Some(first) = waiting {
             let mut state = first.lock();
@@ -277,6 +285,7 @@ impl State {
         if self.sent.is_empty() || self.complete_to.is_some() {
             return self.complete_to.is_some_and(|end| offset <= end);
         }
+
         let mut found = false;
         while self.sent.peek().is_some_and(|smallest| smallest.0 <= offset) {
             found = self.sent.pop() == Some(Reverse(offset));
@@ -299,6 +308,7 @@ impl Sink for Subscription {
             }
             (state.replaces.take(), state.then.take())
         };
+
         if let Some(first) = replaces {
             first.yield_to_successor();
         }
@@ -308,26 +318,28 @@ impl Sink for Subscription {
     }
 
     fn deliver(&self, offset: Option<i64>, event: &Bytes) {
-        // An ephemeral event is in no log.
+        // A subscription to changes follows the log, which has no ephemeral events.
         if self.has_offsets && offset.is_none() {
             return;
         }
+
         let mut state = self.lock();
         if state.phase == Phase::Cancelled || (state.phase == Phase::Live && state.was_sent(offset)) {
             return;
         }
+
         let frame = self.frame(offset, event.clone(), true);
         let taken = if state.phase == Phase::Live && self.unflushed.is_none() {
             self.outbound.push(frame)
         } else {
-            let room = self.outbound.hold(frame.len());
-            if room {
+            let is_reserved = self.outbound.hold(frame.len());
+            if is_reserved {
                 state.held.push(Held { offset, frame });
                 if let Some((unflushed, offset)) = self.unflushed.as_ref().zip(offset) {
                     unflushed.send_replace(offset);
                 }
             }
-            room
+            is_reserved
         };
         if !taken {
             self.end(&mut state);
@@ -341,6 +353,7 @@ impl Drop for Subscription {
     }
 }
 
+/// Returns the number of frames, and their total size in bytes.
 fn measure(frames: impl Iterator<Item = Frame>) -> (usize, usize) {
     frames.fold((0, 0), |(frames, bytes), frame| (frames + 1, bytes + frame.len()))
 }

@@ -1,4 +1,4 @@
-//! The events that a client has published and that are not answered yet (LIVE-18).
+//! The events that a client has published and whose `OK` is not queued yet (LIVE-18).
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -56,11 +56,13 @@ impl Unanswered {
         let Some(event) = self.events.get_mut(&id) else {
             return Vec::new();
         };
+
         let frames = std::mem::take(&mut event.frames);
         event.answers -= 1;
         if event.answers == 0 {
             self.events.remove(&id);
         }
+
         self.frames -= frames.len();
         for frame in &frames {
             if let Frame::Event { head, .. } = frame
@@ -80,14 +82,15 @@ impl Unanswered {
         self.frames
     }
 
-    /// If frames wait whose head begins like this, a receiver that ends when those with the first such head wait no more. An
-    /// earlier receiver for that head ends now.
+    /// Finds the first head that starts with `head` and has waiting frames. The receiver resolves once those
+    /// frames are released. An earlier receiver for that head resolves now.
     pub(crate) fn wait(&mut self, head: &str) -> Option<oneshot::Receiver<()>> {
         let from = (Bound::Included(head), Bound::Unbounded);
         let (found, waiting) = self.subscriptions.range_mut::<str, _>(from).next()?;
         if !found.starts_with(head) {
             return None;
         }
+
         let (until, ended) = oneshot::channel();
         waiting.until = Some(until);
         Some(ended)

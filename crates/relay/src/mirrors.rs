@@ -1,4 +1,4 @@
-//! Other relays that get the same events, or from which they come (RELAY-29).
+//! Mirrors: services that keep the store in sync with other relays (RELAY-29).
 
 mod panel;
 
@@ -104,7 +104,7 @@ impl Mirror {
         }
     }
 
-    /// True if it should send events, but the other relay may not read them.
+    /// Returns `true` if the mirror should upload events, but the other relay may not read them.
     fn is_closed(&self, settings: &Settings) -> bool {
         self.mirrored.direction != Direction::Down && !self.is_member && settings.limits_readers()
     }
@@ -120,13 +120,13 @@ struct MirrorHandle {
 
 impl MirrorHandle {
     fn status(&self) -> Option<Status> {
-        // The service has one count, and its task another.
+        // The service holds one reference, and its task holds another while it runs on this node.
         (self.running.strong_count() > 1).then(|| self.status.borrow().clone())
     }
 }
 
-/// The services of these mirrors. Call this before anything else observes the store, so that mirrors know an ephemeral
-/// event before others get it.
+/// Creates the services of these mirrors. Call this before anything else observes the store, so that mirrors
+/// know an ephemeral event before others get it.
 pub(crate) fn services(
     node: &Arc<Node>,
     policies: &Arc<Policies>,
@@ -136,11 +136,13 @@ pub(crate) fn services(
     if mirrors.is_empty() {
         return (Vec::new(), MirrorPanel(Vec::new()));
     }
+
     let ephemeral = Arc::new(Seen::default());
     let seen = Arc::clone(&ephemeral);
     let observing = Arc::new(Observing::new(&node.store, move |changes| {
         seen.add_ephemeral(changes);
     }));
+
     let service = |mirror: Mirror| {
         service(
             node,
@@ -159,7 +161,8 @@ pub(crate) fn services(
     (services, MirrorPanel(handles))
 }
 
-/// The unfinished work of mirrors and of `esker sync`. It refers to offsets of its own store, so a copy makes a new pass instead.
+/// The sync positions of mirrors and of `esker sync`. They refer to offsets of their own store, so they are
+/// not copied, and a copy of the store makes a new pass instead.
 pub(crate) struct Checkpoints;
 
 impl Part for Checkpoints {
@@ -196,10 +199,14 @@ fn service(node: &Arc<Node>, task: Task) -> (Service, MirrorHandle) {
         Direction::Up => "uploads events",
         Direction::Both => "downloads and uploads events",
     };
-    let (status, mirror, node) = (task.status.subscribe(), task.mirror.clone(), Arc::clone(node));
+
+    let status = task.status.subscribe();
+    let mirror = task.mirror.clone();
+    let node = Arc::clone(node);
     let service = Service::on_leader(format!("mirror {}", handle.url), move |node| {
         task.clone().run(node)
     });
+
     (
         service.health(move || {
             let status = status.borrow();
@@ -236,7 +243,7 @@ impl Task {
         let rule = &node.extensions.visibility;
         let mut changes = rule.changes();
         let initial_count = rule.private_room_count();
-        // `wait_for` would lock the channel and then the rooms, while a sender locks them in the opposite order.
+        // `wait_for` could deadlock: it locks the channel and then the rooms, and a sender does the reverse.
         while changes.changed().await.is_ok() {
             if rule.private_room_count() > initial_count
                 && self.status.borrow().declined.contains_key(DECLINED_AS_PRIVATE)
@@ -246,6 +253,7 @@ impl Task {
         }
     }
 
+    /// Runs the mirror, and restarts it whenever a setting that it was built from changes.
     async fn run(self, node: Arc<Node>) -> Result<(), ServiceError> {
         let Mirrored {
             url,
@@ -258,10 +266,13 @@ impl Task {
             Identity::Own(keys) => Some(keys.clone()),
             Identity::Anonymous => None,
         };
+
         loop {
-            // Older events would be fetched and refused in each pass.
-            let (longest, clock) = (node.settings().longest_retention(), node.clock.clone());
+            // Events beyond the longest retention are skipped, or each pass would fetch and refuse them.
+            let longest = node.settings().longest_retention();
+            let clock = node.clock.clone();
             self.status.send_replace(Status::default());
+
             let rule = &node.extensions.visibility;
             let mut changes = rule.changes();
             let guards = rule.is_active(&node.settings());
@@ -270,9 +281,11 @@ impl Task {
             if is_closed {
                 tracing::warn!("nothing is sent to {}: {MEMBERS_ONLY}", redact::url(url));
             }
-            // When these change, a new pass fetches the private events that were declined.
+
+            // When these settings change, a new pass fetches the private events that were declined.
             let privacy = |settings: &Settings| (settings.rules.has_rooms, settings.limits_readers());
             let initial_privacy = privacy(&node.settings());
+
             let mut mirror = Synchronisation::with(url, store, *direction)
                 .connecting_with(dialer(self.connector.clone(), url.clone()))
                 .without(node.settings().fixed.private_kinds.clone())
@@ -286,9 +299,15 @@ impl Task {
             if let Some(keys) = &keys {
                 mirror = mirror.authenticating(keys.clone());
             }
+
+            let is_outdated = |settings: &Settings| {
+                settings.longest_retention() != longest
+                    || rule.is_active(settings) != guards
+                    || self.mirror.is_closed(settings) != is_closed
+            };
             tokio::select! {
                 never = Box::pin(mirror.follow(vec![filter])) => match never {},
-                _ = node.wait_for(|settings| settings.longest_retention() != longest || rule.is_active(settings) != guards || self.mirror.is_closed(settings) != is_closed) => {}
+                _ = node.wait_for(is_outdated) => {}
                 _ = node.wait_for(|settings| privacy(settings) != initial_privacy) => {}
                 () = self.wait_for_private_room(&node) => {}
                 _ = changes.wait_for(|()| rule.is_active(&node.settings())), if !guards => {}
@@ -297,7 +316,7 @@ impl Task {
     }
 }
 
-/// Decides about events from the other relay. The relay's limits and bans would otherwise end where a mirror begins.
+/// Applies the relay's policies to downloaded events, so that a mirror cannot bypass its limits and bans.
 fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Screen {
     let source = Source::Stream(mirrored.url.clone());
     let shared = Arc::new((
@@ -306,6 +325,7 @@ fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Scre
         mirrored.plugin_down.clone(),
         source,
     ));
+
     Arc::new(move |event: Arc<Event>| {
         let shared = Arc::clone(&shared);
         Box::pin(async move {
@@ -323,12 +343,12 @@ fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Scre
 }
 
 fn up(node: &Arc<Node>, mirror: &Mirror) -> Screen {
-    let (node, mirror) = (Arc::clone(node), mirror.clone());
+    let node = Arc::clone(node);
+    let mirror = mirror.clone();
+
     Arc::new(move |event: Arc<Event>| {
-        let (plugin, is_closed) = (
-            mirror.mirrored.plugin_up.clone(),
-            mirror.is_closed(&node.settings()),
-        );
+        let plugin = mirror.mirrored.plugin_up.clone();
+        let is_closed = mirror.is_closed(&node.settings());
         Box::pin(async move {
             if is_closed {
                 return Err(MEMBERS_ONLY.into());

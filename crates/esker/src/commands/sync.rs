@@ -110,12 +110,14 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     check_url(&args.url)?;
     let mut keys = key_file::read_optional(args.key_file.as_deref()).map_err(Usage)?;
     let only_reads = args.dry_run || args.direction == Direction::Up;
+
     outbound::warn_of_unused_variable(&context.config);
     let connect = dialer(outbound::connector(&context.config), args.url.clone());
     // The first connection tells whether the URL is right, before a store is created.
     let Some(connection) = context.unless_interrupted(connect()).await? else {
         return Ok(Exit::Interrupted);
     };
+
     let access = if only_reads {
         Access::Read
     } else {
@@ -126,6 +128,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
     let (store, gates) = Gates::open(&context.config, store, &args, filters).await?;
+
     let report = Report::new(context.json);
     let mut sync = Synchronisation::new(connection, gates.events, args.direction.into())
         .connecting_with(connect)
@@ -146,10 +149,11 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     if let Some(keys) = keys {
         sync = sync.authenticating(keys);
     }
+
     let done = context
         .unless_interrupted(Box::pin(sync.run(gates.filters)))
         .await;
-    // What has arrived is stored in any case.
+    // Received events are stored even after an error or an interrupt.
     let stored = sync.finish().await;
     let interrupted = matches!(done, Ok(None));
     let mut held = Ok(None);
@@ -157,12 +161,15 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         held = replies::settle(&**store.events()).await;
     }
     store.close().await;
+
+    // Errors are returned only after the report, so that a failed run still shows what it transferred.
     let status = sync.status();
     report.finish(status, args.dry_run, interrupted, matches!(done, Ok(Some(()))))?;
     if !has_key && status.needs_key && !status.is_up_to_date() {
         eprintln!("to authenticate, add --auth for this relay's own key, or --key-file FILE for another");
     }
     explain_declined(status);
+
     done?;
     stored?;
     if let Some(note) = held? {

@@ -36,9 +36,9 @@ pub(crate) enum Answer {
 /// What an `EOSE` says about the events that were not sent (NIP-67).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Hints {
-    /// There are none.
+    /// The relay has no further matches.
     pub(crate) is_finished: bool,
-    /// There may be some for a client that authenticates.
+    /// The relay may have further matches for a client that authenticates.
     pub(crate) needs_auth: bool,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Reason {
     pub(crate) text: String,
     /// The time that the relay asks to wait (nips#2498).
     pub(crate) wait: Option<Duration>,
-    /// True if it comes with the most events that the relay reconciles.
+    /// True if the refusal states the most events that the relay reconciles.
     pub(crate) has_maximum: bool,
 }
 
@@ -61,6 +61,7 @@ impl Answer {
         let Ok(message) = serde_json::from_str::<Value>(text) else {
             return Self::Unknown;
         };
+
         let raw = |at: usize| message[at].as_str().unwrap_or_default().to_owned();
         let shown = |at: usize| {
             printable(
@@ -80,6 +81,7 @@ impl Answer {
                 .as_array()
                 .is_some_and(|hints| hints.iter().any(|given| given == hint))
         };
+
         match message[0].as_str().unwrap_or_default() {
             "EOSE" => Self::Eose(
                 raw(1),
@@ -89,7 +91,7 @@ impl Answer {
                 },
             ),
             "OK" => Self::Ok(EventId::from_hex(&raw(1)), message[2] == true, reason(3)),
-            // go-nostr writes the last one.
+            // `NEG-ERROR` is go-nostr's spelling.
             "CLOSED" | "NEG-ERR" | "NEG-ERROR" => Self::Closed(raw(1), reason(2)),
             "NEG-MSG" => Self::NegMsg(raw(1), raw(2)),
             "COUNT" => Self::Count(
@@ -123,6 +125,7 @@ fn event_of(message: &str) -> Option<Answer> {
     if serde_json::from_str::<String>(verb).ok()? != "EVENT" {
         return None;
     }
+
     let event = element(rest, ',').and_then(|(request, rest)| {
         let (event, _) = element(rest, ',').filter(|(event, _)| event.starts_with('{'))?;
         Some(Answer::Event(
@@ -181,7 +184,8 @@ mod tests {
             text: text.into(),
             ..Reason::default()
         };
-        let (id, wait) = (|| "s".to_owned(), Some(Duration::from_millis(1500)));
+        let id = || "s".to_owned();
+        let wait = Some(Duration::from_millis(1500));
         for (text, answer) in [
             (
                 r#"["EOSE","s",["finish"]]"#,

@@ -1,7 +1,11 @@
 //! Finds the events that only one side has, from the newest back to the beginning (RELAY-46).
 //!
-//! No answer is taken to be complete, since any relay may cap it. An answer settles the time back to its oldest event, and the rest
-//! becomes a new task. Only an empty answer ends the walk.
+//! The work is a stack of tasks, each a filter with a range of time. Two invariants keep it complete:
+//!
+//! - An answer is not assumed to be complete, since any relay may cap it. It settles the time back to its
+//!   oldest event, and the rest becomes a new task, until the relay has nothing older.
+//! - A task stays on the stack until its events have gone to the receiver or the outbox. The work in
+//!   progress can therefore be dropped at any time, and only the tasks need saving.
 
 mod comparing;
 mod crowded;
@@ -29,9 +33,9 @@ pub(crate) struct Task {
     pub(crate) filter: Filter,
     pub(crate) direction: Direction,
     pub(crate) purpose: Purpose,
-    /// Set where reconciliation has failed.
+    /// Set once reconciliation has failed for this task.
     by_pages: bool,
-    /// True if the relay is known to have an event in the last second.
+    /// True if the relay is known to have an event whose `created_at` is the filter's `until`.
     has_last_second: bool,
     /// The size of a page, if the usual one is too small for one second.
     page: Option<u64>,
@@ -76,7 +80,7 @@ impl Task {
 }
 
 pub(crate) struct CatchUp {
-    /// A stack. The last task is the current one, and stays until all its events are stored or in the outbox.
+    /// A stack, whose last task is the current one.
     pub(crate) tasks: Vec<Task>,
     work: Work,
     /// Set when uploads were skipped so that they would not hold up downloads. A pass of their own follows.
@@ -85,28 +89,32 @@ pub(crate) struct CatchUp {
     learnt: Learnt,
     /// The events that this pass has dealt with. Answers overlap by a second, and a step may be repeated.
     handled: Seen,
-    /// The last 64 bits of each id that a dry run has listed. Nothing is transferred, so an event may be found again much later.
+    /// The last 64 bits of each id that a dry run has listed. A dry run transfers nothing, so it may find
+    /// an event again after `handled` has forgotten it.
     listed: HashSet<[u8; 8]>,
-    /// The failures since the last progress.
+    /// The back-off that counts the failures since the last progress.
     attempts: Backoff,
     /// The refusals in a row that have led to narrower filters: of pages, and of reconciliations.
     narrowed: [u32; 2],
+    /// The back-off while the relay limits the rate.
     rate: Backoff,
     pub(crate) not_before: Instant,
     /// The time that this pass has spent on pages.
     pub(crate) paging_time: Duration,
     pub(crate) has_paged: bool,
-    /// The last refusal, for as long as the relay has answered no request at all.
+    /// `Ok` once the relay has served any request. Until then, it holds the last refusal, if any.
     pub(crate) only_refusal: Result<(), Option<String>>,
 }
 
 /// What is left of the current task.
 #[derive(Default)]
 struct Work {
-    /// The events to fetch, and those of them that are being asked for.
+    /// The events that are yet to be requested.
     needed: VecDeque<EventId>,
+    /// The events that were requested and have not arrived.
     asked: HashSet<EventId>,
-    /// The events that the relay has listed but not sent. They count as unavailable, unless it turns out that they were removed.
+    /// The events that the relay has listed but not sent. They count as unavailable, unless a recheck shows
+    /// that they were removed.
     unsent: Vec<EventId>,
     /// The events to put into the outbox.
     offered: VecDeque<EventId>,
@@ -117,12 +125,12 @@ struct Work {
     has_failed: bool,
 }
 
-/// Stored events that the relay lacks, page by page.
+/// A paged query for the stored events that the relay lacks.
 struct Listing {
     query: Query,
-    /// Those that it has.
+    /// The events that the relay is known to have.
     except: HashSet<EventId>,
-    /// True if the relay is asked which of them it has.
+    /// True if the relay is first asked which events of each page it has.
     asks: bool,
 }
 
@@ -173,7 +181,7 @@ impl CatchUp {
         self.work.offered.len()
     }
 
-    /// Returns `true` if the next step needs room in the outbox.
+    /// Returns `true` if the next step needs free slots in the outbox.
     pub(crate) fn needs_room(&self) -> bool {
         self.work.needed.is_empty() && self.work.asked.is_empty() && !self.work.offered.is_empty()
     }
@@ -185,7 +193,9 @@ impl CatchUp {
 
     /// Leaves the uploads of the current task to a later pass.
     pub(crate) fn postpone_uploads(&mut self) {
-        (self.work.offered, self.work.listing, self.owes_upload) = (VecDeque::new(), None, true);
+        self.work.offered = VecDeque::new();
+        self.work.listing = None;
+        self.owes_upload = true;
     }
 
     /// Forgets the reconciliation, because its connection is gone. Its task begins again.
@@ -197,7 +207,7 @@ impl CatchUp {
 }
 
 impl Synchronisation<'_> {
-    /// Adds a task for the newest events, unless the current one has not got past them. It comes before all other work.
+    /// Puts a task for the newest events on top of the stack, unless the current task still covers them.
     pub(crate) fn add_recent(&mut self, filter: Filter, direction: Direction) {
         let covers = |task: &Task| {
             (task.direction == direction || task.direction == Direction::Both)
@@ -208,16 +218,18 @@ impl Synchronisation<'_> {
                         ..filter.clone()
                     }
         };
+
         if !self.catch_up.tasks.last().is_some_and(covers) {
             self.catch_up.tasks.push(Task::new(filter, direction));
         }
         self.restart_task();
     }
 
-    /// Drops the work on the current task, so that the stack can change. The task stays, and finds it again.
+    /// Drops the work in progress, so that the stack can change. The current task stays, and starts again.
     pub(crate) fn restart_task(&mut self) {
         self.end_comparison();
-        (self.catch_up.work, self.catch_up.handled) = (Work::default(), Seen::default());
+        self.catch_up.work = Work::default();
+        self.catch_up.handled = Seen::default();
     }
 
     /// Begins a pass through all events of the filters.
@@ -242,10 +254,13 @@ impl Synchronisation<'_> {
                     .map(|direction| Task::new(filter.clone(), direction)),
             );
         }
+
         self.catch_up.tasks = tasks;
         self.catch_up.listed.clear();
-        (self.catch_up.work, self.catch_up.handled) = (Work::default(), Seen::default());
-        (self.catch_up.owes_upload, self.is_whole_pass) = (false, true);
+        self.catch_up.work = Work::default();
+        self.catch_up.handled = Seen::default();
+        self.catch_up.owes_upload = false;
+        self.is_whole_pass = true;
     }
 
     /// Notes why events may be missing.
@@ -258,10 +273,12 @@ impl Synchronisation<'_> {
     /// Takes one step: at most a few requests.
     pub(crate) async fn catch_up_step(&mut self) -> Result<(), Failure> {
         let Some(mut task) = self.catch_up.tasks.last().cloned() else {
+            // A catch-up without tasks is unfinished only if it has postponed uploads.
             self.begin_pass(Direction::Up);
             return Ok(());
         };
         task.filter.since = task.filter.since.max((self.horizon)());
+
         let is_private = |kinds: &SortedList<u16>| PRIVATE.iter().any(|kind| kinds.contains(kind));
         if task.direction.gets()
             && self.peer.lacks_keys()
@@ -270,6 +287,7 @@ impl Synchronisation<'_> {
             self.status.needs_key = true;
             self.doubt("the relay asks for authentication, so private events may be missing; give their recipient's key");
         }
+
         let is_fetching = !self.catch_up.work.needed.is_empty() || !self.catch_up.work.asked.is_empty();
         match self.continue_task(&task, is_fetching).await {
             Err(failure @ (Failure::Refused(_) | Failure::Lost(_))) => {
@@ -283,13 +301,15 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Does the next piece of a task. Events that were already found come first, which bounds their memory.
+    /// The last branches start a task that has no work in progress.
     async fn continue_task(&mut self, task: &Task, is_fetching: bool) -> Result<(), Failure> {
         let work = &mut self.catch_up.work;
         if is_fetching {
             self.fetch_needed(task).await
         } else if !work.offered.is_empty() {
-            let room = self.outbox.room().min(work.offered.len());
-            for id in work.offered.drain(..room).collect::<Vec<_>>() {
+            let count = self.outbox.room().min(work.offered.len());
+            for id in work.offered.drain(..count).collect::<Vec<_>>() {
                 self.offer(id);
             }
             Ok(())
@@ -317,11 +337,9 @@ impl Synchronisation<'_> {
             Ok(())
         } else if task.filter.limit.is_some() && !task.direction.gets() {
             self.list_stored(task, task.filter.clone(), HashSet::new());
-            self.catch_up
-                .work
-                .listing
-                .iter_mut()
-                .for_each(|listing| listing.asks = true);
+            if let Some(listing) = &mut self.catch_up.work.listing {
+                listing.asks = true;
+            }
             self.catch_up.work.next = Some(Vec::new());
             Ok(())
         } else if let Some(halves) = self.catch_up.learnt.split_if_too_long(&task.filter) {
@@ -334,7 +352,7 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Ends the current task. The last of the next ones comes first.
+    /// Replaces the current task with its successors, of which the last runs first.
     fn replace_task(&mut self, next: Vec<Task>) {
         self.end_comparison();
         self.catch_up.work = Work::default();
@@ -349,7 +367,7 @@ impl Synchronisation<'_> {
         self.made_progress();
     }
 
-    /// The kinds that take no part in the events of a filter.
+    /// The kinds that are not transferred for a filter.
     pub(crate) fn left_out(&self, filter: &Filter) -> SortedList<u16> {
         if filter.kinds.is_some() {
             SortedList::default()
@@ -358,7 +376,7 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Notes that the relay lacks the stored events of a filter, except some.
+    /// Plans to upload the stored events of a filter, except those that the relay is known to have.
     fn list_stored(&mut self, task: &Task, filter: Filter, except: HashSet<EventId>) {
         if task.direction.sends() && !filter.matches_nothing() {
             self.catch_up.work.listing = Some(Listing {
@@ -374,6 +392,7 @@ impl Synchronisation<'_> {
         let Some(listing) = &self.catch_up.work.listing else {
             return Ok(());
         };
+
         let page = self.store.page(listing.query.clone()).await?;
         let events = page
             .events
@@ -388,6 +407,7 @@ impl Synchronisation<'_> {
             let present = self.times_at_relay(task, &ids).await?;
             ids.retain(|id| !present.contains_key(id));
         }
+
         let listing = self.catch_up.work.listing.take();
         self.catch_up.work.listing = listing
             .zip(page.next)
@@ -395,29 +415,30 @@ impl Synchronisation<'_> {
         Ok(self.found(Direction::Up, ids)?)
     }
 
-    /// Takes the ids of events that only one side has, and that would go in this direction.
+    /// Queues events that only one side has for transfer. A dry run reports them instead.
     fn found(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
         ids.retain(|id| self.catch_up.handled.add(*id));
         if !ids.is_empty() {
             self.catch_up_made_progress();
         }
+
         if self.only_compares {
             return Ok(ids
                 .into_iter()
                 .filter(|id| self.catch_up.listed.insert(id.0.as_chunks().0[3]))
                 .try_for_each(|id| (self.tell)(Progress::Missing(direction, id)))?);
         }
+
         let work = &mut self.catch_up.work;
         if direction == Direction::Up {
-            &mut work.offered
+            work.offered.extend(ids);
         } else {
-            &mut work.needed
+            work.needed.extend(ids);
         }
-        .extend(ids);
         Ok(())
     }
 
-    /// Takes the ids of events that the relay has, of which the store may have some.
+    /// Queues those of the relay's events for download that the store lacks.
     async fn found_at_relay(&mut self, mut ids: Vec<EventId>) -> Result<(), Error> {
         if !ids.is_empty() {
             let mut is_stored = self.store.contains(ids.clone()).await?.into_iter();

@@ -74,6 +74,7 @@ impl Connection {
             let upgraded = client_async_with_config(url, stream.await?, Some(config())).await;
             upgraded.map_err(|error| explain(&error))
         });
+
         let reason = match timeout(NETWORK, handshake).await {
             Ok(Ok((socket, _))) => {
                 return Ok(Self {
@@ -122,7 +123,9 @@ impl Connection {
                 self.send_all(vec![Message::Ping(Bytes::new())]).await?;
                 continue;
             };
-            (self.heard, self.has_pinged) = (Instant::now(), false);
+            self.heard = Instant::now();
+            self.has_pinged = false;
+
             match message.transpose().map_err(|error| lost(&error))? {
                 Some(Message::Text(text)) => return Ok(Answer::parse(text.as_str())),
                 Some(Message::Close(Some(frame))) => {

@@ -7,17 +7,18 @@ use std::collections::BTreeMap;
 pub struct Figures {
     /// Events that the relay sent, and that the store did not have.
     pub received: u64,
-    /// Those of them that are stored now.
+    /// Received events that are stored now.
     pub stored: u64,
-    /// Those of them that are malformed, or whose signature is wrong.
+    /// Received events that are malformed, or whose signature is wrong.
     pub invalid: u64,
-    /// The others by the reason for which the store does not keep them.
+    /// Received events that the store does not keep, by its reason.
     pub not_stored: BTreeMap<String, u64>,
     /// Events that the relay named but did not send.
     pub unavailable: u64,
     /// Events that the relay accepted.
     pub sent: u64,
-    /// The others by the beginning of its reasons. A mirror counts an event again in each pass that retries it.
+    /// Events that the relay refused, by the prefix of its reason. A mirror counts an event again in each
+    /// pass that retries it.
     pub refused: BTreeMap<String, u64>,
 }
 

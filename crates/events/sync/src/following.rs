@@ -1,4 +1,4 @@
-//! What a mirror does beyond a single run: it follows the store, and goes through all events again after a gap.
+//! What a mirror adds to a single run: it follows the store's log, and plans a new pass after a gap.
 
 use std::{
     mem,
@@ -13,13 +13,13 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::{Direction, Error, Seen, Synchronisation};
 
-/// The seconds before the last contact from which the relay's events are read first after a gap. Clocks differ, and a dead
-/// connection is noticed late.
+/// After a gap, the relay's events are read from this many seconds before the last contact, because clocks
+/// differ and a dead connection is noticed late.
 pub(crate) const OVERLAP: i64 = 600;
 /// The precision of the time of the last contact, in seconds, so that an idle mirror seldom writes.
 pub(crate) const CONTACT_STEP: i64 = 300;
-/// The rest between two passes is this many times as long as their pages took, so that a large relay without NIP-77 is not read
-/// again after every short interruption.
+/// The pause after a pass is this many times as long as its pages took, so that a large relay without NIP-77
+/// is not read again after every short interruption.
 const REST: u32 = 100;
 /// The pauses before the events that were left out are tried again.
 const RETRY: Backoff = Backoff::new(Duration::from_hours(1), Duration::from_hours(24));
@@ -39,15 +39,16 @@ pub(crate) struct Following {
     _observing: Observing,
     /// The latest events of the relay, which are not sent back.
     from_relay: Seen,
-    /// The events that the relay has accepted since the latest pass began. The log and the pass can both find an event, and only
-    /// the first sends it. Each pass starts with an empty set, because the relay may have lost events.
+    /// The events that the relay has accepted since the latest pass began. The log and the pass can both
+    /// find an event, and only the first sends it. Each pass starts with an empty set, because the relay may
+    /// have lost events.
     pub(crate) delivered: Seen,
     /// True if a whole pass is due, because the two sides may have changed unseen.
     pub(crate) is_stale: bool,
     /// The time at which the events that were left out are tried again.
     retry_at: Option<Instant>,
     retry: Backoff,
-    /// The time before which no pass begins, because the last ones were interrupted, perhaps by their own requests.
+    /// The earliest start of a pass after interrupted ones, whose own requests may have been the cause.
     rest_until: Instant,
     rest: Backoff,
 }
@@ -70,6 +71,7 @@ impl Following {
         let observe = move |changes: &[Change]| {
             ephemeral.add_ephemeral(changes);
             let mut news = lock(&told.0);
+            // The store signals a fail-over with an empty batch.
             news.has_failed_over |= changes.is_empty();
             for change in changes {
                 if let Change::Accepted(accepted) = change
@@ -79,10 +81,12 @@ impl Following {
                     news.ephemeral.push(Arc::clone(&accepted.event));
                 }
             }
+
             if news.has_failed_over || !news.ephemeral.is_empty() {
                 told.1.notify_one();
             }
         };
+
         Self {
             tail: None,
             is_tail_due: true,
@@ -99,10 +103,8 @@ impl Following {
     }
 
     pub(crate) fn follow_log(&mut self, store: &Arc<dyn EventStore>, after: LogPosition, filters: &[Filter]) {
-        (self.tail, self.is_tail_due) = (
-            Some(LogTail::new(Arc::clone(store), Some(after)).only(filters)),
-            true,
-        );
+        self.tail = Some(LogTail::new(Arc::clone(store), Some(after)).only(filters));
+        self.is_tail_due = true;
     }
 
     pub(crate) fn ignore_log(&mut self) {
@@ -117,7 +119,7 @@ impl Following {
         self.from_relay.add(id);
     }
 
-    /// Returns when the store has news. Its log counts only if there is room for more events. This is cancel safe.
+    /// Returns when the store has news. Its log is ignored while the outbox is full. This is cancel safe.
     pub(crate) async fn wait(&mut self, has_room: bool) {
         let Some(tail) = self.tail.as_ref().filter(|_| has_room) else {
             return self.news.1.notified().await;
@@ -137,11 +139,15 @@ impl Synchronisation<'_> {
         let Some(following) = &mut self.following else {
             return Ok(());
         };
+
         let news = mem::take(&mut *lock(&following.news.0));
         if news.has_failed_over {
             tracing::warn!("the store has failed over, so all events are compared again");
-            (following.is_stale, following.from_relay, self.next_pass) = (true, Seen::default(), 0);
+            following.is_stale = true;
+            following.from_relay = Seen::default();
+            self.next_pass = 0;
         }
+
         for event in news.ephemeral {
             if self.direction.sends()
                 && self.peer.session.is_some()
@@ -151,6 +157,7 @@ impl Synchronisation<'_> {
                 self.outbox.add_ephemeral(event);
             }
         }
+
         for _ in 0..PAGES {
             let Some(Following {
                 tail: Some(tail),
@@ -165,6 +172,7 @@ impl Synchronisation<'_> {
             if !*is_tail_due || self.outbox.is_full() {
                 break;
             }
+
             let tailed = tail.read().await?;
             *is_tail_due = !tail.is_at_end();
             match tailed {
@@ -180,10 +188,11 @@ impl Synchronisation<'_> {
                     }
                 }
                 Tailed::WentBack => {}
-                // The store is a restored one. A pass finds what its log cannot tell.
+                // The store was restored, so the position is invalid. A pass finds what the log cannot tell.
                 _ => {
                     tail.seek(Some(self.store.log().end().await?));
-                    (*is_stale, self.next_pass) = (true, 0);
+                    *is_stale = true;
+                    self.next_pass = 0;
                 }
             }
         }
@@ -203,22 +212,25 @@ impl Synchronisation<'_> {
             .is_some_and(|following| following.from_relay.has(id))
     }
 
-    /// Plans to find what the relay got while nobody listened: its recent events at once, and those with an older date in the next pass.
+    /// Plans to fetch what the relay received while there was no subscription: its recent events at once,
+    /// and backdated ones in the next pass.
     pub(crate) fn close_gap(&mut self) {
         if self.client.is_some() {
             self.close_client_gap();
             return;
         }
+
         let now = self.clock.now();
         let has_rested =
             |following: &Following| following.rest_until <= Instant::now() && now >= self.next_pass;
         let is_pass_next = self.following.as_ref().is_some_and(has_rested) && self.catch_up.is_done();
-        // A mirror has its log for the events that the store got.
+        // A mirror only downloads here, because the store's log tells it what to upload.
         let direction = if self.following.is_some() {
             Direction::Down
         } else {
             self.direction
         };
+
         if let Some(contact) = self
             .contact
             .filter(|_| (self.direction.gets() || direction.sends()) && !is_pass_next)
@@ -233,10 +245,11 @@ impl Synchronisation<'_> {
                 );
             }
         }
+
         self.contact = Some(now);
-        self.following
-            .iter_mut()
-            .for_each(|following| following.is_stale = true);
+        if let Some(following) = &mut self.following {
+            following.is_stale = true;
+        }
     }
 
     /// Begins a pass if one is due. Otherwise returns the time at which that may change.
@@ -245,18 +258,21 @@ impl Synchronisation<'_> {
             self.plan_client_pass();
             return None;
         }
+
         let following = self.following.as_mut()?;
         let now = self.clock.now();
         let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
         if self.peer.session.is_none() || !is_listening {
             return None;
         }
+
         if self.subscription.is_open() && self.contact.is_some_and(|contact| now - contact >= CONTACT_STEP) {
             self.contact = Some(now);
         }
         if !self.catch_up.is_done() || self.is_passing {
             return None;
         }
+
         if !self.status.has_left_out() {
             following.retry_at = None;
             following.retry.reset();
@@ -267,12 +283,14 @@ impl Synchronisation<'_> {
         if !following.is_stale && !retries {
             return following.retry_at;
         }
+
         let due = following
             .rest_until
             .max(Instant::now() + Duration::from_secs((self.next_pass - now).max(0).unsigned_abs()));
         if due > Instant::now() {
             return Some(due);
         }
+
         let was_interrupted = following.rest.taken() > 0;
         following.is_stale = false;
         following.delivered = Seen::default();
@@ -281,15 +299,17 @@ impl Synchronisation<'_> {
             self.refused.clear();
             self.status.refused.clear();
         }
-        (self.status.figures.unavailable, self.status.figures.invalid) = (0, 0);
+        self.status.figures.unavailable = 0;
+        self.status.figures.invalid = 0;
         self.catch_up.start_over(was_interrupted && !retries);
-        // Polls miss only what the relay got.
+
+        // A poll stands in for the subscription, so it only downloads.
         let is_poll = self.subscription.refusal.is_some() && self.next_pass > 0 && !retries;
         self.begin_pass(if is_poll { Direction::Down } else { self.direction });
         None
     }
 
-    /// Notes that the catch-up has no task left.
+    /// Sets the earliest start of the next pass, once the catch-up has no task left.
     pub(crate) fn end_pass(&mut self) {
         let rest = REST * mem::take(&mut self.catch_up.paging_time);
         if mem::take(&mut self.is_whole_pass) {
@@ -319,6 +339,7 @@ impl Synchronisation<'_> {
                 format!("{polled} ({reason})")
             }
         });
+
         polling
             .chain(is_resting.then(|| resting.to_owned()))
             .chain(self.client.iter().flat_map(|client| client.doubts()))

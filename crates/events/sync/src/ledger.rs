@@ -1,4 +1,7 @@
-//! The unfinished work of a synchronisation, which the store keeps across restarts (STORE-L06).
+//! The sync position: the unfinished work of a synchronisation, which survives restarts (STORE-L06).
+//!
+//! The position never runs ahead of the store, because received events are stored before it is saved. A
+//! crash can therefore repeat work, but cannot skip any.
 
 use esker_events_api::LogPosition;
 use esker_nostr::{EventId, Filter};
@@ -13,13 +16,15 @@ use crate::{
     holding::DECLINED_AS_PRIVATE,
 };
 
-/// The saved form. Its parts are saved together, so they agree after a crash or a fail-over.
+/// The stored form, whose field names must not change. It is saved as one value, so its parts agree after a
+/// crash or a fail-over.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Ledger {
     /// The filters that the catch-up has yet to go through, each with whether it only uploads.
     tasks: Vec<(String, bool)>,
     owes_upload: bool,
+    /// The possible gaps.
     doubts: Vec<String>,
     /// The ids in the outbox, and those of a client's refused events.
     waiting: Vec<String>,
@@ -46,7 +51,8 @@ pub(crate) fn parse_filter(text: &str) -> Option<Filter> {
 }
 
 impl Synchronisation<'_> {
-    /// The name of the ledger. It differs for every other relay, direction, filter and key. The URL may hold a secret.
+    /// The key of the saved position, which depends on the relay, the direction, the filters and the public
+    /// key. It is a hash, because the URL may hold a secret.
     ///
     /// A client's filters change, so its mirror has a name instead (SYNC-04).
     fn ledger_name(&self) -> String {
@@ -58,12 +64,13 @@ impl Synchronisation<'_> {
             None if self.following.is_some() => ("mirror", filters),
             None => ("sync", filters),
         };
+
         let identity = serde_json::json!([self.peer.url, direction, selection, key]);
         let digest = esker_nostr::hex::encode(&Sha256::digest(identity.to_string())[..16]);
         format!("{prefix} {digest}")
     }
 
-    /// Takes over the saved work, and returns the saved position in the log. A ledger that cannot be read counts as none.
+    /// Resumes the saved work, and returns the saved position in the log. Unreadable state is ignored.
     pub(crate) async fn load_ledger(&mut self) -> Result<Option<LogPosition>, Error> {
         let name = self.ledger_name();
         self.saved = if self.resumes {
@@ -76,6 +83,7 @@ impl Synchronisation<'_> {
             .as_ref()
             .and_then(|saved| serde_json::from_slice(saved).ok())
             .unwrap_or_default();
+
         let task = |(filter, only_uploads): &(String, bool)| {
             let direction = if *only_uploads {
                 Direction::Up
@@ -93,6 +101,7 @@ impl Synchronisation<'_> {
             }
             return Ok(None);
         };
+
         if let Some(client) = &mut self.client {
             let saved = ledger.client.unwrap_or_default();
             client.checkpoint = saved.checkpoint;
@@ -102,11 +111,14 @@ impl Synchronisation<'_> {
                 task.filter = sets::normalise(task.filter.clone());
             }
         }
+
         self.catch_up.resume(tasks, ledger.owes_upload, ledger.doubts);
         for id in ledger.waiting.iter().filter_map(|id| EventId::from_hex(id)) {
             self.outbox.add(id);
         }
-        (self.contact, self.next_pass, self.is_whole_pass) = (ledger.contact, ledger.next_pass, false);
+        self.contact = ledger.contact;
+        self.next_pass = ledger.next_pass;
+        self.is_whole_pass = false;
         self.catch_up.has_paged = !self.catch_up.is_done();
         Ok(ledger.position.and_then(|position| position.parse().ok()))
     }
@@ -114,17 +126,20 @@ impl Synchronisation<'_> {
     /// Saves the work that is left, once all events that have arrived are stored.
     pub(crate) async fn save_ledger(&mut self) -> Result<(), Error> {
         let is_mirror = self.following.is_some();
-        // A reconciliation finds its place again by itself.
+        // A single run saves only its paging, because a new reconciliation skips what is done anyway.
         let is_needed = is_mirror || self.catch_up.has_paged && !self.catch_up.is_done();
         if !self.resumes || !self.has_begun || !is_needed && self.saved.is_none() {
             return Ok(());
         }
+
         self.store_arrived().await?;
+
+        // The counts of left-out events are not saved, so a possible gap stands in for them after a restart.
         let mut doubts = self.catch_up.doubts.clone();
         let retried = self.uploads_to_retry();
         let refused = self.status.refused_events().saturating_sub(retried.len() as u64);
         let left_out = refused + self.status.figures.unavailable + self.status.figures.invalid;
-        // A mirror finds these again in its next pass, but a single run has only one.
+        // A mirror finds declined events again in its next pass, but a single run has only one pass.
         let has_declined = !is_mirror && self.status.declined.contains_key(DECLINED_AS_PRIVATE);
         let restarts_without_pass = self.client.is_some() || !self.catch_up.is_done();
         if (left_out > 0 || has_declined) && restarts_without_pass {
@@ -135,6 +150,7 @@ impl Synchronisation<'_> {
             };
             crate::status::add_doubt(&mut doubts, doubt);
         }
+
         let mut ledger = Ledger {
             tasks: self
                 .catch_up
@@ -175,6 +191,7 @@ impl Synchronisation<'_> {
             ledger.position = position;
         }
 
+        // A single run that has finished deletes its position.
         let ledger = serde_json::to_vec(&ledger)
             .ok()
             .filter(|_| is_mirror || !self.catch_up.is_done());

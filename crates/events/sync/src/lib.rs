@@ -1,23 +1,27 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
-//! Replicates events between a store and a relay: once, for `esker sync` and apps, or without end, for mirrors (RELAY-29, 46, 47).
+//! Replicates events between a store and a relay (RELAY-29, 46, 47). A *single run*, such as `esker sync`,
+//! ends once it has caught up. A *mirror* then keeps transferring new events.
 //!
-//! Both take one path. A [`Synchronisation`] has one connection, and takes one step at a time on it (`steps`):
+//! Both are a [`Synchronisation`], which has one connection and takes one step at a time (`step_loop`):
 //!
-//! - `catch_up` walks back through time and finds the events that only one side has, by reconciliation (NIP-77) or page by page.
-//! - `sender` delivers the events in the `outbox`, which come from the catch-up and from the store's change log.
-//! - `receiver` verifies and stores the events that arrive, from the catch-up and from the `subscription`.
+//! - `catch_up` goes back through time and finds the events that only one side has, by reconciliation
+//!   (NIP-77) or page by page. One traversal of all matching events is a *pass*.
+//! - `sender` uploads the events in the `outbox`, which the catch-up and the store's change log fill.
+//! - `receiver` verifies and stores the events that the catch-up and the `subscription` download.
 //!
-//! The relay's limits are learnt from its refusals. Each event ends as delivered, refused or waiting, and whatever cannot be known is
-//! a doubt in the [`Status`]. The `ledger` keeps the unfinished work across restarts.
+//! The relay's limits are learnt from its refusals. Each event ends as delivered, refused or waiting. If
+//! unknown events may be missing, the [`Status`] reports a *possible gap*. `sync_position` saves the
+//! unfinished work across restarts.
 //!
 //! The other modules:
 //!
-//! - `following` and `subscription`: what a mirror adds to a single sync.
+//! - `following` and `subscription`: what a mirror adds to a single run.
 //! - `client` plans the tasks of an app's mirror, whose filters differ by direction and can change.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
-//! - `holding` holds or declines the events that may be private, and `ancestry` finds the replies that may belong to a room.
-//! - `source` exempts the ordinary events of a relay without rooms from that. Both checks use a `side_reader`.
+//! - `holding` holds or declines the events that may be private, and `ancestry` finds the replies that may
+//!   belong to a room.
+//! - `source` exempts the ordinary events of a relay without rooms. Both checks use a `side_reader`.
 //! - `peer`, `connection` and `answer`: the other relay.
 
 mod ancestry;
@@ -75,7 +79,7 @@ pub mod internal {
     };
 }
 
-/// The ways that events take.
+/// The direction in which events are transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// From the relay to the store.
@@ -99,8 +103,8 @@ impl Direction {
 /// Decides whether an event is transferred.
 pub type Gate = Arc<dyn Fn(Arc<Event>) -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// Decides whether an event is transferred, and gives a reason if it is not. A reason that begins with `error:` says that it could
-/// not decide, so the event is offered again later.
+/// Decides whether an event is transferred, and gives a reason if it is not. A reason that begins with
+/// `error:` means that the check itself failed, so the event is tried again later.
 pub type Screen = Arc<dyn Fn(Arc<Event>) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// The reason for which a synchronisation ended early.
@@ -115,7 +119,7 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
-    /// The connection was lost, and no new one led further.
+    /// The connection was lost, and every attempt to reconnect failed.
     #[error("{reason}; gave up after {ATTEMPTS} attempts to resume")]
     Lost {
         /// The reason of the last attempt.
@@ -127,7 +131,7 @@ pub enum Error {
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The function that is told of the progress failed.
+    /// The progress callback failed.
     #[error(transparent)]
     Output(#[from] io::Error),
 }
@@ -137,20 +141,21 @@ pub enum Error {
 pub enum Progress<'a> {
     /// Events were transferred.
     Transferred(&'a Figures),
-    /// Only one side has this event, and it would be transferred in this direction ([`Synchronisation::only_compare`]).
+    /// Only one side has this event, and it would be transferred in this direction
+    /// ([`Synchronisation::only_compare`]).
     Missing(Direction, EventId),
     /// The connection was lost for this reason, and is made again after a pause.
     Reconnecting(&'a str, Duration),
 }
 
-/// The attempts in a row to connect again, after which a single run ends.
+/// The number of consecutive failed connection attempts after which a single run ends.
 const ATTEMPTS: u32 = 6;
 
 /// The reason why a step ended early. Every step can be repeated.
 enum Failure {
     /// The connection was lost, or the relay did not answer.
     Lost(String),
-    /// The relay has sent a challenge (NIP-42), so its answers may differ once that is met.
+    /// The relay has sent a challenge (NIP-42), so its answers may differ after authentication.
     Challenged,
     /// The relay has refused the request.
     Refused(Refusal),

@@ -4,7 +4,7 @@ use esker_nostr::{Filter, SortedList};
 
 use crate::refusal::{Cause, Refusal};
 
-/// The kinds that are asked for if a relay demands kinds and does not say which. These are the ranges that NIPs use most.
+/// The kinds that are requested if a relay demands kinds without naming any: the ranges that NIPs use most.
 const USUAL_KINDS: &[[u16; 2]] = &[
     [0, 64],
     [1010, 1023],
@@ -34,7 +34,7 @@ const USUAL_KINDS: &[[u16; 2]] = &[
 /// The filters that take the place of a refused one.
 pub(crate) struct Narrowed {
     pub(crate) filters: Vec<Filter>,
-    /// The reason why they do not match all that it did.
+    /// The reason why the new filters match less than the refused one, if they do.
     pub(crate) doubt: Option<String>,
 }
 
@@ -50,11 +50,13 @@ pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Op
             doubt: Some(doubt),
         })
     };
+
     if let Some((_, allowed)) = refusal.text.split_once("allowed kinds: ") {
         let is_asked = |kind: &u16| filter.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
         let doubt = format!("the relay serves only these kinds, so any others are missing: {allowed}");
         return only(listed_kinds(allowed).filter(is_asked).collect(), doubt);
     }
+
     let is_about_kinds = refusal.mentions(&["kind"]) && refusal.cause != Cause::Auth;
     if filter.kinds.is_none() && (is_about_kinds || refusal.mentions(&["empty filter"])) {
         let doubt = format!(
@@ -69,6 +71,7 @@ pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Op
             doubt,
         );
     }
+
     let by_time = || by_time(filter, now?);
     let halves = match refusal.cause {
         _ if is_about_kinds => by_kinds(filter),
@@ -93,13 +96,15 @@ fn listed_kinds(text: &str) -> impl Iterator<Item = u16> {
     text.split(',').filter_map(range).flatten()
 }
 
-/// The filters for the older and for the newer half of a range of time. A `limit` would have another meaning in each.
+/// Splits a filter's range of time in half. A filter with a `limit` cannot be split, as each half would
+/// apply that limit.
 fn by_time(filter: &Filter, now: i64) -> Option<[Filter; 2]> {
     let since = filter.since.unwrap_or(0).max(0);
     let until = filter.until.unwrap_or(now.max(since.saturating_add(1)));
     if since >= until || filter.limit.is_some() {
         return None;
     }
+
     let middle = since + (until - since) / 2;
     Some([filter.clone().until(middle), filter.clone().since(middle + 1)])
 }
@@ -136,6 +141,7 @@ pub(crate) fn by_list(filter: &Filter) -> Option<[Filter; 2]> {
         .as_ref()
         .map(|kinds| kinds.len())
         .zip(by_kinds(filter));
+
     // The values of `#x` mean something else beside `&x`.
     let tags = filter
         .tags
@@ -150,6 +156,7 @@ pub(crate) fn by_list(filter: &Filter) -> Option<[Filter; 2]> {
             };
             Some((tag.values.len(), halves(&tag.values)?.map(with)))
         });
+
     [ids, authors, kinds]
         .into_iter()
         .flatten()

@@ -1,4 +1,7 @@
-//! The events that wait to be delivered, and the pace at which the relay takes them. It does no I/O.
+//! The events that wait to be uploaded, and when each is due. This module does no I/O.
+//!
+//! The window, which limits a batch, doubles after each batch that was not rate-limited. It drops to one
+//! event after a rate limit or a lost connection.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -10,7 +13,7 @@ use esker_events_api::Backoff;
 use esker_nostr::{Event, EventFields as _, EventId, PublicKey};
 use tokio::time::Instant;
 
-/// The most events that wait. Further ones stay in the store's log until there is room.
+/// The most events that wait. Further ones stay in the store's log until there is free space.
 const CAPACITY: usize = 10_000;
 /// The most events that a catch-up adds beside those that have failed, so that new events are not far behind.
 const CATCH_UP: usize = 1_000;
@@ -23,12 +26,14 @@ pub(crate) const RATE: Backoff = Backoff::new(Duration::from_secs(1), Duration::
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(10));
 
 pub(crate) struct Outbox {
-    /// In the order in which they are tried.
+    /// The waiting events by sequence number, which is the order in which they are tried.
     entries: BTreeMap<u64, Entry>,
+    /// The key of each event in `entries`.
     places: HashMap<EventId, u64>,
     next_place: u64,
+    /// The number of entries that wait for a retry.
     failed: usize,
-    /// The authors of the events that the rate limit holds back. It may be a limit for each author, so others go ahead.
+    /// The authors whose events are rate-limited. The limit may be per author, so other authors go ahead.
     limited: HashSet<PublicKey>,
     window: usize,
     rate: Backoff,
@@ -52,11 +57,11 @@ pub(crate) struct Entry {
 enum Lane {
     New,
     Limited,
-    /// It is tried again at this time.
+    /// The event is tried again at this time.
     Failed(Instant),
 }
 
-/// How the relay's rate limit met one batch.
+/// The events of one batch that the relay has rate-limited.
 #[derive(Default)]
 pub(crate) struct Pace {
     pub(crate) limited: Vec<(EventId, PublicKey)>,
@@ -122,7 +127,8 @@ impl Outbox {
         }
     }
 
-    /// Drops the ephemeral events, which are of no use later. The next connection begins slowly, in case it was too much.
+    /// Drops the ephemeral events, which are of no use later. The next connection begins slowly, in case
+    /// the relay hung up because of the load.
     pub(crate) fn lose_connection(&mut self) {
         self.window = 1;
         let ephemeral = self.entries.values().filter(|entry| entry.ephemeral.is_some());
@@ -159,6 +165,7 @@ impl Outbox {
     }
 
     fn move_to(&mut self, id: EventId, lane: Lane) {
+        // `remove` would forget the rate-limited authors if this is the only entry.
         let limited = std::mem::take(&mut self.limited);
         if let Some(entry) = self.remove(id) {
             self.push(Entry { lane, ..entry });
@@ -189,6 +196,7 @@ impl Outbox {
                 .filter(move |entry| (entry.lane == Lane::New) == is_new);
             lane.filter(move |entry| self.due(entry) <= now).take(self.window)
         };
+
         let batch: Vec<_> = due(false).chain(due(true)).take(WINDOW).collect();
         match batch.iter().find(|entry| entry.is_sent_alone) {
             Some(alone) => vec![alone.id],
@@ -196,7 +204,7 @@ impl Outbox {
         }
     }
 
-    /// Queues a new event behind its author's others if the rate limit holds those back, and returns whether it does.
+    /// If the author is rate-limited, queues a new event behind the author's others and returns `true`.
     pub(crate) fn holds_back(&mut self, event: &Event) -> bool {
         let is_new = |entry: &mut Entry| entry.lane == Lane::New && entry.ephemeral.is_none();
         let holds_back = self.limited.contains(&event.pubkey()) && self.get(event.id()).is_some_and(is_new);
@@ -206,7 +214,7 @@ impl Outbox {
         holds_back
     }
 
-    /// Schedules another attempt for an event. `false` if it has had `most`.
+    /// Schedules another attempt. Returns `false` if the event is ephemeral or has had `most` attempts.
     pub(crate) fn retry(&mut self, id: EventId, most: u32) -> bool {
         let Some(entry) = self.get(id) else { return true };
         let at = Instant::now() + entry.attempts.pause();
@@ -223,12 +231,15 @@ impl Outbox {
             self.window = (2 * self.window).min(WINDOW);
             return;
         }
+
         self.window = 1;
         let pause = pace
             .wait
             .map_or_else(|| self.rate.pause(), |wait| wait.max(Duration::from_millis(50)));
         self.limited_from = Instant::now() + pause;
+
         for (id, author) in &pace.limited {
+            // The limit may apply to the whole connection, so each newly limited author pauses all events.
             if self.limited.insert(*author) {
                 self.new_from = self.limited_from;
             }

@@ -33,11 +33,13 @@ pub(crate) struct Peer {
     pub(crate) session: Option<Session>,
     /// The number of requests so far. Each has its own id, so that a late answer belongs to no other.
     requests: u64,
-    /// The size of the last message, and of the largest one that the relay has answered.
+    /// The size of the smallest message in the last request.
     sent_bytes: usize,
+    /// The size of the largest message that the relay has answered.
     pub(crate) accepted_bytes: usize,
-    /// The live events since they were last taken, and their size.
-    arrived: (Vec<Vec<u8>>, usize),
+    /// The live events since they were last taken.
+    arrived: Vec<Vec<u8>>,
+    arrived_bytes: usize,
     /// The `EVENT` messages without an event, since they were last counted.
     pub(crate) broken: u64,
 }
@@ -45,14 +47,14 @@ pub(crate) struct Peer {
 /// The state of one connection.
 pub(crate) struct Session {
     connection: Connection,
-    /// A challenge that has not been met.
+    /// A challenge that has not been answered (NIP-42).
     challenge: Option<String>,
     has_authenticated: bool,
     /// The reason why the relay did not accept the key.
     key_refusal: Option<String>,
     /// The last `NOTICE` since the last request.
     notice: Option<String>,
-    /// Messages that go with the next request: those that close earlier ones.
+    /// The messages that close earlier requests. They are sent with the next request.
     closing: Vec<String>,
     /// The ids of the subscriptions for new events.
     live: Vec<String>,
@@ -102,7 +104,8 @@ impl Peer {
             requests: 0,
             sent_bytes: 0,
             accepted_bytes: 1024,
-            arrived: (Vec::new(), 0),
+            arrived: Vec::new(),
+            arrived_bytes: 0,
             broken: 0,
         }
     }
@@ -118,7 +121,8 @@ impl Peer {
         format!("e{}", self.requests)
     }
 
-    /// Returns `true` if the last message was larger than any that the relay has answered, and so may be why it hung up.
+    /// Returns `true` if the last message was larger than any that the relay has answered, and so may be why
+    /// it hung up.
     pub(crate) fn may_be_too_large(&self) -> bool {
         self.sent_bytes > self.accepted_bytes
     }
@@ -133,14 +137,15 @@ impl Peer {
         session.connection.send(all).await
     }
 
-    /// Closes a request together with the next one.
+    /// Queues the message that closes a request, to be sent with the next request.
     pub(crate) fn close_later(&mut self, verb: &str, id: &str) {
         if let Some(session) = &mut self.session {
             session.closing.push(format!(r#"["{verb}","{id}"]"#));
         }
     }
 
-    /// Waits for the next message that belongs to the request. With a `patience`, silence is a refusal and not a lost connection.
+    /// Waits for the next message that belongs to the request. If `patience` gives a time limit, silence
+    /// counts as a refusal, and otherwise as a lost connection.
     pub(crate) async fn answer(
         &mut self,
         patience: Option<Duration>,
@@ -148,10 +153,12 @@ impl Peer {
     ) -> Result<Answer, Failure> {
         let mut deadline = Instant::now() + patience.unwrap_or(ANSWER);
         loop {
+            // Some relays refuse with only a `NOTICE`, so a notice shortens the wait for a proper answer.
             if let Some(notice) = &self.session()?.notice {
                 let is_clear = patience.is_some() && Refusal::notice(notice.clone()).cause != Cause::Passing;
                 deadline = deadline.min(Instant::now() + if is_clear { BRIEF / 20 } else { BRIEF });
             }
+
             // A relay that never stops talking would never let a timeout run out.
             let received = if Instant::now() < deadline {
                 timeout_at(deadline, self.receive()).await.ok()
@@ -165,6 +172,7 @@ impl Peer {
                     (None, None) => Failure::Lost("the relay did not answer in time".into()),
                 });
             };
+
             if let Some(answer) = answer?.filter(&belongs) {
                 self.accepted_bytes = self.accepted_bytes.max(self.sent_bytes);
                 return match answer {
@@ -183,11 +191,12 @@ impl Peer {
         let is_live = answer
             .request()
             .is_some_and(|id| session.live.iter().any(|live| live == id));
+
         match answer {
             Answer::Event(_, json) if is_live => {
-                self.arrived.1 += json.len();
-                self.arrived.0.push(json);
-                if self.arrived.1 > ARRIVED_MAX {
+                self.arrived_bytes += json.len();
+                self.arrived.push(json);
+                if self.arrived_bytes > ARRIVED_MAX {
                     return Err(Failure::Lost(
                         "new events arrive faster than they are stored".into(),
                     ));
@@ -210,7 +219,7 @@ impl Peer {
         Ok(None)
     }
 
-    /// Returns `true` if the relay has sent a challenge, and there are no keys to meet it.
+    /// Returns `true` if the relay has sent a challenge, and there are no keys to answer it.
     pub(crate) fn lacks_keys(&self) -> bool {
         self.keys.is_none()
             && self
@@ -219,18 +228,19 @@ impl Peer {
                 .is_some_and(|session| session.challenge.is_some())
     }
 
-    /// Returns `true` if this connection has met a challenge, and the relay has not refused the key.
+    /// Returns `true` if this connection has answered a challenge, and the relay has not refused the key.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.session
             .as_ref()
             .is_some_and(|session| session.has_authenticated && session.key_refusal.is_none())
     }
 
-    /// Meets the relay's challenge, and returns whether there was one to meet (NIP-42).
+    /// Answers the relay's challenge, and returns whether there was one (NIP-42).
     pub(crate) async fn authenticate(&mut self, clock: &Clock) -> Result<bool, Failure> {
         let Some(keys) = self.keys.clone() else {
             return Ok(false);
         };
+
         let deadline = Instant::now() + BRIEF;
         // Some relays send the challenge after their refusal.
         while !self.session()?.has_authenticated
@@ -241,11 +251,13 @@ impl Peer {
                 return Err(failure);
             }
         }
+
         let session = self.session()?;
         session.has_authenticated |= session.challenge.is_some();
         let Some(challenge) = session.challenge.take() else {
             return Ok(false);
         };
+
         self.has_used_keys = true;
         let event = keys.sign(
             kind::AUTH,
@@ -258,16 +270,18 @@ impl Peer {
             String::from_utf8_lossy(event.json())
         )])
         .await?;
+
         let answer = self.answer(
             Some(BRIEF),
             |answer| matches!(answer, Answer::Ok(id, ..) if *id == Some(event.id())),
         );
         let refusal = match answer.await {
             Ok(Answer::Ok(_, false, reason)) => Some(reason.text),
-            // Old relays do not confirm it.
+            // Old relays send no `OK` for an `AUTH`.
             Ok(_) | Err(Failure::Refused(_)) => None,
             Err(failure) => return Err(failure),
         };
+
         if let Some(reason) = &refusal {
             tracing::warn!(reason, "the relay did not accept the authentication");
         }
@@ -336,14 +350,16 @@ impl Peer {
         let deadline = Instant::now() + ANSWER;
         while Instant::now() < deadline {
             match self.next(&mut request).await {
-                Ok(Part::Event(json)) if self.arrived.1 < ARRIVED_MAX => {
-                    self.arrived.1 += json.len();
-                    self.arrived.0.push(json);
+                Ok(Part::Event(json)) if self.arrived_bytes < ARRIVED_MAX => {
+                    self.arrived_bytes += json.len();
+                    self.arrived.push(json);
                 }
                 Ok(_) => break,
                 Err(failure) => return Err(failure),
             }
         }
+
+        // `request` has queued a `CLOSE`, but this subscription must stay open.
         let session = self.session()?;
         session.closing.clear();
         session.live.push(request.id);
@@ -370,6 +386,7 @@ impl Peer {
 
     /// The live events since the last call.
     pub(crate) fn take_arrived(&mut self) -> Vec<Vec<u8>> {
-        mem::take(&mut self.arrived).0
+        self.arrived_bytes = 0;
+        mem::take(&mut self.arrived)
     }
 }

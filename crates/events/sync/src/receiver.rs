@@ -1,4 +1,7 @@
 //! Verifies and stores the events that arrive, while the next ones are on their way.
+//!
+//! Each batch has its own task. Batches are verified in parallel, but each waits for its predecessor before
+//! it is screened and inserted, so events reach the store in the order of their arrival.
 
 use std::{collections::VecDeque, future::pending, mem, sync::Arc};
 
@@ -44,7 +47,7 @@ pub(crate) struct Stored {
 }
 
 impl Receiver {
-    /// Waits for the oldest batch that is under way, or for ever. This is cancel safe.
+    /// Waits for the oldest batch in flight, and never returns if there is none. This is cancel safe.
     pub(crate) async fn next_stored(&mut self) -> Result<Stored, StoreError> {
         let Some(oldest) = self.storing.front_mut() else {
             return pending().await;
@@ -60,15 +63,17 @@ impl Receiver {
 }
 
 impl Synchronisation<'_> {
-    /// Takes an event of the relay. Its signature is checked later.
+    /// Adds an event of the relay to the current batch. Its signature is checked with that batch.
     pub(crate) async fn receive(&mut self, event: Event) -> Result<(), Error> {
-        // An ephemeral event is never stored, so only this tells that it has been here before.
+        // The store cannot recognise a repeated ephemeral event, so its id is remembered here. It is verified
+        // first, so that a forgery cannot suppress the real event.
         if kind::is_ephemeral(event.kind()) && (event.verify().is_err() || !self.ephemeral.add(event.id())) {
             return Ok(());
         }
         if self.is_unrelated_deletion(&event).await? {
             return Ok(());
         }
+
         if let Some(following) = &self.following {
             following.came_from_relay(event.id());
         }
@@ -88,15 +93,15 @@ impl Synchronisation<'_> {
             let stored = self.receiver.next_stored().await?;
             self.count_stored(stored)?;
         }
+
         if !self.receiver.batch.is_empty() {
-            let (done, turn) = oneshot::channel();
+            let (done, submitted) = oneshot::channel();
             let screen = self.screens.as_ref().map(|(down, _)| Arc::clone(down));
             let marker = self.reply_marker();
-            let (events, before) = (
-                mem::take(&mut self.receiver.batch),
-                self.receiver.last_turn.replace(turn),
-            );
+            let events = mem::take(&mut self.receiver.batch);
+            let before = self.receiver.last_turn.replace(submitted);
             self.receiver.bytes = 0;
+
             self.receiver.storing.push_back(tokio::spawn(store(
                 Arc::clone(&self.store),
                 events,
@@ -130,6 +135,7 @@ impl Synchronisation<'_> {
                 .entry(PRIVATE_DELETIONS.to_owned())
                 .or_default() += stored.private_deletions;
         }
+
         for outcome in stored.outcomes {
             figures.received += u64::from(outcome != Outcome::Duplicate);
             match outcome {
@@ -139,6 +145,7 @@ impl Synchronisation<'_> {
                 other => *figures.not_stored.entry(other.reply().1).or_default() += 1,
             }
         }
+
         for reason in stored.declined {
             let has_warned = self.status.declined.contains_key(DECLINED_AS_PRIVATE);
             let key = status::count(&mut self.status.declined, &reason);
@@ -151,10 +158,13 @@ impl Synchronisation<'_> {
                 ));
             }
         }
+
         self.tell_figures()
     }
 }
 
+/// Verifies, screens and inserts one batch. It waits for the previous batch through `before`, and releases
+/// the next one by dropping `done`.
 async fn store(
     store: Arc<dyn EventStore>,
     mut events: Vec<Event>,
@@ -163,11 +173,13 @@ async fn store(
     before: Option<oneshot::Receiver<()>>,
     done: oneshot::Sender<()>,
 ) -> Result<Stored, StoreError> {
+    // Duplicates are dropped first, because verifying a signature costs more than this lookup.
     let mut is_stored = store
         .contains(events.iter().map(Event::id).collect())
         .await?
         .into_iter();
     events.retain(|_| is_stored.next() != Some(true));
+
     let all = events.len();
     let verify = || {
         events
@@ -181,10 +193,12 @@ async fn store(
         invalid: (all - valid.len()) as u64,
         ..Stored::default()
     };
+
     if let Some(before) = before {
-        // Its sender is dropped either way.
+        // The previous batch signals by dropping its sender, so the error is expected.
         let _ = before.await;
     }
+
     let mut accepted = Vec::with_capacity(valid.len());
     for event in valid {
         match &screen {
@@ -194,6 +208,7 @@ async fn store(
             _ => accepted.push(event),
         }
     }
+
     let next_waits_for_commit = marker.applies_deletions();
     let accepted = Box::pin(marker.mark(&*store, accepted, &mut stored)).await?;
     if !accepted.is_empty() {

@@ -1,7 +1,7 @@
 //! What a relay means when it refuses something.
 //!
-//! NIP-01's prefixes settle few cases, and many relays do not use them. So the words of a reason count too. They are those of
-//! strfry, khatru, nostr-rs-relay and Esker.
+//! NIP-01's prefixes settle few cases, and many relays do not use them. So the words of a reason count too.
+//! The phrases here are those of strfry, khatru, nostr-rs-relay and Esker.
 
 use std::time::Duration;
 
@@ -23,18 +23,18 @@ pub(crate) struct Refusal {
     words: String,
 }
 
-/// What helps against a refusal.
+/// The cause of a refusal, which decides how to react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// Authenticating.
+    /// The client must authenticate.
     Auth,
-    /// Waiting, for however long it takes.
+    /// The client must wait, for however long it takes.
     Rate,
-    /// Asking for less.
+    /// The client must ask for less.
     Size,
-    /// A few more attempts.
+    /// A few more attempts may succeed.
     Passing,
-    /// Nothing.
+    /// No further attempt will succeed.
     Lasting,
 }
 
@@ -130,7 +130,7 @@ impl Refusal {
             "rate-limited" => Cause::Rate,
             _ if self.mentions(&["auth-required"]) => Cause::Auth,
             _ if self.is_about_subscriptions() => Cause::Rate,
-            // No wait helps against these, whatever follows. A smaller request may.
+            // Waiting does not help with these prefixes, whatever follows them. A smaller request may.
             "restricted" | "invalid" | "pow" | "payment-required" if self.is_about_size() => Cause::Size,
             "restricted" | "invalid" | "pow" | "payment-required" => Cause::Lasting,
             _ if self.has_phrase(RATE) => Cause::Rate,

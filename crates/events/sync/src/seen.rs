@@ -1,4 +1,4 @@
-//! A bounded memory of events.
+//! A bounded set of recently seen event ids.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -11,7 +11,7 @@ use esker_nostr::{EventFields as _, EventId};
 /// The number of ids that are remembered.
 const REMEMBERED: usize = 50_000;
 
-/// The latest events of some kind.
+/// The ids of recently seen events. When the set is full, it forgets the oldest.
 #[derive(Debug, Default)]
 pub struct Seen(Mutex<(HashSet<EventId>, VecDeque<EventId>)>);
 
@@ -20,8 +20,8 @@ impl Seen {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers the ephemeral events among some changes. Two relays that mirror each other would otherwise send them to and fro without
-    /// end. Call it before subscribers get them.
+    /// Remembers the ephemeral events among some changes. Two relays that mirror each other would otherwise
+    /// send them back and forth forever. Call this before subscribers get them.
     pub fn add_ephemeral(&self, changes: &[Change]) {
         for change in changes {
             if let Change::Accepted(accepted) = change
@@ -38,6 +38,7 @@ impl Seen {
         if !known.insert(id) {
             return false;
         }
+
         order.push_back(id);
         if order.len() > REMEMBERED
             && let Some(oldest) = order.pop_front()

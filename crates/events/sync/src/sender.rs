@@ -25,7 +25,8 @@ const SENT: PageLimits = PageLimits {
 /// The time limit for each answer. All other work waits meanwhile.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// The attempts for an event that the relay answers with an error: in a single run, and in a mirror, where they take half an hour.
+/// The attempts for an event that the relay answers with an error: in a single run, and in a mirror, where
+/// they take half an hour.
 const ATTEMPTS: u32 = 4;
 const MIRROR_ATTEMPTS: u32 = 13;
 /// The attempts for an event that may be too large, or that needs another key.
@@ -47,7 +48,7 @@ pub(crate) struct Refused {
 type Batch = HashMap<EventId, Arc<Event>>;
 
 impl Synchronisation<'_> {
-    /// Puts a stored event into the outbox, unless the relay has just accepted it, or has refused it permanently.
+    /// Puts a stored event into the outbox, unless the relay has just accepted it or permanently refused it.
     pub(crate) fn offer(&mut self, id: EventId) {
         let is_delivered = self
             .following
@@ -82,13 +83,16 @@ impl Synchronisation<'_> {
         if events.is_empty() {
             return Ok(());
         }
+
         let messages = events
             .iter()
             .map(|event| format!(r#"["EVENT",{}]"#, String::from_utf8_lossy(event.json())))
             .collect();
         let mut unanswered: Batch = events.into_iter().map(|event| (event.id(), event)).collect();
-        let (is_alone, mut pace) = (unanswered.len() == 1, Pace::default());
+        let is_alone = unanswered.len() == 1;
+        let mut pace = Pace::default();
         let exchanged = self.exchange(messages, &mut unanswered, &mut pace).await;
+
         let (result, refusal) = match exchanged {
             Err(Failure::Refused(refusal)) => (Ok(()), Some(refusal)),
             Err(Failure::Lost(reason)) => {
@@ -102,27 +106,30 @@ impl Synchronisation<'_> {
             }
             other => (other, None),
         };
+
         for event in unanswered.into_values() {
             let Some(refusal) = &refusal else { break };
-            // The rest of a batch may be innocent.
+            // Any event of the batch may have caused the failure, so each is retried alone to find out which.
             if is_alone || refusal.cause == Cause::Rate {
                 self.settle(&event, refusal, false, &mut pace);
             } else if let Some(entry) = self.outbox.get(event.id()) {
                 entry.is_sent_alone = true;
             }
         }
+
         self.outbox.adapt(&pace);
         self.tell_figures()?;
         result
     }
 
-    /// The events to send now. Those that are gone, or that this side's rules keep here, leave the outbox.
+    /// Loads the events to send now. Those that were removed, or that the screen declines, leave the outbox.
     async fn load_batch(&mut self) -> Result<Vec<Arc<Event>>, Failure> {
         let ids = self.outbox.batch(Instant::now());
         let ephemeral = ids
             .iter()
             .filter_map(|id| self.outbox.get(*id)?.ephemeral.clone());
         let mut found: Batch = ephemeral.map(|event| (event.id(), event)).collect();
+
         let query = Query::new([Filter::default().ids(ids.iter().copied())]).with_limits(SENT);
         let page = self.store.page(query).await?;
         if self.has_new_settings() {
@@ -133,14 +140,17 @@ impl Synchronisation<'_> {
             let event = Event::from_canonical(json).map_err(|error| StoreError::Engine(Box::new(error)))?;
             found.insert(event.id(), Arc::new(event));
         }
+
         let mut events = Vec::new();
         for id in ids {
             let Some(event) = found.remove(&id) else {
+                // If the page was cut short, the event may still exist, and waits for the next batch.
                 if page.next.is_none() {
                     self.withdraw(id);
                 }
                 continue;
             };
+
             // A client's filters may have changed while the event waited.
             if self.client.is_some() && !self.upload_filters().iter().any(|filter| filter.matches(&*event)) {
                 self.withdraw(id);
@@ -157,12 +167,12 @@ impl Synchronisation<'_> {
             return true;
         };
         let Err(reason) = screen(Arc::clone(event)).await else {
-            self.outbox
-                .get(event.id())
-                .into_iter()
-                .for_each(|entry| entry.is_screened = true);
+            if let Some(entry) = self.outbox.get(event.id()) {
+                entry.is_screened = true;
+            }
             return true;
         };
+
         if ReasonPrefix::of(&reason) == Some(ReasonPrefix::Error) {
             self.settle(
                 event,
@@ -177,6 +187,7 @@ impl Synchronisation<'_> {
         false
     }
 
+    /// Sends a batch and handles each `OK`. After an error, `unanswered` holds the events without one.
     async fn exchange(
         &mut self,
         messages: Vec<String>,
@@ -184,17 +195,15 @@ impl Synchronisation<'_> {
         pace: &mut Pace,
     ) -> Result<(), Failure> {
         self.peer.send(messages).await?;
+
         let mut needs_auth = false;
         while !unanswered.is_empty() {
             // Some relays do not answer an ephemeral event.
             let is_optional = unanswered.values().all(|event| kind::is_ephemeral(event.kind()));
             let belongs =
                 |answer: &Answer| matches!(answer, Answer::Ok(Some(id), ..) if unanswered.contains_key(id));
-            let (id, is_taken, reason) = match self
-                .peer
-                .answer(Some(if is_optional { BRIEF } else { ANSWER }), belongs)
-                .await
-            {
+            let time_limit = if is_optional { BRIEF } else { ANSWER };
+            let (id, is_taken, reason) = match self.peer.answer(Some(time_limit), belongs).await {
                 Ok(Answer::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
                 Ok(_) => continue,
                 Err(Failure::Refused(silence)) if !silence.is_notice && !is_optional => {
@@ -205,10 +214,10 @@ impl Synchronisation<'_> {
             let Some(event) = unanswered.remove(&id) else {
                 continue;
             };
-            self.peer.accepted_bytes = self
-                .peer
-                .accepted_bytes
-                .max(event.json().len() + r#"["EVENT",]"#.len());
+
+            let message_bytes = event.json().len() + r#"["EVENT",]"#.len();
+            self.peer.accepted_bytes = self.peer.accepted_bytes.max(message_bytes);
+
             let refusal = Refusal::of(reason);
             if is_taken || refusal.is_delivery() {
                 self.delivered(id);
@@ -217,6 +226,7 @@ impl Synchronisation<'_> {
                 self.settle(&event, &refusal, true, pace);
             }
         }
+
         if needs_auth && self.peer.keys.is_some() {
             Err(Failure::Challenged)
         } else {
@@ -245,10 +255,13 @@ impl Synchronisation<'_> {
         true
     }
 
-    /// Lets an event wait for another attempt, or counts it as refused. `is_certain` if the refusal names the event.
+    /// Schedules another attempt for an event, or counts it as refused. `is_certain` means that the refusal
+    /// names the event, unlike a `NOTICE` or a lost connection.
     fn settle(&mut self, event: &Event, refusal: &Refusal, is_certain: bool, pace: &mut Pace) {
         self.status.needs_key |= refusal.asks_for_key();
-        let (id, reason) = (event.id(), self.peer.explain(refusal));
+        let id = event.id();
+        let reason = self.peer.explain(refusal);
+
         let many = if self.following.is_some() {
             MIRROR_ATTEMPTS
         } else {
@@ -267,15 +280,16 @@ impl Synchronisation<'_> {
             _ if !is_certain => FEW_ATTEMPTS,
             _ => 1,
         };
+
         if self.outbox.retry(id, attempts) {
-            self.outbox
-                .get(id)
-                .into_iter()
-                .for_each(|entry| entry.is_sent_alone = !is_certain);
+            if let Some(entry) = self.outbox.get(id) {
+                entry.is_sent_alone = !is_certain;
+            }
             tracing::debug!(%id, reason, "an event waits for another attempt");
             self.status.waiting_reason = Some(reason);
             return;
         }
+
         self.outbox.remove(id);
         self.made_progress();
         if !self.forget_refusal(id) {
@@ -283,6 +297,7 @@ impl Synchronisation<'_> {
             *refused.entry(status::key(refused, &reason)).or_default() += 1;
         }
         let key = (!refusal.is_obsolete()).then(|| status::count(&mut self.status.refused, &reason));
+
         let is_first = key
             .as_ref()
             .is_some_and(|key| self.status.refused[key].events == 1);
@@ -291,8 +306,10 @@ impl Synchronisation<'_> {
         } else {
             tracing::debug!(%id, reason, "the relay refused an event");
         }
+
         if self.refused.len() < REMEMBERED {
-            // An event that costs the connection would otherwise start the next pass, and be sent again by it.
+            // An uncertain refusal is permanent too. Otherwise an event that makes the relay hang up would
+            // cause a new pass, which would send it again.
             self.refused.insert(
                 id,
                 Refused {

@@ -14,22 +14,24 @@ const REASONS: usize = 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// What it is doing.
+    /// The current activity.
     pub phase: Phase,
-    /// The events so far.
+    /// The numbers of events transferred so far.
     pub figures: Figures,
     /// Events that are yet to be delivered to the relay.
     pub waiting: u64,
     /// The relay's last reason for not taking one of them.
     pub waiting_reason: Option<String>,
-    /// The events that the relay has refused and lacks, by the prefix of their reasons. Unlike [`Figures::refused`], this leaves
-    /// out events that are replaced, deleted or expired, and those that a later attempt has delivered.
+    /// The events that the relay has refused and lacks, by the prefix of their reasons. Unlike
+    /// [`Figures::refused`], this omits events that are replaced, deleted or expired, and those that a later
+    /// attempt has delivered.
     pub refused: BTreeMap<String, Tally>,
     /// The events that this side's own rules have kept in or out, by the prefix of their reasons.
     pub declined: BTreeMap<String, Tally>,
-    /// The reasons why events may be missing that nobody could name.
+    /// The possible gaps: reasons why further, unknown events may be missing.
     pub doubts: Vec<String>,
-    /// True if a single run has continued an interrupted one. Events with an old date that arrived in between are left to the next run.
+    /// True if a single run has continued an interrupted one. Backdated events that arrived in between are
+    /// left to the next run.
     pub has_resumed: bool,
     /// True if the relay has refused or withheld events until the client authenticates.
     #[doc(hidden)]
@@ -53,7 +55,7 @@ pub enum Phase {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tally {
-    /// Their number.
+    /// The number of events.
     pub events: u64,
     /// The whole reason for the latest one.
     pub example: String,
@@ -119,7 +121,7 @@ pub(crate) fn count(tallies: &mut BTreeMap<String, Tally>, reason: &str) -> Stri
     key
 }
 
-/// Adds a doubt to a bounded list, and returns whether it is new there.
+/// Adds a possible gap to a bounded list, and returns whether it was added.
 pub(crate) fn add_doubt(doubts: &mut Vec<String>, doubt: &str) -> bool {
     let is_new = doubts.len() < REASONS && !doubts.iter().any(|known| known == doubt);
     if is_new {
@@ -138,6 +140,7 @@ impl fmt::Display for Status {
             Phase::CaughtUp if self.waiting > 0 => f.write_str("sending")?,
             Phase::CaughtUp => f.write_str("up to date")?,
         }
+
         write!(
             f,
             "; {} received, {} delivered",
@@ -149,6 +152,7 @@ impl fmt::Display for Status {
                 .iter()
                 .try_for_each(|reason| write!(f, " ({reason})"))?;
         }
+
         for (tallies, what) in [
             (&self.refused, "refused there"),
             (&self.declined, "declined here"),
@@ -165,6 +169,7 @@ impl fmt::Display for Status {
                 write!(f, ", {events} {what}")?;
             }
         }
+
         if self.declined.contains_key(DECLINED_AS_PRIVATE) {
             write!(f, "; some events may belong to a private room: {PRIVATE_REMEDY}")?;
         }

@@ -1,4 +1,7 @@
-//! The one loop of a synchronisation. Subscribing, sending and catching up take turns on one connection.
+//! The main loop of a synchronisation. Subscribing, sending and catching up take turns on one connection.
+//!
+//! Each iteration collects the new events of both sides, publishes the status, and then takes the step that
+//! is due or waits for one. A step sends only a few requests, and can be repeated after any failure.
 
 use std::{future::pending, time::Duration};
 
@@ -15,7 +18,7 @@ use crate::{
 const PATIENCE: Duration = Duration::from_mins(5);
 /// The pauses before a new connection.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_mins(1));
-/// The time between two saves of the ledger, while there is work and once there is none.
+/// The time between two saves of the sync position, while there is work and once there is none.
 const SAVE_WHEN_BUSY: Duration = Duration::from_secs(5);
 const SAVE_WHEN_IDLE: Duration = Duration::from_secs(1);
 /// The time between two lines in the log about a mirror that is not up to date.
@@ -31,9 +34,10 @@ pub(crate) struct Schedule {
     connect_at: Instant,
     connected_at: Instant,
     failed_connects: u32,
-    /// Sending and catching up alternate.
+    /// True if the last step was an upload, so that sending and catching up can alternate.
     has_sent_last: bool,
-    /// Set once a connection was lost during a challenge. The step that it interrupted may be the cause, and must get the blame.
+    /// Set once a connection was lost during authentication. Later connections authenticate before any
+    /// step, so that a step which makes the relay hang up is recognised as the cause.
     authenticates_first: bool,
     /// The last status in the log, and its time.
     reported: Option<(String, Instant)>,
@@ -81,6 +85,7 @@ impl Synchronisation<'_> {
             let applied = self.follow_settings().await;
             self.handle(applied).await?;
             self.follow_store().await?;
+
             if self.is_passing && self.catch_up.is_done() {
                 self.store_arrived().await?;
                 self.end_pass();
@@ -92,23 +97,28 @@ impl Synchronisation<'_> {
             self.is_passing &= !self.catch_up.is_done();
             let pass_due = self.plan_pass();
             self.is_passing |= !self.catch_up.is_done();
+
             self.publish_status();
             if self.following.is_none() && self.catch_up.is_done() && self.outbox.len() == 0 {
                 return Ok(());
             }
-            let (now, next) = (Instant::now(), self.next_step());
+
+            let now = Instant::now();
+            let next = self.next_step();
             let due = next.filter(|(_, at)| *at <= now).map(|(step, _)| step);
-            let save_due = self.schedule.saved_at
-                + if due.is_some() {
-                    SAVE_WHEN_BUSY
-                } else {
-                    SAVE_WHEN_IDLE
-                };
+
+            let save_interval = if due.is_some() {
+                SAVE_WHEN_BUSY
+            } else {
+                SAVE_WHEN_IDLE
+            };
+            let save_due = self.schedule.saved_at + save_interval;
             let saves = save_due <= now;
             if saves {
                 self.save_ledger().await?;
                 self.schedule.saved_at = Instant::now();
             }
+
             let done = match due {
                 Some(step) => Box::pin(self.take(step)).await,
                 None if self.following.is_none()
@@ -126,7 +136,8 @@ impl Synchronisation<'_> {
                 }
             };
             self.handle(done).await?;
-            // A step may have had nothing to wait for.
+
+            // A step may finish without ever waiting, and the loop would then starve other tasks.
             tokio::task::coop::consume_budget().await;
         }
     }
@@ -136,8 +147,11 @@ impl Synchronisation<'_> {
         if self.peer.session.is_none() {
             return Some((Step::Connect, self.schedule.connect_at));
         }
+
         let now = Instant::now();
         let send = self.outbox.next_due(now).map(|at| (Step::Send, at));
+
+        // A full outbox must not hold up downloads, so the uploads are left to a later pass.
         let mut is_blocked = self.catch_up.needs_room() && self.outbox.room() == 0;
         if is_blocked && self.catch_up.has_downloads() && send.is_none_or(|(_, at)| at > now) {
             self.catch_up.postpone_uploads();
@@ -145,6 +159,8 @@ impl Synchronisation<'_> {
         }
         let catch_up =
             (!self.catch_up.is_done() && !is_blocked).then_some((Step::CatchUp, self.catch_up.not_before));
+
+        // Among the steps that are already due, the first in the list wins.
         let (first, second) = if self.schedule.has_sent_last {
             (catch_up, send)
         } else {
@@ -177,7 +193,8 @@ impl Synchronisation<'_> {
     /// Waits for a time, or for anything that needs attention.
     async fn idle(&mut self, until: Instant) -> Result<(), Failure> {
         self.begin_storing().await?;
-        let (is_connected, has_room) = (self.peer.session.is_some(), !self.outbox.is_full());
+        let is_connected = self.peer.session.is_some();
+        let has_room = !self.outbox.is_full();
         let following = self.following.as_mut();
         let news = async {
             match following {
@@ -185,6 +202,7 @@ impl Synchronisation<'_> {
                 None => pending().await,
             }
         };
+
         tokio::select! {
             () = sleep_until(until) => {}
             () = news => {}
@@ -207,6 +225,7 @@ impl Synchronisation<'_> {
             done = self.authenticate().await.map(drop);
             self.schedule.authenticates_first |= matches!(done, Err(Failure::Lost(_)));
         }
+
         match done {
             Err(Failure::Final(error)) => Err(error),
             Err(Failure::Lost(reason)) => self.lose_connection(reason),
@@ -214,7 +233,8 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Meets the relay's challenge, and returns whether there was one. A subscription from before would miss private events.
+    /// Answers the relay's challenge, and returns whether there was one. The subscription is then reopened,
+    /// because an unauthenticated one would miss private events.
     pub(crate) async fn authenticate(&mut self) -> Result<bool, Failure> {
         let has_authenticated = self.peer.authenticate(&self.clock).await?;
         if has_authenticated {
@@ -228,12 +248,14 @@ impl Synchronisation<'_> {
         match (self.peer.connect)().await {
             Ok(connection) => {
                 self.peer.session = Some(Session::new(connection));
-                (self.schedule.connected_at, self.schedule.failed_connects) = (Instant::now(), 0);
+                self.schedule.connected_at = Instant::now();
+                self.schedule.failed_connects = 0;
                 self.status.phase = Phase::CatchingUp;
                 self.retry_refused();
                 if self.following.is_some() && self.subscription.is_open() {
                     self.close_gap();
                 }
+                self.has_connected = true;
                 Ok(())
             }
             Err(error) => {
@@ -242,24 +264,21 @@ impl Synchronisation<'_> {
                 {
                     return Err(Failure::Lost(error.to_string()));
                 }
-                Err(if self.has_connected {
-                    Error::Lost {
-                        reason: error.to_string(),
-                    }
-                } else {
-                    error
+                if !self.has_connected {
+                    return Err(error.into());
                 }
-                .into())
+
+                let reason = error.to_string();
+                Err(Error::Lost { reason }.into())
             }
         }
-        .inspect(|()| self.has_connected = true)
     }
 
     /// Drops the connection, and plans the next one.
     pub(crate) fn lose_connection(&mut self, reason: String) -> Result<(), Error> {
         let schedule = &mut self.schedule;
         let has_held = schedule.connected_at.elapsed() > REPORT;
-        // A mirror's pass always makes progress, so that alone is no reason to hurry.
+        // A mirror's pass always makes progress, so progress resets the back-off only in a single run.
         let has_helped = self.following.is_none() && schedule.progress_at >= schedule.connected_at;
         if self.peer.session.take().is_some() && (has_held || has_helped) {
             schedule.reconnect.reset();
@@ -269,9 +288,11 @@ impl Synchronisation<'_> {
         }
         let pause = schedule.reconnect.pause();
         schedule.connect_at = Instant::now() + pause;
+
         self.catch_up.lose_connection();
         self.subscription.reopen();
         self.outbox.lose_connection();
+
         if self.following.is_some() {
             tracing::warn!(error = reason, "a mirror was interrupted; reconnecting");
         }
@@ -299,6 +320,7 @@ impl Synchronisation<'_> {
             .chain(self.mirror_doubts())
             .collect();
         let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
+
         let status = &mut self.status;
         status.doubts = doubts;
         status.waiting = (self.outbox.len() + self.catch_up.offered()) as u64;
@@ -313,6 +335,7 @@ impl Synchronisation<'_> {
                 Phase::CatchingUp
             };
         }
+
         let Some(watchers) = &self.watchers else { return };
         watchers.send_if_modified(|published| {
             let is_outdated = self.status.phase == Phase::CaughtUp && self.has_new_settings();
@@ -325,9 +348,11 @@ impl Synchronisation<'_> {
         self.report();
     }
 
-    /// Logs a mirror's status when it first catches up, and then each minute in which it changes while something is amiss.
+    /// Logs a mirror's status when it catches up, and at most once a minute while it stays behind.
     fn report(&mut self) {
-        let (status, schedule) = (&self.status, &mut self.schedule);
+        let status = &self.status;
+        let schedule = &mut self.schedule;
+
         let is_amiss =
             status.phase != Phase::CaughtUp || status.is_incomplete() || status.waiting_reason.is_some();
         let has_rested = schedule
@@ -335,6 +360,7 @@ impl Synchronisation<'_> {
             .as_ref()
             .map_or(status.phase == Phase::CaughtUp, |(_, at)| at.elapsed() >= REPORT);
         let is_news = status.is_up_to_date() && !schedule.was_up_to_date;
+
         if is_news || is_amiss && (has_rested || schedule.was_up_to_date && status.phase == Phase::CaughtUp) {
             let line = status.to_string();
             if is_news {
@@ -342,7 +368,8 @@ impl Synchronisation<'_> {
             } else if schedule.reported.as_ref().is_none_or(|(last, _)| *last != line) {
                 tracing::warn!(status = line, "a mirror is behind");
             }
-            (schedule.reported, schedule.was_up_to_date) = (Some((line, Instant::now())), is_news);
+            schedule.reported = Some((line, Instant::now()));
+            schedule.was_up_to_date = is_news;
         }
     }
 }

@@ -72,11 +72,14 @@ impl Synchronisation<'_> {
         let Some(filter) = self.subscription.unopened.last().cloned() else {
             return Ok(());
         };
+
+        // The catch-up needs the relay's only subscription, so the mirror polls.
         if self.subscription.yields {
             self.subscription.from = Instant::now() + self.subscription.retry.pause();
             self.close_gap();
             return Ok(());
         }
+
         let (refusal, result) = match self.peer.subscribe(&filter).await {
             Ok(()) => {
                 self.finish_subscribing();
@@ -97,10 +100,12 @@ impl Synchronisation<'_> {
             }
             Err(failure) => return Err(failure),
         };
+
         if refusal.cause == Cause::Auth && self.subscription.refusal.is_none() && self.authenticate().await? {
             self.subscription.refusal = Some(refusal.text);
             return Ok(());
         }
+
         let subscription = &mut self.subscription;
         match narrow(&filter, &refusal, None)
             .filter(|_| subscription.filters.len() < SUBSCRIPTIONS && refusal.cause != Cause::Rate)
@@ -152,6 +157,7 @@ impl Synchronisation<'_> {
         let reason = self.peer.explain(refusal);
         tracing::debug!(reason, "the relay refused the subscription for new events");
         self.peer.unsubscribe();
+
         let subscription = &mut self.subscription;
         if subscription.is_open() && subscription.opened.elapsed() > Duration::from_mins(1) {
             subscription.retry.reset();
@@ -161,7 +167,7 @@ impl Synchronisation<'_> {
         subscription.refusal = Some(reason);
     }
 
-    /// Polls from now on, on a relay that allows no second one.
+    /// Switches to polling, because the relay allows no request beside the subscription.
     pub(crate) fn yield_subscription(&mut self, refusal: &Refusal) {
         if self.peer.subscriptions() > 0 {
             self.subscription.yields = true;
@@ -169,7 +175,7 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Takes the new events that have arrived.
+    /// Passes the live events that have arrived to the receiver, and notices if the subscription has ended.
     pub(crate) async fn take_live_events(&mut self) -> Result<(), Error> {
         let arrived = self.peer.take_arrived();
         for json in &arrived {
@@ -182,9 +188,11 @@ impl Synchronisation<'_> {
         if !arrived.is_empty() {
             self.begin_storing().await?;
         }
+
         let broken = std::mem::take(&mut self.peer.broken);
         self.status.figures.received += broken;
         self.status.figures.invalid += broken;
+
         if let Some(refusal) = self.peer.take_ended() {
             self.lose_subscription(&refusal);
         }

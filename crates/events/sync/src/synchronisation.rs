@@ -24,8 +24,8 @@ use crate::{
 
 type Tell<'a> = Box<dyn FnMut(Progress<'_>) -> io::Result<()> + Send + Sync + 'a>;
 
-/// A synchronisation with one relay. [`run`](Self::run) transfers the events that only one side has. [`follow`](Self::follow) goes on
-/// with each new event.
+/// A synchronisation with one relay. [`run`](Self::run) transfers the events that only one side has.
+/// [`follow`](Self::follow) also transfers each new event.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Synchronisation<'a> {
     pub(crate) store: Arc<dyn EventStore>,
@@ -33,13 +33,13 @@ pub struct Synchronisation<'a> {
     pub(crate) filters: Vec<Filter>,
     pub(crate) only_compares: bool,
     pub(crate) resumes: bool,
-    /// Kinds that take no part, unless a filter names kinds.
+    /// The kinds that are not transferred, unless a filter names kinds.
     pub(crate) without: SortedList<u16>,
-    /// Decide about each event from the relay, and for it.
+    /// The checks for downloaded events and for uploaded events, in this order.
     pub(crate) screens: Option<(Screen, Screen)>,
     pub(crate) holding: Option<ReplyHoldState>,
     pub(crate) fetch_document: Option<DocumentFetcher>,
-    /// The time before which no event takes part.
+    /// Returns the `created_at` below which events are not transferred.
     pub(crate) horizon: Arc<dyn Fn() -> Option<i64> + Send + Sync>,
     pub(crate) ephemeral: Arc<Seen>,
     pub(crate) clock: Clock,
@@ -60,16 +60,18 @@ pub struct Synchronisation<'a> {
     pub(crate) refused: HashMap<EventId, Refused>,
     /// The last reason for which the catch-up had to wait.
     pub(crate) last_refusal: Option<String>,
-    /// The ledger as the store has it.
+    /// The serialised sync position, as it was last loaded or saved.
     pub(crate) saved: Option<Vec<u8>>,
     /// The time up to which every event that reached the relay is stored, or has a task, in unix seconds.
     pub(crate) contact: Option<i64>,
     /// The earliest time for a mirror's next whole pass, in unix seconds.
     pub(crate) next_pass: i64,
+    /// Set once the sync position is loaded. An earlier save would overwrite the unfinished work.
     pub(crate) has_begun: bool,
     pub(crate) has_connected: bool,
-    /// True from the first task of a catch-up until its last event is stored, and if it covers all time.
+    /// True from the first task of a catch-up until its last event is stored.
     pub(crate) is_passing: bool,
+    /// True if the current catch-up covers all time, and not only recent events.
     pub(crate) is_whole_pass: bool,
 }
 
@@ -88,7 +90,8 @@ impl<'a> Synchronisation<'a> {
     /// Begins a synchronisation with the relay of a connection.
     pub fn new(connection: Connection, store: Arc<dyn EventStore>, direction: Direction) -> Self {
         let mut new = Self::with(connection.url(), store, direction);
-        (new.peer.session, new.has_connected) = (Some(Session::new(connection)), true);
+        new.peer.session = Some(Session::new(connection));
+        new.has_connected = true;
         new
     }
 
@@ -130,15 +133,16 @@ impl<'a> Synchronisation<'a> {
         }
     }
 
-    /// Transfers nothing, and tells of each event that would be transferred. That takes up to 30 bytes of memory for each.
+    /// Makes this a dry run, which only reports each event that would be transferred. That takes up to 30
+    /// bytes of memory for each.
     #[must_use]
     pub fn only_compare(mut self) -> Self {
         self.only_compares = true;
         self
     }
 
-    /// Leaves out events of these kinds, unless a filter names kinds. Most relays keep encrypted messages to themselves, and would
-    /// get them again each time.
+    /// Leaves out events of these kinds, unless a filter names kinds. Most relays do not list encrypted
+    /// messages, so every run would upload them again.
     #[must_use]
     pub fn without(mut self, kinds: SortedList<u16>) -> Self {
         self.without = kinds;
@@ -152,7 +156,8 @@ impl<'a> Synchronisation<'a> {
         self
     }
 
-    /// Keeps the progress of a relay without NIP-77 in the store, so that the next run continues there. A mirror always does.
+    /// Saves the progress through a relay without NIP-77 in the store, so that the next run continues there.
+    /// A mirror always saves its progress.
     #[must_use]
     pub fn resumable(mut self) -> Self {
         self.resumes = true;
@@ -214,7 +219,7 @@ impl<'a> Synchronisation<'a> {
         self
     }
 
-    /// Tells a function of the progress. Its error ends the synchronisation.
+    /// Sets a progress callback. An error from it ends the synchronisation.
     #[must_use]
     pub fn telling(mut self, tell: impl FnMut(Progress<'_>) -> io::Result<()> + Send + 'a) -> Self {
         // The lock is never taken. It lets the steps share the synchronisation across an await.
@@ -232,8 +237,8 @@ impl<'a> Synchronisation<'a> {
         self
     }
 
-    /// Transfers the events of each filter that only one side has. Call [`finish`](Self::finish) afterwards, and then look at the
-    /// [`status`](Self::status): a relay may have refused some events, or may hide some.
+    /// Transfers the events of each filter that only one side has. Call [`finish`](Self::finish) afterwards,
+    /// and then check the [`status`](Self::status): a relay may have refused some events, or may hide some.
     pub async fn run(&mut self, filters: Vec<Filter>) -> Result<(), Error> {
         self.filters = filters;
         self.load_ledger().await?;
@@ -243,11 +248,13 @@ impl<'a> Synchronisation<'a> {
             self.begin_pass(self.direction);
         }
         self.close_gap();
+
         self.has_begun = true;
         self.take_steps().await?;
         if let Some(session) = self.peer.session.take() {
             session.close().await;
         }
+
         if !self.catch_up.is_done() {
             let reason = self
                 .last_refusal
@@ -258,32 +265,36 @@ impl<'a> Synchronisation<'a> {
                 "the relay allowed no progress for minutes, so the rest is left for the next run ({reason})"
             ));
         }
+
         match self.catch_up.only_refusal.clone() {
             Err(Some(reason)) => Err(Error::Refused(reason)),
             _ => Ok(()),
         }
     }
 
-    /// Waits until everything that has arrived is stored. Call it after [`run`](Self::run), also if that failed or was dropped.
+    /// Waits until all received events are stored. Call it after [`run`](Self::run), even if that failed or
+    /// was dropped.
     pub async fn finish(&mut self) -> Result<(), Error> {
         self.store_arrived().await?;
         self.save_ledger().await
     }
 
-    /// Mirrors the events of some filters, without end. After any failure it connects again, and continues where it was.
+    /// Mirrors the events of some filters forever. After any failure, it reconnects and resumes.
     pub async fn follow(&mut self, filters: Vec<Filter>) -> Infallible {
         self.subscription = Subscription::new(if self.direction.gets() {
             filters.clone()
         } else {
             Vec::new()
         });
-        (self.filters, self.resumes) = (filters, true);
+        self.filters = filters;
+        self.resumes = true;
         self.following = Some(Following::new(
             &self.store,
             Arc::clone(&self.ephemeral),
             self.client.is_none(),
         ));
         self.watchers.get_or_insert_default();
+
         let span = tracing::warn_span!("mirror", relay = crate::redact::url(&self.peer.url));
         let mut backoff = RATE;
         loop {
@@ -293,6 +304,7 @@ impl<'a> Synchronisation<'a> {
             else {
                 continue;
             };
+
             self.receiver = Receiver::default();
             // Only the output can fail here, and it has just done so.
             let _ = span.in_scope(|| self.lose_connection(error.to_string()));
@@ -309,6 +321,7 @@ impl<'a> Synchronisation<'a> {
         } else if let Some(following) = self.following.as_mut().filter(|_| self.direction.sends()) {
             following.follow_log(&self.store, saved.unwrap_or(end), &self.filters);
         }
+
         self.has_begun = true;
         self.take_steps().await
     }

@@ -54,7 +54,8 @@ async fn limits_readers(config: &Config) -> anyhow::Result<bool> {
 }
 
 impl Gates {
-    /// A store with rooms is opened again, together with its settings.
+    /// Chooses the rules for a sync. A store with rooms is reopened together with its settings, so the
+    /// caller must use the store that is returned.
     pub(super) async fn open(
         config: &Config,
         mut store: OpenStore,
@@ -71,10 +72,12 @@ impl Gates {
             up: always(Ok(())),
             hold_rule: None,
         };
+
         if sends && !args.for_member && limits_readers(config).await? {
             eprintln!("note: only members may read this relay, so nothing is sent without --for-member");
             gates.up = always(Err(MEMBERS_ONLY.to_owned()));
         }
+
         if (sends || !args.dry_run) && administration::has_rooms(config, &*gates.events).await? {
             store.close().await;
             let relay;
@@ -95,6 +98,7 @@ impl Gates {
         } else if has_key && !only_reads && !args.include_private && !limits_readers(config).await? {
             gates.decline_private(config);
         }
+
         Ok((store, gates))
     }
 

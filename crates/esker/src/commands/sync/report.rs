@@ -74,12 +74,14 @@ impl Report {
                 "note: this run continued an interrupted one; to get events with an old date that arrived in between, run it once more"
             );
         }
+
         if dry_run {
             // Standard output has the list.
             let [here, there] = [0, 1].map(|side: usize| table::number(self.missing[side].load(Relaxed)));
             eprintln!("{here} events are missing here, {there} at the relay");
             return Ok(());
         }
+
         if self.json {
             let figures = json!({
                 "received": figures.received,
@@ -99,6 +101,7 @@ impl Report {
             });
             return output::line(format_args!("{figures:#}"));
         }
+
         let mut rows = vec![
             ("received".to_owned(), figures.received),
             ("stored".to_owned(), figures.stored),
@@ -115,6 +118,7 @@ impl Report {
         rows.push(("still waiting to be sent".to_owned(), status.waiting));
         rows.push(("held back".to_owned(), status.declined_events()));
         output::counts(rows, &["received", "stored", "sent"])?;
+
         for reason in status
             .refused
             .values()

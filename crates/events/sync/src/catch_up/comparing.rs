@@ -15,10 +15,10 @@ use crate::{
     refusal::{Cause, Refusal},
 };
 
-/// The most events of this store that are compared at once, 40 bytes each. Only filters with other conditions than `since` and
-/// `until` need them in memory.
+/// The most stored events that are compared at once, 40 bytes each. Only filters with other conditions than
+/// `since` and `until` need them in memory.
 const EVENTS: usize = 1_000_000;
-/// The answers in a row that may reveal no difference. The first few only tell where the differences are.
+/// The most consecutive answers that may reveal no difference. The first few only locate the differences.
 const FRUITLESS: u32 = 100;
 /// The time that a relay has for its first answer. Some ignore messages that they do not know.
 const FIRST_ANSWER: Duration = Duration::from_secs(30);
@@ -38,9 +38,9 @@ pub(super) struct Comparison {
 
 /// The events of this store that a filter matches.
 pub(super) enum Local {
-    /// Those of a range of time, of which the store has the sums.
+    /// All events in a range of time. The store computes their fingerprints from its stored sums.
     Time(Option<i64>, Option<i64>),
-    /// Any others.
+    /// The matches of any other filter, loaded into memory.
     Set(Set),
 }
 
@@ -53,6 +53,7 @@ impl Local {
         if let Some((since, until)) = Reconcile::time_range(filter) {
             return Ok(Self::Time(since, until));
         }
+
         let mut items = Vec::new();
         let mut pager = Pager::unbudgeted(Query::new([filter.clone()]));
         while let Some(page) = pager.page(store).await? {
@@ -80,7 +81,8 @@ impl Local {
     ) -> Result<negentropy::Answer, Failure> {
         match self {
             Self::Time(since, until) => {
-                (step.since, step.until) = (*since, *until);
+                step.since = *since;
+                step.until = *until;
                 store.reconcile(step).await.map_err(|error| match error {
                     StoreError::Negentropy(error) => faulty(&error),
                     error => error.into(),
@@ -99,7 +101,8 @@ fn faulty(error: &NegentropyError) -> Failure {
 }
 
 impl CatchUp {
-    /// Returns `true` if a task is done by reconciliation. With a limit or a search, the two sides would choose different events.
+    /// Returns `true` if a task is done by reconciliation. With a limit or a search, the two sides would
+    /// choose different events.
     pub(super) fn reconciles(&self, task: &Task) -> bool {
         self.learnt.reconciles != Some(false)
             && !task.by_pages
@@ -122,7 +125,8 @@ impl Synchronisation<'_> {
 
     /// Opens a reconciliation, and finds the oldest events in the relay's set.
     pub(super) async fn open_at_oldest(&mut self, id: &str, filter: &Filter) -> Result<Oldest, Failure> {
-        let (mut oldest, mut opening) = (Oldest::default(), Some(filter));
+        let mut oldest = Oldest::default();
+        let mut opening = Some(filter);
         while let Some(message) = oldest.message() {
             let answer = self.exchange_messages(id, opening.take(), &message).await?;
             oldest.take(&answer).map_err(|error| faulty(&error))?;
@@ -140,11 +144,15 @@ impl Synchronisation<'_> {
             self.catch_up.work.next = Some(Vec::new());
             return Ok(());
         }
+
+        // The relay may have capped its set, so only the time back to its oldest event is compared. The next
+        // task repeats that second, in case the cap fell inside it.
         let mut range = task.filter.clone();
         let mut next = Vec::new();
         if let Some(time) = self.time_of_oldest(task, &oldest).await? {
             range.since = Some(time);
             if range.until == Some(time) {
+                // The whole set lies in the task's last second, so repeating it would make no progress.
                 next.push(task.with(task.filter.clone().until(time - 1)));
                 if task.direction.gets()
                     && !self
@@ -160,6 +168,7 @@ impl Synchronisation<'_> {
                 next.push(task.with(task.filter.clone().until(time)));
             }
         }
+
         let step = self.reconcile_step(task, None);
         let local = self.local_set(task, &range).await?;
         match local.answer(&*self.store, step).await?.message {
@@ -198,12 +207,14 @@ impl Synchronisation<'_> {
             .query([Filter::default().ids(ids.iter().copied().take(1))].into())
             .await?;
         let mut time = stored.first().map(|json| Canonical::new(json).created_at());
-        // The relay may list events that it does not send.
+
+        // The relay may list events that it does not send, so the other ids are tried if the first fails.
         for ids in <[&[EventId]; 2]>::from(ids.split_at(1)) {
             if time.is_none() {
                 time = self.times_at_relay(task, ids).await?.into_values().min();
             }
         }
+
         let is_in_range = |time: &i64| {
             task.filter.since <= Some(*time) && task.filter.until.is_none_or(|until| *time <= until)
         };
@@ -221,18 +232,22 @@ impl Synchronisation<'_> {
         }
     }
 
-    /// Exchanges the next two messages.
+    /// Does one round trip of the reconciliation, and queues the differences that it reveals.
     pub(super) async fn compare(&mut self, task: &Task) -> Result<(), Failure> {
         let Some(comparison) = &self.catch_up.work.comparison else {
             return Ok(());
         };
-        let (id, message) = (comparison.id.clone(), comparison.message.clone());
+        let id = comparison.id.clone();
+        let message = comparison.message.clone();
         let message = self.exchange_messages(&id, None, &message).await?;
+
         let step = self.reconcile_step(task, Some(message));
         let Some(comparison) = &mut self.catch_up.work.comparison else {
             return Ok(());
         };
         let answer = comparison.local.answer(&*self.store, step).await?;
+
+        // A faulty relay could otherwise keep the reconciliation going forever.
         let is_news = |id| !self.catch_up.handled.has(id);
         let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_news);
         comparison.fruitless = if is_fruitful { 0 } else { comparison.fruitless + 1 };
@@ -242,6 +257,7 @@ impl Synchronisation<'_> {
                 format!("its last {FRUITLESS} answers yielded no events"),
             )));
         }
+
         match answer.message {
             Some(message) => comparison.message = message,
             None => {
@@ -249,6 +265,7 @@ impl Synchronisation<'_> {
                 self.end_comparison();
             }
         }
+
         if task.direction.sends() {
             self.found(Direction::Up, answer.have)?;
         }
@@ -266,8 +283,12 @@ impl Synchronisation<'_> {
 
     /// The size of the relay's set for a filter, counted until it is above `most`.
     pub(super) async fn size_of_set(&mut self, filter: &Filter, most: usize) -> Result<usize, Failure> {
-        let (id, empty) = (self.peer.new_id(), Set::of_items(Vec::new()));
-        let (mut step, mut opening, mut size) = (empty.begin(negentropy::MESSAGE_MIN), Some(filter), 0);
+        let id = self.peer.new_id();
+        let empty = Set::of_items(Vec::new());
+        let mut step = empty.begin(negentropy::MESSAGE_MIN);
+        let mut opening = Some(filter);
+        let mut size = 0;
+
         let counted = async {
             for _ in 0..FRUITLESS {
                 let Step::Done(answer) = &step else { break };
@@ -283,6 +304,7 @@ impl Synchronisation<'_> {
             Ok(size)
         };
         let counted = counted.await;
+
         self.peer.close_later("NEG-CLOSE", &id);
         counted
     }
@@ -300,6 +322,7 @@ impl Synchronisation<'_> {
             None => format!(r#"["NEG-MSG","{id}","{message}"]"#),
         };
         self.peer.send(vec![message]).await?;
+
         let patience = self.catch_up.learnt.reconciles.is_none().then_some(FIRST_ANSWER);
         let belongs = |answer: &Answer| {
             answer.request() == Some(id) && matches!(answer, Answer::NegMsg(..) | Answer::Closed(..))
@@ -307,7 +330,9 @@ impl Synchronisation<'_> {
         let Answer::NegMsg(_, message) = self.peer.answer(patience, belongs).await? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
-        (self.catch_up.learnt.reconciles, self.catch_up.only_refusal) = (Some(true), Ok(()));
+        self.catch_up.learnt.reconciles = Some(true);
+        self.catch_up.only_refusal = Ok(());
+
         let message = hex::decode_all(&message.to_ascii_lowercase());
         message.ok_or_else(|| {
             Failure::Refused(Refusal::own(

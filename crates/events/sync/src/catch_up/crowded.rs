@@ -1,4 +1,5 @@
-//! Decides whether an answer has all events of one second. Time cannot divide a second, so a relay's cap could hide some.
+//! Decides whether an answer has all events of one second. A range of time cannot be divided below a second,
+//! so a relay's cap on results could hide some.
 
 use esker_nostr::Filter;
 
@@ -12,7 +13,7 @@ pub(super) enum Method {
 }
 
 impl Synchronisation<'_> {
-    /// Returns `true` if `size` events, which the relay has returned for the filter of one second, are all that it has.
+    /// Returns `true` if the `size` events that the relay has returned for one second are all that it has.
     pub(super) async fn has_whole_second(
         &mut self,
         second: &Filter,
@@ -43,10 +44,13 @@ impl Synchronisation<'_> {
             limit: None,
             ..second.clone()
         };
+
         // An answer that is smaller than another is not capped.
         if size < self.catch_up.learnt.largest(method) || self.size(&always, size, method).await? > size {
             return Ok(true);
         }
+
+        // The filter for all time has returned no more events, so any event in another second proves a cap.
         let time = second.until.unwrap_or_default();
         let mut is_capped = self.size(&always.clone().since(time + 1), 0, method).await? > 0;
         is_capped = is_capped || time > 0 && self.size(&always.clone().until(time - 1), 0, method).await? > 0;
@@ -55,11 +59,13 @@ impl Synchronisation<'_> {
         if !is_capped && !is_round {
             return Ok(true);
         }
-        // A count may have the same cap.
+
+        // A `COUNT` may have the same cap, so a capped relay must first show that it can count higher.
         let counts_more = !is_capped || self.count(&always).await? > Some(size as u64);
         if !counts_more {
             return Ok(false);
         }
+
         let exact = Filter {
             limit: None,
             ..second.clone()
@@ -89,10 +95,12 @@ impl Synchronisation<'_> {
         if !self.catch_up.learnt.counts {
             return Ok(None);
         }
+
         let id = self.peer.new_id();
         self.peer
             .send(vec![format!(r#"["COUNT","{id}",{filter}]"#)])
             .await?;
+
         match self
             .peer
             .answer(Some(2 * BRIEF), |answer| answer.request() == Some(&id))

@@ -7,7 +7,8 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use super::{Task, rechecking::UNSENT};
 use crate::{Failure, Synchronisation, peer::Part};
 
-/// The longest filter that is repeated beside the ids, in bytes. Some relays demand kinds, authors or a tag in every filter.
+/// The longest filter that is repeated beside the ids, in bytes. Some relays demand kinds, authors or a tag
+/// in every filter.
 const REPEATED: usize = 4096;
 
 /// The most messages that are read for each id, from a relay that sends other events too.
@@ -32,13 +33,15 @@ fn by_ids(task: &Task, ids: impl ExactSizeIterator<Item = EventId>) -> Filter {
 impl Synchronisation<'_> {
     /// Asks for some of the events that are needed, and stores those that arrive.
     pub(super) async fn fetch_needed(&mut self, task: &Task) -> Result<(), Failure> {
-        let (work, most) = (&mut self.catch_up.work, self.catch_up.learnt.ids);
+        let work = &mut self.catch_up.work;
+        let most = self.catch_up.learnt.ids;
         if work.asked.is_empty() {
             work.asked
                 .extend(work.needed.drain(..most.min(work.needed.len())));
         }
         let ids: Vec<_> = work.asked.iter().copied().take(most).collect();
         let before = work.asked.len();
+
         let mut request = self.peer.request(&by_ids(task, ids.iter().copied())).await?;
         for _ in 0..MESSAGES_PER_ID * ids.len() {
             let Part::Event(json) = self.peer.next(&mut request).await? else {
@@ -54,7 +57,9 @@ impl Synchronisation<'_> {
                 }
             }
         }
-        // After a capped answer, the rest is asked for again. After an empty one, it was removed or is hidden.
+
+        // After a partial answer, the next step requests the rest. An empty answer means that the relay has
+        // removed the events, or hides them.
         if self.catch_up.work.asked.len() == before {
             self.status.figures.unavailable += ids.len() as u64;
             for id in &ids {
@@ -68,7 +73,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    /// The times of those events that the relay has.
+    /// Returns the `created_at` of each of these events that the relay serves.
     pub(super) async fn times_at_relay(
         &mut self,
         task: &Task,
@@ -91,6 +96,7 @@ impl Synchronisation<'_> {
                             .map(|event| (event.id(), event.created_at())),
                     );
                 }
+
                 missing.retain(|id| !times.contains_key(id));
                 if missing.len() == before {
                     break;

@@ -11,17 +11,17 @@ use crate::{Direction, Failure, Synchronisation, answer::Hints, narrowing::by_li
 /// The most events of one answer, and so of one second.
 pub(super) const PAGE_MAX: u64 = 200_000;
 
-/// The least time that a page counts for.
+/// The least time that a page adds to `paging_time`, which sets the pause before a mirror's next pass.
 const PAGE_TIME: Duration = Duration::from_millis(10);
 
 /// The answer to one `REQ`.
 #[derive(Default)]
 struct Page {
-    /// The events in the range of time that was meant.
+    /// The `created_at` of each event in the requested range of time.
     times: HashMap<EventId, i64>,
-    /// The number of other events.
+    /// The number of events that are malformed or outside that range.
     strangers: usize,
-    /// True if one of those is from the second after the range.
+    /// True if an event is from the second after the range.
     has_next_second: bool,
     is_unordered: bool,
     hints: Hints,
@@ -30,21 +30,19 @@ struct Page {
 impl Synchronisation<'_> {
     /// Reads the newest page of a task.
     pub(super) async fn read_page(&mut self, task: &Task) -> Result<(), Failure> {
-        let (began, filter) = (Instant::now(), &task.filter);
+        let began = Instant::now();
+        let filter = &task.filter;
         let size = task.page.unwrap_or(self.catch_up.learnt.page);
-        let page = self
-            .page(
-                filter,
-                filter.limit.map_or(size, |limit| limit.min(size)),
-                task.direction.gets(),
-            )
-            .await?;
+        let limit = filter.limit.map_or(size, |limit| limit.min(size));
+        let page = self.page(filter, limit, task.direction.gets()).await?;
+
         self.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
         self.catch_up.has_paged = true;
         self.catch_up.learnt.page_arrived();
         if self.learn_edges(task, &page) {
             return Ok(());
         }
+
         if page.hints.needs_auth && task.direction.gets() {
             self.status.needs_key = true;
             self.doubt(
@@ -54,6 +52,7 @@ impl Synchronisation<'_> {
         if page.times.is_empty() && page.strangers > 0 {
             self.doubt("the relay answered with events that are invalid or were not asked for, so older ones may be missing");
         }
+
         let has_enough = filter.limit.is_some_and(|limit| page.times.len() as u64 >= limit);
         let oldest = page
             .times
@@ -68,13 +67,12 @@ impl Synchronisation<'_> {
                 (filter.clone(), Vec::new())
             }
             Some(second) if filter.until == Some(second) => {
+                // Paging cannot continue inside a second, so a full page is read again with a larger limit.
                 let larger = size.saturating_mul(4).min(self.catch_up.learnt.page_max);
                 if page.times.len() as u64 >= size && larger > size {
-                    self.catch_up
-                        .tasks
-                        .last_mut()
-                        .into_iter()
-                        .for_each(|task| task.page = Some(larger));
+                    if let Some(current) = self.catch_up.tasks.last_mut() {
+                        current.page = Some(larger);
+                    }
                     return Ok(());
                 }
                 (
@@ -84,6 +82,8 @@ impl Synchronisation<'_> {
             }
             Some(oldest) => self.after_page(task, oldest, &page),
         };
+
+        // The relay lacks every stored event in the settled range that was not on the page.
         self.list_stored(task, settled, page.times.into_keys().collect());
         self.catch_up.work.next = Some(next);
         Ok(())
@@ -100,7 +100,8 @@ impl Synchronisation<'_> {
             has_last_second: true,
             ..task.with(older)
         }];
-        // Such a relay may not have chosen the newest events.
+
+        // A relay that does not sort may not have chosen the newest events, so newer ones get a task too.
         self.catch_up.learnt.is_unordered |= page.is_unordered;
         if self.catch_up.learnt.is_unordered && task.filter.limit.is_none() {
             let newest = page
@@ -127,6 +128,7 @@ impl Synchronisation<'_> {
         let mut older = task.filter.clone().until(second - 1);
         older.limit = older.limit.map(|limit| limit - events as u64);
         let mut next = vec![task.with(older)];
+
         let crowded = task.filter.clone().since(second);
         let is_cut = events as u64 >= asked;
         if task.direction.gets()
@@ -150,7 +152,8 @@ impl Synchronisation<'_> {
         Ok(next)
     }
 
-    /// Learns whether the relay takes `since` and `until` as exclusive, as old ones do. `true` if the page must be read again.
+    /// Learns whether the relay treats `since` and `until` as exclusive, as old relays do. Returns `true` if
+    /// the page must be read again.
     fn learn_edges(&mut self, task: &Task, page: &Page) -> bool {
         let excludes = &mut self.catch_up.learnt.excludes_edges;
         let before = excludes.unwrap_or(false);
@@ -179,7 +182,9 @@ impl Synchronisation<'_> {
             ..filter.clone()
         };
         let mut request = self.peer.request(&asked).await?;
-        let (mut page, mut last) = (Page::default(), i64::MAX);
+
+        let mut page = Page::default();
+        let mut last = i64::MAX;
         for _ in 0..=PAGE_MAX {
             let json = match self.peer.next(&mut request).await? {
                 Part::Event(json) => json,
@@ -193,12 +198,15 @@ impl Synchronisation<'_> {
                 self.count_invalid(&json, takes_events);
                 continue;
             };
-            let (id, time) = (event.id(), event.created_at());
+
+            let id = event.id();
+            let time = event.created_at();
             if filter.since > Some(time) || filter.until.is_some_and(|until| time > until) {
                 page.strangers += 1;
                 page.has_next_second |= Some(time - 1) == filter.until;
                 continue;
             }
+
             page.is_unordered |= time > last;
             last = time;
             page.times.insert(id, time);
@@ -208,6 +216,7 @@ impl Synchronisation<'_> {
                 self.receive(event).await?;
             }
         }
+
         if takes_events && self.only_compares {
             self.found_at_relay(page.times.keys().copied().collect()).await?;
         }
@@ -216,7 +225,7 @@ impl Synchronisation<'_> {
         Ok(page)
     }
 
-    /// Counts a text that is no event, once however many pages have it.
+    /// Counts a malformed event once, however many pages have it. Its hash stands in for its id.
     fn count_invalid(&mut self, json: &[u8], counts: bool) {
         let digest = <sha2::Sha256 as sha2::Digest>::digest(json);
         if counts && self.catch_up.handled.add(EventId(digest.into())) {

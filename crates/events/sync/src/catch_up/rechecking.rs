@@ -1,7 +1,7 @@
-//! Tells the events that a relay withholds from those that it has removed since it listed them (RELAY-47).
+//! Distinguishes the events that a relay withholds from those that it removed after listing them (RELAY-47).
 //!
-//! Only a second reconciliation with the same filter can do that. strfry, for example, lists private events for a range of time, but not
-//! for their ids.
+//! Only a second reconciliation with the same filter can do that. strfry, for example, lists private events
+//! for a range of time, but not for their ids.
 
 use std::{collections::HashSet, mem::take};
 
@@ -16,11 +16,14 @@ pub(super) const UNSENT: usize = 50_000;
 const MESSAGES: usize = 100;
 
 impl Synchronisation<'_> {
-    /// Stops counting the unsent events that were replaced or deleted, perhaps by this run's own uploads. In any doubt, all stay counted.
+    /// Stops counting the unsent events that were replaced or deleted, perhaps by this run's own uploads. If
+    /// the check is inconclusive, all stay counted as unavailable.
     pub(super) async fn recheck_unsent(&mut self, task: &Task) -> Result<(), Failure> {
-        let (id, unsent) = (self.peer.new_id(), take(&mut self.catch_up.work.unsent));
+        let id = self.peer.new_id();
+        let unsent = take(&mut self.catch_up.work.unsent);
         let removed = self.count_removed(&id, task, unsent.into_iter().collect()).await;
         self.peer.close_later("NEG-CLOSE", &id);
+
         if !matches!(removed, Err(Failure::Refused(_))) {
             let unavailable = &mut self.status.figures.unavailable;
             *unavailable = unavailable.saturating_sub(removed? as u64);
@@ -41,6 +44,7 @@ impl Synchronisation<'_> {
         let Some(time) = self.time_of_oldest(task, &oldest).await? else {
             return Ok(0);
         };
+
         self.store_arrived().await?;
         let mut step = self.reconcile_step(task, None);
         let local = self.local_set(task, &task.filter.clone().since(time)).await?;

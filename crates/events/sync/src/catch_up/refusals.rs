@@ -1,4 +1,5 @@
-//! What a catch-up does when a step fails: it waits, asks for less, asks in another way, or notes a doubt.
+//! Recovers from a failed step of a catch-up: by waiting, asking for less, asking in another way, or noting a
+//! possible gap.
 
 use std::collections::HashSet;
 
@@ -16,7 +17,8 @@ use crate::{
 const ATTEMPTS: u32 = 8;
 /// The attempts of a reconciliation, since pages can do its work too.
 const RECONCILIATION_ATTEMPTS: u32 = 3;
-/// The refusals in a row after which filters are no longer narrowed. Half as many lead from all time to one second.
+/// The number of consecutive refusals after which filters are no longer narrowed. Half as many bisections
+/// lead from all time to one second.
 const NARROWINGS: u32 = 80;
 /// The lost connections after which a mirror blames a long filter, and the bytes that count as long.
 const HANG_UPS: u32 = 3;
@@ -29,20 +31,23 @@ const PAGE: u64 = 5_000;
 pub(super) struct Learnt {
     /// `None` until a reconciliation was tried.
     pub(super) reconciles: Option<bool>,
+    /// False once a `COUNT` has failed (NIP-45).
     pub(super) counts: bool,
-    /// The ids that one `REQ` names.
+    /// The most ids in one `REQ`.
     pub(super) ids: usize,
-    /// The events that a page asks for, and the most that it may.
+    /// The current limit of a page, and its upper bound.
     pub(super) page: u64,
     pub(super) page_max: u64,
-    /// The size of a reconciliation's messages. In hexadecimal they must fit into the 128 KiB that many relays accept.
+    /// The size of a reconciliation's messages. In hexadecimal, they must fit into the 128 KiB that many
+    /// relays accept.
     pub(super) message: usize,
+    /// Whether the relay treats `since` and `until` as exclusive, once that is known.
     pub(super) excludes_edges: Option<bool>,
     pub(super) is_unordered: bool,
     /// The most events in one answer, for each method.
     largest: [usize; 2],
-    /// The connections that were lost over long filters. Progress does not reset this count, because a mirror
-    /// begins each connection with new tasks for the recent events.
+    /// The connections that were lost over long filters. Progress does not reset this count, because a
+    /// mirror begins each connection with new tasks for the recent events.
     hang_ups: u32,
     /// The length from which a filter makes the relay hang up.
     fatal_length: Option<usize>,
@@ -98,8 +103,8 @@ impl Learnt {
 }
 
 impl CatchUp {
-    /// Forgets what the last pass has learnt and doubted. The relay may have changed since. One that hung up is not asked to
-    /// reconcile again, since that may have been the reason.
+    /// Forgets the limits and possible gaps of the last pass, because the relay may have changed. After an
+    /// interrupted pass, a failed reconciliation is not retried, since it may have made the relay hang up.
     pub(crate) fn start_over(&mut self, was_interrupted: bool) {
         let reconciles = self
             .learnt
@@ -118,8 +123,10 @@ impl CatchUp {
 
     /// Makes the next request smaller, and returns whether that was possible.
     fn shrink(&mut self, task: &Task, is_fetching: bool, is_limit: bool) -> bool {
-        let (reconciles, is_comparing) = (self.reconciles(task), self.work.comparison.is_some());
+        let reconciles = self.reconciles(task);
+        let is_comparing = self.work.comparison.is_some();
         let learnt = &mut self.learnt;
+
         if is_fetching {
             let before = learnt.ids.min(self.work.asked.len());
             if before > 1 {
@@ -136,14 +143,14 @@ impl CatchUp {
             let before = task.page.unwrap_or(learnt.page);
             learnt.page = learnt.page.min(before / if is_limit { 2 } else { 4 }).max(1);
             if is_limit && before == 1 {
-                // So the limit was not the reason.
-                (learnt.page, learnt.page_max) = (PAGE, PAGE_MAX);
+                // The relay has refused even a limit of 1, so the limit was not the reason.
+                learnt.page = PAGE;
+                learnt.page_max = PAGE_MAX;
             } else if is_limit || task.page.is_some() {
                 learnt.page_max = (before / 2).max(1);
-                self.tasks
-                    .last_mut()
-                    .into_iter()
-                    .for_each(|task| task.page = None);
+                if let Some(current) = self.tasks.last_mut() {
+                    current.page = None;
+                }
             }
             before > 1
         }
@@ -173,6 +180,7 @@ impl Synchronisation<'_> {
             other => return Err(other),
         };
         tracing::debug!(reason = refusal.text, "the relay refused a request");
+
         let was_comparing = self.catch_up.work.comparison.is_some();
         if refusal.cause == Cause::Size && self.blames_request(task, is_fetching, &refusal) {
             let is_limit = !is_fetching && !was_comparing;
@@ -182,7 +190,9 @@ impl Synchronisation<'_> {
             }
         }
         self.end_comparison_unless(is_fetching);
-        // Esker has only one open, so a limit on their number is 0. Any other limit may spare pages.
+
+        // Only one reconciliation is ever open, so a relay that complains of their number allows none. A
+        // persistent rate limit may not apply to pages. In both cases, paging is better than waiting.
         if is_comparing
             && refusal.cause == Cause::Rate
             && (refusal.mentions(&["reconciliations"]) || self.catch_up.rate.taken() >= ATTEMPTS)
@@ -198,12 +208,13 @@ impl Synchronisation<'_> {
             self.last_refusal = Some(refusal.text);
             return Ok(());
         }
+
         let pause = self.catch_up.attempts.pause();
         let attempts = self.catch_up.attempts.taken();
         if refusal.cause == Cause::Auth && attempts < most && self.authenticate().await? {
             return Ok(());
         }
-        // A notice counts once it has come twice.
+        // A `NOTICE` may be about something else, so it counts as a refusal only when it comes again.
         if refusal.is_notice && attempts == 1 {
             return Ok(());
         }
@@ -211,6 +222,7 @@ impl Synchronisation<'_> {
             self.catch_up.not_before = Instant::now() + pause;
             return Ok(());
         }
+
         self.status.needs_key |= refusal.asks_for_key();
         refusal.text = self.peer.explain(&refusal);
         self.give_up(task, is_fetching, &refusal);
@@ -239,29 +251,29 @@ impl Synchronisation<'_> {
         {
             self.catch_up.learnt.note_hang_up(&task.filter);
         }
+
         let is_paging = !is_fetching && !self.catch_up.reconciles(task);
         if is_too_large || is_paging {
             self.catch_up.shrink(task, is_fetching, false);
         }
+
         self.catch_up.attempts.pause();
-        if self.catch_up.attempts.taken()
-            >= if is_too_large && !is_fetching {
-                RECONCILIATION_ATTEMPTS
-            } else {
-                most
-            }
-        {
-            self.give_up(
-                task,
-                is_fetching,
-                &Refusal::own(if is_too_large { Cause::Size } else { Cause::Lasting }, reason),
-            );
+        let max_attempts = if is_too_large && !is_fetching {
+            RECONCILIATION_ATTEMPTS
+        } else {
+            most
+        };
+        if self.catch_up.attempts.taken() >= max_attempts {
+            let cause = if is_too_large { Cause::Size } else { Cause::Lasting };
+            self.give_up(task, is_fetching, &Refusal::own(cause, reason));
         }
     }
 
-    /// Replaces the current task with narrower ones, or does it by pages, or ends it with a doubt.
+    /// Replaces the current task with narrower ones, or does it by pages, or ends it with a possible gap.
     fn give_up(&mut self, task: &Task, is_fetching: bool, refusal: &Refusal) {
-        let (reason, reconciles) = (&refusal.text, self.catch_up.reconciles(task));
+        let reason = &refusal.text;
+        let reconciles = self.catch_up.reconciles(task);
+
         // The events that were found are dropped with the task, and must be found again.
         if !self.catch_up.work.needed.is_empty()
             || !self.catch_up.work.asked.is_empty()
@@ -269,6 +281,7 @@ impl Synchronisation<'_> {
         {
             self.catch_up.handled = Seen::default();
         }
+
         let narrowed = narrow(&task.filter, refusal, Some(self.clock.now()));
         let in_a_row = &mut self.catch_up.narrowed[usize::from(reconciles)];
         if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < NARROWINGS) {
@@ -315,7 +328,8 @@ impl Synchronisation<'_> {
                         Err(Some(format!("the relay refused to send events: {reason}")));
                 }
             }
-            // Nobody knows what the relay has, so it is offered everything.
+
+            // The relay's events are unknown, so a task that uploads sends all stored matches.
             self.catch_up.work = Work {
                 next: Some(Vec::new()),
                 has_failed: true,
