@@ -1,6 +1,6 @@
 //! Follows received replies up their threads, to find those that may belong to a room (RELAY-194).
 //!
-//! A stored parent does not show that its reply is public, because the thread's room may have become private since.
+//! A stored parent does not prove its reply public, because the thread's room may have become private since.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -60,10 +60,12 @@ impl Ancestry {
             addresses.extend(parents.addresses);
         }
         ancestry.removed_in_public = removed_in_public(store, ids.clone()).await?;
+
         let filters: Vec<Filter> = addresses.iter().map(filter_for).collect();
         for chunk in filters.chunks(ADDRESSES_AT_ONCE) {
             ancestry.read(store, chunk.to_vec(), is_exposed).await?;
         }
+
         let mut references = 0;
         for _ in 0..MAX_DEPTH {
             ids.retain(|id| requested.insert(*id));
@@ -78,6 +80,7 @@ impl Ancestry {
             }
             ids = next;
         }
+
         ancestry.find_events_outside_rooms();
         Ok(ancestry)
     }
@@ -92,6 +95,7 @@ impl Ancestry {
         let reach = Reach::ALL.for_each(&filters);
         let read_page = |query| audience::page(store, query, Arc::clone(&reach));
         let mut pager = Pager::unbudgeted(Query::new(filters));
+
         let mut parent_ids = Vec::new();
         while let Some(page) = pager.read(read_page).await? {
             for event in page.events.into_iter().flat_map(Event::from_canonical) {
@@ -160,11 +164,13 @@ impl Ancestry {
             .then_some(room.as_str())
     }
 
-    /// Returns `true` if a received event may belong to a room, and strangers could read it here even if it were marked as held.
+    /// Returns `true` if a received event may belong to a room, and strangers could read it here even if it
+    /// were marked as held.
     pub(crate) fn exposes(&self, event: &Event, is_exposed: &ExposureTest) -> bool {
         if names_room(event) {
             return is_exposed(event);
         }
+
         let Targets { mut ids, addresses } = parents_of(event);
         let parent_count = ids.len() + addresses.len();
         if parent_count == 0 || self.is_outside_rooms(event.id()) {
@@ -174,6 +180,7 @@ impl Ancestry {
         if event.kind() == kind::DELETION {
             return true;
         }
+
         ids.extend(addresses.iter().filter_map(|address| self.versions.get(address)));
         let has_parent_in_open_room = ids
             .iter()
@@ -202,7 +209,8 @@ pub(crate) async fn removed_in_public(
     Ok(removed.into_iter().collect())
 }
 
-/// Returns `true` for the events and lists of a room (NIP-29), except for requests to vanish, which are meant for everybody.
+/// Returns `true` for the events and lists of a room (NIP-29), except for requests to vanish, which are meant
+/// for everybody.
 pub(crate) fn names_room(event: &Event) -> bool {
     match event.kind() {
         kind::VANISH | kind::GROUP_MESSAGE => false,

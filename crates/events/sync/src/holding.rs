@@ -1,5 +1,7 @@
-//! Keeps received events that may belong to a private room from becoming public here. The store holds such replies (RELAY-154, 155),
-//! and the events that it would serve to strangers are declined (RELAY-194).
+//! Keeps received events that may belong to a private room from becoming public here.
+//!
+//! The store *holds* such a reply: only its author can read it until its parent arrives (RELAY-154, 155).
+//! An event that the store would serve to strangers anyway is declined (RELAY-194).
 //!
 //! A second connection, which never authenticates, shows which events the relay serves to everybody.
 //! Of the others, `source` exempts those that cannot belong to a room.
@@ -33,10 +35,11 @@ const COOL_DOWN: Duration = Duration::from_mins(1);
 pub const DECLINED_AS_PRIVATE: &str = "private";
 /// The key in `Status::declined` of the ephemeral events of rooms.
 pub(crate) const DECLINED_AS_EPHEMERAL: &str = "ephemeral";
-/// The reason for declining an ephemeral event, with the remedies. The health report does not warn of it, because it also applies to public rooms.
+/// The reason for declining an ephemeral event, with the remedies. The health report does not warn of it,
+/// because it also applies to public rooms.
 const EPHEMERAL_REASON: &str = "ephemeral: cannot check whether a room's ephemeral event is public; \
     a mirror with `auth = false` and no `key_file` copies the public ones, and one with `include_private = true` copies all";
-/// What the operator of a mirror can do about those events.
+/// What the operator of a mirror can do about events that were declined as private.
 pub const PRIVATE_REMEDY: &str = "to keep them private, make their room private here \
     (if rooms are off, turn them on and run `esker room move-in` for every room, including the public ones), \
     or set `policy.readers = \"allowed\"`; to publish them, set `include_private = true` for the mirror; \
@@ -45,14 +48,15 @@ pub const PRIVATE_REMEDY: &str = "to keep them private, make their room private 
 /// The replies that a store holds if their parents are missing, and the events that it declines.
 #[derive(Clone, Default)]
 pub struct HoldCriteria {
-    /// Those that name a parent of a kind that rooms use.
+    /// Holds the replies that name a parent of a kind that rooms use.
     pub by_kind: bool,
-    /// Those that the relay does not serve anonymously.
+    /// Holds the replies that the relay does not serve anonymously.
     pub by_source: bool,
-    /// Declines the events of rooms that pass this test, and their replies, unless the relay serves them anonymously.
-    /// `None` declines nothing.
+    /// Declines the events of rooms that pass this test, and their replies, unless the relay serves them
+    /// anonymously. `None` declines nothing.
     pub is_exposed: Option<ExposureTest>,
-    /// The store in which to find ancestors and the targets of deletions, if the synchronisation only has a public view of it.
+    /// The store in which to find ancestors and the targets of deletions, if the synchronisation only has a
+    /// public view of it.
     pub whole_store: Option<Arc<dyn EventStore>>,
 }
 
@@ -87,7 +91,8 @@ impl Synchronisation<'_> {
         self
     }
 
-    /// Reads the relay's information document with this function. Without one, the relay counts as one with rooms (RELAY-196).
+    /// Reads the relay's information document with this function. Without one, the relay is assumed to have
+    /// rooms (RELAY-196).
     #[doc(hidden)]
     #[must_use]
     pub fn fetching_document_with(mut self, fetch: DocumentFetcher) -> Self {
@@ -100,6 +105,8 @@ impl Synchronisation<'_> {
             return ReplyMarker::default();
         };
         let criteria = (holding.rule)();
+
+        // Until the main connection has authenticated, whatever it receives is public.
         if holding.reader.is_none() && self.peer.has_used_keys {
             holding.reader = Some(Arc::new(Mutex::new(AnonymousReader::beside(&self.peer))));
             holding.inspector = self.fetch_document.clone().map(|fetch| {
@@ -107,6 +114,7 @@ impl Synchronisation<'_> {
                 Arc::new(Mutex::new(inspector))
             });
         }
+
         let needs_reader = criteria.by_source || criteria.is_exposed.is_some();
         let reader = holding.reader.clone().filter(|_| needs_reader);
         ReplyMarker {
@@ -136,6 +144,8 @@ impl ReplyMarker {
         let Some(reader) = self.reader else {
             return Ok(events);
         };
+
+        // `unconfirmed` collects the events that may be private. Each check removes those that it clears.
         let mut unconfirmed = orphans(store, &events).await?;
         let store = self.criteria.whole_store.as_deref().unwrap_or(store);
         let mut exposed = HashSet::new();
@@ -189,6 +199,7 @@ impl ReplyMarker {
                 )),
             }
         }
+
         for request in requests {
             deletions::apply(store, &request, &mut kept).await?;
         }
@@ -213,6 +224,7 @@ async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSe
             orphans.insert(event.id());
         }
     }
+
     if !parents.is_empty() {
         let are_stored = store.contains(parents).await?;
         for (reply, is_stored) in replies.into_iter().zip(are_stored) {
@@ -250,6 +262,7 @@ impl AnonymousReader {
         {
             return Err(reason.clone());
         }
+
         let mut open = events.to_vec();
         open.sort_by_key(|event| event.kind());
         let mut separates_kinds = false;
@@ -258,6 +271,7 @@ impl AnonymousReader {
             if open.is_empty() {
                 return Ok(());
             }
+
             let of_first_kind = open.partition_point(|event| event.kind() == open[0].kind());
             let candidates = if separates_kinds {
                 of_first_kind

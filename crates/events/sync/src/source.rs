@@ -1,7 +1,8 @@
 //! Recognises the ordinary events of a relay without rooms, which need no protection (RELAY-196).
 //!
-//! A closed relay hides all its events from strangers, so the anonymous check in `holding` cannot tell them apart.
-//! If the relay has no rooms, only its copies of other relays' rooms can be private, and `threads` finds those.
+//! A closed relay hides all its events from strangers, so the anonymous check in `holding` cannot tell them
+//! apart. If the relay has no rooms, only its copies of other relays' rooms can be private, and `threads`
+//! finds those.
 
 pub(crate) mod document;
 mod threads;
@@ -61,10 +62,10 @@ impl SourceInspector {
         }
     }
 
-    /// Removes the ids of the events that cannot belong to a private room from `suspects`, which are part of `batch`.
+    /// Removes the events that cannot belong to a private room from `suspects`, which are part of `batch`.
     ///
-    /// A relay that cannot be checked counts as one with rooms. If an earlier check found none, a failure is an error
-    /// instead, so that the events are fetched again later.
+    /// A relay that cannot be checked counts as one with rooms. If an earlier check found none, a failure is
+    /// an error instead, so that the events are fetched again later.
     pub(crate) async fn remove_ordinary(
         &mut self,
         store: &dyn EventStore,
@@ -107,7 +108,7 @@ impl SourceInspector {
         Ok(())
     }
 
-    /// The metadata is requested after each batch has arrived, so a new room is noticed before its events are stored.
+    /// The metadata is requested after each batch, so a new room is noticed before its events are stored.
     async fn has_rooms(&mut self) -> Result<bool, InspectionError> {
         if self.document_valid_until <= Instant::now() {
             let json = (self.fetch_document)().await?;

@@ -86,7 +86,8 @@ impl Panel for MirrorPanel {
     }
 }
 
-/// The metrics of the mirrors that this node runs, numbered as in the configuration. Strangers do not learn their URLs.
+/// The metrics of the mirrors that this node runs, numbered as in the configuration. Strangers do not learn
+/// their URLs.
 fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
     type Values = fn(&Status) -> Vec<(Option<&str>, u64)>;
     fn by_reason(tallies: &BTreeMap<String, Tally>) -> Vec<(Option<&str>, u64)> {
@@ -95,6 +96,7 @@ fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
             .map(|(reason, tally)| (Some(reason.as_str()), tally.events))
             .collect()
     }
+
     let families: [(&str, &str, Values); 8] = [
         (
             "up_to_date",
@@ -131,6 +133,7 @@ fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
             vec![(None, status.doubts.len() as u64)]
         }),
     ];
+
     let running: Vec<_> = mirrors
         .iter()
         .zip(1_usize..)

@@ -52,7 +52,8 @@ fn without_login(url: &str) -> io::Result<String> {
     })
 }
 
-/// Returns `true` if a document lists NIP-29. JSON without such a list is an error, because it may be a proxy's error page.
+/// Returns `true` if a document lists NIP-29. JSON without a list of NIPs is an error, because it may be a
+/// proxy's error page.
 pub(super) fn lists_rooms(json: &[u8]) -> io::Result<bool> {
     let document: Value = serde_json::from_slice(json)?;
     let Some(nips) = document["supported_nips"].as_array() else {

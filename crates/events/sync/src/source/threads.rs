@@ -1,6 +1,7 @@
 //! Follows events up their threads, through the batch, the store and the other relay (RELAY-196).
 //!
-//! The store alone is not enough. A room's event may arrive after its replies, lie outside the filter, or have been declined.
+//! The store alone is not enough. A room's event may arrive after its replies, lie outside the filter, or
+//! have been declined.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -22,7 +23,8 @@ use crate::{
     side_reader::{ReadError, SideReader},
 };
 
-/// The most levels of ancestors, and the most references, that one batch follows. Whatever lies beyond may be in a room.
+/// The most levels of ancestors, and the most references, that one batch follows. Whatever lies beyond may be
+/// in a room.
 const MAX_DEPTH: usize = 1_000;
 const MAX_REFERENCES: usize = 50_000;
 /// The most ids or addresses of one lookup.
@@ -46,11 +48,12 @@ struct ThreadGraph {
     found: HashSet<Reference>,
     /// The events of rooms, and the references that could not be looked up.
     private: HashSet<Reference>,
-    /// Each event that names a kind of rooms, with one of its parents. It is private if that parent is missing.
+    /// Each event that names a kind that rooms use, with a parent. It is private if that parent is missing.
     required_parents: Vec<(EventId, Reference)>,
 }
 
-/// Leaves only these among the suspects: a room's events, orphans that name a kind of rooms, and the descendants of both.
+/// Leaves only these among the suspects: a room's events, orphans that name a kind that rooms use, and the
+/// descendants of both.
 pub(super) async fn remove_ordinary(
     store: &dyn EventStore,
     reader: &mut SideReader,
