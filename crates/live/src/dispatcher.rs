@@ -149,7 +149,7 @@ fn run(queue: &Queue, memory: &Arc<Budget>) {
 
     let mut dispatch = Dispatch::new(queue, memory);
     let mut commands = VecDeque::new();
-    while queue.drain(&mut commands, &mut dispatch.forgotten) {
+    while queue.drain(&mut commands, &mut dispatch.freed_slots) {
         commands.drain(..).for_each(|command| dispatch.apply(command));
         dispatch.index_new_entries();
         if commands.capacity() > KEPT_CAPACITY {
@@ -163,11 +163,11 @@ const KEPT_CAPACITY: usize = 1024;
 
 /// A filter with more values than this is wide. Apps close most wide subscriptions at `EOSE`, so their
 /// indexing is deferred, and until then they are matched against every event.
-const NARROW: usize = 32;
+const WIDE_FILTER_THRESHOLD: usize = 32;
 /// The number of events for which indexing is deferred. Matching them costs about as much as indexing.
-const TRIAL: u64 = 32;
+const DEFERRAL_EVENTS: u64 = 32;
 /// The most registrations whose indexing is deferred at once.
-const MOST_ON_TRIAL: usize = 64;
+const MAX_DEFERRED: usize = 64;
 
 /// The state of the dispatcher's thread.
 struct Dispatch<'a> {
@@ -179,7 +179,7 @@ struct Dispatch<'a> {
     /// The slots that are not in the index yet. A subscription that is closed at once never gets there.
     new: HashSet<u32>,
     /// The slots whose indexing is deferred, oldest first, each with the value of `events` at its start.
-    on_trial: VecDeque<(u32, u64)>,
+    deferred: VecDeque<(u32, u64)>,
     /// The number of events dispatched so far.
     events: u64,
     /// The slots of observers.
@@ -187,7 +187,7 @@ struct Dispatch<'a> {
     /// Sinks that panicked and observations that lag. They are removed once the lookup releases the index.
     failed: Vec<u32>,
     /// The slots that the queue may reuse.
-    forgotten: Vec<u32>,
+    freed_slots: Vec<u32>,
     /// The last offset that was dispatched.
     last: Option<i64>,
     batch_end: BatchEnd,
@@ -206,11 +206,11 @@ impl<'a> Dispatch<'a> {
             index: FilterIndex::new(),
             entries: Vec::new(),
             new: HashSet::new(),
-            on_trial: VecDeque::new(),
+            deferred: VecDeque::new(),
             events: 0,
             observers: Vec::new(),
             failed: Vec::new(),
-            forgotten: Vec::new(),
+            freed_slots: Vec::new(),
             last: None,
             batch_end: BatchEnd::default(),
         }
@@ -222,8 +222,8 @@ impl<'a> Dispatch<'a> {
                 self.index_new_entries();
                 for change in &changes {
                     match change {
-                        Change::Accepted(accepted) => self.inserted(accepted),
-                        Change::Removed(removal) => self.removed(removal),
+                        Change::Accepted(accepted) => self.dispatch_event(accepted),
+                        Change::Removed(removal) => self.dispatch_removal(removal),
                     }
                 }
                 self.end_batch(&changes);
@@ -235,8 +235,8 @@ impl<'a> Dispatch<'a> {
                 replaced,
             } => {
                 if let Some(replaced) = replaced {
-                    self.forget(replaced);
-                    self.forgotten.push(replaced);
+                    self.unregister(replaced);
+                    self.freed_slots.push(replaced);
                 }
 
                 let index = slot as usize;
@@ -256,11 +256,11 @@ impl<'a> Dispatch<'a> {
                     self.observers.push(slot);
                 }
                 self.entries[index] = Some(Entry { matcher, target });
-                self.forget_failed();
+                self.unregister_failed();
             }
             Command::Unregister(slot) => {
-                self.forget(slot);
-                self.forgotten.push(slot);
+                self.unregister(slot);
+                self.freed_slots.push(slot);
             }
             Command::FailOver => {
                 for slot in self.observers.clone() {
@@ -271,7 +271,7 @@ impl<'a> Dispatch<'a> {
                     {
                         observer.mark_lagged();
                     }
-                    self.forget(slot);
+                    self.unregister(slot);
                 }
             }
             Command::Flush(done) => {
@@ -287,9 +287,9 @@ impl<'a> Dispatch<'a> {
                 continue;
             };
             let filters = entry.matcher.filters();
-            if self.on_trial.len() < MOST_ON_TRIAL && is_wide(filters) {
+            if self.deferred.len() < MAX_DEFERRED && is_wide(filters) {
                 self.index.register_unindexed(slot);
-                self.on_trial.push_back((slot, self.events));
+                self.deferred.push_back((slot, self.events));
             } else {
                 self.index.register(filters, slot);
             }
@@ -297,10 +297,10 @@ impl<'a> Dispatch<'a> {
     }
 
     /// Indexes the wide registrations that have outlived their deferral.
-    fn end_trials(&mut self) {
+    fn index_deferred(&mut self) {
         while let Some((slot, _)) = self
-            .on_trial
-            .pop_front_if(|(_, began)| self.events - *began >= TRIAL)
+            .deferred
+            .pop_front_if(|(_, began)| self.events - *began >= DEFERRAL_EVENTS)
         {
             self.index.unregister(slot);
             if let Some(entry) = &self.entries[slot as usize] {
@@ -310,7 +310,7 @@ impl<'a> Dispatch<'a> {
     }
 
     /// Delivers an accepted event to every registration that matches it.
-    fn inserted(&mut self, accepted: &Accepted) {
+    fn dispatch_event(&mut self, accepted: &Accepted) {
         let mut candidates = 0;
         let mut matches = 0;
         let mut deliveries = 0;
@@ -372,14 +372,14 @@ impl<'a> Dispatch<'a> {
         counters.matches.add(matches);
         counters.deliveries.add(deliveries);
 
-        self.forget_failed();
+        self.unregister_failed();
         self.events += 1;
-        self.end_trials();
+        self.index_deferred();
     }
 
     /// Delivers a removal to the matching observers, or to all if the event's content is unknown. Sinks get
     /// no removals.
-    fn removed(&mut self, removal: &Removal) {
+    fn dispatch_removal(&mut self, removal: &Removal) {
         let Self {
             queue,
             index,
@@ -390,7 +390,7 @@ impl<'a> Dispatch<'a> {
         } = self;
 
         let event = removal.event.as_ref().map(|json| Canonical::new(json));
-        let mut tell = |slot: u32| {
+        let mut notify = |slot: u32| {
             let Some(Entry {
                 matcher,
                 target: Target::Observer(observer),
@@ -413,10 +413,10 @@ impl<'a> Dispatch<'a> {
         };
 
         match &event {
-            Some(event) => index.for_each_candidate(event, tell),
-            None => observers.iter().for_each(|slot| tell(*slot)),
+            Some(event) => index.for_each_candidate(event, notify),
+            None => observers.iter().for_each(|slot| notify(*slot)),
         }
-        self.forget_failed();
+        self.unregister_failed();
     }
 
     fn end_batch(&mut self, changes: &[Change]) {
@@ -430,17 +430,17 @@ impl<'a> Dispatch<'a> {
                 self.failed.push(slot);
             }
         }
-        self.forget_failed();
+        self.unregister_failed();
     }
 
-    fn forget_failed(&mut self) {
+    fn unregister_failed(&mut self) {
         while let Some(slot) = self.failed.pop() {
-            self.forget(slot);
+            self.unregister(slot);
         }
     }
 
-    fn forget(&mut self, slot: u32) {
-        self.on_trial.retain(|(on_trial, _)| *on_trial != slot);
+    fn unregister(&mut self, slot: u32) {
+        self.deferred.retain(|(other, _)| *other != slot);
         self.index.unregister(slot);
         if let Some(entry) = self.entries.get_mut(slot as usize)
             && let Some(Entry {
@@ -459,7 +459,9 @@ fn is_wide(filters: &[Filter]) -> bool {
         tags + filter.ids.as_ref().map_or(0, |ids| ids.len())
             + filter.authors.as_ref().map_or(0, |authors| authors.len())
     };
-    filters.iter().any(|filter| values(filter) > NARROW)
+    filters
+        .iter()
+        .any(|filter| values(filter) > WIDE_FILTER_THRESHOLD)
 }
 
 #[cfg(test)]

@@ -97,9 +97,9 @@ impl Budget {
         let bytes = body.len();
         self.add(bytes);
         let budget = Arc::clone(self);
-        Bytes::from_owner(Kept {
+        Bytes::from_owner(ChargedBody {
             body,
-            _guard: Shared { budget, bytes },
+            _guard: SharedCharge { budget, bytes },
         })
     }
 
@@ -139,7 +139,7 @@ impl Account {
     pub fn copy(self: &Arc<Self>, bytes: &[u8]) -> Bytes {
         let mut charge = Charge::new(self);
         charge.set(bytes.len());
-        Bytes::from_owner(Kept {
+        Bytes::from_owner(ChargedBody {
             body: Bytes::copy_from_slice(bytes),
             _guard: charge,
         })
@@ -228,24 +228,24 @@ impl Drop for Charge {
 }
 
 /// The owner of a body. Its guard releases the memory when the last user drops the body.
-struct Kept<G> {
+struct ChargedBody<G> {
     body: Bytes,
     _guard: G,
 }
 
-impl<G> AsRef<[u8]> for Kept<G> {
+impl<G> AsRef<[u8]> for ChargedBody<G> {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
 }
 
 /// The guard of a body that several connections may keep.
-struct Shared {
+struct SharedCharge {
     budget: Arc<Budget>,
     bytes: usize,
 }
 
-impl Drop for Shared {
+impl Drop for SharedCharge {
     fn drop(&mut self) {
         self.budget.remove(self.bytes);
     }

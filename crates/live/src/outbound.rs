@@ -70,7 +70,7 @@ pub struct Outbound {
     // Notified when the waiting frames were dropped.
     aborted: Notify,
     // Only one query at a time may fill the free space, or their pages together could overflow it.
-    turn: Semaphore,
+    query_permit: Semaphore,
 }
 
 struct State {
@@ -78,7 +78,7 @@ struct State {
     bytes: usize,
     /// The part of `bytes` that other connections may keep as well.
     shared: usize,
-    held: Held,
+    held: ReservedSpace,
     /// The client's own events, and the frames that wait for their answers. Those frames count in `bytes`.
     /// `None` if no event is announced, so that an idle connection takes less memory.
     unanswered: Option<Box<Unanswered>>,
@@ -89,7 +89,7 @@ struct State {
 
 /// The space reserved for live events that subscriptions hold back until their stored events are sent.
 #[derive(Default)]
-struct Held {
+struct ReservedSpace {
     frames: usize,
     bytes: usize,
 }
@@ -97,7 +97,7 @@ struct Held {
 /// The permit to fill an [`Outbound`]. Its holder keeps it until the frames are pushed.
 #[must_use = "the permit is released when this is dropped"]
 pub struct Room<'a> {
-    _turn: SemaphorePermit<'a>,
+    _permit: SemaphorePermit<'a>,
 }
 
 impl Outbound {
@@ -111,7 +111,7 @@ impl Outbound {
                 queue: VecDeque::new(),
                 bytes: 0,
                 shared: 0,
-                held: Held::default(),
+                held: ReservedSpace::default(),
                 unanswered: None,
                 memory: Charge::new(&account),
                 closing: None,
@@ -121,7 +121,7 @@ impl Outbound {
             ready: Notify::new(),
             drained: Notify::new(),
             aborted: Notify::new(),
-            turn: Semaphore::new(1),
+            query_permit: Semaphore::new(1),
         }
     }
 
@@ -233,15 +233,15 @@ impl Outbound {
     /// A query calls this before each page. So it goes at the speed of the socket, and the queries of a
     /// connection take turns. A page of at most half the limits leaves a quarter of them for live events.
     pub async fn room(&self) -> Option<Room<'_>> {
-        let turn = self.turn.acquire().await.ok()?;
+        let permit = self.query_permit.acquire().await.ok()?;
         loop {
             {
                 let state = self.lock();
                 if state.closing.is_some() {
                     return None;
                 }
-                if state.has_room(&self.limits) {
-                    return Some(Room { _turn: turn });
+                if state.has_free_space(&self.limits) {
+                    return Some(Room { _permit: permit });
                 }
             }
             self.drained.notified().await;
@@ -369,9 +369,9 @@ impl Outbound {
             state.queue = VecDeque::new();
         }
 
-        let has_room = state.has_room(&self.limits);
+        let has_free_space = state.has_free_space(&self.limits);
         drop(state);
-        if has_room {
+        if has_free_space {
             self.drained.notify_one();
         }
         Some(Ok(()))
@@ -401,7 +401,7 @@ impl Outbound {
 
     fn notify_end(&self, state: MutexGuard<'_, State>) {
         drop(state);
-        self.turn.close();
+        self.query_permit.close();
         self.drained.notify_one();
         self.ready.notify_one();
     }
@@ -428,7 +428,7 @@ impl State {
         frames == 0 || (frames < limits.frames && self.bytes + self.held.bytes + bytes <= limits.bytes)
     }
 
-    fn has_room(&self, limits: &OutboundLimits) -> bool {
+    fn has_free_space(&self, limits: &OutboundLimits) -> bool {
         self.queue.len() <= limits.frames / 4 && self.bytes <= limits.bytes / 4
     }
 

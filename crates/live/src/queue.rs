@@ -39,10 +39,10 @@ impl Command {
 
 /// The time for which commands that are not urgent are batched. Waking the dispatcher for each would cost as
 /// much as a short query.
-const GATHER: Duration = Duration::from_millis(2);
+const BATCH_DELAY: Duration = Duration::from_millis(2);
 
 /// The number of waiting commands that ends that delay early.
-const GATHERED: usize = 32;
+const BATCH_COMMANDS: usize = 32;
 
 /// The receiver of a registration's events.
 pub(crate) enum Target {
@@ -55,7 +55,7 @@ pub(crate) enum Target {
 pub(crate) struct Queue {
     state: Mutex<State>,
     ready: Condvar,
-    room: Condvar,
+    not_full: Condvar,
     backlog_bytes: usize,
     search: bool,
     /// The number of observations. Without one, removals are not queued.
@@ -82,7 +82,7 @@ impl Queue {
         Self {
             state: Mutex::default(),
             ready: Condvar::new(),
-            room: Condvar::new(),
+            not_full: Condvar::new(),
             backlog_bytes: options.backlog_bytes,
             search: options.search,
             observations: AtomicUsize::new(0),
@@ -115,7 +115,7 @@ impl Queue {
         };
         if is_full(&mut state) {
             self.counters.waits.add(1);
-            state = self.room.wait_while(state, is_full).expect(HELD);
+            state = self.not_full.wait_while(state, is_full).expect(NOT_POISONED);
         }
 
         state.bytes += bytes;
@@ -162,7 +162,7 @@ impl Queue {
     pub(crate) fn stop(&self) {
         self.lock().stopped = true;
         self.ready.notify_one();
-        self.room.notify_all();
+        self.not_full.notify_all();
     }
 
     /// Drops the remaining commands after the dispatcher's end, so that no caller waits for them.
@@ -173,24 +173,24 @@ impl Queue {
     }
 
     /// Waits for commands and takes all of them. `false` when the queue is stopped and empty. The slots in
-    /// `forgotten` become free.
-    pub(crate) fn drain(&self, into: &mut VecDeque<Command>, forgotten: &mut Vec<u32>) -> bool {
+    /// `freed_slots` become free.
+    pub(crate) fn drain(&self, into: &mut VecDeque<Command>, freed_slots: &mut Vec<u32>) -> bool {
         let mut state = self.lock();
-        state.free.append(forgotten);
+        state.free.append(freed_slots);
 
         state = self
             .ready
             .wait_while(state, |state| state.commands.is_empty() && !state.stopped)
-            .expect(HELD);
+            .expect(NOT_POISONED);
         (state, _) = self
             .ready
-            .wait_timeout_while(state, GATHER, |state| !state.is_due && !state.stopped)
-            .expect(HELD);
+            .wait_timeout_while(state, BATCH_DELAY, |state| !state.is_due && !state.stopped)
+            .expect(NOT_POISONED);
 
         state.is_due = false;
         std::mem::swap(&mut state.commands, into);
         if std::mem::take(&mut state.bytes) > 0 {
-            self.room.notify_all();
+            self.not_full.notify_all();
         }
         !into.is_empty()
     }
@@ -202,7 +202,7 @@ impl Queue {
             return;
         }
 
-        let becomes_due = !state.is_due && (command.is_urgent() || state.commands.len() >= GATHERED);
+        let becomes_due = !state.is_due && (command.is_urgent() || state.commands.len() >= BATCH_COMMANDS);
         state.is_due |= becomes_due;
         let wake = becomes_due || state.commands.is_empty();
         state.commands.push_back(command);
@@ -214,11 +214,11 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect(HELD)
+        self.state.lock().expect(NOT_POISONED)
     }
 }
 
-const HELD: &str = "nothing panics while it holds this lock";
+const NOT_POISONED: &str = "nothing panics while it holds this lock";
 
 /// The approximate memory that a change keeps, in bytes.
 fn weight(change: &Change) -> usize {

@@ -46,7 +46,7 @@ struct State {
     /// The subscription that this one replaces once it is in force.
     replaces: Option<Arc<Subscription>>,
     /// The function to call when this is in force.
-    then: Option<InForce>,
+    then: Option<InForceCallback>,
     /// The offsets of sent stored events that may still be dispatched.
     sent: BinaryHeap<Reverse<i64>>,
     /// All events up to this offset were given as stored ones, if they still existed.
@@ -55,10 +55,10 @@ struct State {
     last: Option<i64>,
     /// Live events up to this offset may be sent.
     flushed_to: i64,
-    held: Vec<Held>,
+    held: Vec<HeldEvent>,
 }
 
-type InForce = Box<dyn FnOnce() + Send>;
+type InForceCallback = Box<dyn FnOnce() + Send>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -67,7 +67,7 @@ enum Phase {
     Cancelled,
 }
 
-struct Held {
+struct HeldEvent {
     offset: Option<i64>,
     frame: Frame,
 }
@@ -334,7 +334,7 @@ impl Sink for Subscription {
         } else {
             let is_reserved = self.outbound.hold(frame.len());
             if is_reserved {
-                state.held.push(Held { offset, frame });
+                state.held.push(HeldEvent { offset, frame });
                 if let Some((unflushed, offset)) = self.unflushed.as_ref().zip(offset) {
                     unflushed.send_replace(offset);
                 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     community::{Members, RoomVisibility, Rooms},
     hooks::{Hook, HookState},
-    mirrors::Checkpoints,
+    mirrors::SyncPositions,
     node::Extensions,
     state::{AccessState, Keys, LeaderState, RetentionState, SettingsStream, VanishProgress},
 };
@@ -26,7 +26,7 @@ pub(crate) fn extensions(hooks: &[Hook]) -> Extensions {
             Arc::new(VanishProgress),
             Arc::new(LeaderState),
             Arc::new(HookState::new(hooks)),
-            Arc::new(Checkpoints),
+            Arc::new(SyncPositions),
             #[cfg(feature = "media")]
             Arc::new(crate::media::Files),
             #[cfg(feature = "serve-tls")]

@@ -146,8 +146,11 @@ pub(crate) fn services(
     let service = |mirror: Mirror| {
         service(
             node,
-            Task {
-                screens: (down(node, policies, &mirror.mirrored), up(node, &mirror)),
+            MirrorTask {
+                screens: (
+                    download_screen(node, policies, &mirror.mirrored),
+                    upload_screen(node, &mirror),
+                ),
                 mirror,
                 connector: connector.clone(),
                 ephemeral: Arc::clone(&ephemeral),
@@ -163,9 +166,9 @@ pub(crate) fn services(
 
 /// The sync positions of mirrors and of `esker sync`. They refer to offsets of their own store, so they are
 /// not copied, and a copy of the store makes a new pass instead.
-pub(crate) struct Checkpoints;
+pub(crate) struct SyncPositions;
 
-impl Part for Checkpoints {
+impl Part for SyncPositions {
     fn owns(&self, item: Item<'_>) -> bool {
         matches!(item, Item::Blob(name) if name.starts_with("mirror ") || name.starts_with("sync "))
     }
@@ -177,7 +180,7 @@ impl Part for Checkpoints {
 
 /// All that a mirror needs to run.
 #[derive(Clone)]
-struct Task {
+struct MirrorTask {
     mirror: Mirror,
     connector: Connector,
     screens: (Screen, Screen),
@@ -187,7 +190,7 @@ struct Task {
     running: Arc<()>,
 }
 
-fn service(node: &Arc<Node>, task: Task) -> (Service, MirrorHandle) {
+fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
     let Mirrored { url, direction, .. } = &task.mirror.mirrored;
     let handle = MirrorHandle {
         url: redact::url(url),
@@ -237,7 +240,7 @@ fn health(status: &Status) -> Health {
     }
 }
 
-impl Task {
+impl MirrorTask {
     /// Returns when the mirror has declined private events, and a new private room may take them.
     async fn wait_for_private_room(&self, node: &Node) {
         let rule = &node.extensions.visibility;
@@ -317,7 +320,7 @@ impl Task {
 }
 
 /// Applies the relay's policies to downloaded events, so that a mirror cannot bypass its limits and bans.
-fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Screen {
+fn download_screen(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Screen {
     let source = Source::Stream(mirrored.url.clone());
     let shared = Arc::new((
         Arc::clone(node),
@@ -342,7 +345,7 @@ fn down(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirrored) -> Scre
     })
 }
 
-fn up(node: &Arc<Node>, mirror: &Mirror) -> Screen {
+fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
     let node = Arc::clone(node);
     let mirror = mirror.clone();
 

@@ -7,12 +7,12 @@
 //! - A task stays on the stack until its events have gone to the receiver or the outbox. The work in
 //!   progress can therefore be dropped at any time, and only the tasks need saving.
 
-mod comparing;
-mod crowded;
 mod fetching;
 mod paging;
 mod rechecking;
-mod refusals;
+mod reconciliation;
+mod recovery;
+mod result_caps;
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -24,8 +24,8 @@ use esker_nostr::{Canonical, EventFields as _, EventId, Filter, SortedList};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use self::{comparing::Comparison, refusals::Learnt};
-use crate::{Direction, Error, Failure, Progress, Seen, Synchronisation, outbox::RATE, status};
+use self::{reconciliation::Comparison, recovery::RelayLimits};
+use crate::{Direction, Error, Failure, Progress, Seen, Synchronisation, outbox::RATE_LIMIT_BACKOFF, status};
 
 /// The events of one filter, in a range of time.
 #[derive(Debug, Clone)]
@@ -82,11 +82,11 @@ impl Task {
 pub(crate) struct CatchUp {
     /// A stack, whose last task is the current one.
     pub(crate) tasks: Vec<Task>,
-    work: Work,
+    work: TaskProgress,
     /// Set when uploads were skipped so that they would not hold up downloads. A pass of their own follows.
     pub(crate) owes_upload: bool,
-    pub(crate) doubts: Vec<String>,
-    learnt: Learnt,
+    pub(crate) possible_gaps: Vec<String>,
+    limits: RelayLimits,
     /// The events that this pass has dealt with. Answers overlap by a second, and a step may be repeated.
     handled: Seen,
     /// The last 64 bits of each id that a dry run has listed. A dry run transfers nothing, so it may find
@@ -108,7 +108,7 @@ pub(crate) struct CatchUp {
 
 /// What is left of the current task.
 #[derive(Default)]
-struct Work {
+struct TaskProgress {
     /// The events that are yet to be requested.
     needed: VecDeque<EventId>,
     /// The events that were requested and have not arrived.
@@ -117,7 +117,7 @@ struct Work {
     /// that they were removed.
     unsent: Vec<EventId>,
     /// The events to put into the outbox.
-    offered: VecDeque<EventId>,
+    pending_uploads: VecDeque<EventId>,
     listing: Option<Listing>,
     comparison: Option<Comparison>,
     /// The tasks that follow this one, once they are known.
@@ -141,15 +141,15 @@ impl CatchUp {
     pub(crate) fn new() -> Self {
         Self {
             tasks: Vec::new(),
-            work: Work::default(),
+            work: TaskProgress::default(),
             owes_upload: false,
-            doubts: Vec::new(),
-            learnt: Learnt::default(),
+            possible_gaps: Vec::new(),
+            limits: RelayLimits::default(),
             handled: Seen::default(),
             listed: HashSet::new(),
             attempts: RETRY,
             narrowed: [0; 2],
-            rate: RATE,
+            rate: RATE_LIMIT_BACKOFF,
             not_before: Instant::now(),
             paging_time: Duration::ZERO,
             has_paged: false,
@@ -158,11 +158,11 @@ impl CatchUp {
     }
 
     /// Continues saved work.
-    pub(crate) fn resume(&mut self, tasks: Vec<Task>, owes_upload: bool, doubts: Vec<String>) {
+    pub(crate) fn resume(&mut self, tasks: Vec<Task>, owes_upload: bool, possible_gaps: Vec<String>) {
         *self = Self {
             tasks,
             owes_upload,
-            doubts,
+            possible_gaps,
             ..Self::new()
         };
     }
@@ -177,23 +177,23 @@ impl CatchUp {
     }
 
     /// The number of events that are known to be missing at the relay, and are not in the outbox yet.
-    pub(crate) fn offered(&self) -> usize {
-        self.work.offered.len()
+    pub(crate) fn pending_uploads(&self) -> usize {
+        self.work.pending_uploads.len()
     }
 
     /// Returns `true` if the next step needs free slots in the outbox.
-    pub(crate) fn needs_room(&self) -> bool {
-        self.work.needed.is_empty() && self.work.asked.is_empty() && !self.work.offered.is_empty()
+    pub(crate) fn needs_free_slots(&self) -> bool {
+        self.work.needed.is_empty() && self.work.asked.is_empty() && !self.work.pending_uploads.is_empty()
     }
 
     /// Returns `true` if downloads are waiting behind the uploads of the current task.
     pub(crate) fn has_downloads(&self) -> bool {
-        self.tasks.iter().any(|task| task.direction.gets())
+        self.tasks.iter().any(|task| task.direction.downloads())
     }
 
     /// Leaves the uploads of the current task to a later pass.
     pub(crate) fn postpone_uploads(&mut self) {
-        self.work.offered = VecDeque::new();
+        self.work.pending_uploads = VecDeque::new();
         self.work.listing = None;
         self.owes_upload = true;
     }
@@ -228,7 +228,7 @@ impl Synchronisation<'_> {
     /// Drops the work in progress, so that the stack can change. The current task stays, and starts again.
     pub(crate) fn restart_task(&mut self) {
         self.end_comparison();
-        self.catch_up.work = Work::default();
+        self.catch_up.work = TaskProgress::default();
         self.catch_up.handled = Seen::default();
     }
 
@@ -257,16 +257,18 @@ impl Synchronisation<'_> {
 
         self.catch_up.tasks = tasks;
         self.catch_up.listed.clear();
-        self.catch_up.work = Work::default();
+        self.catch_up.work = TaskProgress::default();
         self.catch_up.handled = Seen::default();
         self.catch_up.owes_upload = false;
         self.is_whole_pass = true;
     }
 
     /// Notes why events may be missing.
-    pub(crate) fn doubt(&mut self, doubt: &str) {
-        if status::add_doubt(&mut self.catch_up.doubts, doubt) && self.following.is_some() {
-            tracing::warn!(reason = doubt, "events may be missing");
+    pub(crate) fn note_possible_gap(&mut self, possible_gap: &str) {
+        if status::add_possible_gap(&mut self.catch_up.possible_gaps, possible_gap)
+            && self.following.is_some()
+        {
+            tracing::warn!(reason = possible_gap, "events may be missing");
         }
     }
 
@@ -280,12 +282,12 @@ impl Synchronisation<'_> {
         task.filter.since = task.filter.since.max((self.horizon)());
 
         let is_private = |kinds: &SortedList<u16>| PRIVATE.iter().any(|kind| kinds.contains(kind));
-        if task.direction.gets()
+        if task.direction.downloads()
             && self.peer.lacks_keys()
             && task.filter.kinds.as_ref().is_some_and(is_private)
         {
             self.status.needs_key = true;
-            self.doubt("the relay asks for authentication, so private events may be missing; give their recipient's key");
+            self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
         }
 
         let is_fetching = !self.catch_up.work.needed.is_empty() || !self.catch_up.work.asked.is_empty();
@@ -307,10 +309,10 @@ impl Synchronisation<'_> {
         let work = &mut self.catch_up.work;
         if is_fetching {
             self.fetch_needed(task).await
-        } else if !work.offered.is_empty() {
-            let count = self.outbox.room().min(work.offered.len());
-            for id in work.offered.drain(..count).collect::<Vec<_>>() {
-                self.offer(id);
+        } else if !work.pending_uploads.is_empty() {
+            let count = self.outbox.free_slots().min(work.pending_uploads.len());
+            for id in work.pending_uploads.drain(..count).collect::<Vec<_>>() {
+                self.queue_upload(id);
             }
             Ok(())
         } else if work.listing.is_some() {
@@ -335,14 +337,14 @@ impl Synchronisation<'_> {
             let next = self.expand_lookup(&task.filter, since).await?;
             self.replace_task(next);
             Ok(())
-        } else if task.filter.limit.is_some() && !task.direction.gets() {
+        } else if task.filter.limit.is_some() && !task.direction.downloads() {
             self.list_stored(task, task.filter.clone(), HashSet::new());
             if let Some(listing) = &mut self.catch_up.work.listing {
                 listing.asks = true;
             }
             self.catch_up.work.next = Some(Vec::new());
             Ok(())
-        } else if let Some(halves) = self.catch_up.learnt.split_if_too_long(&task.filter) {
+        } else if let Some(halves) = self.catch_up.limits.split_if_too_long(&task.filter) {
             self.replace_task(halves.map(|half| task.with(half)).into());
             Ok(())
         } else if self.catch_up.reconciles(task) {
@@ -355,7 +357,7 @@ impl Synchronisation<'_> {
     /// Replaces the current task with its successors, of which the last runs first.
     fn replace_task(&mut self, next: Vec<Task>) {
         self.end_comparison();
-        self.catch_up.work = Work::default();
+        self.catch_up.work = TaskProgress::default();
         self.catch_up.tasks.pop();
         self.catch_up.tasks.extend(next);
         self.catch_up_made_progress();
@@ -378,7 +380,7 @@ impl Synchronisation<'_> {
 
     /// Plans to upload the stored events of a filter, except those that the relay is known to have.
     fn list_stored(&mut self, task: &Task, filter: Filter, except: HashSet<EventId>) {
-        if task.direction.sends() && !filter.matches_nothing() {
+        if task.direction.uploads() && !filter.matches_nothing() {
             self.catch_up.work.listing = Some(Listing {
                 query: Query::new([filter]),
                 except,
@@ -412,11 +414,11 @@ impl Synchronisation<'_> {
         self.catch_up.work.listing = listing
             .zip(page.next)
             .map(|(listing, query)| Listing { query, ..listing });
-        Ok(self.found(Direction::Up, ids)?)
+        Ok(self.queue_missing(Direction::Up, ids)?)
     }
 
     /// Queues events that only one side has for transfer. A dry run reports them instead.
-    fn found(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
+    fn queue_missing(&mut self, direction: Direction, mut ids: Vec<EventId>) -> Result<(), Error> {
         ids.retain(|id| self.catch_up.handled.add(*id));
         if !ids.is_empty() {
             self.catch_up_made_progress();
@@ -426,12 +428,12 @@ impl Synchronisation<'_> {
             return Ok(ids
                 .into_iter()
                 .filter(|id| self.catch_up.listed.insert(id.0.as_chunks().0[3]))
-                .try_for_each(|id| (self.tell)(Progress::Missing(direction, id)))?);
+                .try_for_each(|id| (self.on_progress)(Progress::Missing(direction, id)))?);
         }
 
         let work = &mut self.catch_up.work;
         if direction == Direction::Up {
-            work.offered.extend(ids);
+            work.pending_uploads.extend(ids);
         } else {
             work.needed.extend(ids);
         }
@@ -439,11 +441,11 @@ impl Synchronisation<'_> {
     }
 
     /// Queues those of the relay's events for download that the store lacks.
-    async fn found_at_relay(&mut self, mut ids: Vec<EventId>) -> Result<(), Error> {
+    async fn queue_downloads(&mut self, mut ids: Vec<EventId>) -> Result<(), Error> {
         if !ids.is_empty() {
             let mut is_stored = self.store.contains(ids.clone()).await?.into_iter();
             ids.retain(|_| is_stored.next() != Some(true));
         }
-        self.found(Direction::Down, ids)
+        self.queue_missing(Direction::Down, ids)
     }
 }

@@ -62,7 +62,7 @@ pub(crate) struct Client {
     pub(crate) deletion_filter: Option<Filter>,
     pub(crate) deletion_refusal: Option<String>,
     pub(crate) checkpoint: Checkpoint,
-    /// The position in the log, and the number of delivered events, when the ledger was last saved.
+    /// The position in the log, and the number of delivered events, in the last saved sync position.
     pub(crate) saved_position: Option<String>,
     pub(crate) saved_deliveries: u64,
 }
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// The reasons why events may be missing that no comparison can remove.
-    pub(crate) fn doubts(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn possible_gaps(&self) -> impl Iterator<Item = String> {
         let search = self
             .has_search
             .then(|| "a filter with a search cannot be mirrored, and is ignored".to_owned());

@@ -19,11 +19,11 @@ use tokio_tungstenite::{
 use crate::{Error, Failure, answer::Answer};
 
 /// The time limit for connecting, and for sending.
-const NETWORK: Duration = Duration::from_secs(30);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The silence after which the relay gets a ping, and then the time that it has to answer.
-const SILENCE: Duration = Duration::from_mins(1);
+const PING_INTERVAL: Duration = Duration::from_mins(1);
 /// The time limit for closing.
-const CLOSING: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most bytes of a message. A relay could otherwise fill the memory.
 const MESSAGE_MAX: usize = 16 << 20;
@@ -75,7 +75,7 @@ impl Connection {
             upgraded.map_err(|error| explain(&error))
         });
 
-        let reason = match timeout(NETWORK, handshake).await {
+        let reason = match timeout(NETWORK_TIMEOUT, handshake).await {
             Ok(Ok((socket, _))) => {
                 return Ok(Self {
                     url: url.to_owned(),
@@ -106,7 +106,7 @@ impl Connection {
 
     async fn send_all(&mut self, messages: Vec<Message>) -> Result<(), Failure> {
         let mut messages = futures_util::stream::iter(messages).map(Ok);
-        match timeout(NETWORK, self.socket.send_all(&mut messages)).await {
+        match timeout(NETWORK_TIMEOUT, self.socket.send_all(&mut messages)).await {
             Ok(sent) => sent.map_err(|error| lost(&error)),
             Err(_) => Err(Failure::Lost("the relay stopped reading".into())),
         }
@@ -115,7 +115,7 @@ impl Connection {
     /// The next message, however long it takes. A relay that is silent must answer a ping. This is cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Answer, Failure> {
         loop {
-            let Ok(message) = timeout_at(self.heard + SILENCE, self.socket.next()).await else {
+            let Ok(message) = timeout_at(self.heard + PING_INTERVAL, self.socket.next()).await else {
                 if std::mem::replace(&mut self.has_pinged, true) {
                     return Err(Failure::Lost("the relay is not responding".into()));
                 }
@@ -147,7 +147,7 @@ impl Connection {
 
     /// Closes the connection. It is of no use any more, so an error does not matter.
     pub(crate) async fn close(mut self) {
-        let _ = timeout(CLOSING, self.socket.close()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.socket.close()).await;
     }
 }
 

@@ -20,22 +20,22 @@ pub(crate) const OVERLAP: i64 = 600;
 pub(crate) const CONTACT_STEP: i64 = 300;
 /// The pause after a pass is this many times as long as its pages took, so that a large relay without NIP-77
 /// is not read again after every short interruption.
-const REST: u32 = 100;
+const PASS_PAUSE_FACTOR: u32 = 100;
 /// The pauses before the events that were left out are tried again.
 const RETRY: Backoff = Backoff::new(Duration::from_hours(1), Duration::from_hours(24));
 /// The pauses after passes that were interrupted.
-const INTERRUPTED: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_hours(1));
+const INTERRUPTED_PASS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_hours(1));
 
 /// The most ephemeral events that wait for the mirror's next step.
-const EPHEMERAL: usize = 1_000;
+const MAX_WAITING_EPHEMERAL: usize = 1_000;
 /// The most pages of the log that are read between two steps.
-const PAGES: usize = 16;
+const LOG_PAGES_PER_STEP: usize = 16;
 
 pub(crate) struct Following {
     /// The store's log, for a mirror that sends, and for a client's.
     tail: Option<LogTail>,
     is_tail_due: bool,
-    news: Arc<(Mutex<News>, Notify)>,
+    news: Arc<(Mutex<StoreNotices>, Notify)>,
     _observing: Observing,
     /// The latest events of the relay, which are not sent back.
     from_relay: Seen,
@@ -55,35 +55,35 @@ pub(crate) struct Following {
 
 /// What the store tells its observers, and its log does not.
 #[derive(Default)]
-struct News {
+struct StoreNotices {
     ephemeral: Vec<Arc<Event>>,
     has_failed_over: bool,
 }
 
-fn lock(news: &Mutex<News>) -> MutexGuard<'_, News> {
+fn lock(news: &Mutex<StoreNotices>) -> MutexGuard<'_, StoreNotices> {
     news.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Following {
     pub(crate) fn new(store: &Arc<dyn EventStore>, ephemeral: Arc<Seen>, begins_with_pass: bool) -> Self {
-        let news = Arc::<(Mutex<News>, Notify)>::default();
-        let told = Arc::clone(&news);
+        let news = Arc::<(Mutex<StoreNotices>, Notify)>::default();
+        let shared = Arc::clone(&news);
         let observe = move |changes: &[Change]| {
             ephemeral.add_ephemeral(changes);
-            let mut news = lock(&told.0);
+            let mut news = lock(&shared.0);
             // The store signals a fail-over with an empty batch.
             news.has_failed_over |= changes.is_empty();
             for change in changes {
                 if let Change::Accepted(accepted) = change
                     && accepted.offset.is_none()
-                    && news.ephemeral.len() < EPHEMERAL
+                    && news.ephemeral.len() < MAX_WAITING_EPHEMERAL
                 {
                     news.ephemeral.push(Arc::clone(&accepted.event));
                 }
             }
 
             if news.has_failed_over || !news.ephemeral.is_empty() {
-                told.1.notify_one();
+                shared.1.notify_one();
             }
         };
 
@@ -98,7 +98,7 @@ impl Following {
             retry_at: None,
             retry: RETRY,
             rest_until: Instant::now(),
-            rest: INTERRUPTED,
+            rest: INTERRUPTED_PASS_BACKOFF,
         }
     }
 
@@ -120,8 +120,8 @@ impl Following {
     }
 
     /// Returns when the store has news. Its log is ignored while the outbox is full. This is cancel safe.
-    pub(crate) async fn wait(&mut self, has_room: bool) {
-        let Some(tail) = self.tail.as_ref().filter(|_| has_room) else {
+    pub(crate) async fn wait(&mut self, has_free_slots: bool) {
+        let Some(tail) = self.tail.as_ref().filter(|_| has_free_slots) else {
             return self.news.1.notified().await;
         };
         if !self.is_tail_due {
@@ -149,7 +149,7 @@ impl Synchronisation<'_> {
         }
 
         for event in news.ephemeral {
-            if self.direction.sends()
+            if self.direction.uploads()
                 && self.peer.session.is_some()
                 && !self.outbox.is_full()
                 && self.is_for_relay(&event)
@@ -158,7 +158,7 @@ impl Synchronisation<'_> {
             }
         }
 
-        for _ in 0..PAGES {
+        for _ in 0..LOG_PAGES_PER_STEP {
             let Some(Following {
                 tail: Some(tail),
                 is_tail_due,
@@ -183,7 +183,7 @@ impl Synchronisation<'_> {
                         };
                         self.note_arrival(&accepted.event);
                         if self.is_for_relay(&accepted.event) {
-                            self.offer(accepted.event.id());
+                            self.queue_upload(accepted.event.id());
                         }
                     }
                 }
@@ -233,7 +233,7 @@ impl Synchronisation<'_> {
 
         if let Some(contact) = self
             .contact
-            .filter(|_| (self.direction.gets() || direction.sends()) && !is_pass_next)
+            .filter(|_| (self.direction.downloads() || direction.uploads()) && !is_pass_next)
         {
             for filter in self.filters.clone() {
                 self.add_recent(
@@ -269,7 +269,7 @@ impl Synchronisation<'_> {
         if self.subscription.is_open() && self.contact.is_some_and(|contact| now - contact >= CONTACT_STEP) {
             self.contact = Some(now);
         }
-        if !self.catch_up.is_done() || self.is_passing {
+        if !self.catch_up.is_done() || self.is_in_pass {
             return None;
         }
 
@@ -311,7 +311,7 @@ impl Synchronisation<'_> {
 
     /// Sets the earliest start of the next pass, once the catch-up has no task left.
     pub(crate) fn end_pass(&mut self) {
-        let rest = REST * mem::take(&mut self.catch_up.paging_time);
+        let rest = PASS_PAUSE_FACTOR * mem::take(&mut self.catch_up.paging_time);
         if mem::take(&mut self.is_whole_pass) {
             self.next_pass = self.clock.now().saturating_add_unsigned(rest.as_secs());
             match &mut self.following {
@@ -325,14 +325,18 @@ impl Synchronisation<'_> {
     }
 
     /// The reasons why a mirror cannot know that it is up to date, apart from those of its catch-up.
-    pub(crate) fn mirror_doubts(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn mirror_possible_gaps(&self) -> impl Iterator<Item = String> {
         let is_resting = self.following.as_ref().is_some_and(|following| {
             following.is_stale && (self.clock.now() < self.next_pass || Instant::now() < following.rest_until)
         });
         let resting = "events with an old date from the last interruption are found by a later pass";
         let polling = self.subscription.refusal.iter().map(|reason| {
             let polled = "the relay refuses a subscription, so it is polled";
-            let is_repeated = self.catch_up.doubts.iter().any(|doubt| doubt.ends_with(reason));
+            let is_repeated = self
+                .catch_up
+                .possible_gaps
+                .iter()
+                .any(|possible_gap| possible_gap.ends_with(reason));
             if self.client.is_some() && is_repeated {
                 polled.to_owned()
             } else {
@@ -342,6 +346,6 @@ impl Synchronisation<'_> {
 
         polling
             .chain(is_resting.then(|| resting.to_owned()))
-            .chain(self.client.iter().flat_map(|client| client.doubts()))
+            .chain(self.client.iter().flat_map(|client| client.possible_gaps()))
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     ancestry::{Ancestry, ExposureTest},
     deletions,
     peer::Peer,
-    receiver::Stored,
+    receiver::BatchResult,
     refusal::{Cause, Refusal},
     side_reader::{ReadError, SideReader},
     source::{SourceInspector, document::DocumentFetcher},
@@ -136,7 +136,7 @@ impl ReplyMarker {
         self,
         store: &dyn EventStore,
         mut events: Vec<Arc<Event>>,
-        result: &mut Stored,
+        result: &mut BatchResult,
     ) -> Result<Vec<Arc<Event>>, StoreError> {
         if self.criteria.by_kind {
             events = events.into_iter().map(held::mark_by_kind).collect();

@@ -34,7 +34,6 @@ mod deprecated;
 mod figures;
 mod following;
 mod holding;
-mod ledger;
 mod narrowing;
 mod outbox;
 mod peer;
@@ -45,8 +44,9 @@ mod sender;
 mod side_reader;
 mod source;
 mod status;
-mod steps;
+mod step_loop;
 mod subscription;
+mod sync_position;
 mod synchronisation;
 
 use std::{io, sync::Arc, time::Duration};
@@ -91,11 +91,11 @@ pub enum Direction {
 }
 
 impl Direction {
-    fn gets(self) -> bool {
+    fn downloads(self) -> bool {
         self != Self::Up
     }
 
-    fn sends(self) -> bool {
+    fn uploads(self) -> bool {
         self != Self::Down
     }
 }
@@ -120,7 +120,7 @@ pub enum Error {
         reason: String,
     },
     /// The connection was lost, and every attempt to reconnect failed.
-    #[error("{reason}; gave up after {ATTEMPTS} attempts to resume")]
+    #[error("{reason}; gave up after {CONNECT_ATTEMPTS} attempts to resume")]
     Lost {
         /// The reason of the last attempt.
         reason: String,
@@ -149,7 +149,7 @@ pub enum Progress<'a> {
 }
 
 /// The number of consecutive failed connection attempts after which a single run ends.
-const ATTEMPTS: u32 = 6;
+const CONNECT_ATTEMPTS: u32 = 6;
 
 /// The reason why a step ended early. Every step can be repeated.
 enum Failure {

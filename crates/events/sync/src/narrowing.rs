@@ -35,31 +35,31 @@ const USUAL_KINDS: &[[u16; 2]] = &[
 pub(crate) struct Narrowed {
     pub(crate) filters: Vec<Filter>,
     /// The reason why the new filters match less than the refused one, if they do.
-    pub(crate) doubt: Option<String>,
+    pub(crate) possible_gap: Option<String>,
 }
 
 /// Narrows a filter as the refusal suggests. Its range of time is divided only if the current time is given.
 pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Option<Narrowed> {
-    let only = |kinds: SortedList<u16>, doubt: String| {
+    let only = |kinds: SortedList<u16>, possible_gap: String| {
         let narrowed = Filter {
             kinds: Some(kinds),
             ..filter.clone()
         };
         (narrowed != *filter).then(|| Narrowed {
             filters: vec![narrowed],
-            doubt: Some(doubt),
+            possible_gap: Some(possible_gap),
         })
     };
 
     if let Some((_, allowed)) = refusal.text.split_once("allowed kinds: ") {
         let is_asked = |kind: &u16| filter.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind));
-        let doubt = format!("the relay serves only these kinds, so any others are missing: {allowed}");
-        return only(listed_kinds(allowed).filter(is_asked).collect(), doubt);
+        let possible_gap = format!("the relay serves only these kinds, so any others are missing: {allowed}");
+        return only(listed_kinds(allowed).filter(is_asked).collect(), possible_gap);
     }
 
     let is_about_kinds = refusal.mentions(&["kind"]) && refusal.cause != Cause::Auth;
     if filter.kinds.is_none() && (is_about_kinds || refusal.mentions(&["empty filter"])) {
-        let doubt = format!(
+        let possible_gap = format!(
             "the relay demands kinds ({}), so only the usual ones were asked for; list the kinds in the filter",
             refusal.text
         );
@@ -68,7 +68,7 @@ pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Op
                 .iter()
                 .flat_map(|[first, last]| *first..=*last)
                 .collect(),
-            doubt,
+            possible_gap,
         );
     }
 
@@ -83,7 +83,7 @@ pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Op
     };
     halves.map(|halves| Narrowed {
         filters: halves.into(),
-        doubt: None,
+        possible_gap: None,
     })
 }
 

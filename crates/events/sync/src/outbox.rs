@@ -16,12 +16,12 @@ use tokio::time::Instant;
 /// The most events that wait. Further ones stay in the store's log until there is free space.
 const CAPACITY: usize = 10_000;
 /// The most events that a catch-up adds beside those that have failed, so that new events are not far behind.
-const CATCH_UP: usize = 1_000;
+const CATCH_UP_CAPACITY: usize = 1_000;
 /// The most events that are sent before their answers are awaited.
-const WINDOW: usize = 100;
+const MAX_WINDOW: usize = 100;
 
 /// The pauses while the relay limits the rate.
-pub(crate) const RATE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+pub(crate) const RATE_LIMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The pauses between the attempts of one event.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(10));
 
@@ -29,8 +29,8 @@ pub(crate) struct Outbox {
     /// The waiting events by sequence number, which is the order in which they are tried.
     entries: BTreeMap<u64, Entry>,
     /// The key of each event in `entries`.
-    places: HashMap<EventId, u64>,
-    next_place: u64,
+    sequence_by_id: HashMap<EventId, u64>,
+    next_sequence: u64,
     /// The number of entries that wait for a retry.
     failed: usize,
     /// The authors whose events are rate-limited. The limit may be per author, so other authors go ahead.
@@ -46,7 +46,7 @@ pub(crate) struct Entry {
     id: EventId,
     /// An ephemeral event, which the store does not have.
     pub(crate) ephemeral: Option<Arc<Event>>,
-    lane: Lane,
+    state: SendState,
     attempts: Backoff,
     /// Set once the event may have made the relay hang up or keep silent.
     pub(crate) is_sent_alone: bool,
@@ -54,7 +54,7 @@ pub(crate) struct Entry {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Lane {
+enum SendState {
     New,
     Limited,
     /// The event is tried again at this time.
@@ -63,7 +63,7 @@ enum Lane {
 
 /// The events of one batch that the relay has rate-limited.
 #[derive(Default)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimitFeedback {
     pub(crate) limited: Vec<(EventId, PublicKey)>,
     /// The time that the relay asked to wait.
     pub(crate) wait: Option<Duration>,
@@ -73,12 +73,12 @@ impl Outbox {
     pub(crate) fn new() -> Self {
         Self {
             entries: BTreeMap::new(),
-            places: HashMap::new(),
-            next_place: 0,
+            sequence_by_id: HashMap::new(),
+            next_sequence: 0,
             failed: 0,
             limited: HashSet::new(),
-            window: WINDOW,
-            rate: RATE,
+            window: MAX_WINDOW,
+            rate: RATE_LIMIT_BACKOFF,
             new_from: Instant::now(),
             limited_from: Instant::now(),
         }
@@ -93,8 +93,8 @@ impl Outbox {
     }
 
     /// The number of events that a catch-up may add now.
-    pub(crate) fn room(&self) -> usize {
-        CATCH_UP
+    pub(crate) fn free_slots(&self) -> usize {
+        CATCH_UP_CAPACITY
             .saturating_sub(self.len() - self.failed)
             .min(CAPACITY.saturating_sub(self.len()))
     }
@@ -108,11 +108,11 @@ impl Outbox {
     }
 
     pub(crate) fn add(&mut self, id: EventId) {
-        if !self.places.contains_key(&id) {
+        if !self.sequence_by_id.contains_key(&id) {
             self.push(Entry {
                 id,
                 ephemeral: None,
-                lane: Lane::New,
+                state: SendState::New,
                 attempts: RETRY,
                 is_sent_alone: false,
                 is_screened: false,
@@ -138,19 +138,19 @@ impl Outbox {
     }
 
     fn push(&mut self, entry: Entry) {
-        self.failed += usize::from(matches!(entry.lane, Lane::Failed(_)));
-        self.places.insert(entry.id, self.next_place);
-        self.entries.insert(self.next_place, entry);
-        self.next_place += 1;
+        self.failed += usize::from(matches!(entry.state, SendState::Failed(_)));
+        self.sequence_by_id.insert(entry.id, self.next_sequence);
+        self.entries.insert(self.next_sequence, entry);
+        self.next_sequence += 1;
     }
 
     pub(crate) fn get(&mut self, id: EventId) -> Option<&mut Entry> {
-        self.entries.get_mut(self.places.get(&id)?)
+        self.entries.get_mut(self.sequence_by_id.get(&id)?)
     }
 
     pub(crate) fn remove(&mut self, id: EventId) -> Option<Entry> {
-        let entry = self.entries.remove(&self.places.remove(&id)?)?;
-        self.failed -= usize::from(matches!(entry.lane, Lane::Failed(_)));
+        let entry = self.entries.remove(&self.sequence_by_id.remove(&id)?)?;
+        self.failed -= usize::from(matches!(entry.state, SendState::Failed(_)));
         if self.entries.is_empty() {
             self.limited.clear();
         }
@@ -159,25 +159,28 @@ impl Outbox {
 
     /// Removes an event that the relay has taken.
     pub(crate) fn deliver(&mut self, id: EventId) {
-        if self.remove(id).is_some_and(|entry| entry.lane == Lane::Limited) {
+        if self
+            .remove(id)
+            .is_some_and(|entry| entry.state == SendState::Limited)
+        {
             self.rate.reset();
         }
     }
 
-    fn move_to(&mut self, id: EventId, lane: Lane) {
+    fn move_to(&mut self, id: EventId, state: SendState) {
         // `remove` would forget the rate-limited authors if this is the only entry.
         let limited = std::mem::take(&mut self.limited);
         if let Some(entry) = self.remove(id) {
-            self.push(Entry { lane, ..entry });
+            self.push(Entry { state, ..entry });
         }
         self.limited = limited;
     }
 
     fn due(&self, entry: &Entry) -> Instant {
-        match entry.lane {
-            Lane::New => self.new_from,
-            Lane::Limited => self.limited_from,
-            Lane::Failed(at) => at,
+        match entry.state {
+            SendState::New => self.new_from,
+            SendState::Limited => self.limited_from,
+            SendState::Failed(at) => at,
         }
     }
 
@@ -190,14 +193,16 @@ impl Outbox {
     /// The events to send now: some that have waited, and some new ones.
     pub(crate) fn batch(&self, now: Instant) -> Vec<EventId> {
         let due = |is_new: bool| {
-            let lane = self
+            let entries = self
                 .entries
                 .values()
-                .filter(move |entry| (entry.lane == Lane::New) == is_new);
-            lane.filter(move |entry| self.due(entry) <= now).take(self.window)
+                .filter(move |entry| (entry.state == SendState::New) == is_new);
+            entries
+                .filter(move |entry| self.due(entry) <= now)
+                .take(self.window)
         };
 
-        let batch: Vec<_> = due(false).chain(due(true)).take(WINDOW).collect();
+        let batch: Vec<_> = due(false).chain(due(true)).take(MAX_WINDOW).collect();
         match batch.iter().find(|entry| entry.is_sent_alone) {
             Some(alone) => vec![alone.id],
             None => batch.iter().map(|entry| entry.id).collect(),
@@ -206,10 +211,10 @@ impl Outbox {
 
     /// If the author is rate-limited, queues a new event behind the author's others and returns `true`.
     pub(crate) fn holds_back(&mut self, event: &Event) -> bool {
-        let is_new = |entry: &mut Entry| entry.lane == Lane::New && entry.ephemeral.is_none();
+        let is_new = |entry: &mut Entry| entry.state == SendState::New && entry.ephemeral.is_none();
         let holds_back = self.limited.contains(&event.pubkey()) && self.get(event.id()).is_some_and(is_new);
         if holds_back {
-            self.move_to(event.id(), Lane::Limited);
+            self.move_to(event.id(), SendState::Limited);
         }
         holds_back
     }
@@ -220,30 +225,30 @@ impl Outbox {
         let at = Instant::now() + entry.attempts.pause();
         let retries = entry.attempts.taken() < most && entry.ephemeral.is_none();
         if retries {
-            self.move_to(id, Lane::Failed(at));
+            self.move_to(id, SendState::Failed(at));
         }
         retries
     }
 
     /// Speeds up after a batch that was not limited, and slows down after one that was.
-    pub(crate) fn adapt(&mut self, pace: &Pace) {
-        if pace.limited.is_empty() {
-            self.window = (2 * self.window).min(WINDOW);
+    pub(crate) fn adapt(&mut self, feedback: &RateLimitFeedback) {
+        if feedback.limited.is_empty() {
+            self.window = (2 * self.window).min(MAX_WINDOW);
             return;
         }
 
         self.window = 1;
-        let pause = pace
+        let pause = feedback
             .wait
             .map_or_else(|| self.rate.pause(), |wait| wait.max(Duration::from_millis(50)));
         self.limited_from = Instant::now() + pause;
 
-        for (id, author) in &pace.limited {
+        for (id, author) in &feedback.limited {
             // The limit may apply to the whole connection, so each newly limited author pauses all events.
             if self.limited.insert(*author) {
                 self.new_from = self.limited_from;
             }
-            self.move_to(*id, Lane::Limited);
+            self.move_to(*id, SendState::Limited);
         }
     }
 }

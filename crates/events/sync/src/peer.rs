@@ -15,12 +15,12 @@ use crate::{
 };
 
 /// The time limit for each answer. A relay without an index needs long for its first one.
-const ANSWER: Duration = Duration::from_mins(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_mins(2);
 /// The time limit for an answer that may never come, as after a `NOTICE`.
-pub(crate) const BRIEF: Duration = Duration::from_secs(5);
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most bytes of live events that pile up during a step.
-const ARRIVED_MAX: usize = 64 << 20;
+const MAX_ARRIVED_BYTES: usize = 64 << 20;
 
 pub(crate) type Connect = Arc<dyn Fn() -> BoxFuture<'static, Result<Connection, Error>> + Send + Sync>;
 
@@ -63,7 +63,7 @@ pub(crate) struct Session {
 }
 
 /// A part of the answer to a `REQ`.
-pub(crate) enum Part {
+pub(crate) enum ResponsePart {
     Event(Vec<u8>),
     End(Hints),
 }
@@ -151,12 +151,20 @@ impl Peer {
         patience: Option<Duration>,
         belongs: impl Fn(&Answer) -> bool,
     ) -> Result<Answer, Failure> {
-        let mut deadline = Instant::now() + patience.unwrap_or(ANSWER);
+        let mut deadline = Instant::now() + patience.unwrap_or(ANSWER_TIMEOUT);
         loop {
             // Some relays refuse with only a `NOTICE`, so a notice shortens the wait for a proper answer.
             if let Some(notice) = &self.session()?.notice {
-                let is_clear = patience.is_some() && Refusal::notice(notice.clone()).cause != Cause::Passing;
-                deadline = deadline.min(Instant::now() + if is_clear { BRIEF / 20 } else { BRIEF });
+                let is_clear =
+                    patience.is_some() && Refusal::notice(notice.clone()).cause != Cause::Transient;
+                deadline = deadline.min(
+                    Instant::now()
+                        + if is_clear {
+                            SHORT_TIMEOUT / 20
+                        } else {
+                            SHORT_TIMEOUT
+                        },
+                );
             }
 
             // A relay that never stops talking would never let a timeout run out.
@@ -168,7 +176,7 @@ impl Peer {
             let Some(answer) = received else {
                 return Err(match (self.session()?.notice.take(), patience) {
                     (Some(notice), _) => Failure::Refused(Refusal::notice(notice)),
-                    (None, Some(_)) => Failure::Refused(Refusal::own(Cause::Lasting, "it did not answer")),
+                    (None, Some(_)) => Failure::Refused(Refusal::own(Cause::Permanent, "it did not answer")),
                     (None, None) => Failure::Lost("the relay did not answer in time".into()),
                 });
             };
@@ -196,7 +204,7 @@ impl Peer {
             Answer::Event(_, json) if is_live => {
                 self.arrived_bytes += json.len();
                 self.arrived.push(json);
-                if self.arrived_bytes > ARRIVED_MAX {
+                if self.arrived_bytes > MAX_ARRIVED_BYTES {
                     return Err(Failure::Lost(
                         "new events arrive faster than they are stored".into(),
                     ));
@@ -241,7 +249,7 @@ impl Peer {
             return Ok(false);
         };
 
-        let deadline = Instant::now() + BRIEF;
+        let deadline = Instant::now() + SHORT_TIMEOUT;
         // Some relays send the challenge after their refusal.
         while !self.session()?.has_authenticated
             && self.session()?.challenge.is_none()
@@ -272,7 +280,7 @@ impl Peer {
         .await?;
 
         let answer = self.answer(
-            Some(BRIEF),
+            Some(SHORT_TIMEOUT),
             |answer| matches!(answer, Answer::Ok(id, ..) if *id == Some(event.id())),
         );
         let refusal = match answer.await {
@@ -319,7 +327,7 @@ impl Peer {
     }
 
     /// The next part of the answer to a `REQ`.
-    pub(crate) async fn next(&mut self, request: &mut Request) -> Result<Part, Failure> {
+    pub(crate) async fn next(&mut self, request: &mut Request) -> Result<ResponsePart, Failure> {
         let belongs = |answer: &Answer| {
             answer.request() == Some(&request.id)
                 && matches!(answer, Answer::Event(..) | Answer::Eose(..) | Answer::Closed(..))
@@ -327,7 +335,7 @@ impl Peer {
         match self.answer(None, belongs).await? {
             Answer::Event(_, json) => {
                 request.has_events = true;
-                Ok(Part::Event(json))
+                Ok(ResponsePart::Event(json))
             }
             // khatru reports a failed query with a notice, and then ends it like an empty one.
             Answer::Eose(_, hints) => match self
@@ -337,7 +345,7 @@ impl Peer {
                 .filter(|_| !request.has_events && !hints.is_finished)
             {
                 Some(notice) => Err(Failure::Refused(Refusal::notice(notice))),
-                None => Ok(Part::End(hints)),
+                None => Ok(ResponsePart::End(hints)),
             },
             _ => unreachable!("no other answer belongs to a REQ"),
         }
@@ -347,10 +355,10 @@ impl Peer {
     pub(crate) async fn subscribe(&mut self, filter: &Filter) -> Result<(), Failure> {
         // With a limit of 0, nostr-rs-relay sends no `EOSE`, and so no sign that it has agreed.
         let mut request = self.request(&filter.clone().limit(1)).await?;
-        let deadline = Instant::now() + ANSWER;
+        let deadline = Instant::now() + ANSWER_TIMEOUT;
         while Instant::now() < deadline {
             match self.next(&mut request).await {
-                Ok(Part::Event(json)) if self.arrived_bytes < ARRIVED_MAX => {
+                Ok(ResponsePart::Event(json)) if self.arrived_bytes < MAX_ARRIVED_BYTES => {
                     self.arrived_bytes += json.len();
                     self.arrived.push(json);
                 }

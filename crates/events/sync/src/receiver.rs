@@ -20,10 +20,10 @@ use crate::{
 };
 
 /// The events, and the bytes, that are verified on one thread and stored together.
-const BATCH: usize = 1_000;
+const BATCH_EVENTS: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
 /// The batches that are under way at once.
-const BATCHES: usize = 8;
+const MAX_BATCHES_IN_FLIGHT: usize = 8;
 /// The key in `Figures::not_stored` of the deletion requests that the relay hides from strangers.
 const PRIVATE_DELETIONS: &str = "private deletion requests, applied but not stored";
 
@@ -31,14 +31,14 @@ const PRIVATE_DELETIONS: &str = "private deletion requests, applied but not stor
 pub(crate) struct Receiver {
     batch: Vec<Event>,
     bytes: usize,
-    storing: VecDeque<JoinHandle<Result<Stored, StoreError>>>,
+    storing: VecDeque<JoinHandle<Result<BatchResult, StoreError>>>,
     /// Resolves when the store has been given the last batch, so that batches keep their order.
-    last_turn: Option<oneshot::Receiver<()>>,
+    last_batch_submitted: Option<oneshot::Receiver<()>>,
 }
 
 /// The result of a batch.
 #[derive(Default)]
-pub(crate) struct Stored {
+pub(crate) struct BatchResult {
     invalid: u64,
     pub(crate) declined: Vec<String>,
     /// The number of deletion requests that were applied without being stored.
@@ -48,7 +48,7 @@ pub(crate) struct Stored {
 
 impl Receiver {
     /// Waits for the oldest batch in flight, and never returns if there is none. This is cancel safe.
-    pub(crate) async fn next_stored(&mut self) -> Result<Stored, StoreError> {
+    pub(crate) async fn next_stored(&mut self) -> Result<BatchResult, StoreError> {
         let Some(oldest) = self.storing.front_mut() else {
             return pending().await;
         };
@@ -79,7 +79,7 @@ impl Synchronisation<'_> {
         }
         self.receiver.bytes += event.json().len();
         self.receiver.batch.push(event);
-        if self.receiver.batch.len() >= BATCH || self.receiver.bytes >= BATCH_BYTES {
+        if self.receiver.batch.len() >= BATCH_EVENTS || self.receiver.bytes >= BATCH_BYTES {
             self.begin_storing().await?;
         }
         Ok(())
@@ -87,7 +87,7 @@ impl Synchronisation<'_> {
 
     /// Begins to store the events that have arrived, and counts the batches that are done.
     pub(crate) async fn begin_storing(&mut self) -> Result<(), Error> {
-        while self.receiver.storing.len() >= BATCHES
+        while self.receiver.storing.len() >= MAX_BATCHES_IN_FLIGHT
             || self.receiver.storing.front().is_some_and(JoinHandle::is_finished)
         {
             let stored = self.receiver.next_stored().await?;
@@ -99,7 +99,7 @@ impl Synchronisation<'_> {
             let screen = self.screens.as_ref().map(|(down, _)| Arc::clone(down));
             let marker = self.reply_marker();
             let events = mem::take(&mut self.receiver.batch);
-            let before = self.receiver.last_turn.replace(submitted);
+            let before = self.receiver.last_batch_submitted.replace(submitted);
             self.receiver.bytes = 0;
 
             self.receiver.storing.push_back(tokio::spawn(store(
@@ -124,7 +124,7 @@ impl Synchronisation<'_> {
         Ok(())
     }
 
-    pub(crate) fn count_stored(&mut self, stored: Stored) -> Result<(), Error> {
+    pub(crate) fn count_stored(&mut self, stored: BatchResult) -> Result<(), Error> {
         let figures = &mut self.status.figures;
         figures.invalid += stored.invalid;
         figures.received += stored.invalid + stored.declined.len() as u64;
@@ -153,13 +153,13 @@ impl Synchronisation<'_> {
                 tracing::warn!("events that may belong to a private room are left out; {PRIVATE_REMEDY}");
             }
             if ReasonPrefix::of(&reason) == Some(ReasonPrefix::Error) {
-                self.doubt(&format!(
+                self.note_possible_gap(&format!(
                     "some events could not be checked here, and are fetched again later ({reason})"
                 ));
             }
         }
 
-        self.tell_figures()
+        self.report_figures()
     }
 }
 
@@ -172,7 +172,7 @@ async fn store(
     marker: ReplyMarker,
     before: Option<oneshot::Receiver<()>>,
     done: oneshot::Sender<()>,
-) -> Result<Stored, StoreError> {
+) -> Result<BatchResult, StoreError> {
     // Duplicates are dropped first, because verifying a signature costs more than this lookup.
     let mut is_stored = store
         .contains(events.iter().map(Event::id).collect())
@@ -189,9 +189,9 @@ async fn store(
             .collect::<Vec<_>>()
     };
     let valid = spawn_blocking(verify).await.map_err(failed)?;
-    let mut stored = Stored {
+    let mut stored = BatchResult {
         invalid: (all - valid.len()) as u64,
-        ..Stored::default()
+        ..BatchResult::default()
     };
 
     if let Some(before) = before {

@@ -33,9 +33,9 @@ pub(crate) enum Cause {
     /// The client must ask for less.
     Size,
     /// A few more attempts may succeed.
-    Passing,
+    Transient,
     /// No further attempt will succeed.
-    Lasting,
+    Permanent,
 }
 
 const RATE: &[&str] = &[
@@ -114,7 +114,7 @@ impl Refusal {
         let words = text.split('{').next().unwrap_or_default().to_lowercase();
         let mut refusal = Self {
             text,
-            cause: Cause::Lasting,
+            cause: Cause::Permanent,
             wait: None,
             is_notice,
             words,
@@ -132,11 +132,11 @@ impl Refusal {
             _ if self.is_about_subscriptions() => Cause::Rate,
             // Waiting does not help with these prefixes, whatever follows them. A smaller request may.
             "restricted" | "invalid" | "pow" | "payment-required" if self.is_about_size() => Cause::Size,
-            "restricted" | "invalid" | "pow" | "payment-required" => Cause::Lasting,
+            "restricted" | "invalid" | "pow" | "payment-required" => Cause::Permanent,
             _ if self.has_phrase(RATE) => Cause::Rate,
             _ if self.is_about_size() => Cause::Size,
-            _ if (self.is_error() || self.is_notice) && !self.mentions(NOT_UNDERSTOOD) => Cause::Passing,
-            _ => Cause::Lasting,
+            _ if (self.is_error() || self.is_notice) && !self.mentions(NOT_UNDERSTOOD) => Cause::Transient,
+            _ => Cause::Permanent,
         }
     }
 
@@ -204,13 +204,17 @@ mod tests {
             (
                 "restricted: writing is limited to paid subscriptions",
                 false,
-                Cause::Lasting,
+                Cause::Permanent,
             ),
-            ("blocked: limited to active subscriptions", false, Cause::Lasting),
+            (
+                "blocked: limited to active subscriptions",
+                false,
+                Cause::Permanent,
+            ),
             (
                 "blocked: subscriptions give unlimited access",
                 false,
-                Cause::Lasting,
+                Cause::Permanent,
             ),
             (
                 "blocked: quota exceeded, see our subscriptions",
@@ -220,13 +224,13 @@ mod tests {
             (
                 "restricted: only members may post too frequently",
                 false,
-                Cause::Lasting,
+                Cause::Permanent,
             ),
-            ("invalid: your clock runs too fast", false, Cause::Lasting),
+            ("invalid: your clock runs too fast", false, Cause::Permanent),
             (
                 "pow: 28 bits are needed, to slow down spam",
                 false,
-                Cause::Lasting,
+                Cause::Permanent,
             ),
             ("blocked: limited to 20 subscriptions", false, Cause::Rate),
             (
@@ -249,16 +253,20 @@ mod tests {
                 false,
                 Cause::Size,
             ),
-            ("error: database is locked: {\"limit\":1}", false, Cause::Passing),
-            ("CLOSED", false, Cause::Passing),
-            ("welcome", true, Cause::Passing),
-            ("ERROR: bad msg: negentropy disabled", true, Cause::Lasting),
-            ("could not parse command", true, Cause::Lasting),
-            ("blocked: can't handle empty filters", false, Cause::Lasting),
+            (
+                "error: database is locked: {\"limit\":1}",
+                false,
+                Cause::Transient,
+            ),
+            ("CLOSED", false, Cause::Transient),
+            ("welcome", true, Cause::Transient),
+            ("ERROR: bad msg: negentropy disabled", true, Cause::Permanent),
+            ("could not parse command", true, Cause::Permanent),
+            ("blocked: can't handle empty filters", false, Cause::Permanent),
             (
                 "restricted: this relay serves only its members",
                 false,
-                Cause::Lasting,
+                Cause::Permanent,
             ),
         ] {
             assert_eq!(Refusal::new(text.into(), is_notice).cause, cause, "{text}");

@@ -9,7 +9,7 @@ use esker_events_api::Change;
 use esker_nostr::{EventFields as _, EventId};
 
 /// The number of ids that are remembered.
-const REMEMBERED: usize = 50_000;
+const CAPACITY: usize = 50_000;
 
 /// The ids of recently seen events. When the set is full, it forgets the oldest.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Seen {
         }
 
         order.push_back(id);
-        if order.len() > REMEMBERED
+        if order.len() > CAPACITY
             && let Some(oldest) = order.pop_front()
         {
             known.remove(&oldest);

@@ -9,21 +9,21 @@ use tokio::time::Instant;
 use crate::{
     Failure, Synchronisation,
     answer::Answer,
-    outbox::Pace,
-    peer::BRIEF,
+    outbox::RateLimitFeedback,
+    peer::SHORT_TIMEOUT,
     refusal::{Cause, Refusal},
     status,
 };
 
 /// The most bytes that are sent before the answers are awaited.
-const SENT: PageLimits = PageLimits {
+const BATCH_LIMITS: PageLimits = PageLimits {
     events: usize::MAX,
     bytes: 1 << 20,
     time: Duration::MAX,
 };
 
 /// The time limit for each answer. All other work waits meanwhile.
-const ANSWER: Duration = Duration::from_secs(30);
+const OK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The attempts for an event that the relay answers with an error: in a single run, and in a mirror, where
 /// they take half an hour.
@@ -33,28 +33,28 @@ const MIRROR_ATTEMPTS: u32 = 13;
 const FEW_ATTEMPTS: u32 = 3;
 
 /// The most refused events that are remembered, so that they are not sent and counted again.
-const REMEMBERED: usize = 100_000;
+const MAX_REMEMBERED_REFUSALS: usize = 100_000;
 /// The most refused events that a client sends again on a new connection. A full comparison finds the rest.
-const RETRIED: usize = 1_000;
+const MAX_RETRIED_REFUSALS: usize = 1_000;
 
 /// An event that the relay has refused.
 pub(crate) struct Refused {
     /// The key of its tally, unless the event is obsolete.
     key: Option<String>,
     /// False if the relay may take it in the next pass.
-    is_lasting: bool,
+    is_permanent: bool,
 }
 
 type Batch = HashMap<EventId, Arc<Event>>;
 
 impl Synchronisation<'_> {
     /// Puts a stored event into the outbox, unless the relay has just accepted it or permanently refused it.
-    pub(crate) fn offer(&mut self, id: EventId) {
+    pub(crate) fn queue_upload(&mut self, id: EventId) {
         let is_delivered = self
             .following
             .as_ref()
             .is_some_and(|following| following.delivered.has(id));
-        let is_refused = self.refused.get(&id).is_some_and(|refused| refused.is_lasting);
+        let is_refused = self.refused.get(&id).is_some_and(|refused| refused.is_permanent);
         if !is_delivered && !is_refused {
             self.outbox.add(id);
         }
@@ -66,7 +66,7 @@ impl Synchronisation<'_> {
             return Vec::new();
         }
         let missing = self.refused.iter().filter(|(_, refused)| refused.key.is_some());
-        missing.map(|(id, _)| *id).take(RETRIED).collect()
+        missing.map(|(id, _)| *id).take(MAX_RETRIED_REFUSALS).collect()
     }
 
     /// Gives up an event that is gone, or that no longer matches.
@@ -90,8 +90,8 @@ impl Synchronisation<'_> {
             .collect();
         let mut unanswered: Batch = events.into_iter().map(|event| (event.id(), event)).collect();
         let is_alone = unanswered.len() == 1;
-        let mut pace = Pace::default();
-        let exchanged = self.exchange(messages, &mut unanswered, &mut pace).await;
+        let mut feedback = RateLimitFeedback::default();
+        let exchanged = self.exchange(messages, &mut unanswered, &mut feedback).await;
 
         let (result, refusal) = match exchanged {
             Err(Failure::Refused(refusal)) => (Ok(()), Some(refusal)),
@@ -99,7 +99,7 @@ impl Synchronisation<'_> {
                 let cause = if is_alone && self.peer.may_be_too_large() {
                     Cause::Size
                 } else {
-                    Cause::Passing
+                    Cause::Transient
                 };
                 let refusal = Refusal::own(cause, format!("no answer: {reason}"));
                 (Err(Failure::Lost(reason)), Some(refusal))
@@ -111,14 +111,14 @@ impl Synchronisation<'_> {
             let Some(refusal) = &refusal else { break };
             // Any event of the batch may have caused the failure, so each is retried alone to find out which.
             if is_alone || refusal.cause == Cause::Rate {
-                self.settle(&event, refusal, false, &mut pace);
+                self.handle_refusal(&event, refusal, false, &mut feedback);
             } else if let Some(entry) = self.outbox.get(event.id()) {
                 entry.is_sent_alone = true;
             }
         }
 
-        self.outbox.adapt(&pace);
-        self.tell_figures()?;
+        self.outbox.adapt(&feedback);
+        self.report_figures()?;
         result
     }
 
@@ -130,7 +130,7 @@ impl Synchronisation<'_> {
             .filter_map(|id| self.outbox.get(*id)?.ephemeral.clone());
         let mut found: Batch = ephemeral.map(|event| (event.id(), event)).collect();
 
-        let query = Query::new([Filter::default().ids(ids.iter().copied())]).with_limits(SENT);
+        let query = Query::new([Filter::default().ids(ids.iter().copied())]).with_limits(BATCH_LIMITS);
         let page = self.store.page(query).await?;
         if self.has_new_settings() {
             // The new upload filters decide, once the next step has applied them.
@@ -174,11 +174,11 @@ impl Synchronisation<'_> {
         };
 
         if ReasonPrefix::of(&reason) == Some(ReasonPrefix::Error) {
-            self.settle(
+            self.handle_refusal(
                 event,
-                &Refusal::own(Cause::Passing, reason),
+                &Refusal::own(Cause::Transient, reason),
                 true,
-                &mut Pace::default(),
+                &mut RateLimitFeedback::default(),
             );
         } else {
             self.outbox.remove(event.id());
@@ -192,7 +192,7 @@ impl Synchronisation<'_> {
         &mut self,
         messages: Vec<String>,
         unanswered: &mut Batch,
-        pace: &mut Pace,
+        feedback: &mut RateLimitFeedback,
     ) -> Result<(), Failure> {
         self.peer.send(messages).await?;
 
@@ -202,7 +202,7 @@ impl Synchronisation<'_> {
             let is_optional = unanswered.values().all(|event| kind::is_ephemeral(event.kind()));
             let belongs =
                 |answer: &Answer| matches!(answer, Answer::Ok(Some(id), ..) if unanswered.contains_key(id));
-            let time_limit = if is_optional { BRIEF } else { ANSWER };
+            let time_limit = if is_optional { SHORT_TIMEOUT } else { OK_TIMEOUT };
             let (id, is_taken, reason) = match self.peer.answer(Some(time_limit), belongs).await {
                 Ok(Answer::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
                 Ok(_) => continue,
@@ -223,7 +223,7 @@ impl Synchronisation<'_> {
                 self.delivered(id);
             } else {
                 needs_auth |= refusal.cause == Cause::Auth;
-                self.settle(&event, &refusal, true, pace);
+                self.handle_refusal(&event, &refusal, true, feedback);
             }
         }
 
@@ -257,25 +257,31 @@ impl Synchronisation<'_> {
 
     /// Schedules another attempt for an event, or counts it as refused. `is_certain` means that the refusal
     /// names the event, unlike a `NOTICE` or a lost connection.
-    fn settle(&mut self, event: &Event, refusal: &Refusal, is_certain: bool, pace: &mut Pace) {
+    fn handle_refusal(
+        &mut self,
+        event: &Event,
+        refusal: &Refusal,
+        is_certain: bool,
+        feedback: &mut RateLimitFeedback,
+    ) {
         self.status.needs_key |= refusal.asks_for_key();
         let id = event.id();
         let reason = self.peer.explain(refusal);
 
-        let many = if self.following.is_some() {
+        let transient_attempts = if self.following.is_some() {
             MIRROR_ATTEMPTS
         } else {
             ATTEMPTS
         };
         let attempts = match refusal.cause {
             Cause::Rate if !kind::is_ephemeral(event.kind()) => {
-                pace.limited.push((id, event.pubkey()));
-                pace.wait = pace.wait.max(refusal.wait);
+                feedback.limited.push((id, event.pubkey()));
+                feedback.wait = feedback.wait.max(refusal.wait);
                 self.status.waiting_reason = Some(reason);
                 return;
             }
-            Cause::Passing => many,
-            _ if is_certain && refusal.is_error() => many,
+            Cause::Transient => transient_attempts,
+            _ if is_certain && refusal.is_error() => transient_attempts,
             Cause::Auth if self.peer.keys.is_some() => FEW_ATTEMPTS,
             _ if !is_certain => FEW_ATTEMPTS,
             _ => 1,
@@ -307,14 +313,14 @@ impl Synchronisation<'_> {
             tracing::debug!(%id, reason, "the relay refused an event");
         }
 
-        if self.refused.len() < REMEMBERED {
+        if self.refused.len() < MAX_REMEMBERED_REFUSALS {
             // An uncertain refusal is permanent too. Otherwise an event that makes the relay hang up would
             // cause a new pass, which would send it again.
             self.refused.insert(
                 id,
                 Refused {
                     key,
-                    is_lasting: attempts != many || !is_certain,
+                    is_permanent: attempts != transient_attempts || !is_certain,
                 },
             );
         }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     Failure,
-    peer::{Part, Peer, Session},
+    peer::{Peer, ResponsePart, Session},
     refusal::{Cause, Refusal},
 };
 
@@ -82,8 +82,8 @@ impl SideReader {
                 Ok(Err(Failure::Refused(refusal))) => {
                     pause = match refusal.cause {
                         Cause::Rate => refusal.wait.unwrap_or(REQUEST_TIMEOUT),
-                        Cause::Passing => refusal.wait.unwrap_or(pause),
-                        Cause::Auth | Cause::Size | Cause::Lasting => {
+                        Cause::Transient => refusal.wait.unwrap_or(pause),
+                        Cause::Auth | Cause::Size | Cause::Permanent => {
                             return Err(ReadError::Refused(refusal));
                         }
                     };
@@ -143,13 +143,13 @@ impl SideReader {
         visit: &mut (dyn FnMut(&Event) + Send),
     ) -> Result<(), Failure> {
         let mut request = self.peer.request(filter).await?;
-        while let Part::Event(json) = self.peer.next(&mut request).await? {
+        while let ResponsePart::Event(json) = self.peer.next(&mut request).await? {
             match Event::parse(&json) {
                 Ok(event) => visit(&event),
                 // An event that an anonymous reader misses counts as private, which is safe.
                 Err(_) if self.auth_clock.is_none() => {}
                 Err(_) => {
-                    let refusal = Refusal::own(Cause::Lasting, "it sent a broken event");
+                    let refusal = Refusal::own(Cause::Permanent, "it sent a broken event");
                     return Err(Failure::Refused(refusal));
                 }
             }

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The most reasons of each sort that are told apart. Their texts come from the other relay.
-const REASONS: usize = 20;
+const MAX_REASONS: usize = 20;
 
 /// The state of a synchronisation, for its operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -105,7 +105,7 @@ pub(crate) fn key<T>(counted: &BTreeMap<String, T>, reason: &str) -> String {
         .chars()
         .take(60)
         .collect();
-    if prefix.is_empty() || counted.len() >= REASONS && !counted.contains_key(&prefix) {
+    if prefix.is_empty() || counted.len() >= MAX_REASONS && !counted.contains_key(&prefix) {
         "other".into()
     } else {
         prefix
@@ -122,10 +122,11 @@ pub(crate) fn count(tallies: &mut BTreeMap<String, Tally>, reason: &str) -> Stri
 }
 
 /// Adds a possible gap to a bounded list, and returns whether it was added.
-pub(crate) fn add_doubt(doubts: &mut Vec<String>, doubt: &str) -> bool {
-    let is_new = doubts.len() < REASONS && !doubts.iter().any(|known| known == doubt);
+pub(crate) fn add_possible_gap(possible_gaps: &mut Vec<String>, possible_gap: &str) -> bool {
+    let is_new =
+        possible_gaps.len() < MAX_REASONS && !possible_gaps.iter().any(|known| known == possible_gap);
     if is_new {
-        doubts.push(doubt.to_owned());
+        possible_gaps.push(possible_gap.to_owned());
     }
     is_new
 }
@@ -173,6 +174,8 @@ impl fmt::Display for Status {
         if self.declined.contains_key(DECLINED_AS_PRIVATE) {
             write!(f, "; some events may belong to a private room: {PRIVATE_REMEDY}")?;
         }
-        self.doubts.iter().try_for_each(|doubt| write!(f, "; {doubt}"))
+        self.doubts
+            .iter()
+            .try_for_each(|possible_gap| write!(f, "; {possible_gap}"))
     }
 }

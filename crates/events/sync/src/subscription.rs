@@ -15,9 +15,9 @@ use crate::{
 /// The pauses before a refused subscription is tried again.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 /// The most subscriptions into which a filter is divided.
-const SUBSCRIPTIONS: usize = 16;
+const MAX_SUBSCRIPTIONS: usize = 16;
 /// The lost connections in a row after which a long filter is taken to be their cause.
-const LOSSES: u32 = 2;
+const MAX_LOST_CONNECTIONS: u32 = 2;
 
 pub(crate) struct Subscription {
     /// The filters that are yet to be subscribed to.
@@ -88,13 +88,13 @@ impl Synchronisation<'_> {
             Err(Failure::Refused(refusal)) => (refusal, Ok(())),
             Err(Failure::Lost(reason)) => {
                 self.subscription.losses += 1;
-                if self.subscription.losses < LOSSES {
+                if self.subscription.losses < MAX_LOST_CONNECTIONS {
                     return Err(Failure::Lost(reason));
                 }
                 let cause = if self.peer.may_be_too_large() {
                     Cause::Size
                 } else {
-                    Cause::Passing
+                    Cause::Transient
                 };
                 (Refusal::own(cause, &reason), Err(Failure::Lost(reason)))
             }
@@ -108,7 +108,7 @@ impl Synchronisation<'_> {
 
         let subscription = &mut self.subscription;
         match narrow(&filter, &refusal, None)
-            .filter(|_| subscription.filters.len() < SUBSCRIPTIONS && refusal.cause != Cause::Rate)
+            .filter(|_| subscription.filters.len() < MAX_SUBSCRIPTIONS && refusal.cause != Cause::Rate)
         {
             Some(mut narrowed) => {
                 narrowed.filters.retain(|filter| !filter.matches_nothing());
@@ -124,7 +124,7 @@ impl Synchronisation<'_> {
             None if let Some(client) = &mut self.client
                 && client.deletion_filter.as_ref() == Some(&filter)
                 && !self.filters.contains(&filter)
-                && matches!(refusal.cause, Cause::Auth | Cause::Size | Cause::Lasting) =>
+                && matches!(refusal.cause, Cause::Auth | Cause::Size | Cause::Permanent) =>
             {
                 client.deletion_refusal = Some(refusal.text);
                 subscription.filters.retain(|other| *other != filter);

@@ -13,16 +13,16 @@ use crate::{
     client::Client,
     following::Following,
     holding::ReplyHoldState,
-    outbox::{Outbox, RATE},
+    outbox::{Outbox, RATE_LIMIT_BACKOFF},
     peer::{Peer, Session},
     receiver::Receiver,
     sender::Refused,
     source::document::DocumentFetcher,
-    steps::Schedule,
+    step_loop::LoopTiming,
     subscription::Subscription,
 };
 
-type Tell<'a> = Box<dyn FnMut(Progress<'_>) -> io::Result<()> + Send + Sync + 'a>;
+type ProgressCallback<'a> = Box<dyn FnMut(Progress<'_>) -> io::Result<()> + Send + Sync + 'a>;
 
 /// A synchronisation with one relay. [`run`](Self::run) transfers the events that only one side has.
 /// [`follow`](Self::follow) also transfers each new event.
@@ -43,11 +43,11 @@ pub struct Synchronisation<'a> {
     pub(crate) horizon: Arc<dyn Fn() -> Option<i64> + Send + Sync>,
     pub(crate) ephemeral: Arc<Seen>,
     pub(crate) clock: Clock,
-    pub(crate) tell: Tell<'a>,
+    pub(crate) on_progress: ProgressCallback<'a>,
     pub(crate) watchers: Option<watch::Sender<Status>>,
 
     pub(crate) peer: Peer,
-    pub(crate) schedule: Schedule,
+    pub(crate) timing: LoopTiming,
     pub(crate) catch_up: CatchUp,
     pub(crate) subscription: Subscription,
     pub(crate) outbox: Outbox,
@@ -70,7 +70,7 @@ pub struct Synchronisation<'a> {
     pub(crate) has_begun: bool,
     pub(crate) has_connected: bool,
     /// True from the first task of a catch-up until its last event is stored.
-    pub(crate) is_passing: bool,
+    pub(crate) is_in_pass: bool,
     /// True if the current catch-up covers all time, and not only recent events.
     pub(crate) is_whole_pass: bool,
 }
@@ -110,10 +110,10 @@ impl<'a> Synchronisation<'a> {
             horizon: Arc::new(|| None),
             ephemeral: Arc::default(),
             clock: Clock::system(),
-            tell: Box::new(|_| Ok(())),
+            on_progress: Box::new(|_| Ok(())),
             watchers: None,
             peer: Peer::new(url),
-            schedule: Schedule::new(),
+            timing: LoopTiming::new(),
             catch_up: CatchUp::new(),
             subscription: Subscription::new(Vec::new()),
             outbox: Outbox::new(),
@@ -128,7 +128,7 @@ impl<'a> Synchronisation<'a> {
             next_pass: 0,
             has_begun: false,
             has_connected: false,
-            is_passing: false,
+            is_in_pass: false,
             is_whole_pass: false,
         }
     }
@@ -224,7 +224,7 @@ impl<'a> Synchronisation<'a> {
     pub fn telling(mut self, tell: impl FnMut(Progress<'_>) -> io::Result<()> + Send + 'a) -> Self {
         // The lock is never taken. It lets the steps share the synchronisation across an await.
         let mut tell = std::sync::Mutex::new(tell);
-        self.tell = Box::new(move |progress| {
+        self.on_progress = Box::new(move |progress| {
             tell.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner)(progress)
         });
         self
@@ -241,7 +241,7 @@ impl<'a> Synchronisation<'a> {
     /// and then check the [`status`](Self::status): a relay may have refused some events, or may hide some.
     pub async fn run(&mut self, filters: Vec<Filter>) -> Result<(), Error> {
         self.filters = filters;
-        self.load_ledger().await?;
+        self.load_sync_position().await?;
         self.status.has_resumed = !self.catch_up.is_done();
         if self.catch_up.is_done() {
             self.contact = None;
@@ -276,12 +276,12 @@ impl<'a> Synchronisation<'a> {
     /// was dropped.
     pub async fn finish(&mut self) -> Result<(), Error> {
         self.store_arrived().await?;
-        self.save_ledger().await
+        self.save_sync_position().await
     }
 
     /// Mirrors the events of some filters forever. After any failure, it reconnects and resumes.
     pub async fn follow(&mut self, filters: Vec<Filter>) -> Infallible {
-        self.subscription = Subscription::new(if self.direction.gets() {
+        self.subscription = Subscription::new(if self.direction.downloads() {
             filters.clone()
         } else {
             Vec::new()
@@ -296,7 +296,7 @@ impl<'a> Synchronisation<'a> {
         self.watchers.get_or_insert_default();
 
         let span = tracing::warn_span!("mirror", relay = crate::redact::url(&self.peer.url));
-        let mut backoff = RATE;
+        let mut backoff = RATE_LIMIT_BACKOFF;
         loop {
             let Err(error) = Box::pin(self.follow_until_failure())
                 .instrument(span.clone())
@@ -314,11 +314,11 @@ impl<'a> Synchronisation<'a> {
     }
 
     async fn follow_until_failure(&mut self) -> Result<(), Error> {
-        let saved = self.load_ledger().await?;
+        let saved = self.load_sync_position().await?;
         let end = self.store.log().end().await?;
         if self.client.is_some() {
             self.apply_settings(saved).await?;
-        } else if let Some(following) = self.following.as_mut().filter(|_| self.direction.sends()) {
+        } else if let Some(following) = self.following.as_mut().filter(|_| self.direction.uploads()) {
             following.follow_log(&self.store, saved.unwrap_or(end), &self.filters);
         }
 

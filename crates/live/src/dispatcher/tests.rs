@@ -60,7 +60,7 @@ fn live_05_registrations_that_come_and_go_leave_nothing_behind() {
         for slot in slots {
             queue.unregister(slot);
         }
-        assert!(queue.drain(&mut commands, &mut dispatch.forgotten));
+        assert!(queue.drain(&mut commands, &mut dispatch.freed_slots));
         commands.drain(..).for_each(|command| dispatch.apply(command));
     }
     assert_eq!(kept.0.lock().unwrap().len(), 50);

@@ -380,7 +380,7 @@ fn live_04_registering_costs_the_same_in_an_empty_and_in_a_full_bucket() {
 }
 
 #[test]
-fn live_04_a_tag_repeated_in_an_event_walks_its_subscribers_once() {
+fn live_04_a_tag_repeated_in_an_event_visits_its_subscribers_once() {
     let mut index = FilterIndex::new();
     let filter = Filter {
         tags: vec![tag('t', &["x"])],

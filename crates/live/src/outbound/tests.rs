@@ -138,7 +138,7 @@ fn live_12_an_overflow_closes_with_a_reason_drops_the_buffer_and_counts_once() {
         assert!(poll(pin!(outbound.aborted())).is_ready());
         assert_eq!(overflows(&counters), 1);
     }
-    assert!(SLOW_READER.reason.len() <= 123, "a close frame has room for it");
+    assert!(SLOW_READER.reason.len() <= 123, "a close frame can hold it");
 }
 
 #[test]
@@ -194,23 +194,23 @@ fn live_12_a_query_waits_until_a_quarter_is_left() {
         for _ in 0..16 {
             outbound.push(frame.clone());
         }
-        let mut room = pin!(outbound.room());
+        let mut permit = pin!(outbound.room());
         let woken = Arc::new(Woken(AtomicUsize::new(0)));
         let waker = Waker::from(Arc::clone(&woken));
         let mut context = Context::from_waker(&waker);
-        assert!(room.as_mut().poll(&mut context).is_pending());
+        assert!(permit.as_mut().poll(&mut context).is_pending());
         for _ in 0..11 {
             assert!(taken(&outbound, 1).is_ready());
-            assert!(room.as_mut().poll(&mut context).is_pending());
+            assert!(permit.as_mut().poll(&mut context).is_pending());
         }
         assert_eq!(
             woken.0.load(Ordering::SeqCst),
             0,
-            "not woken before there is room"
+            "not woken before there is free space"
         );
         assert!(taken(&outbound, 1).is_ready());
         assert_eq!(woken.0.load(Ordering::SeqCst), 1);
-        assert!(matches!(room.poll(&mut context), Poll::Ready(Some(_))));
+        assert!(matches!(permit.poll(&mut context), Poll::Ready(Some(_))));
     }
 }
 
@@ -218,7 +218,7 @@ fn live_12_a_query_waits_until_a_quarter_is_left() {
 fn live_12_queries_of_a_connection_take_turns() {
     let (outbound, _) = outbound(100, 10);
     let Poll::Ready(Some(first)) = poll(pin!(outbound.room())) else {
-        panic!("there is room")
+        panic!("there is free space")
     };
     let mut second = pin!(outbound.room());
     let mut fourth = pin!(outbound.room());
@@ -230,7 +230,7 @@ fn live_12_queries_of_a_connection_take_turns() {
     }
     drop(first);
     let Poll::Ready(Some(second)) = poll(second.as_mut()) else {
-        panic!("it is the second's turn")
+        panic!("the second query gets the permit")
     };
     assert!(poll(fourth.as_mut()).is_pending());
     drop(second);
@@ -241,7 +241,7 @@ fn live_12_queries_of_a_connection_take_turns() {
 }
 
 #[test]
-fn live_12_the_end_of_a_connection_ends_each_wait_for_room() {
+fn live_12_the_end_of_a_connection_ends_each_wait_for_free_space() {
     let (outbound, _) = outbound(100, 4);
     for _ in 0..4 {
         outbound.push(text("a"));

@@ -31,7 +31,7 @@ const QUERY: [Query; 5] = [
     Query::Done,
 ];
 
-/// The events of all walks. The second is ephemeral.
+/// The events of all interleavings. The second is ephemeral.
 static EVENTS: LazyLock<[Arc<Event>; 3]> = LazyLock::new(|| [event(1), kind_event(20_001, 2), event(3)]);
 const OFFSETS: [Option<i64>; 3] = [Some(1), None, Some(2)];
 
@@ -43,7 +43,7 @@ struct Req {
     snapshot: usize,
 }
 
-/// The state in the middle of a walk. Commits and registrations go through one queue to the dispatcher.
+/// The state in the middle of an interleaving. Commits and registrations share the dispatcher's queue.
 struct World {
     events: usize,
     closed: bool,
@@ -185,8 +185,8 @@ impl World {
 
 /// Tries every order of the steps, and calls `check` at the end of each. `at` is called before each step and may
 /// add one.
-fn walk(events: usize, at: &dyn Fn(&mut World, usize), check: &dyn Fn(&World)) -> usize {
-    let mut walks = 0;
+fn explore(events: usize, at: &dyn Fn(&mut World, usize), check: &dyn Fn(&World)) -> usize {
+    let mut interleavings = 0;
     // For each step, the choice that was taken and the number of choices.
     let mut choices: Vec<(usize, usize)> = Vec::new();
     loop {
@@ -206,13 +206,13 @@ fn walk(events: usize, at: &dyn Fn(&mut World, usize), check: &dyn Fn(&World)) -
             taken += 1;
         }
         check(&world);
-        walks += 1;
+        interleavings += 1;
         while choices.last().is_some_and(|(choice, of)| choice + 1 == *of) {
             choices.pop();
         }
         match choices.last_mut() {
             Some((choice, _)) => *choice += 1,
-            None => return walks,
+            None => return interleavings,
         }
     }
 }
@@ -221,13 +221,13 @@ fn walk(events: usize, at: &dyn Fn(&mut World, usize), check: &dyn Fn(&World)) -
 #[ignore = "slow"]
 fn live_10_each_event_once_in_every_interleaving() {
     let seen = std::cell::RefCell::new(BTreeSet::new());
-    let walks = walk(3, &|_, _| {}, &|world| {
+    let interleavings = explore(3, &|_, _| {}, &|world| {
         let (frames, closing) = sent(&world.outbound);
         assert_eq!(frames, world.wanted(0));
         assert_eq!(closing, None);
         seen.borrow_mut().insert(frames);
     });
-    assert!(walks > 100_000, "{walks}");
+    assert!(interleavings > 100_000, "{interleavings}");
     // Each case has occurred: no stored event, one, or all, and the ephemeral one before or after the registration.
     assert_eq!(seen.into_inner().len(), 5);
 }
@@ -236,7 +236,7 @@ fn live_10_each_event_once_in_every_interleaving() {
 fn live_10_a_limit_cuts_stored_events_and_never_live_ones() {
     for limit in [0, 1] {
         let at = |world: &mut World, _: usize| world.limit = limit;
-        walk(scaled(2, 3), &at, &|world| {
+        explore(scaled(2, 3), &at, &|world| {
             assert_eq!(sent(&world.outbound).0, world.wanted(0));
         });
     }
@@ -254,7 +254,7 @@ fn live_10_nothing_is_sent_after_a_close_in_mid_query() {
             }
         };
         let closed = std::cell::Cell::new(0);
-        walk(2, &at, &|world| {
+        explore(2, &at, &|world| {
             if world.closed {
                 closed.set(closed.get() + 1);
                 let subscription = &world.reqs[0].subscription;
@@ -278,12 +278,12 @@ fn live_10_the_same_id_in_mid_query_serves_the_new_one_alone_and_whole() {
                 world.open();
             }
         };
-        let walks = walk(events, &at, &|world| {
+        let interleavings = explore(events, &at, &|world| {
             if world.reqs.len() == 2 {
                 assert_eq!(sent(&world.outbound).0, world.wanted(1));
             }
         });
-        assert!(walks > 100);
+        assert!(interleavings > 100);
     }
 }
 

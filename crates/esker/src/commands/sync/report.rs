@@ -66,8 +66,8 @@ impl Report {
     ) -> io::Result<()> {
         self.bar.finish_and_clear();
         let figures = &status.figures;
-        for doubt in status.doubts.iter().filter(|_| has_ended) {
-            eprintln!("warning: {doubt}");
+        for possible_gap in status.doubts.iter().filter(|_| has_ended) {
+            eprintln!("warning: {possible_gap}");
         }
         if status.has_resumed && has_ended {
             eprintln!(

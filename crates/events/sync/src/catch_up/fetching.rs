@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
-use super::{Task, rechecking::UNSENT};
-use crate::{Failure, Synchronisation, peer::Part};
+use super::{Task, rechecking::MAX_UNSENT};
+use crate::{Failure, Synchronisation, peer::ResponsePart};
 
 /// The longest filter that is repeated beside the ids, in bytes. Some relays demand kinds, authors or a tag
 /// in every filter.
-const REPEATED: usize = 4096;
+const MAX_REPEATED_FILTER_BYTES: usize = 4096;
 
 /// The most messages that are read for each id, from a relay that sends other events too.
 const MESSAGES_PER_ID: usize = 100;
@@ -21,7 +21,7 @@ fn by_ids(task: &Task, ids: impl ExactSizeIterator<Item = EventId>) -> Filter {
         search: None,
         ..task.filter.clone()
     };
-    if filter.to_string().len() > REPEATED {
+    if filter.to_string().len() > MAX_REPEATED_FILTER_BYTES {
         filter = Filter {
             kinds: filter.kinds,
             ..Filter::default()
@@ -34,7 +34,7 @@ impl Synchronisation<'_> {
     /// Asks for some of the events that are needed, and stores those that arrive.
     pub(super) async fn fetch_needed(&mut self, task: &Task) -> Result<(), Failure> {
         let work = &mut self.catch_up.work;
-        let most = self.catch_up.learnt.ids;
+        let most = self.catch_up.limits.ids;
         if work.asked.is_empty() {
             work.asked
                 .extend(work.needed.drain(..most.min(work.needed.len())));
@@ -44,7 +44,7 @@ impl Synchronisation<'_> {
 
         let mut request = self.peer.request(&by_ids(task, ids.iter().copied())).await?;
         for _ in 0..MESSAGES_PER_ID * ids.len() {
-            let Part::Event(json) = self.peer.next(&mut request).await? else {
+            let ResponsePart::Event(json) = self.peer.next(&mut request).await? else {
                 break;
             };
             // An event that cannot be read stays asked for, and is counted below.
@@ -67,7 +67,7 @@ impl Synchronisation<'_> {
                 tracing::debug!(%id, "the relay listed an event, but did not send it");
             }
             self.catch_up.work.unsent.extend(ids);
-            self.catch_up.work.unsent.truncate(UNSENT);
+            self.catch_up.work.unsent.truncate(MAX_UNSENT);
             self.catch_up_made_progress();
         }
         Ok(())
@@ -80,13 +80,13 @@ impl Synchronisation<'_> {
         ids: &[EventId],
     ) -> Result<HashMap<EventId, i64>, Failure> {
         let mut times = HashMap::new();
-        for ids in ids.chunks(self.catch_up.learnt.ids) {
+        for ids in ids.chunks(self.catch_up.limits.ids) {
             let mut missing = ids.to_vec();
             while !missing.is_empty() {
                 let before = missing.len();
                 let mut request = self.peer.request(&by_ids(task, missing.iter().copied())).await?;
                 for _ in 0..MESSAGES_PER_ID * before {
-                    let Part::Event(json) = self.peer.next(&mut request).await? else {
+                    let ResponsePart::Event(json) = self.peer.next(&mut request).await? else {
                         break;
                     };
                     times.extend(

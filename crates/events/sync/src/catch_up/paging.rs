@@ -5,8 +5,8 @@ use std::{collections::HashMap, time::Duration};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use tokio::time::Instant;
 
-use super::{Task, crowded::Method};
-use crate::{Direction, Failure, Synchronisation, answer::Hints, narrowing::by_list, peer::Part};
+use super::{Task, result_caps::Method};
+use crate::{Direction, Failure, Synchronisation, answer::Hints, narrowing::by_list, peer::ResponsePart};
 
 /// The most events of one answer, and so of one second.
 pub(super) const PAGE_MAX: u64 = 200_000;
@@ -20,7 +20,7 @@ struct Page {
     /// The `created_at` of each event in the requested range of time.
     times: HashMap<EventId, i64>,
     /// The number of events that are malformed or outside that range.
-    strangers: usize,
+    unexpected: usize,
     /// True if an event is from the second after the range.
     has_next_second: bool,
     is_unordered: bool,
@@ -32,25 +32,25 @@ impl Synchronisation<'_> {
     pub(super) async fn read_page(&mut self, task: &Task) -> Result<(), Failure> {
         let began = Instant::now();
         let filter = &task.filter;
-        let size = task.page.unwrap_or(self.catch_up.learnt.page);
+        let size = task.page.unwrap_or(self.catch_up.limits.page);
         let limit = filter.limit.map_or(size, |limit| limit.min(size));
-        let page = self.page(filter, limit, task.direction.gets()).await?;
+        let page = self.page(filter, limit, task.direction.downloads()).await?;
 
         self.catch_up.paging_time += began.elapsed().max(PAGE_TIME);
         self.catch_up.has_paged = true;
-        self.catch_up.learnt.page_arrived();
+        self.catch_up.limits.page_arrived();
         if self.learn_edges(task, &page) {
             return Ok(());
         }
 
-        if page.hints.needs_auth && task.direction.gets() {
+        if page.hints.needs_auth && task.direction.downloads() {
             self.status.needs_key = true;
-            self.doubt(
+            self.note_possible_gap(
                 "the relay may have more events for a client that authenticates as their author or recipient",
             );
         }
-        if page.times.is_empty() && page.strangers > 0 {
-            self.doubt("the relay answered with events that are invalid or were not asked for, so older ones may be missing");
+        if page.times.is_empty() && page.unexpected > 0 {
+            self.note_possible_gap("the relay answered with events that are invalid or were not asked for, so older ones may be missing");
         }
 
         let has_enough = filter.limit.is_some_and(|limit| page.times.len() as u64 >= limit);
@@ -63,12 +63,12 @@ impl Synchronisation<'_> {
         let (settled, next) = match oldest {
             None => (filter.clone(), Vec::new()),
             Some(_) if filter.search.is_some() => {
-                self.doubt("a search returns only the best matches, so others may be missing");
+                self.note_possible_gap("a search returns only the best matches, so others may be missing");
                 (filter.clone(), Vec::new())
             }
             Some(second) if filter.until == Some(second) => {
                 // Paging cannot continue inside a second, so a full page is read again with a larger limit.
-                let larger = size.saturating_mul(4).min(self.catch_up.learnt.page_max);
+                let larger = size.saturating_mul(4).min(self.catch_up.limits.page_max);
                 if page.times.len() as u64 >= size && larger > size {
                     if let Some(current) = self.catch_up.tasks.last_mut() {
                         current.page = Some(larger);
@@ -102,8 +102,8 @@ impl Synchronisation<'_> {
         }];
 
         // A relay that does not sort may not have chosen the newest events, so newer ones get a task too.
-        self.catch_up.learnt.is_unordered |= page.is_unordered;
-        if self.catch_up.learnt.is_unordered && task.filter.limit.is_none() {
+        self.catch_up.limits.is_unordered |= page.is_unordered;
+        if self.catch_up.limits.is_unordered && task.filter.limit.is_none() {
             let newest = page
                 .times
                 .values()
@@ -131,7 +131,7 @@ impl Synchronisation<'_> {
 
         let crowded = task.filter.clone().since(second);
         let is_cut = events as u64 >= asked;
-        if task.direction.gets()
+        if task.direction.downloads()
             && (is_cut
                 || !self
                     .has_whole_second(&crowded, Some(events), Method::Pages)
@@ -143,7 +143,7 @@ impl Synchronisation<'_> {
                     direction: Direction::Down,
                     ..task.with(half)
                 })),
-                None => self.doubt(&format!(
+                None => self.note_possible_gap(&format!(
                     "the relay returns at most {events} events at once, so some with created_at {second} may be missing; \
                      filters with lists of authors or kinds can reach them"
                 )),
@@ -155,7 +155,7 @@ impl Synchronisation<'_> {
     /// Learns whether the relay treats `since` and `until` as exclusive, as old relays do. Returns `true` if
     /// the page must be read again.
     fn learn_edges(&mut self, task: &Task, page: &Page) -> bool {
-        let excludes = &mut self.catch_up.learnt.excludes_edges;
+        let excludes = &mut self.catch_up.limits.excludes_edges;
         let before = excludes.unwrap_or(false);
         if page.has_next_second && before {
             *excludes = Some(false);
@@ -171,7 +171,7 @@ impl Synchronisation<'_> {
     }
 
     async fn page(&mut self, filter: &Filter, limit: u64, takes_events: bool) -> Result<Page, Failure> {
-        let slack = i64::from(self.catch_up.learnt.excludes_edges == Some(true));
+        let slack = i64::from(self.catch_up.limits.excludes_edges == Some(true));
         let asked = Filter {
             since: filter
                 .since
@@ -187,14 +187,14 @@ impl Synchronisation<'_> {
         let mut last = i64::MAX;
         for _ in 0..=PAGE_MAX {
             let json = match self.peer.next(&mut request).await? {
-                Part::Event(json) => json,
-                Part::End(hints) => {
+                ResponsePart::Event(json) => json,
+                ResponsePart::End(hints) => {
                     page.hints = hints;
                     break;
                 }
             };
             let Ok(event) = Event::parse(&json) else {
-                page.strangers += 1;
+                page.unexpected += 1;
                 self.count_invalid(&json, takes_events);
                 continue;
             };
@@ -202,7 +202,7 @@ impl Synchronisation<'_> {
             let id = event.id();
             let time = event.created_at();
             if filter.since > Some(time) || filter.until.is_some_and(|until| time > until) {
-                page.strangers += 1;
+                page.unexpected += 1;
                 page.has_next_second |= Some(time - 1) == filter.until;
                 continue;
             }
@@ -218,10 +218,10 @@ impl Synchronisation<'_> {
         }
 
         if takes_events && self.only_compares {
-            self.found_at_relay(page.times.keys().copied().collect()).await?;
+            self.queue_downloads(page.times.keys().copied().collect()).await?;
         }
         self.catch_up.only_refusal = Ok(());
-        self.catch_up.learnt.note_size(Method::Pages, page.times.len());
+        self.catch_up.limits.note_size(Method::Pages, page.times.len());
         Ok(page)
     }
 

@@ -11,9 +11,9 @@ use super::Task;
 use crate::{Failure, Synchronisation};
 
 /// The most events of a task that are checked.
-pub(super) const UNSENT: usize = 50_000;
+pub(super) const MAX_UNSENT: usize = 50_000;
 /// The most messages of the second reconciliation.
-const MESSAGES: usize = 100;
+const MAX_MESSAGES: usize = 100;
 
 impl Synchronisation<'_> {
     /// Stops counting the unsent events that were replaced or deleted, perhaps by this run's own uploads. If
@@ -48,7 +48,7 @@ impl Synchronisation<'_> {
         self.store_arrived().await?;
         let mut step = self.reconcile_step(task, None);
         let local = self.local_set(task, &task.filter.clone().since(time)).await?;
-        for _ in 0..MESSAGES {
+        for _ in 0..MAX_MESSAGES {
             let answer = local.answer(&*self.store, step).await?;
             for listed in &answer.need {
                 unsent.remove(listed);

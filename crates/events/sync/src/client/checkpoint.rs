@@ -1,4 +1,4 @@
-//! The filters that a client's mirror has already transferred. The ledger saves them with the unfinished tasks.
+//! The filters that a client's mirror has already transferred. They are part of its sync position.
 
 use std::{mem, slice};
 
@@ -13,7 +13,7 @@ pub(crate) struct Checkpoint {
     /// The filters whose events, up to the last contact, are stored or have a task.
     #[serde(with = "filters_as_text")]
     downloaded: Vec<Filter>,
-    /// The filters whose events, up to the position in the log, have been offered or have a task.
+    /// The filters whose events, up to the position in the log, were queued for upload or have a task.
     #[serde(with = "filters_as_text")]
     uploaded: Vec<Filter>,
     /// The start of the last full comparison, in unix seconds. `None` makes one due.
@@ -100,7 +100,7 @@ mod filters_as_text {
     use esker_nostr::Filter;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
-    use crate::ledger::parse_filter;
+    use crate::sync_position::parse_filter;
 
     pub(super) fn serialize<S: Serializer>(filters: &[Filter], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(filters.iter().map(ToString::to_string))

@@ -94,7 +94,7 @@ impl Synchronisation<'_> {
 
     fn has_left_out_events(&self) -> bool {
         let figures = &self.status.figures;
-        !self.catch_up.doubts.is_empty()
+        !self.catch_up.possible_gaps.is_empty()
             || !self.status.refused.is_empty()
             || figures.unavailable + figures.invalid > 0
     }

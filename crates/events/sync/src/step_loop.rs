@@ -11,23 +11,24 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, client::settings_changed, peer::Session,
+    CONNECT_ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, client::settings_changed,
+    peer::Session,
 };
 
 /// The time without progress after which a single run ends, and reports what is left.
-const PATIENCE: Duration = Duration::from_mins(5);
+const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 /// The pauses before a new connection.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_mins(1));
 /// The time between two saves of the sync position, while there is work and once there is none.
 const SAVE_WHEN_BUSY: Duration = Duration::from_secs(5);
 const SAVE_WHEN_IDLE: Duration = Duration::from_secs(1);
 /// The time between two lines in the log about a mirror that is not up to date.
-const REPORT: Duration = Duration::from_mins(1);
+const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 /// The most live messages that are read between two steps.
-const BURST: usize = 1_000;
+const MAX_LIVE_BURST: usize = 1_000;
 
 /// The timing of the loop.
-pub(crate) struct Schedule {
+pub(crate) struct LoopTiming {
     progress_at: Instant,
     saved_at: Instant,
     reconnect: Backoff,
@@ -44,7 +45,7 @@ pub(crate) struct Schedule {
     was_up_to_date: bool,
 }
 
-impl Schedule {
+impl LoopTiming {
     pub(crate) fn new() -> Self {
         let now = Instant::now();
         Self {
@@ -79,24 +80,24 @@ impl Synchronisation<'_> {
     }
 
     async fn step_loop(&mut self) -> Result<(), Error> {
-        self.schedule.progress_at = Instant::now();
+        self.timing.progress_at = Instant::now();
         loop {
             self.take_live_events().await?;
             let applied = self.follow_settings().await;
             self.handle(applied).await?;
             self.follow_store().await?;
 
-            if self.is_passing && self.catch_up.is_done() {
+            if self.is_in_pass && self.catch_up.is_done() {
                 self.store_arrived().await?;
                 self.end_pass();
                 if self.client.is_some() {
                     // An app may exit as soon as it is up to date.
-                    self.save_ledger().await?;
+                    self.save_sync_position().await?;
                 }
             }
-            self.is_passing &= !self.catch_up.is_done();
+            self.is_in_pass &= !self.catch_up.is_done();
             let pass_due = self.plan_pass();
-            self.is_passing |= !self.catch_up.is_done();
+            self.is_in_pass |= !self.catch_up.is_done();
 
             self.publish_status();
             if self.following.is_none() && self.catch_up.is_done() && self.outbox.len() == 0 {
@@ -112,17 +113,17 @@ impl Synchronisation<'_> {
             } else {
                 SAVE_WHEN_IDLE
             };
-            let save_due = self.schedule.saved_at + save_interval;
+            let save_due = self.timing.saved_at + save_interval;
             let saves = save_due <= now;
             if saves {
-                self.save_ledger().await?;
-                self.schedule.saved_at = Instant::now();
+                self.save_sync_position().await?;
+                self.timing.saved_at = Instant::now();
             }
 
             let done = match due {
                 Some(step) => Box::pin(self.take(step)).await,
                 None if self.following.is_none()
-                    && next.is_none_or(|(_, at)| at > self.schedule.progress_at + PATIENCE) =>
+                    && next.is_none_or(|(_, at)| at > self.timing.progress_at + STALL_TIMEOUT) =>
                 {
                     return Ok(());
                 }
@@ -130,7 +131,7 @@ impl Synchronisation<'_> {
                     let until = [
                         next.map(|(_, at)| at),
                         pass_due,
-                        Some(if saves { now + REPORT } else { save_due }),
+                        Some(if saves { now + REPORT_INTERVAL } else { save_due }),
                     ];
                     self.idle(until.into_iter().flatten().min().unwrap_or(now)).await
                 }
@@ -145,14 +146,14 @@ impl Synchronisation<'_> {
     /// The step that is due first, and its time.
     fn next_step(&mut self) -> Option<(Step, Instant)> {
         if self.peer.session.is_none() {
-            return Some((Step::Connect, self.schedule.connect_at));
+            return Some((Step::Connect, self.timing.connect_at));
         }
 
         let now = Instant::now();
         let send = self.outbox.next_due(now).map(|at| (Step::Send, at));
 
         // A full outbox must not hold up downloads, so the uploads are left to a later pass.
-        let mut is_blocked = self.catch_up.needs_room() && self.outbox.room() == 0;
+        let mut is_blocked = self.catch_up.needs_free_slots() && self.outbox.free_slots() == 0;
         if is_blocked && self.catch_up.has_downloads() && send.is_none_or(|(_, at)| at > now) {
             self.catch_up.postpone_uploads();
             is_blocked = false;
@@ -161,7 +162,7 @@ impl Synchronisation<'_> {
             (!self.catch_up.is_done() && !is_blocked).then_some((Step::CatchUp, self.catch_up.not_before));
 
         // Among the steps that are already due, the first in the list wins.
-        let (first, second) = if self.schedule.has_sent_last {
+        let (first, second) = if self.timing.has_sent_last {
             (catch_up, send)
         } else {
             (send, catch_up)
@@ -175,11 +176,11 @@ impl Synchronisation<'_> {
     }
 
     async fn take(&mut self, step: Step) -> Result<(), Failure> {
-        self.schedule.has_sent_last = matches!(step, Step::Send);
+        self.timing.has_sent_last = matches!(step, Step::Send);
         match step {
             Step::Connect => {
                 self.connect().await?;
-                if self.schedule.authenticates_first {
+                if self.timing.authenticates_first {
                     self.authenticate().await?;
                 }
                 Ok(())
@@ -194,11 +195,11 @@ impl Synchronisation<'_> {
     async fn idle(&mut self, until: Instant) -> Result<(), Failure> {
         self.begin_storing().await?;
         let is_connected = self.peer.session.is_some();
-        let has_room = !self.outbox.is_full();
+        let has_free_slots = !self.outbox.is_full();
         let following = self.following.as_mut();
         let news = async {
             match following {
-                Some(following) => following.wait(has_room).await,
+                Some(following) => following.wait(has_free_slots).await,
                 None => pending().await,
             }
         };
@@ -210,7 +211,7 @@ impl Synchronisation<'_> {
             stored = self.receiver.next_stored() => self.count_stored(stored?)?,
             message = self.peer.receive(), if is_connected => {
                 message?;
-                for _ in 0..BURST {
+                for _ in 0..MAX_LIVE_BURST {
                     let Some(message) = self.peer.receive().now_or_never() else { break };
                     message?;
                 }
@@ -223,7 +224,7 @@ impl Synchronisation<'_> {
     async fn handle(&mut self, mut done: Result<(), Failure>) -> Result<(), Error> {
         if matches!(done, Err(Failure::Challenged)) {
             done = self.authenticate().await.map(drop);
-            self.schedule.authenticates_first |= matches!(done, Err(Failure::Lost(_)));
+            self.timing.authenticates_first |= matches!(done, Err(Failure::Lost(_)));
         }
 
         match done {
@@ -248,8 +249,8 @@ impl Synchronisation<'_> {
         match (self.peer.connect)().await {
             Ok(connection) => {
                 self.peer.session = Some(Session::new(connection));
-                self.schedule.connected_at = Instant::now();
-                self.schedule.failed_connects = 0;
+                self.timing.connected_at = Instant::now();
+                self.timing.failed_connects = 0;
                 self.status.phase = Phase::CatchingUp;
                 self.retry_refused();
                 if self.following.is_some() && self.subscription.is_open() {
@@ -259,8 +260,9 @@ impl Synchronisation<'_> {
                 Ok(())
             }
             Err(error) => {
-                self.schedule.failed_connects += 1;
-                if self.following.is_some() || self.schedule.failed_connects < ATTEMPTS && self.has_connected
+                self.timing.failed_connects += 1;
+                if self.following.is_some()
+                    || self.timing.failed_connects < CONNECT_ATTEMPTS && self.has_connected
                 {
                     return Err(Failure::Lost(error.to_string()));
                 }
@@ -276,18 +278,18 @@ impl Synchronisation<'_> {
 
     /// Drops the connection, and plans the next one.
     pub(crate) fn lose_connection(&mut self, reason: String) -> Result<(), Error> {
-        let schedule = &mut self.schedule;
-        let has_held = schedule.connected_at.elapsed() > REPORT;
+        let timing = &mut self.timing;
+        let was_stable = timing.connected_at.elapsed() > REPORT_INTERVAL;
         // A mirror's pass always makes progress, so progress resets the back-off only in a single run.
-        let has_helped = self.following.is_none() && schedule.progress_at >= schedule.connected_at;
-        if self.peer.session.take().is_some() && (has_held || has_helped) {
-            schedule.reconnect.reset();
+        let has_progressed = self.following.is_none() && timing.progress_at >= timing.connected_at;
+        if self.peer.session.take().is_some() && (was_stable || has_progressed) {
+            timing.reconnect.reset();
             if let Some(client) = &mut self.client {
                 client.short_connections = 0;
             }
         }
-        let pause = schedule.reconnect.pause();
-        schedule.connect_at = Instant::now() + pause;
+        let pause = timing.reconnect.pause();
+        timing.connect_at = Instant::now() + pause;
 
         self.catch_up.lose_connection();
         self.subscription.reopen();
@@ -296,34 +298,34 @@ impl Synchronisation<'_> {
         if self.following.is_some() {
             tracing::warn!(error = reason, "a mirror was interrupted; reconnecting");
         }
-        (self.tell)(Progress::Reconnecting(&reason, pause))?;
+        (self.on_progress)(Progress::Reconnecting(&reason, pause))?;
         self.last_refusal = Some(reason.clone());
         self.status.phase = Phase::Interrupted(reason);
         Ok(())
     }
 
     pub(crate) fn made_progress(&mut self) {
-        self.schedule.progress_at = Instant::now();
+        self.timing.progress_at = Instant::now();
     }
 
-    pub(crate) fn tell_figures(&mut self) -> Result<(), Error> {
-        Ok((self.tell)(Progress::Transferred(&self.status.figures))?)
+    pub(crate) fn report_figures(&mut self) -> Result<(), Error> {
+        Ok((self.on_progress)(Progress::Transferred(&self.status.figures))?)
     }
 
     /// Brings the status up to date, and tells those who watch it.
     pub(crate) fn publish_status(&mut self) {
-        let doubts = self
+        let possible_gaps = self
             .catch_up
-            .doubts
+            .possible_gaps
             .iter()
             .cloned()
-            .chain(self.mirror_doubts())
+            .chain(self.mirror_possible_gaps())
             .collect();
         let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
 
         let status = &mut self.status;
-        status.doubts = doubts;
-        status.waiting = (self.outbox.len() + self.catch_up.offered()) as u64;
+        status.doubts = possible_gaps;
+        status.waiting = (self.outbox.len() + self.catch_up.pending_uploads()) as u64;
         if status.waiting == 0 {
             status.waiting_reason = None;
         }
@@ -351,25 +353,27 @@ impl Synchronisation<'_> {
     /// Logs a mirror's status when it catches up, and at most once a minute while it stays behind.
     fn report(&mut self) {
         let status = &self.status;
-        let schedule = &mut self.schedule;
+        let timing = &mut self.timing;
 
         let is_amiss =
             status.phase != Phase::CaughtUp || status.is_incomplete() || status.waiting_reason.is_some();
-        let has_rested = schedule
+        let has_rested = timing
             .reported
             .as_ref()
-            .map_or(status.phase == Phase::CaughtUp, |(_, at)| at.elapsed() >= REPORT);
-        let is_news = status.is_up_to_date() && !schedule.was_up_to_date;
+            .map_or(status.phase == Phase::CaughtUp, |(_, at)| {
+                at.elapsed() >= REPORT_INTERVAL
+            });
+        let is_news = status.is_up_to_date() && !timing.was_up_to_date;
 
-        if is_news || is_amiss && (has_rested || schedule.was_up_to_date && status.phase == Phase::CaughtUp) {
+        if is_news || is_amiss && (has_rested || timing.was_up_to_date && status.phase == Phase::CaughtUp) {
             let line = status.to_string();
             if is_news {
                 tracing::info!(status = line, "a mirror is up to date");
-            } else if schedule.reported.as_ref().is_none_or(|(last, _)| *last != line) {
+            } else if timing.reported.as_ref().is_none_or(|(last, _)| *last != line) {
                 tracing::warn!(status = line, "a mirror is behind");
             }
-            schedule.reported = Some((line, Instant::now()));
-            schedule.was_up_to_date = is_news;
+            timing.reported = Some((line, Instant::now()));
+            timing.was_up_to_date = is_news;
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use esker_nostr::Filter;
 
-use crate::{Failure, Synchronisation, answer::Answer, peer::BRIEF, refusal::Cause};
+use crate::{Failure, Synchronisation, answer::Answer, peer::SHORT_TIMEOUT, refusal::Cause};
 
 /// A way to learn a relay's events. Each may have its own cap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl Synchronisation<'_> {
         method: Method,
     ) -> Result<bool, Failure> {
         match self.examine_second(second, size, method).await {
-            Err(Failure::Refused(refusal)) if matches!(refusal.cause, Cause::Size | Cause::Lasting) => {
+            Err(Failure::Refused(refusal)) if matches!(refusal.cause, Cause::Size | Cause::Permanent) => {
                 Ok(false)
             }
             other => other,
@@ -46,7 +46,7 @@ impl Synchronisation<'_> {
         };
 
         // An answer that is smaller than another is not capped.
-        if size < self.catch_up.learnt.largest(method) || self.size(&always, size, method).await? > size {
+        if size < self.catch_up.limits.largest(method) || self.size(&always, size, method).await? > size {
             return Ok(true);
         }
 
@@ -86,13 +86,13 @@ impl Synchronisation<'_> {
             Method::Reconciliation => self.size_of_set(filter, most).await?,
             Method::Pages => self.size_of_page(filter, most as u64 + 1).await?,
         };
-        self.catch_up.learnt.note_size(method, size);
+        self.catch_up.limits.note_size(method, size);
         Ok(size)
     }
 
     /// The relay's own count of the events of a filter, if it can count (NIP-45).
     async fn count(&mut self, filter: &Filter) -> Result<Option<u64>, Failure> {
-        if !self.catch_up.learnt.counts {
+        if !self.catch_up.limits.counts {
             return Ok(None);
         }
 
@@ -103,13 +103,13 @@ impl Synchronisation<'_> {
 
         match self
             .peer
-            .answer(Some(2 * BRIEF), |answer| answer.request() == Some(&id))
+            .answer(Some(2 * SHORT_TIMEOUT), |answer| answer.request() == Some(&id))
             .await
         {
             Ok(Answer::Count(_, count)) => Ok(count),
             Err(Failure::Refused(refusal)) if refusal.cause == Cause::Rate => Err(Failure::Refused(refusal)),
             answer => {
-                self.catch_up.learnt.counts = false;
+                self.catch_up.limits.counts = false;
                 match answer {
                     Ok(_) | Err(Failure::Refused(_)) => Ok(None),
                     Err(failure) => Err(failure),

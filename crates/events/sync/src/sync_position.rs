@@ -20,7 +20,7 @@ use crate::{
 /// crash or a fail-over.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Ledger {
+struct SyncPosition {
     /// The filters that the catch-up has yet to go through, each with whether it only uploads.
     tasks: Vec<(String, bool)>,
     owes_upload: bool,
@@ -33,12 +33,12 @@ struct Ledger {
     contact: Option<i64>,
     next_pass: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    client: Option<ClientLedger>,
+    client: Option<ClientPosition>,
 }
 
 /// The part that only a client's mirror has.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct ClientLedger {
+struct ClientPosition {
     checkpoint: Checkpoint,
     /// The purpose of each task.
     purposes: Vec<Purpose>,
@@ -55,10 +55,10 @@ impl Synchronisation<'_> {
     /// key. It is a hash, because the URL may hold a secret.
     ///
     /// A client's filters change, so its mirror has a name instead (SYNC-04).
-    fn ledger_name(&self) -> String {
+    fn sync_position_key(&self) -> String {
         let filters: Vec<_> = self.filters.iter().map(ToString::to_string).collect();
         let key = self.peer.keys.as_ref().map(|keys| keys.public().to_string());
-        let direction = [self.direction.gets(), self.direction.sends()];
+        let direction = [self.direction.downloads(), self.direction.uploads()];
         let (prefix, selection) = match &self.client {
             Some(client) => ("client", vec![client.name.clone()]),
             None if self.following.is_some() => ("mirror", filters),
@@ -71,14 +71,14 @@ impl Synchronisation<'_> {
     }
 
     /// Resumes the saved work, and returns the saved position in the log. Unreadable state is ignored.
-    pub(crate) async fn load_ledger(&mut self) -> Result<Option<LogPosition>, Error> {
-        let name = self.ledger_name();
+    pub(crate) async fn load_sync_position(&mut self) -> Result<Option<LogPosition>, Error> {
+        let name = self.sync_position_key();
         self.saved = if self.resumes {
             self.store.log().state_of(name).await?
         } else {
             None
         };
-        let ledger: Ledger = self
+        let sync_position: SyncPosition = self
             .saved
             .as_ref()
             .and_then(|saved| serde_json::from_slice(saved).ok())
@@ -94,7 +94,7 @@ impl Synchronisation<'_> {
             };
             Some(Task::new(parse_filter(filter)?, direction))
         };
-        let Some(mut tasks) = ledger.tasks.iter().map(task).collect::<Option<Vec<_>>>() else {
+        let Some(mut tasks) = sync_position.tasks.iter().map(task).collect::<Option<Vec<_>>>() else {
             if self.client.is_some() {
                 // This makes the next contact the first, which compares everything.
                 self.contact = None;
@@ -103,28 +103,33 @@ impl Synchronisation<'_> {
         };
 
         if let Some(client) = &mut self.client {
-            let saved = ledger.client.unwrap_or_default();
+            let saved = sync_position.client.unwrap_or_default();
             client.checkpoint = saved.checkpoint;
-            client.saved_position.clone_from(&ledger.position);
+            client.saved_position.clone_from(&sync_position.position);
             for (task, purpose) in tasks.iter_mut().zip(saved.purposes) {
                 task.purpose = purpose;
                 task.filter = sets::normalise(task.filter.clone());
             }
         }
 
-        self.catch_up.resume(tasks, ledger.owes_upload, ledger.doubts);
-        for id in ledger.waiting.iter().filter_map(|id| EventId::from_hex(id)) {
+        self.catch_up
+            .resume(tasks, sync_position.owes_upload, sync_position.doubts);
+        for id in sync_position
+            .waiting
+            .iter()
+            .filter_map(|id| EventId::from_hex(id))
+        {
             self.outbox.add(id);
         }
-        self.contact = ledger.contact;
-        self.next_pass = ledger.next_pass;
+        self.contact = sync_position.contact;
+        self.next_pass = sync_position.next_pass;
         self.is_whole_pass = false;
         self.catch_up.has_paged = !self.catch_up.is_done();
-        Ok(ledger.position.and_then(|position| position.parse().ok()))
+        Ok(sync_position.position.and_then(|position| position.parse().ok()))
     }
 
     /// Saves the work that is left, once all events that have arrived are stored.
-    pub(crate) async fn save_ledger(&mut self) -> Result<(), Error> {
+    pub(crate) async fn save_sync_position(&mut self) -> Result<(), Error> {
         let is_mirror = self.following.is_some();
         // A single run saves only its paging, because a new reconciliation skips what is done anyway.
         let is_needed = is_mirror || self.catch_up.has_paged && !self.catch_up.is_done();
@@ -135,7 +140,7 @@ impl Synchronisation<'_> {
         self.store_arrived().await?;
 
         // The counts of left-out events are not saved, so a possible gap stands in for them after a restart.
-        let mut doubts = self.catch_up.doubts.clone();
+        let mut possible_gaps = self.catch_up.possible_gaps.clone();
         let retried = self.uploads_to_retry();
         let refused = self.status.refused_events().saturating_sub(retried.len() as u64);
         let left_out = refused + self.status.figures.unavailable + self.status.figures.invalid;
@@ -143,23 +148,23 @@ impl Synchronisation<'_> {
         let has_declined = !is_mirror && self.status.declined.contains_key(DECLINED_AS_PRIVATE);
         let restarts_without_pass = self.client.is_some() || !self.catch_up.is_done();
         if (left_out > 0 || has_declined) && restarts_without_pass {
-            let doubt = if self.client.is_some() {
+            let possible_gap = if self.client.is_some() {
                 "some events were left out before the last restart, and the next full comparison retries them"
             } else {
                 "some events were left out before the last restart"
             };
-            crate::status::add_doubt(&mut doubts, doubt);
+            crate::status::add_possible_gap(&mut possible_gaps, possible_gap);
         }
 
-        let mut ledger = Ledger {
+        let mut sync_position = SyncPosition {
             tasks: self
                 .catch_up
                 .tasks
                 .iter()
-                .map(|task| (task.filter.to_string(), !task.direction.gets()))
+                .map(|task| (task.filter.to_string(), !task.direction.downloads()))
                 .collect(),
             owes_upload: self.catch_up.owes_upload,
-            doubts,
+            doubts: possible_gaps,
             waiting: self
                 .outbox
                 .stored_ids()
@@ -173,7 +178,7 @@ impl Synchronisation<'_> {
                 .map(|position| position.to_string()),
             contact: self.contact,
             next_pass: self.next_pass,
-            client: self.client.as_ref().map(|client| ClientLedger {
+            client: self.client.as_ref().map(|client| ClientPosition {
                 checkpoint: client.checkpoint.clone(),
                 purposes: self.catch_up.tasks.iter().map(|task| task.purpose).collect(),
             }),
@@ -181,24 +186,24 @@ impl Synchronisation<'_> {
 
         // Every download moves the position. That alone is no reason to write a client's long filters again.
         if let Some(client) = &mut self.client {
-            let position = std::mem::replace(&mut ledger.position, client.saved_position.clone());
+            let position = std::mem::replace(&mut sync_position.position, client.saved_position.clone());
             let has_delivered = client.saved_deliveries != self.status.figures.sent;
-            if !has_delivered && serde_json::to_vec(&ledger).ok() == self.saved {
+            if !has_delivered && serde_json::to_vec(&sync_position).ok() == self.saved {
                 return Ok(());
             }
             client.saved_deliveries = self.status.figures.sent;
             client.saved_position.clone_from(&position);
-            ledger.position = position;
+            sync_position.position = position;
         }
 
         // A single run that has finished deletes its position.
-        let ledger = serde_json::to_vec(&ledger)
+        let sync_position = serde_json::to_vec(&sync_position)
             .ok()
             .filter(|_| is_mirror || !self.catch_up.is_done());
-        if ledger != self.saved {
-            let name = self.ledger_name();
-            self.store.log().save_state(name, ledger.clone()).await?;
-            self.saved = ledger;
+        if sync_position != self.saved {
+            let name = self.sync_position_key();
+            self.store.log().save_state(name, sync_position.clone()).await?;
+            self.saved = sync_position;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use esker_nostr::{
     negentropy::{self, Item, NegentropyError, Oldest, Role, Set, Step},
 };
 
-use super::{CatchUp, Purpose, Task, crowded::Method};
+use super::{CatchUp, Purpose, Task, result_caps::Method};
 use crate::{
     Direction, Failure, Synchronisation,
     answer::{Answer, Reason},
@@ -17,18 +17,18 @@ use crate::{
 
 /// The most stored events that are compared at once, 40 bytes each. Only filters with other conditions than
 /// `since` and `until` need them in memory.
-const EVENTS: usize = 1_000_000;
+const MAX_LOCAL_EVENTS: usize = 1_000_000;
 /// The most consecutive answers that may reveal no difference. The first few only locate the differences.
-const FRUITLESS: u32 = 100;
+const MAX_FRUITLESS_ROUNDS: u32 = 100;
 /// The time that a relay has for its first answer. Some ignore messages that they do not know.
-const FIRST_ANSWER: Duration = Duration::from_secs(30);
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The oldest ids that are looked up to learn where the relay's events begin.
-const LOOKED_UP: usize = 10;
+const OLDEST_IDS_TO_LOOK_UP: usize = 10;
 
 /// A reconciliation that is under way.
 pub(super) struct Comparison {
     id: String,
-    local: Local,
+    local: LocalSet,
     /// The next message for the relay.
     message: Vec<u8>,
     fruitless: u32,
@@ -37,14 +37,14 @@ pub(super) struct Comparison {
 }
 
 /// The events of this store that a filter matches.
-pub(super) enum Local {
+pub(super) enum LocalSet {
     /// All events in a range of time. The store computes their fingerprints from its stored sums.
     Time(Option<i64>, Option<i64>),
     /// The matches of any other filter, loaded into memory.
     Set(Set),
 }
 
-impl Local {
+impl LocalSet {
     async fn read(
         store: &dyn EventStore,
         filter: &Filter,
@@ -63,9 +63,9 @@ impl Local {
                     .filter(|event| !without.contains(&event.kind()))
                     .map(|event| Item::of(&event)),
             );
-            if items.len() > EVENTS {
+            if items.len() > MAX_LOCAL_EVENTS {
                 return Err(Failure::Refused(Refusal::of(Reason {
-                    text: format!("this store has too many such events: more than {EVENTS}"),
+                    text: format!("this store has too many such events: more than {MAX_LOCAL_EVENTS}"),
                     ..Reason::default()
                 })));
             }
@@ -84,11 +84,11 @@ impl Local {
                 step.since = *since;
                 step.until = *until;
                 store.reconcile(step).await.map_err(|error| match error {
-                    StoreError::Negentropy(error) => faulty(&error),
+                    StoreError::Negentropy(error) => protocol_failure(&error),
                     error => error.into(),
                 })
             }
-            Self::Set(set) => match step.step(set).map_err(|error| faulty(&error))? {
+            Self::Set(set) => match step.step(set).map_err(|error| protocol_failure(&error))? {
                 Step::Done(answer) => Ok(answer),
                 Step::Load(_) => unreachable!("every item of the set is loaded"),
             },
@@ -96,15 +96,15 @@ impl Local {
     }
 }
 
-fn faulty(error: &NegentropyError) -> Failure {
-    Failure::Refused(Refusal::own(Cause::Lasting, error.to_string()))
+fn protocol_failure(error: &NegentropyError) -> Failure {
+    Failure::Refused(Refusal::own(Cause::Permanent, error.to_string()))
 }
 
 impl CatchUp {
     /// Returns `true` if a task is done by reconciliation. With a limit or a search, the two sides would
     /// choose different events.
     pub(super) fn reconciles(&self, task: &Task) -> bool {
-        self.learnt.reconciles != Some(false)
+        self.limits.reconciles != Some(false)
             && !task.by_pages
             && task.purpose == Purpose::Events
             && task.filter.limit.is_none()
@@ -117,7 +117,7 @@ impl Synchronisation<'_> {
     pub(super) async fn begin_comparison(&mut self, task: &Task) -> Result<(), Failure> {
         let id = self.peer.new_id();
         let begun = self.begin_comparison_as(&id, task).await;
-        if self.catch_up.work.comparison.is_none() && self.catch_up.learnt.reconciles == Some(true) {
+        if self.catch_up.work.comparison.is_none() && self.catch_up.limits.reconciles == Some(true) {
             self.peer.close_later("NEG-CLOSE", &id);
         }
         begun
@@ -129,7 +129,7 @@ impl Synchronisation<'_> {
         let mut opening = Some(filter);
         while let Some(message) = oldest.message() {
             let answer = self.exchange_messages(id, opening.take(), &message).await?;
-            oldest.take(&answer).map_err(|error| faulty(&error))?;
+            oldest.take(&answer).map_err(|error| protocol_failure(&error))?;
         }
         Ok(oldest)
     }
@@ -137,7 +137,7 @@ impl Synchronisation<'_> {
     async fn begin_comparison_as(&mut self, id: &str, task: &Task) -> Result<(), Failure> {
         let oldest = self.open_at_oldest(id, &task.filter).await?;
         self.catch_up
-            .learnt
+            .limits
             .note_size(Method::Reconciliation, oldest.at_least());
         if oldest.ids().is_empty() {
             self.list_stored(task, task.filter.clone(), HashSet::new());
@@ -154,7 +154,7 @@ impl Synchronisation<'_> {
             if range.until == Some(time) {
                 // The whole set lies in the task's last second, so repeating it would make no progress.
                 next.push(task.with(task.filter.clone().until(time - 1)));
-                if task.direction.gets()
+                if task.direction.downloads()
                     && !self
                         .has_whole_second(&range, oldest.size(), Method::Reconciliation)
                         .await?
@@ -188,11 +188,11 @@ impl Synchronisation<'_> {
 
     /// The stored events that a reconciliation shows to the relay. A client's download shows none, because
     /// they may be private (SYNC-10). The relay then lists all its ids, and the missing events are fetched.
-    pub(super) async fn local_set(&self, task: &Task, range: &Filter) -> Result<Local, Failure> {
-        if self.client.is_some() && !task.direction.sends() {
-            return Ok(Local::Set(Set::of_items(Vec::new())));
+    pub(super) async fn local_set(&self, task: &Task, range: &Filter) -> Result<LocalSet, Failure> {
+        if self.client.is_some() && !task.direction.uploads() {
+            return Ok(LocalSet::Set(Set::of_items(Vec::new())));
         }
-        Local::read(&*self.store, range, &self.left_out(&task.filter)).await
+        LocalSet::read(&*self.store, range, &self.left_out(&task.filter)).await
     }
 
     /// The time of the oldest event in the relay's set, if it can be known.
@@ -201,7 +201,7 @@ impl Synchronisation<'_> {
         task: &Task,
         oldest: &Oldest,
     ) -> Result<Option<i64>, Failure> {
-        let ids = &oldest.ids()[..oldest.ids().len().min(LOOKED_UP)];
+        let ids = &oldest.ids()[..oldest.ids().len().min(OLDEST_IDS_TO_LOOK_UP)];
         let stored = self
             .store
             .query([Filter::default().ids(ids.iter().copied().take(1))].into())
@@ -228,7 +228,7 @@ impl Synchronisation<'_> {
             role: Role::Initiator,
             message,
             without: self.left_out(&task.filter),
-            max: self.catch_up.learnt.message,
+            max: self.catch_up.limits.message,
         }
     }
 
@@ -251,10 +251,10 @@ impl Synchronisation<'_> {
         let is_news = |id| !self.catch_up.handled.has(id);
         let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_news);
         comparison.fruitless = if is_fruitful { 0 } else { comparison.fruitless + 1 };
-        if comparison.fruitless > FRUITLESS {
+        if comparison.fruitless > MAX_FRUITLESS_ROUNDS {
             return Err(Failure::Refused(Refusal::own(
-                Cause::Lasting,
-                format!("its last {FRUITLESS} answers yielded no events"),
+                Cause::Permanent,
+                format!("its last {MAX_FRUITLESS_ROUNDS} answers yielded no events"),
             )));
         }
 
@@ -266,11 +266,11 @@ impl Synchronisation<'_> {
             }
         }
 
-        if task.direction.sends() {
-            self.found(Direction::Up, answer.have)?;
+        if task.direction.uploads() {
+            self.queue_missing(Direction::Up, answer.have)?;
         }
-        if task.direction.gets() {
-            self.found_at_relay(answer.need).await?;
+        if task.direction.downloads() {
+            self.queue_downloads(answer.need).await?;
         }
         Ok(())
     }
@@ -290,7 +290,7 @@ impl Synchronisation<'_> {
         let mut size = 0;
 
         let counted = async {
-            for _ in 0..FRUITLESS {
+            for _ in 0..MAX_FRUITLESS_ROUNDS {
                 let Step::Done(answer) = &step else { break };
                 size += answer.need.len();
                 let Some(message) = answer.message.as_ref().filter(|_| size <= most) else {
@@ -299,7 +299,7 @@ impl Synchronisation<'_> {
                 let message = self.exchange_messages(&id, opening.take(), message).await?;
                 step = empty
                     .answer(Role::Initiator, &message, negentropy::MESSAGE_MIN)
-                    .map_err(|error| faulty(&error))?;
+                    .map_err(|error| protocol_failure(&error))?;
             }
             Ok(size)
         };
@@ -323,20 +323,25 @@ impl Synchronisation<'_> {
         };
         self.peer.send(vec![message]).await?;
 
-        let patience = self.catch_up.learnt.reconciles.is_none().then_some(FIRST_ANSWER);
+        let patience = self
+            .catch_up
+            .limits
+            .reconciles
+            .is_none()
+            .then_some(FIRST_ANSWER_TIMEOUT);
         let belongs = |answer: &Answer| {
             answer.request() == Some(id) && matches!(answer, Answer::NegMsg(..) | Answer::Closed(..))
         };
         let Answer::NegMsg(_, message) = self.peer.answer(patience, belongs).await? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
-        self.catch_up.learnt.reconciles = Some(true);
+        self.catch_up.limits.reconciles = Some(true);
         self.catch_up.only_refusal = Ok(());
 
         let message = hex::decode_all(&message.to_ascii_lowercase());
         message.ok_or_else(|| {
             Failure::Refused(Refusal::own(
-                Cause::Lasting,
+                Cause::Permanent,
                 "it sent a message that is not hexadecimal",
             ))
         })

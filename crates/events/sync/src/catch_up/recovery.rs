@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use esker_nostr::{Filter, negentropy::MESSAGE_MIN};
 use tokio::time::Instant;
 
-use super::{CatchUp, Task, Work, crowded::Method, paging::PAGE_MAX};
+use super::{CatchUp, Task, TaskProgress, paging::PAGE_MAX, result_caps::Method};
 use crate::{
     Failure, Seen, Synchronisation,
     narrowing::{by_list, narrow},
@@ -19,16 +19,16 @@ const ATTEMPTS: u32 = 8;
 const RECONCILIATION_ATTEMPTS: u32 = 3;
 /// The number of consecutive refusals after which filters are no longer narrowed. Half as many bisections
 /// lead from all time to one second.
-const NARROWINGS: u32 = 80;
+const MAX_NARROWINGS: u32 = 80;
 /// The lost connections after which a mirror blames a long filter, and the bytes that count as long.
 const HANG_UPS: u32 = 3;
 const LONG_FILTER: usize = 512;
 
 /// The events that a page asks for. Most relays give fewer.
-const PAGE: u64 = 5_000;
+const DEFAULT_PAGE_SIZE: u64 = 5_000;
 
 /// What the relay has shown of its abilities and limits.
-pub(super) struct Learnt {
+pub(super) struct RelayLimits {
     /// `None` until a reconciliation was tried.
     pub(super) reconciles: Option<bool>,
     /// False once a `COUNT` has failed (NIP-45).
@@ -53,13 +53,13 @@ pub(super) struct Learnt {
     fatal_length: Option<usize>,
 }
 
-impl Default for Learnt {
+impl Default for RelayLimits {
     fn default() -> Self {
         Self {
             reconciles: None,
             counts: true,
             ids: 500,
-            page: PAGE,
+            page: DEFAULT_PAGE_SIZE,
             page_max: PAGE_MAX,
             message: 60_000,
             excludes_edges: None,
@@ -71,7 +71,7 @@ impl Default for Learnt {
     }
 }
 
-impl Learnt {
+impl RelayLimits {
     fn note_hang_up(&mut self, filter: &Filter) {
         let length = filter.to_string().len();
         self.hang_ups += u32::from(length >= LONG_FILTER);
@@ -98,7 +98,9 @@ impl Learnt {
     }
 
     pub(super) fn page_arrived(&mut self) {
-        self.page = (self.page + self.page.div_ceil(4)).min(PAGE).min(self.page_max);
+        self.page = (self.page + self.page.div_ceil(4))
+            .min(DEFAULT_PAGE_SIZE)
+            .min(self.page_max);
     }
 }
 
@@ -107,15 +109,15 @@ impl CatchUp {
     /// interrupted pass, a failed reconciliation is not retried, since it may have made the relay hang up.
     pub(crate) fn start_over(&mut self, was_interrupted: bool) {
         let reconciles = self
-            .learnt
+            .limits
             .reconciles
             .filter(|reconciles| was_interrupted && !reconciles);
         *self = Self {
             not_before: self.not_before,
-            learnt: Learnt {
+            limits: RelayLimits {
                 reconciles,
-                fatal_length: self.learnt.fatal_length,
-                ..Learnt::default()
+                fatal_length: self.limits.fatal_length,
+                ..RelayLimits::default()
             },
             ..Self::new()
         };
@@ -125,29 +127,29 @@ impl CatchUp {
     fn shrink(&mut self, task: &Task, is_fetching: bool, is_limit: bool) -> bool {
         let reconciles = self.reconciles(task);
         let is_comparing = self.work.comparison.is_some();
-        let learnt = &mut self.learnt;
+        let limits = &mut self.limits;
 
         if is_fetching {
-            let before = learnt.ids.min(self.work.asked.len());
+            let before = limits.ids.min(self.work.asked.len());
             if before > 1 {
-                learnt.ids = before / 2;
+                limits.ids = before / 2;
             }
             before > 1
         } else if is_comparing {
-            let before = learnt.message;
-            learnt.message = (before / 4).max(MESSAGE_MIN);
-            learnt.message < before
+            let before = limits.message;
+            limits.message = (before / 4).max(MESSAGE_MIN);
+            limits.message < before
         } else if reconciles {
             false
         } else {
-            let before = task.page.unwrap_or(learnt.page);
-            learnt.page = learnt.page.min(before / if is_limit { 2 } else { 4 }).max(1);
+            let before = task.page.unwrap_or(limits.page);
+            limits.page = limits.page.min(before / if is_limit { 2 } else { 4 }).max(1);
             if is_limit && before == 1 {
                 // The relay has refused even a limit of 1, so the limit was not the reason.
-                learnt.page = PAGE;
-                learnt.page_max = PAGE_MAX;
+                limits.page = DEFAULT_PAGE_SIZE;
+                limits.page_max = PAGE_MAX;
             } else if is_limit || task.page.is_some() {
-                learnt.page_max = (before / 2).max(1);
+                limits.page_max = (before / 2).max(1);
                 if let Some(current) = self.tasks.last_mut() {
                     current.page = None;
                 }
@@ -197,7 +199,7 @@ impl Synchronisation<'_> {
             && refusal.cause == Cause::Rate
             && (refusal.mentions(&["reconciliations"]) || self.catch_up.rate.taken() >= ATTEMPTS)
         {
-            refusal.cause = Cause::Lasting;
+            refusal.cause = Cause::Permanent;
         }
         if refusal.cause == Cause::Rate {
             if refusal.is_about_subscriptions() {
@@ -218,7 +220,7 @@ impl Synchronisation<'_> {
         if refusal.is_notice && attempts == 1 {
             return Ok(());
         }
-        if refusal.cause == Cause::Passing && attempts < most && !(refusal.is_notice && attempts > 2) {
+        if refusal.cause == Cause::Transient && attempts < most && !(refusal.is_notice && attempts > 2) {
             self.catch_up.not_before = Instant::now() + pause;
             return Ok(());
         }
@@ -249,7 +251,7 @@ impl Synchronisation<'_> {
         let is_too_large = self.peer.may_be_too_large();
         if is_too_large && self.following.is_some() && !is_fetching && self.catch_up.work.comparison.is_none()
         {
-            self.catch_up.learnt.note_hang_up(&task.filter);
+            self.catch_up.limits.note_hang_up(&task.filter);
         }
 
         let is_paging = !is_fetching && !self.catch_up.reconciles(task);
@@ -264,7 +266,11 @@ impl Synchronisation<'_> {
             most
         };
         if self.catch_up.attempts.taken() >= max_attempts {
-            let cause = if is_too_large { Cause::Size } else { Cause::Lasting };
+            let cause = if is_too_large {
+                Cause::Size
+            } else {
+                Cause::Permanent
+            };
             self.give_up(task, is_fetching, &Refusal::own(cause, reason));
         }
     }
@@ -277,17 +283,17 @@ impl Synchronisation<'_> {
         // The events that were found are dropped with the task, and must be found again.
         if !self.catch_up.work.needed.is_empty()
             || !self.catch_up.work.asked.is_empty()
-            || !self.catch_up.work.offered.is_empty()
+            || !self.catch_up.work.pending_uploads.is_empty()
         {
             self.catch_up.handled = Seen::default();
         }
 
         let narrowed = narrow(&task.filter, refusal, Some(self.clock.now()));
         let in_a_row = &mut self.catch_up.narrowed[usize::from(reconciles)];
-        if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < NARROWINGS) {
+        if let Some(narrowed) = narrowed.filter(|_| !is_fetching && *in_a_row < MAX_NARROWINGS) {
             *in_a_row += 1;
-            if let Some(doubt) = narrowed.doubt.filter(|_| task.direction.gets()) {
-                self.doubt(&doubt);
+            if let Some(possible_gap) = narrowed.possible_gap.filter(|_| task.direction.downloads()) {
+                self.note_possible_gap(&possible_gap);
             }
             self.replace_task(
                 narrowed
@@ -297,8 +303,8 @@ impl Synchronisation<'_> {
                     .collect(),
             );
         } else if reconciles {
-            if self.catch_up.learnt.reconciles.is_none() && refusal.cause != Cause::Auth {
-                self.catch_up.learnt.reconciles = Some(false);
+            if self.catch_up.limits.reconciles.is_none() && refusal.cause != Cause::Auth {
+                self.catch_up.limits.reconciles = Some(false);
                 tracing::warn!(
                     reason,
                     "the relay does not reconcile (NIP-77), so its events are read page by page"
@@ -314,12 +320,12 @@ impl Synchronisation<'_> {
                 ..task.with(task.filter.clone())
             }]);
         } else {
-            if let Some(client) = self.client.as_mut().filter(|_| task.direction.gets()) {
+            if let Some(client) = self.client.as_mut().filter(|_| task.direction.downloads()) {
                 client.checkpoint.was_locked_out |= self.subscription.refusal.is_some();
                 tracing::debug!(filter = %task.filter, reason, "the relay did not serve a filter");
-                self.doubt(&format!("the relay did not serve some events: {reason}"));
-            } else if task.direction.gets() {
-                self.doubt(&format!(
+                self.note_possible_gap(&format!("the relay did not serve some events: {reason}"));
+            } else if task.direction.downloads() {
+                self.note_possible_gap(&format!(
                     "the relay did not serve `{}`: {reason}",
                     excerpt(&task.filter.to_string())
                 ));
@@ -330,10 +336,10 @@ impl Synchronisation<'_> {
             }
 
             // The relay's events are unknown, so a task that uploads sends all stored matches.
-            self.catch_up.work = Work {
+            self.catch_up.work = TaskProgress {
                 next: Some(Vec::new()),
                 has_failed: true,
-                ..Work::default()
+                ..TaskProgress::default()
             };
             self.list_stored(task, task.filter.clone(), HashSet::new());
         }
