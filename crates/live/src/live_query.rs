@@ -28,8 +28,8 @@ use crate::{
     observer::{Delivery, Message},
 };
 
-/// A query result, newest first, that stays up to date as the store changes. The filters' limits still apply: when
-/// an event is removed from a limited result, the next one moves up.
+/// A query result, newest first, that stays up to date as the store changes. The filters' limits still apply:
+/// when an event is removed from a limited result, the next one moves up.
 ///
 /// ```
 /// # use std::sync::Arc;
@@ -73,9 +73,10 @@ pub struct LiveQuery {
 pub enum Update {
     /// An event was inserted at this index.
     Inserted(usize),
-    /// The event at this index was removed. A new version of an event is reported as a removal and an insertion.
+    /// The event at this index was removed. A replacement is reported as a removal and an insertion.
     Removed(usize),
-    /// The whole list may have changed, because more changes arrived than could be buffered, or the store has failed over.
+    /// The whole list may have changed, because more changes arrived than could be buffered, or the store has
+    /// failed over.
     Reset,
 }
 
@@ -87,8 +88,8 @@ pub(crate) enum Step {
 }
 
 impl LiveQuery {
-    /// Runs the query and keeps its result up to date. The dispatcher must be observing this store. Searches are
-    /// not supported, because their results are not ordered by time.
+    /// Runs the query and keeps its result up to date. The dispatcher must be observing this store. Searches
+    /// are not supported, because their results are not ordered by time.
     pub async fn open(
         store: Arc<dyn EventStore>,
         dispatcher: &Dispatcher,

@@ -174,7 +174,7 @@ impl Outbound {
         true
     }
 
-    /// Makes the frames of an event wait for its answer. Each call needs one call of [`answer`](Self::answer).
+    /// Makes the frames of an event wait for its answer. Each call needs one [`answer`](Self::answer).
     pub fn announce(&self, id: EventId) {
         self.lock().unanswered.get_or_insert_default().announce(id);
     }

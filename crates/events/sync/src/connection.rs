@@ -112,7 +112,7 @@ impl Connection {
         }
     }
 
-    /// The next message, however long it takes. A relay that is silent must answer a ping. This is cancel safe.
+    /// Waits for the next message. A relay that is silent must answer a ping. This is cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Answer, Failure> {
         loop {
             let Ok(message) = timeout_at(self.heard + PING_INTERVAL, self.socket.next()).await else {

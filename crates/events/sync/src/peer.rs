@@ -157,14 +157,12 @@ impl Peer {
             if let Some(notice) = &self.session()?.notice {
                 let is_clear =
                     patience.is_some() && Refusal::notice(notice.clone()).cause != Cause::Transient;
-                deadline = deadline.min(
-                    Instant::now()
-                        + if is_clear {
-                            SHORT_TIMEOUT / 20
-                        } else {
-                            SHORT_TIMEOUT
-                        },
-                );
+                let wait = if is_clear {
+                    SHORT_TIMEOUT / 20
+                } else {
+                    SHORT_TIMEOUT
+                };
+                deadline = deadline.min(Instant::now() + wait);
             }
 
             // A relay that never stops talking would never let a timeout run out.

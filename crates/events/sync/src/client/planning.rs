@@ -24,7 +24,7 @@ const MAX_DELAY: i64 = 120;
 const MAX_DOUBLINGS: u32 = 5;
 
 impl Synchronisation<'_> {
-    /// Plans to fetch what the relay got while nobody listened.
+    /// Plans to fetch what the relay received while there was no subscription.
     pub(crate) fn close_client_gap(&mut self) {
         if let Some(client) = &mut self.client
             && client.checkpoint.was_locked_out
