@@ -64,12 +64,12 @@ struct Lanes<C: Call> {
 
 struct Lane<C: Call> {
     /// Limits the calls that wait for a batch.
-    room: Arc<Semaphore>,
-    /// Each call keeps its permit for the room until its batch starts.
+    capacity: Arc<Semaphore>,
+    /// Each call keeps its permit for the capacity until its batch starts.
     waiting: VecDeque<(Submitted<C>, Option<OwnedSemaphorePermit>)>,
     in_flight: usize,
     /// Set if the last batch had several calls.
-    is_crowded: bool,
+    has_concurrent_callers: bool,
 }
 
 struct Submitted<C: Call> {
@@ -91,7 +91,7 @@ impl<C: Call> Batcher<C> {
         }))
     }
 
-    /// Executes the call in one of the next batches. While many calls wait already, this waits for room; from then on,
+    /// Executes the call in one of the next batches. While many calls wait already, this waits for capacity; from then on,
     /// dropping the future loses the answer only (CX-10).
     pub async fn submit(&self, call: C) -> Result<C::Answer, Error> {
         let batches = &self.0;
@@ -103,13 +103,13 @@ impl<C: Call> Batcher<C> {
             _operation: operation,
         };
         let lane = loop {
-            let room = batches.lanes().of(&submitted.call).1.room.clone();
-            let permit = room.clone().acquire_owned().await;
+            let capacity = batches.lanes().of(&submitted.call).1.capacity.clone();
+            let permit = capacity.clone().acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
             let mut lanes = batches.lanes();
             let (name, lane) = lanes.of(&submitted.call);
             // The call may belong to another lane by now.
-            if Arc::ptr_eq(&lane.room, &room) {
+            if Arc::ptr_eq(&lane.capacity, &capacity) {
                 lane.waiting.push_back((submitted, Some(permit)));
                 break name;
             }
@@ -142,10 +142,10 @@ impl<C: Call> Lanes<C> {
 impl<C: Call> Lane<C> {
     fn new(database: &Database) -> Self {
         Self {
-            room: Arc::new(Semaphore::new(database.options().waiting)),
+            capacity: Arc::new(Semaphore::new(database.options().waiting)),
             waiting: VecDeque::new(),
             in_flight: 0,
-            is_crowded: false,
+            has_concurrent_callers: false,
         }
     }
 }
@@ -166,28 +166,28 @@ impl<C: Call> Batches<C> {
             return None;
         }
         found.in_flight += 1;
-        let is_crowded = found.is_crowded;
+        let has_concurrent_callers = found.has_concurrent_callers;
         drop(lanes);
-        let mut slot = Slot {
+        let mut running = RunningBatch {
             batches: self.clone(),
             lane,
             started: false,
         };
         Some(Box::pin(async move {
-            slot.started = true;
-            if is_crowded {
+            running.started = true;
+            if has_concurrent_callers {
                 // Callers that were answered just now may submit their next call first.
                 tokio::task::yield_now().await;
             }
-            let batch = slot.take();
+            let batch = running.take();
             if !batch.is_empty() {
-                slot.run(batch).await;
+                running.run(batch).await;
             }
         }))
     }
 
     /// Lets a call wait in a lane of its own kind until the transaction has ended that it met.
-    fn wait(self: &Arc<Self>, submitted: Submitted<C>) {
+    fn move_to_held_lane(self: &Arc<Self>, submitted: Submitted<C>) {
         let name = submitted.call.lane().unwrap_or_default().into_owned();
         let mut lanes = self.lanes();
         let lane = lanes.held.entry(name.clone());
@@ -204,13 +204,13 @@ impl<C: Call> Batches<C> {
 }
 
 /// One of the batches in flight. Dropping it starts the next of its lane.
-struct Slot<C: Call> {
+struct RunningBatch<C: Call> {
     batches: Arc<Batches<C>>,
     lane: Option<String>,
     started: bool,
 }
 
-impl<C: Call> Slot<C> {
+impl<C: Call> RunningBatch<C> {
     fn take(&self) -> Vec<Submitted<C>> {
         let mut lanes = self.batches.lanes();
         let (mut weight, mut batch) = (0_usize, Vec::new());
@@ -223,7 +223,7 @@ impl<C: Call> Slot<C> {
             weight = weight.saturating_add(submitted.call.weight());
             batch.push(submitted);
         }
-        lane.is_crowded = batch.len() > 1;
+        lane.has_concurrent_callers = batch.len() > 1;
         batch
     }
 
@@ -265,12 +265,12 @@ impl<C: Call> Slot<C> {
     fn answer(&self, submitted: Submitted<C>, answer: Result<Option<C::Answer>, Error>) {
         match answer.transpose() {
             Some(answer) => drop(submitted.caller.send(answer)),
-            None => self.batches.wait(submitted),
+            None => self.batches.move_to_held_lane(submitted),
         }
     }
 }
 
-impl<C: Call> Drop for Slot<C> {
+impl<C: Call> Drop for RunningBatch<C> {
     fn drop(&mut self) {
         let mut lanes = self.batches.lanes();
         let Some(lane) = lanes.get(self.lane.as_deref()) else {

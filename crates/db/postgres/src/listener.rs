@@ -29,8 +29,8 @@ pub enum WakeMode {
 }
 
 /// The time after which a polling handle tries again to listen. A standby may be promoted at any moment.
-const POLLING: Duration = Duration::from_mins(1);
-const POLLING_A_STANDBY: Duration = Duration::from_secs(2);
+const LISTEN_RETRY: Duration = Duration::from_mins(1);
+const STANDBY_LISTEN_RETRY: Duration = Duration::from_secs(2);
 
 /// The most requests that wait for the listening connection; further callers wait until there is room.
 const MAX_REQUESTS: usize = 256;
@@ -66,7 +66,7 @@ impl Listener {
         let probe = Channel::new(format!("{RESERVED}probe:{}", shared.wakes.origin));
         let probe = shared.connections.channel_name(&probe);
         let channels = Arc::<Channels>::default();
-        let task = Task {
+        let task = ListenerTask {
             target,
             channels: channels.clone(),
             probe,
@@ -116,7 +116,7 @@ impl Channels {
 }
 
 /// The task that keeps the listening connection.
-struct Task {
+struct ListenerTask {
     target: Target,
     channels: Arc<Channels>,
     probe: String,
@@ -133,14 +133,14 @@ struct Session {
     probed: Arc<Notify>,
 }
 
-impl Task {
+impl ListenerTask {
     async fn run(
         self,
         mut requests: mpsc::Receiver<ListenRequest>,
         ready: oneshot::Sender<Result<(), Error>>,
     ) {
         let stop = self.shared.stop.clone();
-        let mut moves = self.shared.connections.switch_over().generations();
+        let mut switch_overs = self.shared.connections.switch_over().generations();
         let work = async {
             let mut session = match self.connect().await {
                 Ok(session) => session,
@@ -152,8 +152,8 @@ impl Task {
             let _gone = ready.send(Ok(()));
             loop {
                 match session.take() {
-                    Some(session) => self.serve(session, &mut requests, &mut moves).await,
-                    None => self.poll(&mut requests, &mut moves).await,
+                    Some(session) => self.serve(session, &mut requests, &mut switch_overs).await,
+                    None => self.poll(&mut requests, &mut switch_overs).await,
                 }
                 session = self.reconnect(&mut requests).await;
                 self.shared.stats.reconnects.increment();
@@ -182,7 +182,7 @@ impl Task {
             self.mode.send_replace(WakeMode::Polling);
             return Ok(None);
         }
-        let mut moves = connections.switch_over().generations();
+        let mut switch_overs = connections.switch_over().generations();
         // The driver has a time limit for the network, but not for the server's first answer.
         let (client, mut connection) = connections.in_time(Box::pin(self.target.connect())).await?;
         let probed = Arc::new(Notify::new());
@@ -216,7 +216,7 @@ impl Task {
         let probe = tokio::select! {
             probe = timeout(limit, session.probed.notified()) => probe,
             // The probe may have gone to the other server. The same move ends the polling, so the next attempt follows at once.
-            _ = moves.changed() => {
+            _ = switch_overs.changed() => {
                 self.mode.send_replace(WakeMode::Polling);
                 return Ok(None);
             }
@@ -285,14 +285,14 @@ impl Task {
         &self,
         mut session: Session,
         requests: &mut mpsc::Receiver<ListenRequest>,
-        moves: &mut watch::Receiver<u64>,
+        switch_overs: &mut watch::Receiver<u64>,
     ) {
         let heartbeat = self.shared.options.heartbeat;
         let mut beats = interval(heartbeat);
         beats.reset();
         loop {
             tokio::select! {
-                _ = moves.changed() => return,
+                _ = switch_overs.changed() => return,
                 _ = &mut session.ended => return tracing::warn!("the listening connection was lost"),
                 Some(request) = requests.recv() => {
                     let mut all = vec![request];
@@ -318,7 +318,7 @@ impl Task {
                 _ = beats.tick() => {
                     let beat = async {
                         session.unlisten(self.forget_unused()).await?;
-                        self.is_left_behind(&session).await
+                        self.is_on_former_primary(&session).await
                     };
                     match timeout(heartbeat, beat).await {
                         Ok(Ok(false)) => {}
@@ -332,23 +332,27 @@ impl Task {
     }
 
     /// Returns `true` if the session is on a former primary. The pool may have left that server already.
-    async fn is_left_behind(&self, session: &Session) -> Result<bool, Error> {
+    async fn is_on_former_primary(&self, session: &Session) -> Result<bool, Error> {
         Ok(switch_over::is_read_only(&session.client).await?
             && switch_over::is_writable(&self.shared.connections, &self.target).await)
     }
 
     /// Wakes every listener at each poll interval, until it is time to try to listen again.
-    async fn poll(&self, requests: &mut mpsc::Receiver<ListenRequest>, moves: &mut watch::Receiver<u64>) {
+    async fn poll(
+        &self,
+        requests: &mut mpsc::Receiver<ListenRequest>,
+        switch_overs: &mut watch::Receiver<u64>,
+    ) {
         let mut beats = interval(self.shared.options.poll_interval);
         let until = sleep(if self.shared.is_standby.load(Relaxed) {
-            POLLING_A_STANDBY
+            STANDBY_LISTEN_RETRY
         } else {
-            POLLING
+            LISTEN_RETRY
         });
         tokio::pin!(until);
         loop {
             tokio::select! {
-                _ = moves.changed() => return,
+                _ = switch_overs.changed() => return,
                 () = &mut until => return,
                 _ = beats.tick() => {
                     self.shared.stats.polls.increment();

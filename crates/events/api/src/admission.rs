@@ -1,4 +1,4 @@
-//! The decision whether an offered event is stored, and what it removes. Every engine decides in this order.
+//! The decision whether an incoming event is stored, and what it removes. Every engine decides in this order.
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -8,7 +8,7 @@ use crate::{
     Address, Options, Outcome, Position, Reason, Rejection, deletion, deletion::Targets, replacement, vanish,
 };
 
-/// The decision about an offered event.
+/// The decision about an incoming event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// The event is not stored and changes nothing. The outcome is never [`Outcome::Stored`], [`Outcome::Ephemeral`] or

@@ -59,7 +59,7 @@ impl Cache {
         read(shard.get(key)?)
     }
 
-    /// Keeps a value that consists of these parts, unless there is no room. Either way, the key's earlier value is dropped.
+    /// Keeps a value that consists of these parts, unless there is no free space. Either way, the key's earlier value is dropped.
     pub fn keep(&self, key: i64, parts: &[&[u8]]) {
         lock(self.shard(key)).keep(key, parts);
     }
@@ -171,7 +171,7 @@ impl Shard {
         Some(entry(&segment[place.start as usize..]).1)
     }
 
-    /// Looks for room in two segments only, which bounds the work.
+    /// Looks for free space in two segments only, which bounds the work.
     fn keep(&mut self, key: i64, parts: &[&[u8]]) {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         let size = self.segment_bytes;

@@ -6,12 +6,12 @@
 //! while others write.
 
 mod event;
-mod ledger;
+mod row_balance;
 
 use esker_nostr::EventId;
 
 pub use self::event::{Examined, forbidden};
-use self::ledger::Ledger;
+use self::row_balance::RowBalance;
 use crate::{
     Error, Reason,
     sums::{FIRST, RunStart},
@@ -234,13 +234,13 @@ const AT_ONCE: usize = 100;
 /// Checks every event, and compares the index tables and the sums with the events. Events that are accepted meanwhile are left out.
 pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) -> Result<(), Error> {
     let last = tables.newest().await?;
-    let mut ledger = Ledger::new(last);
-    read_events(tables, check, last, &mut ledger, report).await?;
+    let mut balance = RowBalance::new(last);
+    read_events(tables, check, last, &mut balance, report).await?;
     tables.prepare().await?;
-    read_index(tables, check.repair, &mut ledger, report).await?;
+    read_index(tables, check.repair, &mut balance, report).await?;
     let mut after = 0;
     loop {
-        let different = ledger.different(after, AT_ONCE);
+        let different = balance.different(after, AT_ONCE);
         let Some(end) = different.last() else { break };
         after = *end;
         let stored = tables.incomplete(different.clone(), check.repair).await?;
@@ -248,17 +248,17 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
             if !event.missing.is_empty() {
                 found(report, Part::Index, missing::<T>(event), check.repair);
             }
-            ledger.has_all(&event.missing);
+            balance.has_all(&event.missing);
         }
         // An event that was removed meanwhile took its rows with it.
         for seq in different {
-            if ledger.is_known(seq) && !stored.iter().any(|event| event.seq == seq) {
-                ledger.ignore(seq);
+            if balance.is_known(seq) && !stored.iter().any(|event| event.seq == seq) {
+                balance.ignore(seq);
             }
         }
     }
-    if !ledger.different(0, 1).is_empty() {
-        find_extra(tables, check.repair, &ledger, report).await?;
+    if !balance.different(0, 1).is_empty() {
+        find_extra(tables, check.repair, &balance, report).await?;
     }
     compare_sums(tables, check.repair, report).await
 }
@@ -267,7 +267,7 @@ async fn read_events<T: Tables>(
     tables: &T,
     check: Check,
     last: i64,
-    ledger: &mut Ledger,
+    balance: &mut RowBalance,
     report: Reporter<'_>,
 ) -> Result<(), Error> {
     let mut after = 0;
@@ -281,11 +281,11 @@ async fn read_events<T: Tables>(
             }
             match event.rows {
                 Some(rows) => {
-                    ledger.know(event.seq);
-                    ledger.needs(&rows);
-                    ledger.has_all([&event.own]);
+                    balance.know(event.seq);
+                    balance.needs(&rows);
+                    balance.has_all([&event.own]);
                 }
-                None => ledger.ignore(event.seq),
+                None => balance.ignore(event.seq),
             }
         }
         report(CheckReport::Progress {
@@ -300,17 +300,17 @@ async fn read_events<T: Tables>(
 async fn read_index<T: Tables>(
     tables: &T,
     repair: bool,
-    ledger: &mut Ledger,
+    balance: &mut RowBalance,
     report: Reporter<'_>,
 ) -> Result<(), Error> {
-    let (mut done, total) = (0, ledger.rows());
+    let (mut done, total) = (0, balance.rows());
     let mut place = Place::default();
     while let Some(mut rows) = place.next(tables).await? {
         done += rows.len() as u64;
         rows.retain(|row| tables.compares(row));
-        ledger.has_all(&rows);
+        balance.has_all(&rows);
         // Their events were accepted after the check began, or never.
-        rows.retain(|row| row.seq > ledger.last());
+        rows.retain(|row| row.seq > balance.last());
         name_extra(tables, repair, rows, report).await?;
         report(CheckReport::Progress {
             part: Part::Index,
@@ -325,12 +325,12 @@ async fn read_index<T: Tables>(
 async fn find_extra<T: Tables>(
     tables: &T,
     repair: bool,
-    ledger: &Ledger,
+    balance: &RowBalance,
     report: Reporter<'_>,
 ) -> Result<(), Error> {
     let mut place = Place::default();
     while let Some(mut rows) = place.next(tables).await? {
-        rows.retain(|row| ledger.differs(row.seq) && tables.compares(row));
+        rows.retain(|row| balance.differs(row.seq) && tables.compares(row));
         name_extra(tables, repair, rows, report).await?;
     }
     Ok(())

@@ -15,7 +15,7 @@
 //! - `audience.rs`: the rooms of events, and the two halves of the indexes.
 //! - Caching: `cache.rs` packs values into a fixed amount of memory, `cache/admission.rs` chooses them, and
 //!   `recent.rs` caches events.
-//! - The change log: `log.rs` has its positions, `tail.rs` follows it, and `shortcut.rs` is a skip scan.
+//! - The change log: `log.rs` has its positions, `tail.rs` follows it, and `skip_scan.rs` skips ahead.
 //! - `reconciliation.rs` and `sums.rs`: the comparison with another store.
 //! - `search/`: the search grammar, the tokenizer, and the searchable text of each kind.
 //! - `quarantine.rs`: removed events that can be restored.
@@ -50,7 +50,7 @@ pub mod reconciliation;
 pub mod replacement;
 pub mod search;
 pub mod selection;
-mod shortcut;
+mod skip_scan;
 pub mod store;
 pub mod sums;
 mod tail;

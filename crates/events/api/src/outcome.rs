@@ -1,4 +1,4 @@
-//! The outcome of an offered event (STORE-W09).
+//! The outcome of an incoming event (STORE-W09).
 
 /// The outcome of inserting an event. It is determined from the stored events, never from a driver's error message.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -67,7 +67,7 @@ impl Recent {
         })
     }
 
-    /// Keeps an event, unless there is no room. Others may be dropped for it.
+    /// Keeps an event, unless there is no free space. Others may be dropped for it.
     pub fn keep(&self, key: Key, Stored { json, expires }: Stored) {
         self.keep_copy(key, &json, expires);
     }

@@ -157,7 +157,7 @@ impl SumChanges {
     }
 }
 
-/// Cuts a run into smaller ones, given all its events. At the newest end, the last one has room for the events to come.
+/// Cuts a run into smaller ones, given all its events. At the newest end, the last one has free space for the events to come.
 pub fn cut_run(start: RunStart, mut events: RunEvents, is_newest: bool) -> Vec<(RunStart, RunSum)> {
     events.sort();
     let count = events.all.len();

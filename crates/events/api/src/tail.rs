@@ -9,7 +9,7 @@ use esker_nostr::Filter;
 use tokio::sync::Notify;
 
 use crate::{
-    Change, Error, EventStore, Gap, LogPage, LogPosition, Observing, PageLimits, shortcut::Shortcut,
+    Change, Error, EventStore, Gap, LogPage, LogPosition, Observing, PageLimits, skip_scan::SkipScan,
 };
 
 /// A reader that follows a store's change log (STORE-L02). Its methods are cancel safe.
@@ -19,7 +19,7 @@ pub struct LogTail<S = Arc<dyn EventStore>> {
     limits: PageLimits,
     needs_removals: bool,
     /// `None` for a reader that wants every event.
-    shortcut: Option<Shortcut>,
+    skip_scan: Option<SkipScan>,
     is_at_end: bool,
     news: Arc<Notify>,
     /// Begins with the first wait, because a store does extra work while it has observers.
@@ -46,7 +46,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
             position: after,
             limits: PageLimits::default(),
             needs_removals: true,
-            shortcut: None,
+            skip_scan: None,
             is_at_end: false,
             news: Arc::default(),
             observing: OnceLock::new(),
@@ -71,13 +71,13 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
     /// index finds them (STORE-L07).
     #[must_use]
     pub fn only(mut self, filters: &[Filter]) -> Self {
-        self.shortcut = Some(Shortcut::new(filters));
+        self.skip_scan = Some(SkipScan::new(filters));
         self.ignoring_removals()
     }
 
     /// The bytes that it holds for [`only`](Self::only), beside the filters.
     pub fn memory(&self) -> usize {
-        self.shortcut.as_ref().map_or(0, Shortcut::memory)
+        self.skip_scan.as_ref().map_or(0, SkipScan::memory)
     }
 
     /// The position after the changes that were read.
@@ -88,7 +88,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
     /// Continues after another position, or at the start.
     pub fn seek(&mut self, after: Option<LogPosition>) {
         (self.position, self.is_at_end) = (after, false);
-        self.shortcut.iter_mut().for_each(Shortcut::reset);
+        self.skip_scan.iter_mut().for_each(SkipScan::reset);
     }
 
     /// Returns `true` if the last read reached the newest change.
@@ -99,8 +99,8 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
     /// Reads the next page, without waiting for new changes.
     pub async fn read(&mut self) -> Result<Tailed, Error> {
         self.is_at_end = false;
-        if let Some((shortcut, position)) = self.shortcut.as_mut().zip(self.position)
-            && let Some((changes, up_to)) = shortcut.next(&*self.store, position, self.limits).await?
+        if let Some((skip_scan, position)) = self.skip_scan.as_mut().zip(self.position)
+            && let Some((changes, up_to)) = skip_scan.next(&*self.store, position, self.limits).await?
         {
             self.position = Some(position.at(up_to));
             return Ok(Tailed::Changes(changes));
@@ -113,14 +113,14 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
                 is_end,
             } => {
                 (self.position, self.is_at_end) = (Some(next), is_end);
-                if let Some(shortcut) = &mut self.shortcut {
-                    shortcut.pick(&mut changes, is_end);
+                if let Some(skip_scan) = &mut self.skip_scan {
+                    skip_scan.pick(&mut changes, is_end);
                 }
                 return Ok(Tailed::Changes(changes));
             }
             LogPage::StartAgain(gap) => gap,
         };
-        self.shortcut.iter_mut().for_each(Shortcut::reset);
+        self.skip_scan.iter_mut().for_each(SkipScan::reset);
         let Some(position) = self.position else {
             return Ok(Tailed::Broken(gap));
         };

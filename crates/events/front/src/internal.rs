@@ -10,7 +10,7 @@ use esker_events_api::{Error as StoreError, EventStore, Options};
 use siphasher::sip::SipHasher13;
 
 #[cfg(feature = "coord")]
-pub use crate::together::open_postgres as open_postgres_with_coordination;
+pub use crate::write_turn::open_postgres as open_postgres_with_coordination;
 
 /// Opens the events of a database such as `postgres://user@host/database`. `create` allows to create a schema that is
 /// missing. Call this on a tokio runtime, which the store uses from then on. The URL takes the options of libpq and `schema`,

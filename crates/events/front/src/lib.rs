@@ -70,9 +70,9 @@ pub mod internal;
 mod mirror;
 mod open;
 mod preset;
-#[cfg(feature = "coord")]
-mod together;
 mod verify;
+#[cfg(feature = "coord")]
+mod write_turn;
 
 pub use bytes::Bytes;
 #[expect(deprecated, reason = "older programs import these")]
@@ -98,7 +98,7 @@ pub use preset::{Preset, Settings};
 pub use {
     esker_coord as coord,
     esker_events_turn::{Turn, TurnError},
-    together::open_with_coordination,
+    write_turn::open_with_coordination,
 };
 
 /// The types in the methods of [`Synchronisation`].

@@ -1,4 +1,4 @@
-//! The quarantine, as a list that every call walks.
+//! The quarantine, as a list that every call scans.
 
 use std::{collections::BTreeMap, sync::Arc};
 

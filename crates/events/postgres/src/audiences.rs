@@ -1,6 +1,6 @@
-//! Reads that know the audiences of events (STORE-A04). `writing/assigning.rs` gives them.
+//! Reads that know the audiences of events (STORE-A04). `writing/audience_assignment.rs` gives them.
 //!
-//! A handle walks one range of each index until it learns that the store has audiences. Each statement that finds keys tells that, and the
+//! A handle scans one range of each index until it learns that the store has audiences. Each statement that finds keys tells that, and the
 //! round is then repeated.
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};

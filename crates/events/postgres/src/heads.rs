@@ -62,25 +62,25 @@ impl Path {
 
 /// A state of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct StoreVersion {
     /// This number changes when rows may have changed without an entry in the log: after a repair, a crash, a restart or a fail-over.
-    pub(crate) era: i64,
+    pub(crate) generation: i64,
     /// The newest offset.
     pub(crate) offset: i64,
 }
 
-impl Moment {
+impl StoreVersion {
     /// True if this state has all changes of the other.
     pub(crate) fn includes(self, other: Self) -> bool {
-        self.era == other.era && self.offset >= other.offset
+        self.generation == other.generation && self.offset >= other.offset
     }
 }
 
 /// A time and an [`id_order`].
 pub(crate) type SortKey = (i64, i64);
 
-/// The end of a walk that has found everything.
-pub(crate) const WHOLE: SortKey = (i64::MIN, i64::MIN);
+/// The end of a scan that has found everything.
+pub(crate) const EXHAUSTED: SortKey = (i64::MIN, i64::MIN);
 
 pub(crate) fn sort_key(key: Key) -> SortKey {
     (key.time, key.id_order)
@@ -89,7 +89,7 @@ pub(crate) fn sort_key(key: Key) -> SortKey {
 /// The beginning of a path.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
-    pub(crate) read: Moment,
+    pub(crate) read: StoreVersion,
     /// The keys, newest first.
     pub(crate) keys: Arc<[Key]>,
     /// The path may have further keys from this one on.
@@ -97,7 +97,7 @@ pub(crate) struct Head {
 }
 
 /// A request for the newest keys of some values and kinds of one index.
-pub(crate) struct Merge {
+pub(crate) struct HeadRequest {
     pub(crate) index: Index,
     pub(crate) values: Vec<i64>,
     /// In ascending order.
@@ -107,7 +107,7 @@ pub(crate) struct Merge {
     pub(crate) limit: usize,
 }
 
-impl Merge {
+impl HeadRequest {
     pub(crate) fn paths_of(&self, value: i64) -> impl Iterator<Item = Path> {
         let index = self.index;
         self.kinds.iter().map(move |&kind| Path { index, value, kind })
@@ -123,7 +123,7 @@ impl Merge {
 
 /// The reason for which the heads cannot answer.
 #[derive(Debug)]
-pub(crate) enum Lack {
+pub(crate) enum CacheMiss {
     /// These paths have no valid head.
     Unknown(Vec<Path>),
     /// These heads may end too early. They need at most `depth` keys, and none below `end`.
@@ -136,40 +136,40 @@ pub(crate) enum Lack {
     Unsuited,
 }
 
-/// The offset of the last change of each value. Values share places, so a change may be reported for others too.
-struct Changes(Box<[i64]>);
+/// The offset of the last change of each value. Values share buckets, so a change may be reported for others too.
+struct LastChanges(Box<[i64]>);
 
-impl Changes {
+impl LastChanges {
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the values are hashes, so any bits will do"
     )]
-    fn place(&self, value: i64) -> usize {
+    fn bucket(&self, value: i64) -> usize {
         value.cast_unsigned() as usize % self.0.len()
     }
 
     fn note(&mut self, value: i64, offset: i64) {
-        self.0[self.place(value)] = offset;
+        self.0[self.bucket(value)] = offset;
     }
 
     fn last(&self, value: i64) -> i64 {
-        self.0[self.place(value)]
+        self.0[self.bucket(value)]
     }
 }
 
-/// The changes of the log up to a moment.
-struct Followed {
-    to: Moment,
+/// The changes of the log up to a version.
+struct Invalidations {
+    to: StoreVersion,
     /// The new events of paths, for each index.
-    added: [Changes; 4],
+    added: [LastChanges; 4],
     /// The removals, by id.
-    removed: Changes,
+    removed: LastChanges,
 }
 
-impl Followed {
-    /// Begins at a moment. Anything may have changed before.
-    fn new(to: Moment, places: usize) -> Self {
-        let changes = || Changes(vec![to.offset; places].into());
+impl Invalidations {
+    /// Begins at a version. Anything may have changed before.
+    fn new(to: StoreVersion, buckets: usize) -> Self {
+        let changes = || LastChanges(vec![to.offset; buckets].into());
         Self {
             to,
             added: std::array::from_fn(|_| changes()),
@@ -193,28 +193,33 @@ impl Followed {
     }
 
     /// The offset of the last new event of each path. In a loop of their own, these look-ups wait for the memory at the same time.
-    fn last_added(&self, merge: &Merge) -> Vec<i64> {
-        let added = &self.added[merge.index as usize];
-        let mut offsets = Vec::with_capacity(merge.values.len() * merge.kinds.len());
-        for &value in &merge.values {
-            offsets.extend(merge.paths_of(value).map(|path| added.last(path.number())));
+    fn last_added(&self, request: &HeadRequest) -> Vec<i64> {
+        let added = &self.added[request.index as usize];
+        let mut offsets = Vec::with_capacity(request.values.len() * request.kinds.len());
+        for &value in &request.values {
+            offsets.extend(request.paths_of(value).map(|path| added.last(path.number())));
         }
         offsets
     }
 
     /// The newest keys of the heads together, each once.
-    fn newest(&self, heads: &[(Path, &Head)], merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
+    fn newest(
+        &self,
+        heads: &[(Path, &Head)],
+        request: &HeadRequest,
+        steps: &mut usize,
+    ) -> Result<Vec<Key>, CacheMiss> {
         let entry = |number: usize, place: usize| {
             let key = heads[number].1.keys.get(place)?;
-            (key.time >= merge.since).then_some((*key, number, place))
+            (key.time >= request.since).then_some((*key, number, place))
         };
-        let first = |number: usize| entry(number, heads[number].1.newer_than(merge.from));
+        let first = |number: usize| entry(number, heads[number].1.newer_than(request.from));
         let mut next: BinaryHeap<_> = (0..heads.len()).filter_map(first).collect();
         let (mut keys, mut outdated) = (Vec::new(), Vec::new());
-        while keys.len() < merge.limit
+        while keys.len() < request.limit
             && let Some(mut newest) = next.peek_mut()
         {
-            *steps = steps.checked_sub(1).ok_or(Lack::Unsuited)?;
+            *steps = steps.checked_sub(1).ok_or(CacheMiss::Unsuited)?;
             let (key, number, place) = *newest;
             let (path, head) = &heads[number];
             let is_stored = self.removed.last(key.id_order) <= head.read.offset;
@@ -232,7 +237,7 @@ impl Followed {
         if outdated.is_empty() {
             Ok(keys)
         } else {
-            Err(Lack::Unknown(outdated))
+            Err(CacheMiss::Unknown(outdated))
         }
     }
 }
@@ -247,58 +252,59 @@ impl Head {
 const MOST_STEPS: usize = 20_000;
 
 /// The bytes that a value takes beside its heads.
-const ENTRY: u64 = 140;
+const ENTRY_BYTES: u64 = 140;
 
 /// A value with more heads than this loses them when it gets another, so that no client can let it grow without end.
 const MOST_KINDS: usize = 64;
 
 /// The heads of one value, in the order of their kinds. A feed finds those of an author with one look-up.
-type OfValue = Arc<[(Option<u16>, Head)]>;
+type HeadsByKind = Arc<[(Option<u16>, Head)]>;
 
 #[derive(Clone)]
-struct Size;
+struct HeadWeighter;
 
-impl Weighter<(Index, i64), OfValue> for Size {
-    fn weight(&self, _: &(Index, i64), heads: &OfValue) -> u64 {
+impl Weighter<(Index, i64), HeadsByKind> for HeadWeighter {
+    fn weight(&self, _: &(Index, i64), heads: &HeadsByKind) -> u64 {
         let keys = heads.iter().filter(|(_, head)| !head.keys.is_empty());
         let keys: usize = keys
             .map(|(_, head)| 2 * size_of::<usize>() + size_of_val(&*head.keys))
             .sum();
-        ENTRY + (size_of_val(&**heads) + keys) as u64
+        ENTRY_BYTES + (size_of_val(&**heads) + keys) as u64
     }
 }
 
 /// The heads of one handle.
-pub(crate) struct Heads {
-    known: Cache<(Index, i64), OfValue, Size>,
+pub(crate) struct HeadCache {
+    known: Cache<(Index, i64), HeadsByKind, HeadWeighter>,
     /// `None` until a query needs heads.
-    log: RwLock<Option<Followed>>,
+    log: RwLock<Option<Invalidations>>,
     /// The size of each table of changes.
-    places: usize,
+    buckets: usize,
     secret: Secret,
 }
 
-impl Heads {
+impl HeadCache {
     /// Keeps heads up to a number of bytes. An eighth of them is for the five tables of changes.
     pub(crate) fn new(bytes: u64, secret: Secret) -> Self {
         let count = |size: u64| usize::try_from(bytes / size).unwrap_or(usize::MAX).max(1);
         Self {
-            known: Cache::with_weighter(count(2 * ENTRY), bytes - bytes / 8, Size),
+            known: Cache::with_weighter(count(2 * ENTRY_BYTES), bytes - bytes / 8, HeadWeighter),
             log: RwLock::default(),
-            places: count(8 * 5 * size_of::<i64>() as u64),
+            buckets: count(8 * 5 * size_of::<i64>() as u64),
             secret,
         }
     }
 
-    /// The moment up to which the log was followed.
-    pub(crate) fn followed(&self) -> Option<Moment> {
+    /// The version up to which the log was followed.
+    pub(crate) fn followed(&self) -> Option<StoreVersion> {
         let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
         log.as_ref().map(|log| log.to)
     }
 
-    /// Follows the log from this moment on. Older heads become invalid.
-    pub(crate) fn begin_at(&self, moment: Moment) {
-        *self.log.write().unwrap_or_else(PoisonError::into_inner) = Some(Followed::new(moment, self.places));
+    /// Follows the log from this version on. Older heads become invalid.
+    pub(crate) fn begin_at(&self, version: StoreVersion) {
+        *self.log.write().unwrap_or_else(PoisonError::into_inner) =
+            Some(Invalidations::new(version, self.buckets));
     }
 
     /// Takes the changes after one offset and up to another.
@@ -324,29 +330,35 @@ impl Heads {
         self.known.insert((index, value), heads.into());
     }
 
-    /// The keys for each request, all as of one moment.
-    pub(crate) fn merge(&self, merges: &[Merge]) -> (Option<Moment>, Vec<Result<Vec<Key>, Lack>>) {
+    /// The keys for each request, all as of one version.
+    pub(crate) fn merge(
+        &self,
+        requests: &[HeadRequest],
+    ) -> (Option<StoreVersion>, Vec<Result<Vec<Key>, CacheMiss>>) {
         let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
         let mut steps = MOST_STEPS;
-        let keys = |merge: &Merge| match &*log {
-            Some(log) => self.keys(log, merge, &mut steps),
-            None => Err(Lack::Unknown(merge.paths())),
+        let keys = |request: &HeadRequest| match &*log {
+            Some(log) => self.keys(log, request, &mut steps),
+            None => Err(CacheMiss::Unknown(request.paths())),
         };
-        (log.as_ref().map(|log| log.to), merges.iter().map(keys).collect())
+        (
+            log.as_ref().map(|log| log.to),
+            requests.iter().map(keys).collect(),
+        )
     }
 
-    /// The moment up to which the log was followed, if no change since `then` concerns these keys.
+    /// The version up to which the log was followed, if no change since `then` concerns these keys.
     pub(crate) fn confirm(
         &self,
-        merges: &[Merge],
-        found: &[Result<Vec<Key>, Lack>],
-        then: Moment,
-    ) -> Option<Moment> {
+        requests: &[HeadRequest],
+        found: &[Result<Vec<Key>, CacheMiss>],
+        then: StoreVersion,
+    ) -> Option<StoreVersion> {
         let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
         let log = log
             .as_ref()
             .filter(|log| log.to.includes(then) && found.iter().all(Result::is_ok))?;
-        let added = merges.iter().flat_map(|merge| log.last_added(merge));
+        let added = requests.iter().flat_map(|request| log.last_added(request));
         let removed = found
             .iter()
             .flatten()
@@ -355,22 +367,27 @@ impl Heads {
         (added.chain(removed).max() <= Some(then.offset)).then_some(log.to)
     }
 
-    fn keys(&self, log: &Followed, merge: &Merge, steps: &mut usize) -> Result<Vec<Key>, Lack> {
-        let mut known = Vec::with_capacity(merge.values.len());
-        for &value in &merge.values {
-            let heads = self.known.get(&(merge.index, value)).unwrap_or_default();
+    fn keys(
+        &self,
+        log: &Invalidations,
+        request: &HeadRequest,
+        steps: &mut usize,
+    ) -> Result<Vec<Key>, CacheMiss> {
+        let mut known = Vec::with_capacity(request.values.len());
+        for &value in &request.values {
+            let heads = self.known.get(&(request.index, value)).unwrap_or_default();
             let ends_above = |(kind, head): &(Option<u16>, Head)| {
-                head.end > merge.from && merge.kinds.binary_search(kind).is_ok()
+                head.end > request.from && request.kinds.binary_search(kind).is_ok()
             };
             if heads.iter().any(ends_above) {
-                return Err(Lack::Unsuited);
+                return Err(CacheMiss::Unsuited);
             }
             known.push((value, heads));
         }
         let (mut heads, mut unknown) = (Vec::new(), Vec::new());
-        let mut last_added = log.last_added(merge).into_iter();
+        let mut last_added = log.last_added(request).into_iter();
         for (value, own) in &known {
-            for (path, added) in merge.paths_of(*value).zip(&mut last_added) {
+            for (path, added) in request.paths_of(*value).zip(&mut last_added) {
                 let head = own
                     .binary_search_by_key(&path.kind, |(kind, _)| *kind)
                     .map(|place| &own[place].1);
@@ -378,26 +395,29 @@ impl Heads {
                     .ok()
                     .filter(|head| log.to.includes(head.read) && added <= head.read.offset)
                 {
-                    Some(head) if head.keys.is_empty() && head.end == WHOLE => {}
+                    Some(head) if head.keys.is_empty() && head.end == EXHAUSTED => {}
                     Some(head) => heads.push((path, head)),
                     None => unknown.push(path),
                 }
             }
         }
         if !unknown.is_empty() {
-            return Err(Lack::Unknown(unknown));
+            return Err(CacheMiss::Unknown(unknown));
         }
-        let keys = log.newest(&heads, merge, steps)?;
-        let before_since = merge.since.checked_sub(1).map_or(WHOLE, |time| (time, i64::MAX));
+        let keys = log.newest(&heads, request, steps)?;
+        let before_since = request
+            .since
+            .checked_sub(1)
+            .map_or(EXHAUSTED, |time| (time, i64::MAX));
         let end = keys
-            .get(merge.limit - 1)
+            .get(request.limit - 1)
             .map_or(before_since, |key| sort_key(*key));
         heads.retain(|(_, head)| head.end > end);
-        match heads.iter().map(|(_, head)| head.newer_than(merge.from)).max() {
+        match heads.iter().map(|(_, head)| head.newer_than(request.from)).max() {
             None => Ok(keys),
-            Some(newer) => Err(Lack::Short {
+            Some(newer) => Err(CacheMiss::Short {
                 paths: heads.iter().map(|(path, _)| *path).collect(),
-                depth: newer + merge.limit,
+                depth: newer + request.limit,
                 end,
             }),
         }
@@ -414,7 +434,13 @@ mod tests {
     #[test]
     fn store_f17_merged_keys_hold_until_a_change_concerns_them() {
         let note = |seed, time| Arc::new(Keys::from_seed(seed).sign::<&str>(1, time, &[], ""));
-        let (own, read) = (note(1, 5), Moment { era: 1, offset: 1 });
+        let (own, read) = (
+            note(1, 5),
+            StoreVersion {
+                generation: 1,
+                offset: 1,
+            },
+        );
         let accepted = |event| {
             Change::Accepted(Accepted {
                 offset: Some(2),
@@ -429,7 +455,7 @@ mod tests {
                 event: None,
             })
         };
-        let merges = [Merge {
+        let requests = [HeadRequest {
             index: Index::Authors,
             values: vec![keys::author(own.pubkey())],
             kinds: vec![Some(1)],
@@ -443,37 +469,43 @@ mod tests {
             (accepted(note(1, 6)), false),
             (removed(own.id()), false),
         ] {
-            let heads = Heads::new(1 << 20, Secret::from([7; 16]));
+            let heads = HeadCache::new(1 << 20, Secret::from([7; 16]));
             heads.begin_at(read);
             let keys = [Key::of(&*own, 1)].into();
             heads.keep(
                 Index::Authors,
-                merges[0].values[0],
+                requests[0].values[0],
                 vec![(
                     Some(1),
                     Head {
                         read,
                         keys,
-                        end: WHOLE,
+                        end: EXHAUSTED,
                     },
                 )],
             );
-            let (_, found) = heads.merge(&merges);
+            let (_, found) = heads.merge(&requests);
             heads.follow(1, 2, &[change]);
             assert_eq!(
-                heads.confirm(&merges, &found, read),
-                holds.then_some(Moment { offset: 2, ..read })
+                heads.confirm(&requests, &found, read),
+                holds.then_some(StoreVersion { offset: 2, ..read })
             );
-            heads.begin_at(Moment { era: 2, ..read });
-            assert_eq!(heads.confirm(&merges, &found, read), None);
+            heads.begin_at(StoreVersion {
+                generation: 2,
+                ..read
+            });
+            assert_eq!(heads.confirm(&requests, &found, read), None);
         }
     }
 
     #[test]
     fn store_k05_heads_with_the_same_events_take_a_bounded_number_of_steps() {
         let (heads, read) = (
-            Heads::new(64 << 20, Secret::from([7; 16])),
-            Moment { era: 1, offset: 500 },
+            HeadCache::new(64 << 20, Secret::from([7; 16])),
+            StoreVersion {
+                generation: 1,
+                offset: 500,
+            },
         );
         heads.begin_at(read);
         let keys = (0..500).rev().map(|time| Key {
@@ -484,12 +516,12 @@ mod tests {
         let head = Head {
             read,
             keys: keys.collect(),
-            end: WHOLE,
+            end: EXHAUSTED,
         };
         for value in 0..30 {
             heads.keep(Index::Tags, value, vec![(Some(1), head.clone())]);
         }
-        let merge = || Merge {
+        let request = || HeadRequest {
             index: Index::Tags,
             values: (0..30).collect(),
             kinds: vec![Some(1)],
@@ -497,7 +529,7 @@ mod tests {
             since: 0,
             limit: 500,
         };
-        let (_, merged) = heads.merge(&[merge(), merge()]);
-        assert!(matches!(&merged[..], [Ok(keys), Err(Lack::Unsuited)] if keys[..] == head.keys[..]));
+        let (_, merged) = heads.merge(&[request(), request()]);
+        assert!(matches!(&merged[..], [Ok(keys), Err(CacheMiss::Unsuited)] if keys[..] == head.keys[..]));
     }
 }

@@ -15,28 +15,28 @@
 //!   that writes it.
 //! - `queries.rs` finds the candidates of all filters in the cached first rows of scans (`heads.rs`), or with
 //!   one statement. It takes their texts from memory if it can.
-//! - `following.rs`: the events that other relays commit.
+//! - `observers.rs`: the events that other relays commit.
 //! - `fail_over.rs`: the jump of the offsets. `replicas.rs`: the standbys that take queries.
 //! - `rows.rs` and `lists.rs`: the tables that index tags and requests.
 //! - `sums.rs`: the sums of ids for reconciliations.
 //!
 //! In `queries/`:
 //!
-//! - `plan.rs` chooses the index scans (walks) of a filter, and `walk.rs` writes them in SQL.
-//! - `moment.rs` asks for the newest offset, which validates the caches.
-//! - `remembered.rs` reads missing heads with the statements of `head_rows.rs`, and `texts.rs` missing texts.
-//! - `counting.rs` and `outline.rs` answer from index rows alone.
+//! - `plan.rs` chooses the index scans of a filter, and `index_scan.rs` writes them in SQL.
+//! - `store_version.rs` asks for the newest offset, which validates the caches.
+//! - `head_loader.rs` reads missing heads with the statements of `head_statements.rs`, and `texts.rs` missing texts.
+//! - `counting.rs` and `index_only.rs` answer from index rows alone.
 
 mod audiences;
 mod change_log;
 mod check;
 mod fail_over;
 mod figures;
-mod following;
 mod heads;
 mod indexes;
 mod lists;
 mod log;
+mod observers;
 mod parameters;
 mod quarantine;
 mod queries;

@@ -1,4 +1,4 @@
-//! The quarantine: one table that no query reads (STORE-Q01 to Q03). `writing/held.rs` changes it.
+//! The quarantine: one table that no query reads (STORE-Q01 to Q03). `writing/quarantine_rows.rs` changes it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{
     PostgresStore, check,
     rows::EVERYTHING,
     store::error,
-    writing::{held::of_row, stored},
+    writing::{quarantine_rows::of_row, stored},
 };
 
 const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine GROUP BY 1 ORDER BY 1";

@@ -1,17 +1,17 @@
 //! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads and from one statement, as of
-//! the earlier of the two moments. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
+//! the earlier of the two versions. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
 
 mod counting;
-mod head_rows;
-mod moment;
-mod outline;
+mod head_loader;
+mod head_statements;
+mod index_only;
+mod index_scan;
 mod plan;
 #[cfg(test)]
 mod query_plans;
-mod remembered;
 mod source;
+mod store_version;
 mod texts;
-mod walk;
 
 use std::{cmp::Reverse, convert::Infallible};
 
@@ -27,27 +27,27 @@ use esker_events_api::{
 };
 use esker_nostr::{Canonical, EventFields, Filter};
 
-pub(crate) use self::{moment::Now, source::Source};
+pub(crate) use self::{source::Source, store_version::VersionRequest};
 use crate::{
-    heads::{Merge, SortKey, WHOLE, sort_key},
+    heads::{EXHAUSTED, HeadRequest, SortKey, sort_key},
     parameters::Parameters,
     queries::{
-        plan::ways,
+        index_scan::{IndexScan, Range},
+        plan::plans,
         source::read_keys,
-        walk::{Range, Walk},
     },
     writing::Writer,
 };
 
 /// The most events that a round should give.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted {
+pub(crate) struct RoundLimits {
     pub(crate) events: usize,
     /// Bytes of JSON. The first event is given even if it has more.
     pub(crate) bytes: usize,
 }
 
-impl Wanted {
+impl RoundLimits {
     /// The events that a count or a snapshot reads at a time.
     pub(crate) const MANY: Self = Self {
         events: 1000,
@@ -65,7 +65,7 @@ pub(crate) struct Round {
 }
 
 /// The query of one caller, and the size of its next statement.
-pub(crate) struct Selection<'w> {
+pub(crate) struct QueryExecutor<'w> {
     pub(crate) progress: Progress,
     /// The events among which each filter looks.
     pub(crate) reach: Reaches,
@@ -73,51 +73,55 @@ pub(crate) struct Selection<'w> {
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
     /// The candidates to read for each event that is wanted. It grows while few of them match.
-    factor: usize,
+    overfetch: usize,
     /// A further factor, without a bound. It grows while a statement does not reach the next sort key.
-    stretch: usize,
+    tie_factor: usize,
     /// True while the events of many authors are picked out of those of all.
-    picks: bool,
+    tries_feed_scan: bool,
     /// True while the keys come from heads.
-    remembers: bool,
+    uses_heads: bool,
 }
 
 /// The most candidates that a statement finds for a filter, unless they all share a sort key.
-const CANDIDATES: usize = 2048;
+const MAX_CANDIDATES: usize = 2048;
 /// The most bytes of JSON that a round asks for.
-const BYTES: usize = 4 << 20;
-/// The number of rows up to which ways to answer a filter are counted.
-const PROBE: usize = 1000;
+const MAX_BYTES: usize = 4 << 20;
+/// The number of rows up to which plans to answer a filter are counted.
+const PROBE_ROWS: usize = 1000;
 /// The most paths of a query that are merged from heads.
 const MOST_PATHS: usize = 8192;
-/// If the server has to walk other paths anyway, using the heads only pays for more paths than this.
+/// If the server has to scan other paths anyway, using the heads only pays for more paths than this.
 const FEW_PATHS: usize = 32;
 
 const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
-impl<'w> Selection<'w> {
+impl<'w> QueryExecutor<'w> {
     pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
-        // A walk without kinds is expensive, so it fetches extra candidates to make up for the private events among them.
+        // A scan without kinds is expensive, so it fetches extra candidates to make up for the private events among them.
         let meets_private_kinds = |filter: &Filter| {
             filter.kinds.is_none()
                 && filter.reader.is_some()
                 && (filter.authors.is_some() || !filter.tags.is_empty())
         };
         Self {
-            factor: 1 + usize::from(progress.filters.iter().any(meets_private_kinds)),
+            overfetch: 1 + usize::from(progress.filters.iter().any(meets_private_kinds)),
             progress,
             reach: Reaches::default(),
             writer,
             expired_by,
-            stretch: 1,
-            picks: true,
-            // A standby cannot tell the era.
-            remembers: writer.uses_heads && !writer.database.is_standby(),
+            tie_factor: 1,
+            tries_feed_scan: true,
+            // A standby cannot tell the generation.
+            uses_heads: writer.uses_heads && !writer.database.is_standby(),
         }
     }
 
     /// Reads the next events. The progress follows, and a round that gives no event may still have more.
-    pub(crate) async fn next(&mut self, source: &mut Source<'_>, wanted: Wanted) -> Result<Round, Error> {
+    pub(crate) async fn next(
+        &mut self,
+        source: &mut Source<'_>,
+        wanted: RoundLimits,
+    ) -> Result<Round, Error> {
         let (mut round, knew_audiences) = (Round::default(), self.writer.knows_audiences());
         let Some(candidates) = self.candidates(source, wanted).await? else {
             if self.progress.as_of.is_none() {
@@ -133,23 +137,23 @@ impl<'w> Selection<'w> {
         source.needs(candidates.newest_offset);
         let texts = self.texts(source, &candidates.keys, wanted).await?;
         let (before, read) = (self.progress.after, texts.len());
-        round.more = !self.take(&candidates, texts, wanted, &mut round.events);
+        round.more = !self.take_matches(&candidates, texts, wanted, &mut round.events);
         // The candidates of a feed that ended early were not refused, but left for the next round.
-        if round.events.len() * 2 < read && !candidates.are_picked {
-            self.factor = self.factor.saturating_mul(4).min(CANDIDATES);
+        if round.events.len() * 2 < read && !candidates.used_feed_scan {
+            self.overfetch = self.overfetch.saturating_mul(4).min(MAX_CANDIDATES);
         }
-        // A longer walk would not help a feed that was picked out of the newest events.
-        let is_stuck = round.more && self.progress.after == before && !self.picks;
-        self.picks &= !round.more || round.events.len() >= wanted.events;
-        self.stretch = if is_stuck {
-            self.stretch.saturating_mul(8)
+        // A longer scan would not help a feed that was picked out of the newest events.
+        let is_stuck = round.more && self.progress.after == before && !self.tries_feed_scan;
+        self.tries_feed_scan &= !round.more || round.events.len() >= wanted.events;
+        self.tie_factor = if is_stuck {
+            self.tie_factor.saturating_mul(8)
         } else {
             1
         };
         Ok(round)
     }
 
-    /// The halves of the indexes that a filter walks.
+    /// The halves of the indexes that a filter scans.
     fn halves(&self, filter: usize) -> &'static [Half] {
         let Ok(halves) =
             Reach::at(&self.reach, filter).halves(|| Ok::<_, Infallible>(self.writer.knows_audiences()));
@@ -158,15 +162,15 @@ impl<'w> Selection<'w> {
 
     /// A number of candidates or bytes, larger while few candidates match.
     fn scaled(&self, number: usize, most: usize) -> usize {
-        let number = number.saturating_mul(self.factor).clamp(1, most);
-        number.saturating_mul(self.stretch)
+        let number = number.saturating_mul(self.overfetch).clamp(1, most);
+        number.saturating_mul(self.tie_factor)
     }
 
     /// Finds the newest candidates of all filters; `None` if no filter can give any.
     async fn candidates(
         &mut self,
         source: &mut Source<'_>,
-        wanted: Wanted,
+        wanted: RoundLimits,
     ) -> Result<Option<Candidates>, Error> {
         let mut parts = Vec::new();
         for (index, filter) in self.progress.filters.iter().enumerate() {
@@ -176,25 +180,25 @@ impl<'w> Selection<'w> {
             };
             let remaining = usize::try_from(self.progress.remaining[index]).unwrap_or(usize::MAX);
             // One more than wanted tells whether there are more.
-            let limit = self.scaled(wanted.events.min(remaining), CANDIDATES) + 1;
+            let limit = self.scaled(wanted.events.min(remaining), MAX_CANDIDATES) + 1;
             for &half in self.halves(index) {
                 let Some(range) = range.within(half) else { continue };
                 let narrowed = Reach::at(&self.reach, index).narrowed(filter, half);
-                let walks = self
-                    .best_way(source, narrowed.as_ref().unwrap_or(filter), range)
+                let scans = self
+                    .cheapest_plan(source, narrowed.as_ref().unwrap_or(filter), range)
                     .await?;
                 // A head begins with the public half, which only these lack.
-                let is_first = half != Half::Rooms
+                let starts_at_head = half != Half::Rooms
                     || narrowed.is_some()
                         && filter.authors.is_none()
                         && filter.tags.is_empty()
                         && filter.tags_all.is_empty()
                     || filter.ids.is_some()
                     || filter.tags.iter().any(|tag| tag.name == 'h');
-                parts.extend(walks.into_iter().map(|walk| Part {
+                parts.extend(scans.into_iter().map(|scan| FilterScan {
                     filter: index,
-                    has_heads: is_first && walk.has_heads(),
-                    walk,
+                    has_heads: starts_at_head && scan.has_heads(),
+                    scan,
                     range,
                     limit,
                 }));
@@ -208,21 +212,21 @@ impl<'w> Selection<'w> {
             ends: vec![None; self.progress.filters.len()],
             ..Candidates::default()
         };
-        let merges = self.merges(source, &mut parts);
+        let requests = self.head_requests(source, &mut parts);
         let mut rest = &parts[..];
-        if !merges.is_empty() {
-            let found = remembered::keys(self.writer, source, &merges).await?;
-            self.remembers = found.is_some();
+        if !requests.is_empty() {
+            let found = head_loader::keys(self.writer, source, &requests).await?;
+            self.uses_heads = found.is_some();
             if let Some((newest_offset, keys)) = found {
                 candidates.newest_offset = newest_offset;
                 for (part, keys) in parts.iter().zip(keys) {
-                    candidates.add(part, keys, WHOLE);
+                    candidates.add(part, keys, EXHAUSTED);
                 }
-                rest = &parts[merges.len()..];
+                rest = &parts[requests.len()..];
             }
         }
         if !rest.is_empty() {
-            self.walk(source, rest, &mut candidates).await?;
+            self.scan(source, rest, &mut candidates).await?;
         }
         candidates
             .keys
@@ -233,55 +237,60 @@ impl<'w> Selection<'w> {
 
     /// Moves the parts that the heads should answer to the front, and returns their requests. Heads do not know the changes of an open
     /// transaction.
-    fn merges(&self, source: &Source<'_>, parts: &mut [Part]) -> Vec<Merge> {
+    fn head_requests(&self, source: &Source<'_>, parts: &mut [FilterScan]) -> Vec<HeadRequest> {
         parts.sort_by_key(|part| !part.has_heads);
-        let (own, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
-        let paths: usize = own.iter().map(|part| part.walk.count_paths()).sum();
+        let (cacheable, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
+        let paths: usize = cacheable.iter().map(|part| part.scan.count_paths()).sum();
         // Lists take a search for each replaceable kind.
-        let has_lists = own.iter().any(|part| matches!(part.walk, Walk::Lists(..)));
+        let has_lists = cacheable
+            .iter()
+            .any(|part| matches!(part.scan, IndexScan::Lists(..)));
         let pays = paths <= MOST_PATHS && (others.is_empty() || paths > FEW_PATHS || has_lists);
-        if !self.remembers || !pays || matches!(source, Source::Write(_)) {
+        if !self.uses_heads || !pays || matches!(source, Source::Write(_)) {
             return Vec::new();
         }
-        own.iter()
-            .filter_map(|part| part.walk.merge(part.range, part.limit))
+        cacheable
+            .iter()
+            .filter_map(|part| part.scan.head_request(part.range, part.limit))
             .collect()
     }
 
-    /// Lets the server walk through its indexes, with one statement.
-    async fn walk(
+    /// Lets the server scan through its indexes, with one statement.
+    async fn scan(
         &self,
         source: &mut Source<'_>,
-        parts: &[Part],
+        parts: &[FilterScan],
         candidates: &mut Candidates,
     ) -> Result<(), Error> {
         let mut parameters = Parameters::default();
-        let mut walks = Vec::new();
-        for Part {
-            walk, range, limit, ..
+        let mut scans = Vec::new();
+        for FilterScan {
+            scan, range, limit, ..
         } in parts
         {
-            let feed = self.picks.then(|| walk.feed(*range, *limit, &mut parameters));
+            let feed = self
+                .tries_feed_scan
+                .then(|| scan.feed(*range, *limit, &mut parameters));
             let feed = feed.flatten();
-            candidates.are_picked |= feed.is_some();
+            candidates.used_feed_scan |= feed.is_some();
             let keys = feed.unwrap_or_else(|| {
-                let newest = walk.newest(*range, *limit, &mut parameters);
+                let newest = scan.newest(*range, *limit, &mut parameters);
                 format!(
                     "SELECT array_agg(time), array_agg(id_order), array_agg(seq), NULL::bigint, NULL::bigint \
                      FROM ({newest}) w"
                 )
             });
-            walks.push(format!("SELECT {} AS walk, k.* FROM ({keys}) k", walks.len()));
+            scans.push(format!("SELECT {} AS walk, k.* FROM ({keys}) k", scans.len()));
         }
-        let walks = walks.join(" UNION ALL ");
+        let scans = scans.join(" UNION ALL ");
         let sql =
-            format!("l.last_offset, w.*, l.has_audiences FROM {{schema}}.event_log l CROSS JOIN ({walks}) w");
+            format!("l.last_offset, w.*, l.has_audiences FROM {{schema}}.event_log l CROSS JOIN ({scans}) w");
         for row in source.select(&sql, &parameters).await? {
             let part = &parts[usize::try_from(row.get::<_, i32>(2)).unwrap_or_default()];
             let end = row.get::<_, Option<i64>>(6).zip(row.get(7));
             candidates.newest_offset = candidates.newest_offset.min(row.get(1));
             self.writer.note_audiences(row.get(8));
-            candidates.add(part, read_keys(&row, 3).collect(), end.unwrap_or(WHOLE));
+            candidates.add(part, read_keys(&row, 3).collect(), end.unwrap_or(EXHAUSTED));
         }
         Ok(())
     }
@@ -292,20 +301,20 @@ impl<'w> Selection<'w> {
         &self,
         source: &mut Source<'_>,
         keys: &[Key],
-        wanted: Wanted,
+        wanted: RoundLimits,
     ) -> Result<Vec<Option<Stored>>, Error> {
-        let most = self.scaled(wanted.events, CANDIDATES) + 1;
+        let most = self.scaled(wanted.events, MAX_CANDIDATES) + 1;
         let keys = &keys[..keys.len().min(most)];
-        texts::of(self.writer, source, keys, self.scaled(wanted.bytes, BYTES)).await
+        texts::of(self.writer, source, keys, self.scaled(wanted.bytes, MAX_BYTES)).await
     }
 
-    /// The way with the fewest rows.
-    async fn best_way(
+    /// The plan with the fewest rows.
+    async fn cheapest_plan(
         &self,
         source: &mut Source<'_>,
         filter: &Filter,
         range: Range,
-    ) -> Result<Vec<Walk>, Error> {
+    ) -> Result<Vec<IndexScan>, Error> {
         let mut indexes = IndexStates::default();
         if filter.long_names().next().is_some() {
             // A fail-over can undo a part of their building, so they are not remembered.
@@ -314,30 +323,30 @@ impl<'w> Selection<'w> {
                 .await?;
             indexes = IndexStates::parse(rows.first().map_or("", |row| row.get(1)));
         }
-        let mut ways = ways(&indexes.covered(filter), self.writer.secret);
-        if ways.len() == 1 {
-            return Ok(ways.swap_remove(0));
+        let mut plans = plans(&indexes.covered(filter), self.writer.secret);
+        if plans.len() == 1 {
+            return Ok(plans.swap_remove(0));
         }
         let mut parameters = Parameters::default();
-        let mut counts = Vec::with_capacity(ways.len());
-        for way in &ways {
-            let walks = way
+        let mut counts = Vec::with_capacity(plans.len());
+        for plan in &plans {
+            let scans = plan
                 .iter()
-                .map(|walk| format!("({})", walk.count(range, PROBE, &mut parameters)));
-            counts.push(walks.collect::<Vec<_>>().join(" + "));
+                .map(|scan| format!("({})", scan.count(range, PROBE_ROWS, &mut parameters)));
+            counts.push(scans.collect::<Vec<_>>().join(" + "));
         }
         let rows = source.select(&counts.join(", "), &parameters).await?;
-        let count = |way: &usize| rows.first().map_or(0, |row| row.get::<_, i64>(way + 1));
-        let best = (0..ways.len()).min_by_key(count).unwrap_or_default();
-        Ok(ways.swap_remove(best))
+        let count = |plan: &usize| rows.first().map_or(0, |row| row.get::<_, i64>(plan + 1));
+        let best = (0..plans.len()).min_by_key(count).unwrap_or_default();
+        Ok(plans.swap_remove(best))
     }
 
     /// Gives the candidates that match. True if the result is complete.
-    fn take(
+    fn take_matches(
         &mut self,
         candidates: &Candidates,
         texts: Vec<Option<Stored>>,
-        wanted: Wanted,
+        wanted: RoundLimits,
         events: &mut Vec<(i64, Bytes)>,
     ) -> bool {
         let Candidates {
@@ -391,8 +400,8 @@ impl<'w> Selection<'w> {
             }
             self.progress.after = Some(last);
         }
-        // A walk that ended early may have missed events that come after all that were found.
-        open.iter().all(|filter| ends[*filter] == Some(WHOLE))
+        // A scan that ended early may have missed events that come after all that were found.
+        open.iter().all(|filter| ends[*filter] == Some(EXHAUSTED))
     }
 
     fn is_visible(&self, key: Key, stored: &Stored, as_of: i64) -> bool {
@@ -404,10 +413,10 @@ impl<'w> Selection<'w> {
     }
 }
 
-/// A walk for one of the filters.
-struct Part {
+/// A scan for one of the filters.
+struct FilterScan {
     filter: usize,
-    walk: Walk,
+    scan: IndexScan,
     has_heads: bool,
     range: Range,
     limit: usize,
@@ -419,16 +428,16 @@ struct Candidates {
     newest_offset: i64,
     /// The newest first.
     keys: Vec<Key>,
-    /// For each filter, the sort key at which its walks ended for now. Later ones may be missing, and others with this one. `None` if
+    /// For each filter, the sort key at which its scans ended for now. Later ones may be missing, and others with this one. `None` if
     /// the filter can give no more events.
     ends: Vec<Option<SortKey>>,
     /// True if some were picked out of the events of all authors.
-    are_picked: bool,
+    used_feed_scan: bool,
 }
 
 impl Candidates {
-    /// Adds the keys of a walk. If they are fewer than its limit, it has read everything before `end`.
-    fn add(&mut self, part: &Part, keys: Vec<Key>, end: SortKey) {
+    /// Adds the keys of a scan. If they are fewer than its limit, it has read everything before `end`.
+    fn add(&mut self, part: &FilterScan, keys: Vec<Key>, end: SortKey) {
         let oldest = keys.iter().min().filter(|_| keys.len() >= part.limit);
         let (time, id_order) = oldest.map_or(end, |key| sort_key(*key));
         self.ends[part.filter] = self.ends[part.filter].max(Some((created_at(time), id_order)));

@@ -20,8 +20,8 @@ use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 
 use crate::{
-    check, figures, following, log,
-    queries::{Round, Selection, Source, Wanted},
+    check, figures, log, observers,
+    queries::{QueryExecutor, Round, RoundLimits, Source},
     replicas::Replicas,
     schema::SCHEMA,
     writing::{Insert, Writer},
@@ -35,7 +35,7 @@ pub struct PostgresStore {
 }
 
 /// The time in which a handle that is closed tells its observers of what others have committed.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+const FINAL_DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl PostgresStore {
     /// Connects to a URL such as `postgres://user@host/database`, and brings the tables up to date (STORE-K04): see
@@ -57,7 +57,7 @@ impl PostgresStore {
         Box::pin(async move {
             let interval = database.options().safety_interval;
             // Commits from here on wake the follower.
-            let wakes = database.listen(following::channel()).await.map_err(error)?;
+            let wakes = database.listen(observers::channel()).await.map_err(error)?;
             let newest_offset = log::end(&database).await.map_err(error)?.offset();
             let secret = figures::secret(&database).await.map_err(error)?;
             let is_read_only = figures::is_read_only(&database).await.map_err(error)?;
@@ -69,7 +69,7 @@ impl PostgresStore {
                 newest_offset,
                 is_read_only,
             ));
-            tokio::spawn(following::follow(Arc::downgrade(&writer), wakes, interval));
+            tokio::spawn(observers::follow(Arc::downgrade(&writer), wakes, interval));
             Ok(Self { writer, inserts })
         })
     }
@@ -102,10 +102,10 @@ impl PostgresStore {
         Box::pin(async move { self.database().run(|_| work(writer)).await.map_err(error) })
     }
 
-    fn selection(&self, progress: Progress, reach: Reaches) -> Selection<'_> {
-        let mut selection = Selection::new(&self.writer, progress, self.expired_by());
-        selection.reach = reach;
-        selection
+    fn executor(&self, progress: Progress, reach: Reaches) -> QueryExecutor<'_> {
+        let mut executor = QueryExecutor::new(&self.writer, progress, self.expired_by());
+        executor.reach = reach;
+        executor
     }
 
     /// The time by which expired events are hidden from queries, if they are (STORE-W05).
@@ -119,17 +119,15 @@ impl PostgresStore {
     /// Reads the next events of a query, within the time that is `left` to it.
     async fn next(
         &self,
-        selection: &mut Selection<'_>,
+        executor: &mut QueryExecutor<'_>,
         left: &mut Duration,
-        wanted: Wanted,
+        wanted: RoundLimits,
     ) -> Result<Round, Error> {
         if left.is_zero() {
-            return Err(self.over_budget(&selection.progress.filters));
+            return Err(self.over_budget(&executor.progress.filters));
         }
-        let round = selection
-            .next(&mut Source::pool(&self.writer, left), wanted)
-            .await;
-        self.within_budget(round, *left, &selection.progress.filters)
+        let round = executor.next(&mut Source::pool(&self.writer, left), wanted).await;
+        self.within_budget(round, *left, &executor.progress.filters)
     }
 
     /// The result of a query's statements, unless they have used up its time.
@@ -153,11 +151,11 @@ impl PostgresStore {
         }
     }
 
-    /// The query that continues a selection, with the time that is left to it.
-    fn rest(&self, query: Query, selection: Selection<'_>, left: Duration) -> Query {
+    /// The query that continues an executor, with the time that is left to it.
+    fn rest(&self, query: Query, executor: QueryExecutor<'_>, left: Duration) -> Query {
         Query {
-            as_of: Some(selection.progress.as_of.unwrap_or_default()),
-            cursor: Some(Cursor::new(selection.progress)),
+            as_of: Some(executor.progress.as_of.unwrap_or_default()),
+            cursor: Some(Cursor::new(executor.progress)),
             spent: self.writer.options.query_budget.saturating_sub(left),
             ..query
         }
@@ -171,18 +169,18 @@ impl PostgresStore {
     ) -> Result<Outline, Error> {
         let mut left = self.writer.options.query_budget.saturating_sub(query.spent);
         self.within_budget(Ok(()), left, &query.filters)?;
-        let mut selection = self.selection(Progress::of(&query)?, Reaches::clone(&reach));
+        let mut executor = self.executor(Progress::of(&query)?, Reaches::clone(&reach));
         let mut outline = Outline::new(&query.filters, detail);
         let most = query.limits.events.saturating_mul(Outline::PAGES);
-        let more = selection
+        let more = executor
             .outline(&mut Source::pool(&self.writer, &mut left), &mut outline, most)
             .await;
         let Some(more) = self.within_budget(more, left, &query.filters)? else {
             let spent = self.writer.options.query_budget.saturating_sub(left);
             return Ok(outline.with(self.read_page(Query { spent, ..query }, reach).await?));
         };
-        outline.as_of = selection.progress.as_of.unwrap_or_default();
-        outline.next = more.then(|| self.rest(query, selection, left));
+        outline.as_of = executor.progress.as_of.unwrap_or_default();
+        outline.next = more.then(|| self.rest(query, executor, left));
         Ok(outline)
     }
 
@@ -194,8 +192,8 @@ impl PostgresStore {
         mut each: impl FnMut(Outline) -> bool,
     ) -> Result<(), Error> {
         let mut pager = Pager::new(Query::new(filters).with_limits(PageLimits {
-            events: Wanted::MANY.events,
-            bytes: Wanted::MANY.bytes,
+            events: RoundLimits::MANY.events,
+            bytes: RoundLimits::MANY.bytes,
             ..PageLimits::default()
         }));
         let outline = |query| self.read_outline(query, Reaches::clone(&reach), detail);
@@ -211,15 +209,15 @@ impl PostgresStore {
         let (began, limits) = (Instant::now(), query.limits);
         let budget = self.writer.options.query_budget;
         let mut left = budget.saturating_sub(query.spent);
-        let mut selection = self.selection(Progress::of(&query)?, reach);
+        let mut executor = self.executor(Progress::of(&query)?, reach);
         let (mut events, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let start = selection.progress.after;
+        let start = executor.progress.after;
         let more = loop {
-            let wanted = Wanted {
+            let wanted = RoundLimits {
                 events: limits.events.max(1) - events.len(),
                 bytes: limits.bytes.max(1) - bytes,
             };
-            let round = self.next(&mut selection, &mut left, wanted).await?;
+            let round = self.next(&mut executor, &mut left, wanted).await?;
             for (offset, json) in round.events {
                 bytes += json.len();
                 offsets.push(offset);
@@ -227,13 +225,13 @@ impl PostgresStore {
             }
             let is_full = events.len() >= limits.events || bytes >= limits.bytes;
             // Without progress, the next page would only repeat these rounds.
-            let is_over = began.elapsed() >= limits.time && selection.progress.after != start;
+            let is_over = began.elapsed() >= limits.time && executor.progress.after != start;
             if !round.more || is_full || is_over {
                 break round.more;
             }
         };
-        let as_of = selection.progress.as_of.unwrap_or_default();
-        let next = more.then(|| self.rest(query, selection, left));
+        let as_of = executor.progress.as_of.unwrap_or_default();
+        let next = more.then(|| self.rest(query, executor, left));
         Ok(Page {
             events,
             offsets,
@@ -254,11 +252,11 @@ impl PostgresStore {
         }
         let reach = if with_rooms { Reach::ALL } else { Reach::PUBLIC }.for_each(&filters);
         let mut left = self.writer.options.query_budget;
-        let selection = self.selection(
+        let executor = self.executor(
             Progress::of(&Query::new(Filters::clone(&filters)))?,
             Reaches::clone(&reach),
         );
-        let counted = selection.count(&mut Source::pool(&self.writer, &mut left)).await;
+        let counted = executor.count(&mut Source::pool(&self.writer, &mut left)).await;
         if let Some(counted) = self.within_budget(counted, left, &filters)? {
             return Ok(counted);
         }
@@ -301,7 +299,7 @@ impl EventStore for PostgresStore {
     }
 
     fn begin_turn(&self) -> BoxFuture<'_, Result<Begun<'_>, Error>> {
-        Box::pin(crate::writing::lent::begin(&self.writer))
+        Box::pin(crate::writing::caller_turn::begin(&self.writer))
     }
 
     fn contains(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<bool>, Error>> {
@@ -434,7 +432,7 @@ impl EventStore for PostgresStore {
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // If the server cannot be reached, the observers end without them.
-            let _ = timeout(LAST_WORDS, self.writer.catch_up()).await;
+            let _ = timeout(FINAL_DELIVERY_TIMEOUT, self.writer.catch_up()).await;
             self.database().close().await;
         })
     }

@@ -1,11 +1,11 @@
-//! Inserts and removes events. Writes take turns: see [`Turn`].
+//! Inserts and removes events. Writes take turns: see [`WriteTurn`].
 
-mod assigning;
+mod audience_assignment;
 mod batch;
+pub(crate) mod caller_turn;
 pub(crate) mod facts;
-pub(crate) mod held;
 mod insert;
-pub(crate) mod lent;
+pub(crate) mod quarantine_rows;
 mod removals;
 pub(crate) mod stored;
 
@@ -27,7 +27,8 @@ use tokio::sync::{Mutex, MutexGuard};
 use self::batch::Batch;
 pub(crate) use self::insert::Insert;
 use crate::{
-    BY_INDEX, fail_over, following, heads::Heads, log::only_row, queries::Now, replicas::Replicas, sums,
+    BY_INDEX, fail_over, heads::HeadCache, log::only_row, observers, queries::VersionRequest,
+    replicas::Replicas, sums,
 };
 
 /// The parts of a store that every write uses.
@@ -41,8 +42,8 @@ pub(crate) struct Writer {
     /// The standbys that commits wait for have everything up to this offset (DB-27).
     pub(crate) replicated: AtomicI64,
     pub(crate) has_audiences: AtomicBool,
-    pub(crate) heads: Heads,
-    pub(crate) moments: Batcher<Now>,
+    pub(crate) heads: HeadCache,
+    pub(crate) version_requests: Batcher<VersionRequest>,
     /// False without memory for heads, and on a read-only server other than a standby.
     pub(crate) uses_heads: bool,
     /// Held by the query that lets the heads follow the log.
@@ -61,7 +62,7 @@ pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timelin
     {schema}.waits_for_standby(), has_audiences FROM {schema}.event_log FOR UPDATE";
 
 /// A transaction in which nobody else changes events. `T` is the transaction or a borrow of it.
-struct Turn<'w, T = HeldTransaction> {
+struct WriteTurn<'w, T = HeldTransaction> {
     writer: &'w Writer,
     transaction: T,
     /// The newest offset before the turn.
@@ -91,8 +92,8 @@ impl Writer {
             damage: Damage::default(),
             replicated: AtomicI64::new(0),
             has_audiences: AtomicBool::new(false),
-            heads: Heads::new(head_bytes, secret),
-            moments: Batcher::new(&database),
+            heads: HeadCache::new(head_bytes, secret),
+            version_requests: Batcher::new(&database),
             uses_heads: head_bytes > 0 && (!is_read_only || database.is_standby()),
             catching_up: Mutex::default(),
             database,
@@ -105,7 +106,7 @@ impl Writer {
         }
     }
 
-    async fn turn(&self) -> Result<Turn<'_>, Error> {
+    async fn turn(&self) -> Result<WriteTurn<'_>, Error> {
         let known_offset = self.known_offset.lock().await;
         let (mut transaction, log) = loop {
             let mut transaction = self.database.begin_with(BY_INDEX).await?;
@@ -123,7 +124,7 @@ impl Writer {
         if !large_runs.is_empty() {
             sums::cut(&mut transaction, &large_runs).await?;
         }
-        Ok(Turn {
+        Ok(WriteTurn {
             writer: self,
             transaction,
             first_offset,
@@ -161,7 +162,7 @@ impl Writer {
     }
 
     /// Brings what queries remember up to date with the changes after one offset and up to another.
-    pub(crate) fn remember(&self, after: i64, up_to: i64, changes: &[Change]) {
+    pub(crate) fn update_caches(&self, after: i64, up_to: i64, changes: &[Change]) {
         self.recent.keep_accepted(changes);
         self.heads.follow(after, up_to, changes);
     }
@@ -185,7 +186,7 @@ impl Writer {
     }
 }
 
-impl Turn<'_> {
+impl WriteTurn<'_> {
     /// Writes the batch within the transaction and begins another. If the database refuses it, nothing of it is left.
     async fn write(&mut self) -> Result<(), Error> {
         let written = match self.batch.statement() {
@@ -226,10 +227,10 @@ impl Turn<'_> {
     }
 }
 
-impl<'w, T> Turn<'w, T> {
+impl<'w, T> WriteTurn<'w, T> {
     /// The same turn with another form of its transaction, and the form that it had.
-    fn with<U>(self, transaction: U) -> (Turn<'w, U>, T) {
-        let turn = Turn {
+    fn with<U>(self, transaction: U) -> (WriteTurn<'w, U>, T) {
+        let turn = WriteTurn {
             writer: self.writer,
             transaction,
             first_offset: self.first_offset,
@@ -263,17 +264,19 @@ impl<'w, T> Turn<'w, T> {
         }
         if self.batch.newest_offset > self.first_offset {
             let database = &self.writer.database;
-            database.wake_others(following::channel());
+            database.wake_others(observers::channel());
         }
         while *self.known_offset < self.first_offset {
-            let told = self.writer.tell_next(&mut self.known_offset, self.first_offset);
+            let told = self
+                .writer
+                .deliver_next(&mut self.known_offset, self.first_offset);
             if let Err(error) = told.await {
                 tracing::warn!(%error, "events from this commit will reach live subscribers late");
                 return;
             }
         }
         self.writer
-            .remember(self.first_offset, self.batch.newest_offset, &changes);
+            .update_caches(self.first_offset, self.batch.newest_offset, &changes);
         self.writer.call_observers(&changes);
         *self.known_offset = self.batch.newest_offset;
     }

@@ -14,17 +14,17 @@
 //!
 //! - `index.rs`: the folder. `upkeep.rs`: the two tasks that follow the change log.
 //! - `query.rs` and `ranking.rs`: candidates in the order of relevance.
-//! - `reading.rs`: pages of results, checked against the store.
+//! - `paging.rs`: pages of results, checked against the store.
 //!
 //! The grammar, the tokenizer and the searchable text of each kind are in `crates/events/api/src/search`.
 
 mod checking;
 mod index;
 mod merging;
+mod paging;
 mod patterns;
 mod query;
 mod ranking;
-mod reading;
 mod removal;
 mod runtime;
 mod schema;

@@ -22,14 +22,14 @@ use crate::{
 };
 
 /// The questions for one filter.
-pub(crate) struct Question {
+pub(crate) struct IndexQuery {
     /// All that match.
     pub(crate) all: Box<dyn Query>,
     /// Those of them whose name matches too, if the order is by relevance. Only the name counts for theirs.
     pub(crate) named: Option<Box<dyn Query>>,
 }
 
-impl Question {
+impl IndexQuery {
     /// Takes the halves of the index to search, each with the filter for it.
     pub(crate) fn new(
         fields: &Fields,

@@ -9,7 +9,7 @@ use tantivy::{
     schema::Field,
 };
 
-use crate::{patterns, query::Question, schema::Positions};
+use crate::{patterns, query::IndexQuery, schema::Positions};
 
 /// The place of an event in a result. The first is the least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +57,7 @@ impl Relevance {
 /// Finds the first events of a result after a place in it. There are fewer than `count` if there are no more.
 pub(crate) fn first(
     searchers: &[Searcher],
-    question: &Question,
+    question: &IndexQuery,
     after: Option<Rank>,
     count: usize,
 ) -> tantivy::Result<Vec<Rank>> {

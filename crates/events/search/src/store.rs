@@ -21,7 +21,7 @@ use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answ
 use tokio::{runtime::Handle, sync::OnceCell, task::JoinSet, time::timeout};
 
 use crate::{
-    reading::Reading,
+    paging::SearchCursor,
     runtime,
     upkeep::{Mode, Snapshot, Upkeep},
 };
@@ -163,7 +163,11 @@ impl SearchStore {
         }
         if let Some(cursor) = query.cursor.take() {
             let as_of = query.as_of.unwrap_or(i64::MAX);
-            return cursor.state::<Reading>()?.clone().page(store, query, as_of).await;
+            return cursor
+                .state::<SearchCursor>()?
+                .clone()
+                .page(store, query, as_of)
+                .await;
         }
         let upkeep = self.upkeep().await?;
         let end = self.store.log().end().await?;
@@ -172,9 +176,9 @@ impl SearchStore {
             guard.catch_up(end.offset()).await?;
         }
         let reach = |filter: &Filter| guard.as_ref().map_or(Reach::ALL, |guard| guard.reach(filter));
-        let reading = Reading::begin(&query.filters, reach, upkeep.folder().fields(), snapshot)?;
+        let cursor = SearchCursor::begin(&query.filters, reach, upkeep.folder().fields(), snapshot)?;
         let as_of = query.as_of.unwrap_or(end.offset());
-        reading.page(store, query, as_of).await
+        cursor.page(store, query, as_of).await
     }
 
     /// The positions of a query's result in its order, `max` at most.

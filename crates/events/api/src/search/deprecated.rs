@@ -1,4 +1,4 @@
-//! The released form of a search, which has no room for `NEAR`, `^` and prefixes in phrases.
+//! The released form of a search, which cannot express `NEAR`, `^` and prefixes in phrases.
 
 #![expect(deprecated, reason = "it is defined here")]
 

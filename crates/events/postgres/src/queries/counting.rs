@@ -4,24 +4,24 @@ use esker_db_postgres::Error;
 use esker_events_api::audience::Half;
 
 use super::{
-    Selection, Source,
-    outline::{MOST_EXPIRED, marks, private_kinds},
+    QueryExecutor, Source,
+    index_only::{MOST_EXPIRED, marks, private_kinds},
 };
 use crate::{log::only_row, parameters::Parameters};
 
-impl Selection<'_> {
+impl QueryExecutor<'_> {
     /// The number of matches, and the newest offset that it includes. `None` unless each row proves a match of its own.
     pub(crate) async fn count(&self, source: &mut Source<'_>) -> Result<Option<(u64, i64)>, Error> {
         // With a limit, an outline ends early.
-        let Some((filter, half, range, walk)) =
-            self.only_walk().filter(|(filter, ..)| filter.limit.is_none())
+        let Some((filter, half, range, scan)) =
+            self.single_scan().filter(|(filter, ..)| filter.limit.is_none())
         else {
             return Ok(None);
         };
         let mut parameters = Parameters::default();
         let (private, unseen) = private_kinds(filter);
         let Some(rows) =
-            walk.distinct_rows(range, marks(filter, self.writer.secret), unseen, &mut parameters)
+            scan.distinct_rows(range, marks(filter, self.writer.secret), unseen, &mut parameters)
         else {
             return Ok(None);
         };

@@ -1,6 +1,6 @@
-//! Chooses the walks of a filter by its shape.
+//! Chooses the scans of a filter by its shape.
 //!
-//! | the filter has | the walk |
+//! | the filter has | the scan |
 //! |---|---|
 //! | ids | by id |
 //! | authors, replaceable or addressable kinds, `#d` | by address |
@@ -10,7 +10,7 @@
 //! | kinds | by kind |
 //! | nothing but times | by time |
 //!
-//! Each event that a walk yields is compared with the filter (STORE-F06).
+//! Each event that a scan yields is compared with the filter (STORE-F06).
 
 use esker_events_api::{
     Address,
@@ -18,37 +18,37 @@ use esker_events_api::{
 };
 use esker_nostr::{Filter, TagCondition, kind};
 
-use super::walk::Walk;
+use super::index_scan::IndexScan;
 
 /// More combined keys than this are not looked up one by one.
-const COMBINED: usize = 1024;
+const MAX_COMBINED_KEYS: usize = 1024;
 
-/// The ways to answer a filter that can match something: each finds all matches, so the one with the fewest rows is the best.
-/// A way is one walk or several.
-pub(crate) fn ways(filter: &Filter, secret: Secret) -> Vec<Vec<Walk>> {
+/// The plans to answer a filter that can match something: each finds all matches, so the one with the fewest rows is the best.
+/// A plan is one scan or several.
+pub(crate) fn plans(filter: &Filter, secret: Secret) -> Vec<Vec<IndexScan>> {
     if let Some(ids) = &filter.ids {
-        return vec![vec![Walk::Ids(distinct(ids.iter().map(|id| id_order(*id))))]];
+        return vec![vec![IndexScan::Ids(distinct(ids.iter().map(|id| id_order(*id))))]];
     }
-    if let Some(addresses) = Address::named_by(filter, COMBINED) {
+    if let Some(addresses) = Address::named_by(filter, MAX_COMBINED_KEYS) {
         let addresses = addresses.iter().map(|address| secret.address(address));
-        return vec![vec![Walk::Addresses(distinct(addresses))]];
+        return vec![vec![IndexScan::Addresses(distinct(addresses))]];
     }
     let kinds = filter.kinds.as_ref().map(|kinds| kinds.to_vec());
     let by_author = filter.authors.as_ref().map(|authors| {
         let authors = authors.iter().map(|author| keys::author(*author));
-        Walk::Authors(distinct(authors), kinds.clone())
+        IndexScan::Authors(distinct(authors), kinds.clone())
     });
     if !filter.tags.is_empty() || !filter.tags_all.is_empty() {
         return by_tags(filter, secret, by_author);
     }
     vec![vec![match (by_author, kinds) {
         (Some(authors), _) => authors,
-        (None, Some(kinds)) => Walk::Kinds(kinds),
-        (None, None) => Walk::Time,
+        (None, Some(kinds)) => IndexScan::Kinds(kinds),
+        (None, None) => IndexScan::Time,
     }]]
 }
 
-fn by_tags(filter: &Filter, secret: Secret, by_author: Option<Walk>) -> Vec<Vec<Walk>> {
+fn by_tags(filter: &Filter, secret: Secret, by_author: Option<IndexScan>) -> Vec<Vec<IndexScan>> {
     let kinds = filter.kinds.as_ref().map(|kinds| kinds.to_vec());
     let authors = filter.authors.as_deref().unwrap_or_default();
     let paired = !authors.is_empty()
@@ -66,62 +66,62 @@ fn by_tags(filter: &Filter, secret: Secret, by_author: Option<Walk>) -> Vec<Vec<
                 .iter()
                 .flat_map(|TagCondition { name, values }| values.iter().map(|value| (*name, vec![value]))),
         );
-    let (mut ways, mut pairs) = (Vec::new(), Vec::new());
+    let (mut plans, mut pairs) = (Vec::new(), Vec::new());
     for (name, values) in conditions {
         if name == TagCondition::LONG {
             // Events of every kind have rows for these.
-            ways.push(vec![Walk::Tags(
+            plans.push(vec![IndexScan::Tags(
                 distinct(values.iter().map(|value| secret.tag(name, value))),
                 kinds.clone(),
             )]);
             continue;
         }
-        if paired && values.len() * authors.len() <= COMBINED {
+        if paired && values.len() * authors.len() <= MAX_COMBINED_KEYS {
             let combined = authors
                 .iter()
                 .flat_map(|author| values.iter().map(|value| secret.tag_of(name, value, *author)));
-            pairs.push(vec![Walk::Tags(distinct(combined), kinds.clone())]);
+            pairs.push(vec![IndexScan::Tags(distinct(combined), kinds.clone())]);
         }
         let tags = values.iter().map(|value| secret.tag(name, value));
-        let mut way = with_tags(distinct(tags), kinds.as_deref());
+        let mut plan = with_tags(distinct(tags), kinds.as_deref());
         if name == 'd' && values.iter().any(|value| value.is_empty()) {
-            way.extend(replaceable(kinds.as_deref()));
+            plan.extend(replaceable(kinds.as_deref()));
         }
-        ways.push(way);
+        plans.push(plan);
     }
     // The rows of an author and a value together are never more than those of either.
     if !pairs.is_empty() {
         return pairs;
     }
-    ways.extend(by_author.map(|walk| vec![walk]));
-    ways
+    plans.extend(by_author.map(|scan| vec![scan]));
+    plans
 }
 
-/// The walks that find tags: replaceable events have them in lists.
-fn with_tags(tags: Vec<i64>, kinds: Option<&[u16]>) -> Vec<Walk> {
+/// The scans that find tags: replaceable events have them in lists.
+fn with_tags(tags: Vec<i64>, kinds: Option<&[u16]>) -> Vec<IndexScan> {
     let Some(kinds) = kinds else {
-        return vec![Walk::Tags(tags.clone(), None), Walk::Lists(tags, None)];
+        return vec![IndexScan::Tags(tags.clone(), None), IndexScan::Lists(tags, None)];
     };
     let (replaceable, others): (Vec<u16>, Vec<u16>) =
         kinds.iter().partition(|kind| kind::is_replaceable(**kind));
-    let mut walks = Vec::new();
+    let mut scans = Vec::new();
     if !others.is_empty() || replaceable.is_empty() {
-        walks.push(Walk::Tags(tags.clone(), Some(others)));
+        scans.push(IndexScan::Tags(tags.clone(), Some(others)));
     }
     if !replaceable.is_empty() {
-        walks.push(Walk::Lists(tags, Some(replaceable)));
+        scans.push(IndexScan::Lists(tags, Some(replaceable)));
     }
-    walks
+    scans
 }
 
-/// The walk through the replaceable events, which have an empty `d` without a row for it.
-fn replaceable(kinds: Option<&[u16]>) -> Option<Walk> {
+/// The scan through the replaceable events, which have an empty `d` without a row for it.
+fn replaceable(kinds: Option<&[u16]>) -> Option<IndexScan> {
     let Some(kinds) = kinds else {
-        return Some(Walk::Replaceable);
+        return Some(IndexScan::Replaceable);
     };
     let kinds = kinds.iter().copied().filter(|kind| kind::is_replaceable(*kind));
     let kinds: Vec<u16> = kinds.collect();
-    (!kinds.is_empty()).then_some(Walk::Kinds(kinds))
+    (!kinds.is_empty()).then_some(IndexScan::Kinds(kinds))
 }
 
 /// Each key once, because a path that occurs twice would give its events twice.

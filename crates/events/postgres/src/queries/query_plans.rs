@@ -1,4 +1,4 @@
-//! Asserts that Postgres answers every walk with a search of its own index, in the order of that index (STORE-F09).
+//! Asserts that Postgres answers every scan with a search of its own index, in the order of that index (STORE-F09).
 
 use esker_db_postgres::{Database, HeldTransaction, Options};
 use esker_events_api::keys::Secret;
@@ -6,10 +6,10 @@ use esker_nostr::{Filter, Keys};
 use esker_testing::postgres;
 
 use super::{
-    head_rows::{of_paths, of_tags},
-    plan::ways,
+    head_statements::{of_paths, of_tags},
+    index_scan::{IndexScan, Range},
+    plan::plans,
     texts::TEXTS,
-    walk::{Range, Walk},
 };
 use crate::{BY_INDEX, SCHEMA, parameters::Parameters};
 
@@ -42,11 +42,11 @@ async fn scans(database: &Database, sql: &str, parameters: &Parameters<'_>) -> V
     let parameters = parameters.list();
     let types: Vec<_> = parameters.iter().map(|(_, of)| of.name().to_owned()).collect();
     let nulls = vec!["NULL"; types.len()].join(", ");
-    let prepare = format!("PREPARE walk ({}) AS {sql}", types.join(", "));
+    let prepare = format!("PREPARE scan ({}) AS {sql}", types.join(", "));
     transaction.query(&prepare, &[]).await.unwrap();
-    let explain = format!("EXPLAIN (COSTS OFF) EXECUTE walk ({nulls})");
+    let explain = format!("EXPLAIN (COSTS OFF) EXECUTE scan ({nulls})");
     let plan = transaction.query(&explain, &[]).await.unwrap();
-    transaction.query("DEALLOCATE walk", &[]).await.unwrap();
+    transaction.query("DEALLOCATE scan", &[]).await.unwrap();
     transaction.rollback().await.unwrap();
     let lines: Vec<&str> = plan.iter().map(|row| row.get(0)).collect();
     let scans = lines
@@ -66,72 +66,75 @@ async fn scans(database: &Database, sql: &str, parameters: &Parameters<'_>) -> V
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; slow"]
-async fn store_f09_each_walk_is_a_search_of_its_own_index() {
-    check_walks(EVENTS).await;
+async fn store_f09_each_scan_is_a_search_of_its_own_index() {
+    check_scans(EVENTS).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; slow"]
-async fn store_f09_the_walks_are_the_same_in_a_store_of_one_author() {
-    check_walks(&EVENTS.replace("ELSE s % 300", "ELSE 0")).await;
+async fn store_f09_the_scans_are_the_same_in_a_store_of_one_author() {
+    check_scans(&EVENTS.replace("ELSE s % 300", "ELSE 0")).await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; slow"]
 async fn store_f09_plans_from_a_nearly_empty_store_hold_when_it_grows() {
     for events in ["1", "60"] {
-        check_walks(&EVENTS.replace("60000", events)).await;
+        check_scans(&EVENTS.replace("60000", events)).await;
     }
 }
 
-async fn check_walks(events: &str) {
+async fn check_scans(events: &str) {
     let server = postgres::Database::new();
     let database = database(&server, events).await;
     let range = Range::after(None, Some(100), None).unwrap();
     let many: Vec<i64> = (0..100).collect();
     let (author, kind) = (("events_by_author", "author ="), ("events_by_kind", "kind ="));
     let tag = ("event_tags_by_tag", "tag =");
-    for (walk, expected) in [
-        (Walk::Time, &[("events_by_time", "ROW")][..]),
-        (Walk::Ids(vec![1, 2]), &[("events_by_id", "id_order =")]),
-        (Walk::Addresses(vec![4, 9]), &[("events_by_address", "address =")]),
-        (Walk::Kinds(vec![1]), &[kind]),
-        (Walk::Kinds(vec![1, 7]), &[kind]),
-        (Walk::Authors(vec![0], Some(vec![1])), &[author]),
-        (Walk::Authors(vec![7], None), &[author]),
-        (Walk::Authors(many.clone(), Some(vec![1])), &[author, kind]),
+    for (scan, expected) in [
+        (IndexScan::Time, &[("events_by_time", "ROW")][..]),
+        (IndexScan::Ids(vec![1, 2]), &[("events_by_id", "id_order =")]),
         (
-            Walk::Authors(many.clone(), None),
+            IndexScan::Addresses(vec![4, 9]),
+            &[("events_by_address", "address =")],
+        ),
+        (IndexScan::Kinds(vec![1]), &[kind]),
+        (IndexScan::Kinds(vec![1, 7]), &[kind]),
+        (IndexScan::Authors(vec![0], Some(vec![1])), &[author]),
+        (IndexScan::Authors(vec![7], None), &[author]),
+        (IndexScan::Authors(many.clone(), Some(vec![1])), &[author, kind]),
+        (
+            IndexScan::Authors(many.clone(), None),
             &[author, ("events_by_time", "ROW")],
         ),
-        (Walk::Tags(vec![7], Some(vec![1])), &[tag]),
-        (Walk::Tags(many, None), &[tag]),
+        (IndexScan::Tags(vec![7], Some(vec![1])), &[tag]),
+        (IndexScan::Tags(many, None), &[tag]),
     ] {
         for limit in [2, 500] {
             let mut parameters = Parameters::default();
-            let newest = walk.newest(range, limit, &mut parameters);
+            let newest = scan.newest(range, limit, &mut parameters);
             let mut statements = vec![(newest, parameters)];
             let mut parameters = Parameters::default();
-            if let Some(feed) = walk.feed(range, limit, &mut parameters) {
+            if let Some(feed) = scan.feed(range, limit, &mut parameters) {
                 statements.push((feed, parameters));
             }
             let mut parameters = Parameters::default();
-            if let Some(merge) = walk.merge(range, limit) {
+            if let Some(merge) = scan.head_request(range, limit) {
                 statements.push((
                     of_paths(&merge.paths(), limit, (100, 0), &mut parameters),
                     parameters,
                 ));
             }
-            if let Walk::Tags(tags, _) = &walk {
+            if let IndexScan::Tags(tags, _) = &scan {
                 let mut parameters = Parameters::default();
                 statements.push((of_tags(tags.clone(), limit, &mut parameters), parameters));
             }
             let mut parameters = Parameters::default();
-            if let Some(proofs) = walk.proofs(range, limit, vec![0], &[4], &mut parameters) {
+            if let Some(proofs) = scan.proofs(range, limit, vec![0], &[4], &mut parameters) {
                 statements.push((proofs, parameters));
             }
             let mut parameters = Parameters::default();
-            let count = walk.count(range, limit, &mut parameters);
+            let count = scan.count(range, limit, &mut parameters);
             statements.push((count, parameters));
             for (sql, parameters) in statements {
                 let scans = scans(&database, &sql, &parameters).await;
@@ -144,7 +147,7 @@ async fn check_walks(events: &str) {
                 assert!(!scans.is_empty(), "{sql}");
                 assert!(
                     scans.iter().all(is_expected),
-                    "{walk:?}, limit {limit}: {scans:#?}"
+                    "{scan:?}, limit {limit}: {scans:#?}"
                 );
             }
         }
@@ -164,8 +167,11 @@ async fn check_walks(events: &str) {
 fn store_f09_other_limits_and_longer_lists_need_no_other_statement() {
     let range = Range::after(None, None, None).unwrap();
     let statements = |authors: i64, limit| {
-        let (many, mut parameters) = (Walk::Authors((0..authors).collect(), None), Parameters::default());
-        let one = Walk::Authors(vec![authors], None);
+        let (many, mut parameters) = (
+            IndexScan::Authors((0..authors).collect(), None),
+            Parameters::default(),
+        );
+        let one = IndexScan::Authors(vec![authors], None);
         [
             many.feed(range, limit, &mut parameters).unwrap(),
             many.newest(range, limit, &mut parameters),
@@ -182,7 +188,7 @@ async fn store_f09_a_feed_reads_no_kind_further_back_than_its_limit_needs() {
     let server = postgres::Database::new();
     let database = database(&server, EVENTS).await;
     let (range, mut parameters) = (Range::after(None, None, None).unwrap(), Parameters::default());
-    let feed = Walk::Authors((0..300).collect(), Some(vec![1, 6, 7])).feed(range, 100, &mut parameters);
+    let feed = IndexScan::Authors((0..300).collect(), Some(vec![1, 6, 7])).feed(range, 100, &mut parameters);
     let rows = database.read(&feed.unwrap(), &parameters.list()).await.unwrap();
     let found: Vec<_> = rows.iter().map(|row| row.get::<_, Vec<i64>>(0).len()).collect();
     assert_eq!(found, [100, 51, 51]);
@@ -201,7 +207,7 @@ async fn store_c03_an_outline_of_many_kinds_reads_few_rows_in_vain() {
     )
     .await;
     let (range, mut parameters) = (Range::after(None, None, None).unwrap(), Parameters::default());
-    let proofs = Walk::Authors(vec![0], None).proofs(range, 1_000, vec![0], &[], &mut parameters);
+    let proofs = IndexScan::Authors(vec![0], None).proofs(range, 1_000, vec![0], &[], &mut parameters);
     let mut transaction = database.begin_with(BY_INDEX).await.unwrap();
     let found = transaction
         .query(&proofs.unwrap(), &parameters.list())
@@ -231,7 +237,7 @@ async fn store_f09_a_filter_without_kinds_searches_most_kinds_of_an_author_once(
             Range::after(None, None, Some(until)).unwrap(),
             Parameters::default(),
         );
-        let newest = Walk::Authors((0..300).collect(), None).newest(range, 10, &mut parameters);
+        let newest = IndexScan::Authors((0..300).collect(), None).newest(range, 10, &mut parameters);
         let plain = format!(
             "SELECT time, id_order, seq FROM {{schema}}.events WHERE time + 0 <= {until} ORDER BY time + 0 DESC, 2 DESC LIMIT 10"
         );
@@ -276,7 +282,7 @@ async fn store_f09_few_rows_are_read_for_a_tag_in_lists() {
         (200, vec![10_800, 9_600, 8_400], 10),
     ] {
         let mut parameters = Parameters::default();
-        let newest = Walk::Lists(vec![tag], None).newest(range, 3, &mut parameters);
+        let newest = IndexScan::Lists(vec![tag], None).newest(range, 3, &mut parameters);
         // The only replaceable kind.
         let newest = newest.replace(
             "FROM {schema}.event_kinds WHERE events > 0",
@@ -316,23 +322,23 @@ async fn store_f09_a_table_that_counts_as_large_gets_no_parallel_workers() {
 
 #[test]
 #[ignore = "slow"]
-fn store_f09_the_shape_of_a_filter_decides_its_walks() {
+fn store_f09_the_shape_of_a_filter_decides_its_scans() {
     let (one, two) = (Keys::from_seed(1).public(), Keys::from_seed(2).public());
     let of = |filter: &str| {
         let filter = filter
             .replace("ONE", &one.to_string())
             .replace("TWO", &two.to_string());
-        let ways = ways(&Filter::parse(filter.as_bytes()).unwrap(), Secret::from([7; 16]));
-        let names = ways.iter().map(|way| {
-            let names = way.iter().map(|walk| match walk {
-                Walk::Time => "time".to_owned(),
-                Walk::Ids(ids) => format!("{} ids", ids.len()),
-                Walk::Addresses(addresses) => format!("{} addresses", addresses.len()),
-                Walk::Kinds(kinds) => format!("{} kinds", kinds.len()),
-                Walk::Replaceable => "replaceable kinds".to_owned(),
-                Walk::Authors(authors, _) => format!("{} authors", authors.len()),
-                Walk::Tags(tags, _) => format!("{} tags", tags.len()),
-                Walk::Lists(tags, _) => format!("{} lists", tags.len()),
+        let plans = plans(&Filter::parse(filter.as_bytes()).unwrap(), Secret::from([7; 16]));
+        let names = plans.iter().map(|plan| {
+            let names = plan.iter().map(|scan| match scan {
+                IndexScan::Time => "time".to_owned(),
+                IndexScan::Ids(ids) => format!("{} ids", ids.len()),
+                IndexScan::Addresses(addresses) => format!("{} addresses", addresses.len()),
+                IndexScan::Kinds(kinds) => format!("{} kinds", kinds.len()),
+                IndexScan::Replaceable => "replaceable kinds".to_owned(),
+                IndexScan::Authors(authors, _) => format!("{} authors", authors.len()),
+                IndexScan::Tags(tags, _) => format!("{} tags", tags.len()),
+                IndexScan::Lists(tags, _) => format!("{} lists", tags.len()),
             });
             names.collect::<Vec<_>>().join(" and ")
         });

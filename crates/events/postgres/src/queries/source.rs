@@ -33,18 +33,18 @@ pub(crate) struct Pool<'s> {
 enum Route {
     Undecided,
     Primary,
-    /// A replica, if it gets to where the primary was in this era.
+    /// A replica, if it gets to where the primary was in this generation.
     Replica(Arc<Replica>, End, Option<i64>),
 }
 
-/// The number of an era. A backup has it too, but comes back in other tables or with a new start of the server.
+/// The number of a generation. A backup has it too, but comes back in other tables or with a new start of the server.
 /// It also changes when the store gets audiences.
-pub(super) const ERA: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
+pub(super) const GENERATION: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
     # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint # has_audiences::int";
 
 /// The microseconds that the server has worked on a statement that is a transaction of its own. A wait for this process or
 /// the network does not count as the work of a query (STORE-K05).
-const WORKED: &str = "(date_part('epoch', clock_timestamp() - now()) * 1e6)::bigint";
+const SERVER_MICROS: &str = "(date_part('epoch', clock_timestamp() - now()) * 1e6)::bigint";
 
 impl<'s> Source<'s> {
     pub(crate) fn pool(writer: &'s Writer, left: &'s mut Duration) -> Self {
@@ -56,12 +56,12 @@ impl<'s> Source<'s> {
         Self::Pool(Pool { writer, left, route })
     }
 
-    /// The primary's era and newest offset, if a replica may run the next statement. A standby cannot read the era.
+    /// The primary's generation and newest offset, if a replica may run the next statement. A standby cannot read the generation.
     pub(super) async fn primary(&mut self) -> Result<Option<(Option<i64>, i64)>, Error> {
         let Self::Pool(pool) = self else { return Ok(None) };
-        pool.decide().await?;
+        pool.choose_route().await?;
         Ok(match pool.route {
-            Route::Replica(_, end, era) => Some((era, end.offset)),
+            Route::Replica(_, end, generation) => Some((generation, end.offset)),
             Route::Undecided | Route::Primary => None,
         })
     }
@@ -82,13 +82,13 @@ impl<'s> Source<'s> {
         }
     }
 
-    /// Runs a query for these columns, which follow [`WORKED`] in the answer.
+    /// Runs a query for these columns, which follow [`SERVER_MICROS`] in the answer.
     pub(super) async fn select(
         &mut self,
         columns: &str,
         parameters: &Parameters<'_>,
     ) -> Result<Vec<Row>, Error> {
-        let sql = format!("SELECT {WORKED}, {columns}");
+        let sql = format!("SELECT {SERVER_MICROS}, {columns}");
         match self {
             Self::Pool(pool) => {
                 let rows = pool.read(&sql, parameters).await;
@@ -108,12 +108,12 @@ impl<'s> Source<'s> {
 }
 
 impl Pool<'_> {
-    async fn decide(&mut self) -> Result<(), Error> {
+    async fn choose_route(&mut self) -> Result<(), Error> {
         if !matches!(self.route, Route::Undecided) {
             return Ok(());
         }
         let now = format!(
-            "SELECT epoch # tableoid::bigint, last_offset, {ERA}, (timeline <> {{schema}}.timeline()) IS TRUE, resumed_at \
+            "SELECT epoch # tableoid::bigint, last_offset, {GENERATION}, (timeline <> {{schema}}.timeline()) IS TRUE, resumed_at \
              FROM {{schema}}.event_log"
         );
         let rows = log::read_row(&self.writer.database, &now).await?;
@@ -130,7 +130,7 @@ impl Pool<'_> {
     }
 
     async fn read(&mut self, sql: &str, parameters: &Parameters<'_>) -> Result<Vec<Row>, Error> {
-        self.decide().await?;
+        self.choose_route().await?;
         if let Route::Replica(replica, end, _) = &self.route
             && let Some(rows) = Box::pin(replica.read(*end, *self.left, sql, parameters)).await
         {
@@ -150,7 +150,7 @@ impl Pool<'_> {
     }
 }
 
-/// The keys that a walk has found: a column for each part of them, empty if there are none.
+/// The keys that a scan has found: a column for each part of them, empty if there are none.
 pub(super) fn read_keys(row: &Row, first: usize) -> impl Iterator<Item = Key> {
     let column = |index| {
         row.get::<_, Option<Vec<i64>>>(index)

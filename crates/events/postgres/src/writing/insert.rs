@@ -13,7 +13,7 @@ use esker_events_api::{
 };
 use esker_nostr::Event;
 
-use super::{Turn, Writer, facts};
+use super::{WriteTurn, Writer, facts};
 use crate::sums;
 
 /// A batch of one caller.
@@ -23,10 +23,10 @@ pub(crate) struct Insert {
 }
 
 /// The bytes of JSON that weigh as much as one event more, so that batches of large events stay small.
-const BYTES: usize = 8 << 10;
+const BYTES_PER_WEIGHT: usize = 8 << 10;
 
 /// From this number of events on, one more round trip is cheaper than a search for the run of each.
-const MANY: usize = 32;
+const LARGE_BATCH: usize = 32;
 
 impl Call for Insert {
     type Answer = Vec<Outcome>;
@@ -36,7 +36,10 @@ impl Call for Insert {
 
     /// An event counts half, because a turn has several round trips, which more events should share.
     fn weight(&self) -> usize {
-        let weights = self.events.iter().map(|event| 1 + event.json().len() / BYTES);
+        let weights = self
+            .events
+            .iter()
+            .map(|event| 1 + event.json().len() / BYTES_PER_WEIGHT);
         weights.sum::<usize>().div_ceil(2)
     }
 
@@ -95,12 +98,12 @@ impl Writer {
     }
 }
 
-impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
+impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     /// Decides about the events, and adds their changes to the batch.
     pub(super) async fn insert(&mut self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
         let options = &self.writer.options;
         let now = options.clock.now();
-        if events.len() >= MANY {
+        if events.len() >= LARGE_BATCH {
             self.batch.newest_run = sums::newest_run(self.transaction.borrow_mut()).await?;
         }
         if Assignment::is_needed(events) {

@@ -7,11 +7,11 @@ use esker_events_api::{Filters, Progress, Query, Reason, admission::Effects};
 use esker_nostr::{Filter, PublicKey, TagCondition, kind};
 use tokio_postgres::types::Type;
 
-use super::{Turn, Writer, batch::EPHEMERAL_KEPT, stored};
-use crate::queries::{Selection, Source, Wanted};
+use super::{WriteTurn, Writer, batch::EPHEMERAL_KEPT, stored};
+use crate::queries::{QueryExecutor, RoundLimits, Source};
 
 /// The events that one turn removes. Other writes run in between.
-pub(super) const SLICE: Wanted = Wanted {
+pub(super) const SLICE: RoundLimits = RoundLimits {
     events: 500,
     bytes: 4 << 20,
 };
@@ -38,11 +38,11 @@ impl Writer {
                 *remaining = 0;
             }
         }
-        let mut selection = Selection::new(self, progress, None);
+        let mut executor = QueryExecutor::new(self, progress, None);
         let mut removed = 0;
         loop {
             let mut turn = self.turn().await?;
-            let (count, more) = turn.remove_next(&mut selection, Reason::Erased, |_| true).await?;
+            let (count, more) = turn.remove_next(&mut executor, Reason::Erased, |_| true).await?;
             turn.commit().await?;
             removed += count;
             if !more {
@@ -96,7 +96,7 @@ impl Writer {
     }
 }
 
-impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
+impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     /// Removes all events that a vanish request removes (STORE-D07): the author's own, except gift wraps to others, and the
     /// gift wraps to the author (STORE-W06).
     pub(super) async fn vanish(&mut self, effects: &Effects) -> Result<(), Error> {
@@ -117,23 +117,23 @@ impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
             until: Some(until),
             ..Filter::default()
         };
-        let mut selection = Selection::new(self.writer, Progress::new([own, wraps]), None);
+        let mut executor = QueryExecutor::new(self.writer, Progress::new([own, wraps]), None);
         loop {
-            let next = self.remove_next(&mut selection, Reason::Vanished, |owner| owner == author);
+            let next = self.remove_next(&mut executor, Reason::Vanished, |owner| owner == author);
             if !next.await?.1 {
                 return Ok(());
             }
         }
     }
 
-    /// Removes the next events of a selection whose owner passes the test. Gives their number, and whether there are more.
+    /// Removes the next events of a query whose owner passes the test. Gives their number, and whether there are more.
     pub(super) async fn remove_next(
         &mut self,
-        selection: &mut Selection<'_>,
+        executor: &mut QueryExecutor<'_>,
         reason: Reason,
         test: impl Fn(PublicKey) -> bool,
     ) -> Result<(u64, bool), Error> {
-        let round = selection
+        let round = executor
             .next(&mut Source::Write(self.transaction.borrow_mut()), SLICE)
             .await?;
         let mut removed = 0;

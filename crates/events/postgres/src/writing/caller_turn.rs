@@ -10,26 +10,26 @@ use esker_events_api::{
 use esker_nostr::{Event, EventId, Filter};
 use tokio_postgres::types::Type;
 
-use super::{Turn, Writer};
+use super::{WriteTurn, Writer};
 use crate::{
     log::{REMOVE_STATE, SAVE_STATE},
-    queries::Selection,
+    queries::QueryExecutor,
     store::error,
 };
 
 /// The turn between two calls. `None` once it has failed or committed.
-struct Waiting<'w>(Option<Turn<'w, ()>>);
+struct PausedTurn<'w>(Option<WriteTurn<'w, ()>>);
 
 pub(crate) async fn begin(writer: &Writer) -> Result<Begun<'_>, Error> {
     if writer.database.is_closed() {
         return Err(Error::Closed);
     }
     let (turn, held) = writer.turn().await.map_err(error)?.with(());
-    Ok((Box::new(Waiting(Some(turn))), Box::new(held)))
+    Ok((Box::new(PausedTurn(Some(turn))), Box::new(held)))
 }
 
-impl<'w> Waiting<'w> {
-    fn resume<'t>(&mut self, held: Lent<'t>) -> Result<Turn<'w, &'t mut HeldTransaction>, Error> {
+impl<'w> PausedTurn<'w> {
+    fn resume<'t>(&mut self, held: Lent<'t>) -> Result<WriteTurn<'w, &'t mut HeldTransaction>, Error> {
         let turn = self
             .0
             .take()
@@ -38,7 +38,7 @@ impl<'w> Waiting<'w> {
     }
 
     /// Writes the batch, so that the next call sees it.
-    async fn pause(&mut self, mut turn: Turn<'w, &mut HeldTransaction>) -> Result<(), DatabaseError> {
+    async fn pause(&mut self, mut turn: WriteTurn<'w, &mut HeldTransaction>) -> Result<(), DatabaseError> {
         if let Some((sql, parameters)) = turn.batch.statement() {
             let rows = turn.transaction.query(&sql, &parameters.list()).await?;
             turn.writer.note_large_runs(&rows);
@@ -49,7 +49,7 @@ impl<'w> Waiting<'w> {
     }
 }
 
-impl EngineTurn for Waiting<'_> {
+impl EngineTurn for PausedTurn<'_> {
     fn insert<'t>(
         &'t mut self,
         held: Lent<'t>,
@@ -66,11 +66,11 @@ impl EngineTurn for Waiting<'_> {
     fn delete<'t>(&'t mut self, held: Lent<'t>, ids: Vec<EventId>) -> BoxFuture<'t, Result<u64, Error>> {
         Box::pin(async move {
             let mut turn = self.resume(held)?;
-            let mut selection =
-                Selection::new(turn.writer, Progress::new([Filter::default().ids(ids)]), None);
+            let mut executor =
+                QueryExecutor::new(turn.writer, Progress::new([Filter::default().ids(ids)]), None);
             let (mut removed, mut has_more) = (0, true);
             while has_more {
-                let next = turn.remove_next(&mut selection, Reason::Erased, |_| true);
+                let next = turn.remove_next(&mut executor, Reason::Erased, |_| true);
                 let (count, more) = next.await.map_err(error)?;
                 (removed, has_more) = (removed + count, more);
             }

@@ -36,15 +36,15 @@ impl Writer {
             if *known >= newest {
                 return Ok(());
             }
-            self.tell_next(&mut known, newest).await?;
+            self.deliver_next(&mut known, newest).await?;
         }
     }
 
     /// Tells the observers of the next changes up to an offset. `known` is the newest offset that they know.
-    pub(crate) async fn tell_next(&self, known: &mut i64, until: i64) -> Result<(), Error> {
+    pub(crate) async fn deliver_next(&self, known: &mut i64, until: i64) -> Result<(), Error> {
         if !self.has_observers() && self.heads.followed().is_none() {
             // A query may have begun to follow just now.
-            self.remember(until, until, &[]);
+            self.update_caches(until, until, &[]);
             *known = until;
             return Ok(());
         }
@@ -53,7 +53,7 @@ impl Writer {
             self.call_observers_with(&[]);
         }
         *known = next.up_to;
-        self.remember(next.after, next.up_to, &next.changes);
+        self.update_caches(next.after, next.up_to, &next.changes);
         self.call_observers(&next.changes);
         Ok(())
     }

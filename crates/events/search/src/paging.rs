@@ -22,7 +22,7 @@ use esker_nostr::{Canonical, EventId, Filter};
 
 use crate::{
     blocking, failed,
-    query::Question,
+    query::IndexQuery,
     ranking::{Rank, first},
     schema::Fields,
     upkeep::Snapshot,
@@ -36,7 +36,7 @@ const READ_AT_ONCE: usize = 512;
 
 /// The progress of a query, which its cursor keeps.
 #[derive(Clone)]
-pub(crate) struct Reading {
+pub(crate) struct SearchCursor {
     snapshot: Arc<Snapshot>,
     sources: Vec<Source>,
     /// The events so far, if two filters may give the same one at different places.
@@ -50,18 +50,18 @@ pub(crate) struct Reading {
 struct Source {
     origin: Origin,
     /// Events that are read and not given yet. Nothing waits here between two pages.
-    ready: VecDeque<Found>,
+    ready: VecDeque<Hit>,
 }
 
 #[derive(Clone)]
 enum Origin {
-    Plain(Plain),
-    Searched(Searched),
+    Store(StoreSource),
+    Index(IndexSource),
 }
 
 /// The rest of the filters without a search, as the store answers them.
 #[derive(Clone)]
-struct Plain {
+struct StoreSource {
     next: Option<Query>,
     /// The query that gave the last events.
     last: Option<Query>,
@@ -69,8 +69,8 @@ struct Plain {
 
 /// The rest of a filter with a search.
 #[derive(Clone)]
-struct Searched {
-    query: Arc<Question>,
+struct IndexSource {
+    query: Arc<IndexQuery>,
     /// The other conditions.
     filter: Filter,
     /// The number of events that it may still give.
@@ -83,13 +83,13 @@ struct Searched {
 }
 
 #[derive(Clone)]
-struct Found {
+struct Hit {
     rank: Rank,
     offset: i64,
     json: Bytes,
 }
 
-impl Reading {
+impl SearchCursor {
     /// The beginning of a query. `reach` tells among which events a filter looks.
     pub(crate) fn begin(
         filters: &Filters,
@@ -116,8 +116,8 @@ impl Reading {
                 })
                 .collect();
             has_both_halves |= halves.len() > 1;
-            sources.push(Source::new(Origin::Searched(Searched {
-                query: Arc::new(Question::new(fields, &search, &halves, by_relevance)),
+            sources.push(Source::new(Origin::Index(IndexSource {
+                query: Arc::new(IndexQuery::new(fields, &search, &halves, by_relevance)),
                 filter: Filter {
                     search: None,
                     limit: None,
@@ -135,7 +135,7 @@ impl Reading {
             .cloned()
             .collect();
         if !plain.is_empty() {
-            sources.push(Source::new(Origin::Plain(Plain {
+            sources.push(Source::new(Origin::Store(StoreSource {
                 next: Some(Query::new(plain)),
                 last: None,
             })));
@@ -219,7 +219,7 @@ impl Reading {
     }
 
     /// Notes an event, unless another source has given it.
-    fn is_new(&mut self, found: &Found) -> bool {
+    fn is_new(&mut self, found: &Hit) -> bool {
         let is_last = self.last.replace(found.rank) == Some(found.rank);
         let given = self.given.as_mut();
         !is_last && given.is_none_or(|given| given.insert(found.rank.position.id))
@@ -236,8 +236,8 @@ impl Source {
 
     fn needs_events(&self) -> bool {
         let has_ended = match &self.origin {
-            Origin::Plain(plain) => plain.next.is_none(),
-            Origin::Searched(searched) => searched.has_ended(),
+            Origin::Store(plain) => plain.next.is_none(),
+            Origin::Index(searched) => searched.has_ended(),
         };
         self.ready.is_empty() && !has_ended
     }
@@ -252,7 +252,7 @@ impl Source {
         as_of: i64,
     ) -> Result<(), Error> {
         match &mut self.origin {
-            Origin::Plain(plain) => {
+            Origin::Store(plain) => {
                 let Some(query) = plain.next.take() else {
                     return Ok(());
                 };
@@ -263,16 +263,16 @@ impl Source {
                 };
                 let page = store.page(query.clone()).await?;
                 (plain.next, plain.last) = (page.next, Some(query));
-                let found = zip(page.offsets, page.events).map(|(offset, json)| Found {
+                let found = zip(page.offsets, page.events).map(|(offset, json)| Hit {
                     rank: Rank::by_time(position(&Canonical::new(&json))),
                     offset,
                     json,
                 });
                 self.ready.extend(found.filter(|found| Some(found.rank) > last));
             }
-            Origin::Searched(searched) => {
+            Origin::Index(searched) => {
                 if searched.read == searched.candidates.len() {
-                    searched.ask(snapshot).await?;
+                    searched.fetch_candidates(snapshot).await?;
                 }
                 self.ready.extend(searched.read(store, limits, as_of).await?);
             }
@@ -285,8 +285,8 @@ impl Source {
         let left = std::mem::take(&mut self.ready).len();
         match &mut self.origin {
             _ if left == 0 => {}
-            Origin::Plain(plain) => plain.next = plain.last.take(),
-            Origin::Searched(searched) => {
+            Origin::Store(plain) => plain.next = plain.last.take(),
+            Origin::Index(searched) => {
                 searched.read = searched.candidates.partition_point(|rank| Some(*rank) <= last);
                 searched.remaining += left as u64;
             }
@@ -294,13 +294,13 @@ impl Source {
     }
 }
 
-impl Searched {
+impl IndexSource {
     fn has_ended(&self) -> bool {
         self.remaining == 0 || self.read == self.candidates.len() && self.next.is_none()
     }
 
     /// Asks the index for the next candidates.
-    async fn ask(&mut self, snapshot: &Arc<Snapshot>) -> Result<(), Error> {
+    async fn fetch_candidates(&mut self, snapshot: &Arc<Snapshot>) -> Result<(), Error> {
         let Some(count) = self.next else { return Ok(()) };
         // A few more than needed, as some may be gone from the store.
         let needed = usize::try_from(self.remaining)
@@ -324,7 +324,7 @@ impl Searched {
         store: &dyn EventStore,
         limits: PageLimits,
         as_of: i64,
-    ) -> Result<Vec<Found>, Error> {
+    ) -> Result<Vec<Hit>, Error> {
         let mut count = limits.events.min(READ_AT_ONCE);
         let (candidates, mut stored) = loop {
             let rest = &self.candidates[self.read..];
@@ -338,7 +338,7 @@ impl Searched {
         self.read += candidates.len();
         let found = candidates.into_iter().filter_map(|rank| {
             let (offset, json) = stored.remove(&rank.position.id)?;
-            Some(Found { rank, offset, json })
+            Some(Hit { rank, offset, json })
         });
         let found: Vec<_> = found
             .take(usize::try_from(self.remaining).unwrap_or(usize::MAX))

@@ -11,7 +11,7 @@ use esker_events_api::{
 use esker_nostr::{Event, EventFields as _};
 use tokio_postgres::types::Type;
 
-use super::{Turn, Writer, stored};
+use super::{WriteTurn, Writer, stored};
 use crate::{
     audiences::{REMOVED, REMOVED_IN_PUBLIC, event_ids, rooms},
     parameters::Parameters,
@@ -42,7 +42,7 @@ impl Writer {
     }
 }
 
-impl<T: BorrowMut<HeldTransaction> + Send> Turn<'_, T> {
+impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     pub(super) async fn switch_on_audiences(&mut self) -> Result<(), Error> {
         if !self.has_audiences {
             self.transaction.borrow_mut().query(SWITCH_ON, &[]).await?;

@@ -1,7 +1,7 @@
 //! The statements that read [heads](crate::heads). Each gives one row of arrays: the three parts of the keys, the number of each key's
 //! search, and its kind if a search has several.
 
-use super::walk::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
+use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
 use crate::{
     heads::{Index, Path, SortKey},
     parameters::Parameters,

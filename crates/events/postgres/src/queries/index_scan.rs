@@ -1,6 +1,6 @@
-//! The ways to the events of a filter: walks through an index, each newest first.
+//! The ways to the events of a filter: scans through an index, each newest first.
 //!
-//! A walk has a path for each of its leading values and kinds, and reads as many rows of each as are wanted in all. Postgres
+//! A scan has a path for each of its leading values and kinds, and reads as many rows of each as are wanted in all. Postgres
 //! chooses the index again for each statement, so the statement leaves it no choice: every path is a lateral subquery with
 //! a limit, and only one index has its columns and its order.
 
@@ -11,14 +11,14 @@ use esker_events_api::{
 };
 
 use crate::{
-    heads::{Index, Merge, SortKey},
+    heads::{HeadRequest, Index, SortKey},
     parameters::Parameters,
     rows::{AT_ADDRESS, WITH_ID},
 };
 
-/// The index and the values that a walk begins at.
+/// The index and the values that a scan begins at.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Walk {
+pub(crate) enum IndexScan {
     /// All events, by time.
     Time,
     /// The events whose ids have these keys.
@@ -37,13 +37,13 @@ pub(crate) enum Walk {
     Lists(Vec<i64>, Option<Vec<u16>>),
 }
 
-/// A query for the paths `p` of a walk, and one for the rows of such a path.
+/// A query for the paths `p` of a scan, and one for the rows of such a path.
 pub(crate) struct DistinctRows {
     pub(crate) paths: String,
     pub(crate) of_path: String,
 }
 
-/// The part of an index that a walk reads, from the newest event to the oldest.
+/// The part of an index that a scan reads, from the newest event to the oldest.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Range {
     /// The time and the [`id_order`](Key::id_order) of the newest event.
@@ -89,7 +89,7 @@ impl Range {
 
 /// From this number of paths on, a first pass over their two newest rows finds the time from which the second one reads. The second
 /// leaves out the paths that have no two rows from then on.
-const TWO_PASSES: usize = 9;
+const TWO_PASS_PATHS: usize = 9;
 
 /// The rows that a feed reads for each author, and in all. A first look at an author costs as much as some 16 rows.
 const FEED_ROWS: usize = 25;
@@ -99,7 +99,7 @@ const MOST_FEED_ROWS: usize = 10_000;
 const SAMPLE: usize = 48;
 
 /// Below this limit, spare rows cost less than the further statements that a part of the limit may need.
-const HALVED: usize = 256;
+const MIN_HALVED_LIMIT: usize = 256;
 
 /// The conditions that a row `x` is on the path `p`.
 pub(super) const BY_AUTHOR: &str = "x.author = p.value AND x.kind = p.kind";
@@ -122,7 +122,7 @@ pub(super) const KINDS_PRESENT: &str = "
 pub(super) const REPLACEABLE: &str = "SELECT kind FROM {schema}.event_kinds WHERE events > 0 \
     AND (kind IN (0, 3) OR kind BETWEEN 10000 AND 19999)";
 
-impl Walk {
+impl IndexScan {
     /// A query for the time, the `id_order` and the `seq` of the newest events in the range, each once, in order.
     pub(crate) fn newest(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> String {
         let order = "ORDER BY time DESC, id_order DESC";
@@ -175,9 +175,9 @@ impl Walk {
         )
     }
 
-    /// A query for the newest rows in the range, with their `kind`. `is_match` tells whether a row proves that its event is on the walk,
+    /// A query for the newest rows in the range, with their `kind`. `is_match` tells whether a row proves that its event is on the scan,
     /// and `pubkey` and `id_rest` are there if the row has them. `marks` are those of the authors, each combined with the key. The
-    /// `unseen` kinds may be left out. `None` if the walk has no such rows, or too many paths.
+    /// `unseen` kinds may be left out. `None` if the scan has no such rows, or too many paths.
     ///
     /// Several paths are read back to one time, at which the densest has given half of a large limit. Reading the whole limit from each would
     /// waste most rows. `ends_early` is true if that time has ended the rows.
@@ -193,7 +193,7 @@ impl Walk {
             Self::Lists(tags, Some(kinds)) if tags.len() == 1 && kinds.len() == 1 => {
                 return Some(whole_list(tags[0], kinds[0], range, parameters));
             }
-            _ if self.count_paths() >= TWO_PASSES => return None,
+            _ if self.count_paths() >= TWO_PASS_PATHS => return None,
             Self::Authors(..) => (is_marked(marks, parameters), "x.id_rest"),
             Self::Tags(..) | Self::Kinds(_) => ("true".to_owned(), "NULL::bytea"),
             _ => return None,
@@ -212,7 +212,11 @@ impl Walk {
         }
         let recent = format!("{condition} AND x.time >= coalesce(f.time, {})", i64::MIN);
         let recent = self.rows_with(&columns, &recent, range, parameters);
-        let half = parameters.size(if limit < HALVED { limit } else { limit / 2 });
+        let half = parameters.size(if limit < MIN_HALVED_LIMIT {
+            limit
+        } else {
+            limit / 2
+        });
         Some(format!(
             "WITH paths AS MATERIALIZED ({paths}), \
              densest AS (SELECT p.* FROM paths p CROSS JOIN LATERAL ({rows} OFFSET {SAMPLE} LIMIT 1) w ORDER BY w.time DESC LIMIT 1), \
@@ -322,8 +326,8 @@ impl Walk {
         )
     }
 
-    /// The walk as a request to the heads, if it [has some](Self::has_heads).
-    pub(crate) fn merge(&self, Range { from, since }: Range, limit: usize) -> Option<Merge> {
+    /// The scan as a request to the heads, if it [has some](Self::has_heads).
+    pub(crate) fn head_request(&self, Range { from, since }: Range, limit: usize) -> Option<HeadRequest> {
         let (index, values, kinds) = match self {
             Self::Ids(ids) => (Index::Ids, ids, &None),
             Self::Authors(authors, kinds) => (Index::Authors, authors, kinds),
@@ -331,7 +335,7 @@ impl Walk {
             Self::Lists(tags, None) => (Index::Lists, tags, &None),
             _ => return None,
         };
-        Some(Merge {
+        Some(HeadRequest {
             index,
             values: values.clone(),
             kinds: kinds
@@ -352,7 +356,7 @@ impl Walk {
         }
     }
 
-    /// A query for the paths, and the condition that a row `x` of the table is on the path `p`. A walk through all events
+    /// A query for the paths, and the condition that a row `x` of the table is on the path `p`. A scan through all events
     /// has no paths.
     fn paths(&self, parameters: &mut Parameters<'_>) -> Option<(String, &'static str)> {
         let leading = |parameters: &mut Parameters<'_>, values: &[i64]| {
@@ -395,7 +399,7 @@ impl Walk {
             Self::Time => 1,
             Self::Ids(keys) | Self::Addresses(keys) => keys.len(),
             Self::Kinds(kinds) => kinds.len(),
-            Self::Replaceable | Self::Lists(..) => TWO_PASSES,
+            Self::Replaceable | Self::Lists(..) => TWO_PASS_PATHS,
             Self::Authors(leading, kinds) | Self::Tags(leading, kinds) => {
                 leading.len().saturating_mul(kinds.as_ref().map_or(4, Vec::len))
             }
@@ -404,7 +408,7 @@ impl Walk {
 
     /// True if reading `limit` rows of every path is the cheapest way.
     fn needs_one_pass(&self, limit: usize) -> bool {
-        self.count_paths() < TWO_PASSES || limit <= 2 || self.has_one_event_per_path()
+        self.count_paths() < TWO_PASS_PATHS || limit <= 2 || self.has_one_event_per_path()
     }
 
     fn has_one_event_per_path(&self) -> bool {
@@ -433,7 +437,7 @@ fn is_marked(marks: Vec<i64>, parameters: &mut Parameters<'_>) -> String {
     format!("x.author # x.mark = ANY ({})", parameters.bigints(marks))
 }
 
-/// Stands in for the [paths](Walk::paths) of a walk through all events.
+/// Stands in for the [paths](IndexScan::paths) of a scan through all events.
 fn one_path() -> (String, &'static str) {
     ("SELECT".to_owned(), "true")
 }
@@ -459,7 +463,7 @@ fn lists(
     )
 }
 
-/// A query for the [proofs](Walk::proofs) of a tag in lists. Their index has no order, so it gives all of them at once.
+/// A query for the [proofs](IndexScan::proofs) of a tag in lists. Their index has no order, so it gives all of them at once.
 fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mut Parameters<'_>) -> String {
     let [tag, kind, from, id_order, since] =
         [tag, kind.into(), from.0, from.1, since].map(|number| parameters.bigint(number));

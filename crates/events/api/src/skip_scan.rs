@@ -13,7 +13,7 @@ use crate::{Change, Detail, Error, EventStore, Filters, LogPosition, Outline, Pa
 const SPARSE: usize = 8;
 
 /// The events that a reader wants, and what the index has told of their offsets.
-pub(crate) struct Shortcut {
+pub(crate) struct SkipScan {
     filters: Filters,
     /// The outline that is being read, from its next part on.
     query: Option<Query>,
@@ -22,13 +22,13 @@ pub(crate) struct Shortcut {
     /// The offset up to which the outline gives all matches.
     up_to: i64,
     is_complete: bool,
-    /// True if the index takes the next turn.
+    /// True if the index is read next.
     is_due: bool,
     /// True once an outline has taken longer than a query may.
     is_too_slow: bool,
 }
 
-impl Shortcut {
+impl SkipScan {
     pub(crate) fn new(filters: &[Filter]) -> Self {
         let widen = |filter: &Filter| Filter {
             limit: None,

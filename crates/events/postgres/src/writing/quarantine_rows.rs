@@ -11,8 +11,8 @@ use esker_events_api::{
 use esker_nostr::{Event, EventFields, EventId, Filter};
 use tokio_postgres::{Row, types::Type};
 
-use super::{Turn, Writer, removals::SLICE, stored};
-use crate::queries::{Selection, Source};
+use super::{WriteTurn, Writer, removals::SLICE, stored};
+use crate::queries::{QueryExecutor, Source};
 
 const TAKE: &str = "WITH taken AS (DELETE FROM {schema}.event_quarantine WHERE id = ANY ($1) RETURNING cursor, id, json) \
     SELECT * FROM taken ORDER BY cursor";
@@ -29,10 +29,10 @@ pub(crate) fn of_row(row: &Row) -> Held {
 
 impl Writer {
     pub(crate) async fn hold(&self, case: i64, ids: Vec<EventId>) -> Result<u64, Error> {
-        let mut selection = Selection::new(self, Progress::new([Filter::default().ids(ids)]), None);
+        let mut executor = QueryExecutor::new(self, Progress::new([Filter::default().ids(ids)]), None);
         let (mut turn, mut events) = (self.turn().await?, Vec::new());
         loop {
-            let round = selection
+            let round = executor
                 .next(&mut Source::Write(&mut turn.transaction), SLICE)
                 .await?;
             for (seq, json) in round.events {
@@ -84,7 +84,7 @@ impl Writer {
     }
 }
 
-impl Turn<'_> {
+impl WriteTurn<'_> {
     async fn put(&mut self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
         let events = || events.iter().filter(|event| quarantine::takes(&***event));
         let address = |event: &Event| Address::of(event).map(|address| address_key(&address).to_vec());

@@ -7,57 +7,59 @@ use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
 use super::{
-    Now, head_rows,
-    source::{ERA, Source, read_keys},
+    VersionRequest, head_statements,
+    source::{GENERATION, Source, read_keys},
 };
 use crate::{
-    heads::{Head, Heads, Index, Lack, Merge, Moment, Path, SortKey, WHOLE, sort_key},
+    heads::{
+        CacheMiss, EXHAUSTED, Head, HeadCache, HeadRequest, Index, Path, SortKey, StoreVersion, sort_key,
+    },
     log,
     parameters::Parameters,
     writing::Writer,
 };
 
-const BEGIN_ERA: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
+const BEGIN_GENERATION: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
 
 /// Three statements read all heads. Writes may make some invalid meanwhile.
-const STATEMENTS: usize = 4;
+const MAX_STATEMENTS: usize = 4;
 
 /// Most tags have few rows, such as the reactions to a note. From this number of unknown paths on, one search for each tag is tried first.
 const MANY_PATHS: usize = 32;
 /// A tag with this many rows needs a search for each kind after all.
-const RARE: usize = 32;
+const RARE_TAG_ROWS: usize = 32;
 
 /// The most rows that one statement may read for heads.
 const MOST_ROWS: usize = 100_000;
 
 /// The most keys of a head.
-const DEEPEST: usize = 1_100;
+const MAX_DEPTH: usize = 1_100;
 
 /// The most changes that a query reads from the log. After more, it does without heads until the handle has followed.
 const MOST_CHANGES: i64 = 64;
 
-/// The keys for each request, and the newest offset that they include. `None` if walks on the server are the better way.
+/// The keys for each request, and the newest offset that they include. `None` if scans on the server are the better way.
 pub(super) async fn keys(
     writer: &Writer,
     source: &mut Source<'_>,
-    merges: &[Merge],
+    requests: &[HeadRequest],
 ) -> Result<Option<(i64, Vec<Vec<Key>>)>, Error> {
-    let (mut followed, mut found) = writer.heads.merge(merges);
-    for statement in 0..STATEMENTS {
-        let Some(reads) = Read::plan(merges, &found, statement == 0) else {
+    let (mut followed, mut found) = writer.heads.merge(requests);
+    for statement in 0..MAX_STATEMENTS {
+        let Some(reads) = HeadRead::plan(requests, &found, statement == 0) else {
             break;
         };
         let Some(now) = read(writer, source, &reads).await? else {
             // A role that may only read does without heads until another has done this.
-            let _refused = writer.database.write(BEGIN_ERA, &[]).await;
+            let _refused = writer.database.write(BEGIN_GENERATION, &[]).await;
             break;
         };
-        let is_current = |followed: &Moment| followed.includes(now);
+        let is_current = |followed: &StoreVersion| followed.includes(now);
         if !reads.is_empty() || !followed.as_ref().is_some_and(is_current) {
             catch_up(writer, now).await;
-            followed = followed.and_then(|then| writer.heads.confirm(merges, &found, then));
+            followed = followed.and_then(|then| writer.heads.confirm(requests, &found, then));
             if followed.is_none() {
-                (followed, found) = writer.heads.merge(merges);
+                (followed, found) = writer.heads.merge(requests);
             }
         }
         let Some(followed) = followed.filter(is_current) else {
@@ -70,16 +72,20 @@ pub(super) async fn keys(
     Ok(None)
 }
 
-/// Lets the heads follow the log up to a moment, if that is near. The task that follows the log reports failures.
-async fn catch_up(writer: &Writer, now: Moment) {
-    let _alone = writer.catching_up.lock().await;
-    match writer.heads.followed().filter(|followed| followed.era == now.era) {
+/// Lets the heads follow the log up to a version, if that is near. The task that follows the log reports failures.
+async fn catch_up(writer: &Writer, now: StoreVersion) {
+    let _guard = writer.catching_up.lock().await;
+    match writer
+        .heads
+        .followed()
+        .filter(|followed| followed.generation == now.generation)
+    {
         None if writer.knows_audiences() || writer.read_audiences().await.is_ok() => {
             writer.heads.begin_at(now);
         }
         Some(followed) if (1..=MOST_CHANGES).contains(&(now.offset - followed.offset)) => {
             if let Ok(next) = log::tell(writer, followed.offset, now.offset).await {
-                writer.remember(next.after, next.up_to, &next.changes);
+                writer.update_caches(next.after, next.up_to, &next.changes);
             }
         }
         _ => {}
@@ -87,7 +93,7 @@ async fn catch_up(writer: &Writer, now: Moment) {
 }
 
 /// Some heads of one index to read: at most `depth` keys of each, and none below `end`.
-struct Read<'p> {
+struct HeadRead<'p> {
     paths: &'p [Path],
     depth: usize,
     end: SortKey,
@@ -95,49 +101,55 @@ struct Read<'p> {
     is_by_tag: bool,
 }
 
-impl<'p> Read<'p> {
+impl<'p> HeadRead<'p> {
     /// The reads for all that is lacking; `None` if they would be too large.
-    fn plan(merges: &[Merge], found: &'p [Result<Vec<Key>, Lack>], is_first: bool) -> Option<Vec<Self>> {
+    fn plan(
+        requests: &[HeadRequest],
+        found: &'p [Result<Vec<Key>, CacheMiss>],
+        is_first: bool,
+    ) -> Option<Vec<Self>> {
         let mut reads = Vec::new();
-        for (merge, found) in merges.iter().zip(found) {
+        for (request, found) in requests.iter().zip(found) {
             let has_kinds_of_tags =
-                merge.index == Index::Tags && (merge.kinds.len() > 2 || merge.kinds == [None]);
+                request.index == Index::Tags && (request.kinds.len() > 2 || request.kinds == [None]);
             reads.push(match found {
                 Ok(_) => continue,
-                Err(Lack::Unsuited) => return None,
-                Err(Lack::Unknown(paths)) if merge.index == Index::Lists => Self {
+                Err(CacheMiss::Unsuited) => return None,
+                Err(CacheMiss::Unknown(paths)) if request.index == Index::Lists => Self {
                     paths,
-                    depth: merge.limit,
-                    end: WHOLE,
+                    depth: request.limit,
+                    end: EXHAUSTED,
                     is_by_tag: false,
                 },
-                Err(Lack::Unknown(paths)) => {
+                Err(CacheMiss::Unknown(paths)) => {
                     // The tags that are left are the frequent ones.
                     let sharing = if has_kinds_of_tags && !is_first {
                         paths.len()
                     } else {
-                        merge.values.len() * merge.kinds.len()
+                        request.values.len() * request.kinds.len()
                     };
                     Self {
                         paths,
                         // Most paths give less than four times their share.
-                        depth: (4 * merge.limit / sharing.max(1)).max(2).min(merge.limit),
-                        end: WHOLE,
+                        depth: (4 * request.limit / sharing.max(1)).max(2).min(request.limit),
+                        end: EXHAUSTED,
                         is_by_tag: has_kinds_of_tags && is_first && paths.len() >= MANY_PATHS,
                     }
                 }
-                Err(Lack::Short { depth, .. }) if *depth > DEEPEST => return None,
-                Err(Lack::Short { paths, depth, end }) => Self {
+                Err(CacheMiss::Short { depth, .. }) if *depth > MAX_DEPTH => return None,
+                Err(CacheMiss::Short { paths, depth, end }) => Self {
                     paths,
                     // Few of many paths need their whole depth, and the next statement reads these.
-                    depth: (MOST_ROWS / merges.len() / paths.len()).max(RARE).min(*depth),
+                    depth: (MOST_ROWS / requests.len() / paths.len())
+                        .max(RARE_TAG_ROWS)
+                        .min(*depth),
                     end: *end,
                     is_by_tag: false,
                 },
             });
         }
         let rows: usize = reads.iter().map(|read| read.paths.len() * read.depth).sum();
-        (rows <= MOST_ROWS && reads.iter().all(|read| read.depth <= DEEPEST)).then_some(reads)
+        (rows <= MOST_ROWS && reads.iter().all(|read| read.depth <= MAX_DEPTH)).then_some(reads)
     }
 
     fn by_value(&self) -> impl Iterator<Item = &'p [Path]> {
@@ -150,20 +162,20 @@ impl<'p> Read<'p> {
 
     fn statement(&self, parameters: &mut Parameters<'_>) -> String {
         if self.is_by_tag {
-            head_rows::of_tags(
+            head_statements::of_tags(
                 self.by_value().map(|paths| paths[0].value).collect(),
-                RARE,
+                RARE_TAG_ROWS,
                 parameters,
             )
         } else if self.is_of_lists() {
-            head_rows::of_lists(self.paths, self.depth, self.end, parameters)
+            head_statements::of_lists(self.paths, self.depth, self.end, parameters)
         } else {
-            head_rows::of_paths(self.paths, self.depth, self.end, parameters)
+            head_statements::of_paths(self.paths, self.depth, self.end, parameters)
         }
     }
 
     /// Keeps the heads in the server's answer.
-    fn keep(&self, heads: &Heads, read: Moment, row: &Row) {
+    fn keep(&self, heads: &HeadCache, read: StoreVersion, row: &Row) {
         // The keys of each search, with their kinds if it has several.
         let mut found = vec![Vec::new(); self.paths.len()];
         let numbers = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
@@ -197,7 +209,7 @@ impl<'p> Read<'p> {
         let mut found = found.iter();
         for paths in self.by_value() {
             let own = if self.is_by_tag {
-                let Some(found) = found.next().filter(|found| found.len() < RARE) else {
+                let Some(found) = found.next().filter(|found| found.len() < RARE_TAG_ROWS) else {
                     continue;
                 };
                 paths.iter().map(|path| head(path, found)).collect()
@@ -213,14 +225,20 @@ impl<'p> Read<'p> {
     }
 }
 
-/// Reads heads, or only the moment, with one statement. `None` if no era has begun.
-async fn read(writer: &Writer, source: &mut Source<'_>, reads: &[Read<'_>]) -> Result<Option<Moment>, Error> {
+/// Reads heads, or only the version, with one statement. `None` if no generation has begun.
+async fn read(
+    writer: &Writer,
+    source: &mut Source<'_>,
+    reads: &[HeadRead<'_>],
+) -> Result<Option<StoreVersion>, Error> {
     let mut parameters = Parameters::default();
-    let era = match source.primary().await? {
-        None if reads.is_empty() => return writer.moments.submit(Now).await,
-        None => ERA.to_owned(),
-        Some((Some(era), _)) if !reads.is_empty() => parameters.bigint(era),
-        Some((era, offset)) => return Ok(era.map(|era| Moment { era, offset })),
+    let generation = match source.primary().await? {
+        None if reads.is_empty() => return writer.version_requests.submit(VersionRequest).await,
+        None => GENERATION.to_owned(),
+        Some((Some(generation), _)) if !reads.is_empty() => parameters.bigint(generation),
+        Some((generation, offset)) => {
+            return Ok(generation.map(|generation| StoreVersion { generation, offset }));
+        }
     };
     let parts = reads.iter().enumerate().map(|(number, read)| {
         let keys = read.statement(&mut parameters);
@@ -228,13 +246,15 @@ async fn read(writer: &Writer, source: &mut Source<'_>, reads: &[Read<'_>]) -> R
     });
     let parts = parts.collect::<Vec<_>>().join(" UNION ALL ");
     let sql = format!(
-        "{era}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
+        "{generation}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
     );
     let rows = source.select(&sql, &parameters).await?;
     let first = log::only_row(&rows)?;
-    let Some(era) = first.get(1) else { return Ok(None) };
-    let now = Moment {
-        era,
+    let Some(generation) = first.get(1) else {
+        return Ok(None);
+    };
+    let now = StoreVersion {
+        generation,
         offset: first.get(2),
     };
     for (read, row) in reads.iter().zip(&rows) {

@@ -9,10 +9,10 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Filter, PublicKey};
 
 use super::{
-    Selection, Source, Wanted,
-    plan::ways,
+    QueryExecutor, RoundLimits, Source,
+    index_scan::{IndexScan, Range},
+    plan::plans,
     source::read_keys,
-    walk::{Range, Walk},
 };
 use crate::{parameters::Parameters, rows};
 
@@ -27,18 +27,18 @@ const ID_REST: &str = "FROM 24 FOR 48";
 const AUTHOR: &str = "FROM 84 FOR 64";
 
 /// An index row. If it proves a match, it has the rest of the id or the author that the outline needs, or no bytes.
-type Lead = (Key, Option<Vec<u8>>);
+type IndexRow = (Key, Option<Vec<u8>>);
 
 /// The next rows of a filter.
-struct Leads {
+struct IndexRows {
     /// The newest first, each with a sort key of its own.
-    rows: Vec<Lead>,
+    rows: Vec<IndexRow>,
     more: bool,
     /// The offsets of expired events, in order.
     hidden: Vec<i64>,
 }
 
-impl Selection<'_> {
+impl QueryExecutor<'_> {
     /// Adds about `most` events to an outline, and tells whether there may be more. `None` if only pages of events can go on.
     pub(crate) async fn outline(
         &mut self,
@@ -46,7 +46,8 @@ impl Selection<'_> {
         outline: &mut Outline,
         most: usize,
     ) -> Result<Option<bool>, Error> {
-        let Some(Leads { rows, more, hidden }) = self.leads(source, outline, most).await? else {
+        let Some(IndexRows { rows, more, hidden }) = self.read_index_rows(source, outline, most).await?
+        else {
             return Ok(None);
         };
         let as_of = self.progress.as_of.unwrap_or(i64::MAX);
@@ -68,7 +69,7 @@ impl Selection<'_> {
                         return Ok(Some(true));
                     }
                     texts = self
-                        .texts(source, &unproven[read..], Wanted::MANY)
+                        .texts(source, &unproven[read..], RoundLimits::MANY)
                         .await?
                         .into_iter();
                     (read, reads) = (read + texts.len(), reads + 1);
@@ -91,8 +92,8 @@ impl Selection<'_> {
         Ok(Some(more))
     }
 
-    /// The one filter that is open, with its half, its range and its walk, unless it or the place in its result needs whole events.
-    pub(super) fn only_walk(&self) -> Option<(&Filter, Half, Range, Walk)> {
+    /// The one filter that is open, with its half, its range and its scan, unless it or the place in its result needs whole events.
+    pub(super) fn single_scan(&self) -> Option<(&Filter, Half, Range, IndexScan)> {
         let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
         let (Some(0), None) = (open.next(), open.next()) else {
             return None;
@@ -111,7 +112,7 @@ impl Selection<'_> {
             filter,
             half,
             range.within(half)?,
-            only_walk(filter, self.writer.secret)?,
+            single_scan(filter, self.writer.secret)?,
         ))
     }
 
@@ -123,21 +124,21 @@ impl Selection<'_> {
         format!("SELECT seq FROM {{schema}}.events WHERE expires <= {now} LIMIT {MOST_EXPIRED} + 1")
     }
 
-    /// Reads the next rows of the [only walk](Self::only_walk).
-    async fn leads(
+    /// Reads the next rows of the [only scan](Self::single_scan).
+    async fn read_index_rows(
         &mut self,
         source: &mut Source<'_>,
         outline: &Outline,
         most: usize,
-    ) -> Result<Option<Leads>, Error> {
-        let Some((filter, half, range, walk)) = self.only_walk() else {
+    ) -> Result<Option<IndexRows>, Error> {
+        let Some((filter, half, range, scan)) = self.single_scan() else {
             return Ok(None);
         };
         let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
         let (private, unseen) = private_kinds(filter);
-        let Some(proofs) = walk.proofs(
+        let Some(proofs) = scan.proofs(
             range,
             limit,
             marks(filter, self.writer.secret),
@@ -166,16 +167,16 @@ impl Selection<'_> {
         let proofs = found
             .get::<_, Option<Vec<Option<Vec<u8>>>>>(6)
             .unwrap_or_default();
-        let mut rows: Vec<Lead> = read_keys(found, 3).zip(proofs).collect();
-        let is_cut = rows.len() >= limit && !matches!(walk, Walk::Lists(..));
+        let mut rows: Vec<IndexRow> = read_keys(found, 3).zip(proofs).collect();
+        let is_cut = rows.len() >= limit && !matches!(scan, IndexScan::Lists(..));
         let more = order(&mut rows, is_cut) || found.get(7);
         let is_stuck = more && rows.is_empty() || hidden.len() > MOST_EXPIRED;
-        Ok((!is_stuck).then_some(Leads { rows, more, hidden }))
+        Ok((!is_stuck).then_some(IndexRows { rows, more, hidden }))
     }
 }
 
-/// The walk of a filter that has at most one condition beside kinds and times.
-fn only_walk(filter: &Filter, secret: Secret) -> Option<Walk> {
+/// The scan of a filter that has at most one condition beside kinds and times.
+fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
     let conditions = usize::from(filter.authors.is_some()) + filter.tags.len();
     let has_empty_d = filter
         .tags
@@ -184,10 +185,10 @@ fn only_walk(filter: &Filter, secret: Secret) -> Option<Walk> {
     if conditions > 1 || has_empty_d || !filter.tags_all.is_empty() || filter.long_names().next().is_some() {
         return None;
     }
-    let [way] = <[_; 1]>::try_from(ways(filter, secret)).ok()?;
-    let [walk] = <[_; 1]>::try_from(way).ok()?;
+    let [plan] = <[_; 1]>::try_from(plans(filter, secret)).ok()?;
+    let [scan] = <[_; 1]>::try_from(plan).ok()?;
     // The newest few of a frequent tag are found sooner than all.
-    (filter.limit.is_none() || !matches!(walk, Walk::Lists(..))).then_some(walk)
+    (filter.limit.is_none() || !matches!(scan, IndexScan::Lists(..))).then_some(scan)
 }
 
 /// The kinds whose rows prove nothing about this reader's right, and those of which the reader sees no event.
@@ -222,7 +223,7 @@ fn needed(outline: &Outline) -> String {
 
 /// Sorts the rows and keeps those before the first two that share a sort key. If the rows were cut, the last may be one of such two.
 /// Returns `true` if there may be more.
-fn order(rows: &mut Vec<Lead>, is_cut: bool) -> bool {
+fn order(rows: &mut Vec<IndexRow>, is_cut: bool) -> bool {
     rows.sort_unstable_by_key(|(key, _)| std::cmp::Reverse(*key));
     rows.dedup_by_key(|(key, _)| *key);
     let shared = rows

@@ -12,7 +12,7 @@ const BLOCK: i64 = 4096;
 
 /// A number for each event up to `last`, in four bytes: the sum of the hashes of the rows that it needs, less those that it has.
 /// The lowest bit tells that the event is stored.
-pub(super) struct Ledger {
+pub(super) struct RowBalance {
     last: i64,
     hash: RandomState,
     blocks: BTreeMap<i64, Vec<u32>>,
@@ -21,7 +21,7 @@ pub(super) struct Ledger {
     rows: u64,
 }
 
-impl Ledger {
+impl RowBalance {
     pub(super) fn new(last: i64) -> Self {
         Self {
             last,
@@ -117,24 +117,24 @@ fn index(seq: i64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{IndexRow, Ledger};
+    use super::{IndexRow, RowBalance};
 
     #[test]
     fn store_k06_an_event_differs_until_it_has_exactly_its_rows() {
-        let mut ledger = Ledger::new(10_000);
+        let mut balance = RowBalance::new(10_000);
         let row = |seq, column| IndexRow::new(0, seq, [column]);
         for seq in [1, 4_096, 9_999] {
-            ledger.know(seq);
-            ledger.needs(&[row(seq, 1), row(seq, 2)]);
+            balance.know(seq);
+            balance.needs(&[row(seq, 1), row(seq, 2)]);
         }
-        assert_eq!(ledger.different(0, 10), [1, 4_096, 9_999]);
-        assert_eq!(ledger.different(1, 1), [4_096]);
-        ledger.has_all(&[1, 4_096, 9_999].map(|seq| row(seq, 2)));
+        assert_eq!(balance.different(0, 10), [1, 4_096, 9_999]);
+        assert_eq!(balance.different(1, 1), [4_096]);
+        balance.has_all(&[1, 4_096, 9_999].map(|seq| row(seq, 2)));
         // The last one is newer than the check.
-        ledger.has_all(&[row(1, 1), row(4_096, 3), row(5_000, 1), row(10_001, 1)]);
-        assert_eq!(ledger.different(0, 10), [4_096, 5_000, 9_999]);
-        assert!(!ledger.differs(1) && ledger.differs(5_000) && !ledger.is_known(5_000));
-        ledger.ignore(5_000);
-        assert_eq!(ledger.different(0, 10), [4_096, 9_999]);
+        balance.has_all(&[row(1, 1), row(4_096, 3), row(5_000, 1), row(10_001, 1)]);
+        assert_eq!(balance.different(0, 10), [4_096, 5_000, 9_999]);
+        assert!(!balance.differs(1) && balance.differs(5_000) && !balance.is_known(5_000));
+        balance.ignore(5_000);
+        assert_eq!(balance.different(0, 10), [4_096, 9_999]);
     }
 }
