@@ -1,4 +1,12 @@
 //! Group commit: concurrent calls of one kind share a statement and a commit.
+//!
+//! There is no timer. A call starts a batch at once, unless [`Call::IN_FLIGHT`] batches are running. Then it
+//! queues, and the end of a batch starts the next one with the calls that have gathered.
+//!
+//! A *lane* is such a queue. Normally there is only the shared lane. A call that needs a lock of a held
+//! transaction would stall its whole batch, so it moves to a lane named after what it waits for
+//! ([`Call::lane`]). Later calls with that name queue behind it. A named lane runs one batch at a time, and
+//! is removed when it is empty.
 
 use std::{
     borrow::Cow,
@@ -18,8 +26,8 @@ pub trait Call: Send + Sync + Sized + 'static {
     /// The caller's result.
     type Answer: Send;
 
-    /// The most batches of this kind at a time. With two, one commits while the next is written. With one, batches grow
-    /// larger.
+    /// The most batches of this kind that run at once. With two, one commits while the next is written. With
+    /// one, batches grow larger.
     const IN_FLIGHT: usize;
 
     /// The call's share of a batch, whose size is [`Options::max_batch`](crate::Options::max_batch).
@@ -31,8 +39,8 @@ pub trait Call: Send + Sync + Sized + 'static {
         calls: &[&Self],
     ) -> impl Future<Output = Result<Vec<Self::Answer>, Error>> + Send;
 
-    /// Executes the calls that need not wait for a held transaction. The answer of the others is `None`: they wait in their
-    /// [`lane`](Self::lane), and are then [run](Self::run).
+    /// Executes the calls that need not wait for a held transaction, and answers the others with `None`.
+    /// Those move to their [`lane`](Self::lane), where they are [run](Self::run).
     fn run_unless_held(
         database: &Database,
         calls: &[&Self],
@@ -40,8 +48,8 @@ pub trait Call: Send + Sync + Sized + 'static {
         async move { Ok(Self::run(database, calls).await?.into_iter().map(Some).collect()) }
     }
 
-    /// The name of what the call may wait for, if a held transaction can delay it. Calls with different names do not wait for
-    /// each other.
+    /// Names what the call may wait for, if a held transaction can delay it. Calls with different names do
+    /// not wait for each other.
     fn lane(&self) -> Option<Cow<'_, str>> {
         None
     }
@@ -65,7 +73,7 @@ struct Lanes<C: Call> {
 struct Lane<C: Call> {
     /// Limits the calls that wait for a batch.
     capacity: Arc<Semaphore>,
-    /// Each call keeps its permit for the capacity until its batch starts.
+    /// Each call holds a permit of `capacity` until its batch starts, unless it came from another lane.
     waiting: VecDeque<(Submitted<C>, Option<OwnedSemaphorePermit>)>,
     in_flight: usize,
     /// Set if the last batch had several calls.
@@ -91,8 +99,8 @@ impl<C: Call> Batcher<C> {
         }))
     }
 
-    /// Executes the call in one of the next batches. While many calls wait already, this waits for capacity; from then on,
-    /// dropping the future loses the answer only (CX-10).
+    /// Executes the call in one of the next batches. If the queue is full, this waits for capacity. Once the
+    /// call is queued, dropping the future loses only the answer (CX-10).
     pub async fn submit(&self, call: C) -> Result<C::Answer, Error> {
         let batches = &self.0;
         let operation = batches.database.shared().enter().await?;
@@ -102,10 +110,12 @@ impl<C: Call> Batcher<C> {
             caller,
             _operation: operation,
         };
+
         let lane = loop {
             let capacity = batches.lanes().of(&submitted.call).1.capacity.clone();
             let permit = capacity.clone().acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
+
             let mut lanes = batches.lanes();
             let (name, lane) = lanes.of(&submitted.call);
             // The call may belong to another lane by now.
@@ -114,6 +124,7 @@ impl<C: Call> Batcher<C> {
                 break name;
             }
         };
+
         if let Some(batch) = batches.next(lane) {
             eager::spawn(&batches.database.shared().runtime, batch);
         }
@@ -122,7 +133,7 @@ impl<C: Call> Batcher<C> {
 }
 
 impl<C: Call> Lanes<C> {
-    /// The lane of a call, with its name if it is one of those that wait.
+    /// Returns the lane in which a call queues, and its name unless it is the shared lane.
     fn of(&mut self, call: &C) -> (Option<String>, &mut Lane<C>) {
         // Most calls meet no held transaction, and then need no name.
         let name = if self.held.is_empty() { None } else { call.lane() };
@@ -157,7 +168,7 @@ impl<C: Call> Batches<C> {
         }
     }
 
-    /// The work of a batch, if calls wait in this lane and fewer than the allowed batches are under way.
+    /// Returns the future that runs a lane's next batch, if calls are waiting and another batch may start.
     fn next(self: &Arc<Self>, lane: Option<String>) -> Option<BoxFuture<'static, ()>> {
         let most = if lane.is_some() { 1 } else { C::IN_FLIGHT };
         let mut lanes = self.lanes();
@@ -165,9 +176,11 @@ impl<C: Call> Batches<C> {
         if found.waiting.is_empty() || found.in_flight == most {
             return None;
         }
+
         found.in_flight += 1;
         let has_concurrent_callers = found.has_concurrent_callers;
         drop(lanes);
+
         let mut running = RunningBatch {
             batches: self.clone(),
             lane,
@@ -186,7 +199,7 @@ impl<C: Call> Batches<C> {
         }))
     }
 
-    /// Lets a call wait in a lane of its own kind until the transaction has ended that it met.
+    /// Queues a blocked call in its named lane, where it can wait without delaying other calls.
     fn move_to_held_lane(self: &Arc<Self>, submitted: Submitted<C>) {
         let name = submitted.call.lane().unwrap_or_default().into_owned();
         let mut lanes = self.lanes();
@@ -197,7 +210,7 @@ impl<C: Call> Batches<C> {
         self.start(Some(name));
     }
 
-    /// A panic elsewhere cannot leave the lanes half changed.
+    /// Ignores poisoning, because a panic cannot leave the lanes half changed.
     fn lanes(&self) -> MutexGuard<'_, Lanes<C>> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -207,22 +220,26 @@ impl<C: Call> Batches<C> {
 struct RunningBatch<C: Call> {
     batches: Arc<Batches<C>>,
     lane: Option<String>,
+    /// False until the batch's future is first polled.
     started: bool,
 }
 
 impl<C: Call> RunningBatch<C> {
     fn take(&self) -> Vec<Submitted<C>> {
         let mut lanes = self.batches.lanes();
-        let (mut weight, mut batch) = (0_usize, Vec::new());
+        let mut weight = 0_usize;
+        let mut batch = Vec::new();
         let Some(lane) = lanes.get(self.lane.as_deref()) else {
             return batch;
         };
+
         while weight < self.batches.database.options().max_batch
             && let Some((submitted, _permit)) = lane.waiting.pop_front()
         {
             weight = weight.saturating_add(submitted.call.weight());
             batch.push(submitted);
         }
+
         lane.has_concurrent_callers = batch.len() > 1;
         batch
     }
@@ -230,6 +247,7 @@ impl<C: Call> RunningBatch<C> {
     async fn run(&self, batch: Vec<Submitted<C>>) {
         let calls: Vec<&C> = batch.iter().map(|submitted| &submitted.call).collect();
         self.batches.database.shared().stats.batches.increment();
+
         match self.execute(&calls).await {
             Ok(answers) => {
                 debug_assert_eq!(answers.len(), batch.len());
@@ -277,17 +295,21 @@ impl<C: Call> Drop for RunningBatch<C> {
             return;
         };
         lane.in_flight -= 1;
-        // If the runtime has ended, it starts no task any more. Dropping the calls answers them with `Error::Lost`.
+
+        // A batch that never started means that the runtime has shut down. Dropping the waiting calls answers
+        // them with `Error::Lost`.
         let lost = if self.started {
             VecDeque::new()
         } else {
             mem::take(&mut lane.waiting)
         };
+
         let is_empty = lane.waiting.is_empty();
         let name = self.lane.take();
         if is_empty && let Some(name) = &name {
             lanes.held.remove(name);
         }
+
         drop(lanes);
         drop(lost);
         if self.started {

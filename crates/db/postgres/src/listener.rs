@@ -1,4 +1,11 @@
 //! The listening connection, which receives the wakes of other processes (CW-08).
+//!
+//! One task owns the connection. After connecting, it sends itself a probe notification, because `LISTEN`
+//! also succeeds behind a transaction pooler that never delivers any. If the probe does not arrive, the task
+//! wakes all listeners at intervals instead, and tries again later.
+//!
+//! Postgres keeps no notifications for a lost connection. So after reconnecting, the task first listens to
+//! every channel again, and then wakes all listeners.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -21,10 +28,12 @@ use crate::{Error, shared::Shared, switch_over, target::Target, timeouts};
 pub enum WakeMode {
     /// By notifications.
     Listening,
-    /// Not at present: the listening connection was lost and is being replaced. Every listener is woken afterwards.
+    /// Not at present: the listening connection was lost and is being replaced. Every listener is woken
+    /// afterwards.
     Reconnecting,
-    /// Not at all: the listening connection receives no notifications, for example behind a transaction pooler or on a standby. Every
-    /// listener is woken at each [`Options::poll_interval`](crate::Options::poll_interval).
+    /// Not at all: the listening connection receives no notifications, for example behind a transaction
+    /// pooler or on a standby. Every listener is woken at each
+    /// [`Options::poll_interval`](crate::Options::poll_interval).
     Polling,
 }
 
@@ -32,7 +41,7 @@ pub enum WakeMode {
 const LISTEN_RETRY: Duration = Duration::from_mins(1);
 const STANDBY_LISTEN_RETRY: Duration = Duration::from_secs(2);
 
-/// The most requests that wait for the listening connection; further callers wait until there is room.
+/// The most requests that queue for the listening connection. Further callers wait for capacity.
 const MAX_REQUESTS: usize = 256;
 
 /// Notifies the handle itself. The commit need not be flushed.
@@ -73,6 +82,7 @@ impl Listener {
             mode,
             shared: shared.clone(),
         };
+
         let (ready, started) = oneshot::channel();
         shared.runtime.spawn(task.run(requests, ready));
         started.await.unwrap_or(Err(Error::Closed))?;
@@ -91,8 +101,8 @@ impl Listener {
         *self.mode.borrow()
     }
 
-    /// Resolves when the wakes of every process arrive. While no notifications arrive at all, it resolves at once, because
-    /// every listener will be woken.
+    /// Resolves once the channel receives the wakes of every process. While polling or reconnecting, it
+    /// resolves at once, because every listener will be woken anyway.
     pub(crate) async fn listen(&self, channel: Channel) -> Result<WakeReceiver, Error> {
         let (caller, receiver) = oneshot::channel();
         let request = ListenRequest { channel, caller };
@@ -150,6 +160,7 @@ impl ListenerTask {
                 }
             };
             let _gone = ready.send(Ok(()));
+
             loop {
                 match session.take() {
                     Some(session) => self.serve(session, &mut requests, &mut switch_overs).await,
@@ -160,15 +171,16 @@ impl ListenerTask {
                 self.shared.wakes.hub.wake_all();
             }
         };
+
         tokio::select! {
-            // First, so that closing the handle logs no lost connection.
+            // Cancellation is checked first, so that closing the handle logs no lost connection.
             biased;
             () = stop.cancelled() => {}
             () = work => {}
         }
     }
 
-    /// Makes a connection that receives notifications; `None` if none arrive.
+    /// Opens a connection and probes it. Returns `None` if it cannot receive notifications.
     async fn connect(&self) -> Result<Option<Session>, Error> {
         let connections = &self.shared.connections;
         let recovery = connections.read("SELECT pg_is_in_recovery()", &[]).await?;
@@ -182,6 +194,7 @@ impl ListenerTask {
             self.mode.send_replace(WakeMode::Polling);
             return Ok(None);
         }
+
         let mut switch_overs = connections.switch_over().generations();
         // The driver has a time limit for the network, but not for the server's first answer.
         let (client, mut connection) = connections.in_time(Box::pin(self.target.connect())).await?;
@@ -201,6 +214,7 @@ impl ListenerTask {
             }
             drop(end);
         });
+
         let mut session = Session {
             client,
             listened: HashSet::new(),
@@ -210,12 +224,14 @@ impl ListenerTask {
         connections
             .in_time(session.listen(vec![self.probe.clone()]))
             .await?;
+
         let limit = self.shared.options.probe_timeout;
-        // Sent on another connection: a pooler may deliver a notification to the connection that sent it, and to no other.
+        // The probe uses another connection, as a pooler may deliver a notification only to its sender.
         connections.write(PROBE, &[(&self.probe, Type::TEXT)]).await?;
         let probe = tokio::select! {
             probe = timeout(limit, session.probed.notified()) => probe,
-            // The probe may have gone to the other server. The same move ends the polling, so the next attempt follows at once.
+            // The probe may have gone to the other server. The switch-over also ends the polling, so the next
+            // attempt follows at once.
             _ = switch_overs.changed() => {
                 self.mode.send_replace(WakeMode::Polling);
                 return Ok(None);
@@ -230,6 +246,7 @@ impl ListenerTask {
             );
             return Ok(None);
         }
+
         // A notification has arrived, so no other client shares this session.
         let stay_open = async { Ok(session.client.batch_execute(timeouts::STAY_OPEN).await?) };
         connections.in_time(stay_open).await?;
@@ -239,8 +256,8 @@ impl ListenerTask {
         Ok(Some(session))
     }
 
-    /// Connects again, with as many attempts as that takes. Requests are completed at once, because every listener is woken
-    /// afterwards.
+    /// Reconnects until it succeeds. Requests are completed at once meanwhile, because every listener is
+    /// woken afterwards.
     async fn reconnect(&self, requests: &mut mpsc::Receiver<ListenRequest>) -> Option<Session> {
         self.mode.send_if_modified(|mode| {
             let lost = *mode == WakeMode::Listening;
@@ -249,7 +266,9 @@ impl ListenerTask {
             }
             lost
         });
-        let (mut wait, mut backoff) = (Duration::ZERO, Backoff::default());
+
+        let mut wait = Duration::ZERO;
+        let mut backoff = Backoff::default();
         loop {
             let pause = sleep(wait);
             let attempt = async {
@@ -263,6 +282,7 @@ impl ListenerTask {
                     Some(request) = requests.recv() => self.complete(request),
                 }
             };
+
             // Channels that were requested meanwhile are listened to before anybody is woken.
             let connected = match connected {
                 Ok(Some(mut session)) => {
@@ -272,6 +292,7 @@ impl ListenerTask {
                 }
                 other => other,
             };
+
             match connected {
                 Ok(session) => return session,
                 Err(error) => tracing::warn!(%error, "cannot open the listening connection"),
@@ -290,6 +311,7 @@ impl ListenerTask {
         let heartbeat = self.shared.options.heartbeat;
         let mut beats = interval(heartbeat);
         beats.reset();
+
         loop {
             tokio::select! {
                 _ = switch_overs.changed() => return,
@@ -299,13 +321,16 @@ impl ListenerTask {
                     while let Ok(request) = requests.try_recv() {
                         all.push(request);
                     }
+
                     let names = all.iter().map(|request| self.register(&request.channel)).collect();
                     let listening = async {
                         session.listen(names).await?;
                         session.catch_up(&self.probe).await
                     };
                     let listening = timeout(heartbeat, listening).await;
-                    // After a failure, the next connection listens to the channels, and then every listener is woken.
+
+                    // Callers may go on even after a failure: the next connection listens to their channels,
+                    // and then wakes them.
                     for request in all {
                         request.complete(&self.shared.wakes.hub);
                     }
@@ -350,6 +375,7 @@ impl ListenerTask {
             LISTEN_RETRY
         });
         tokio::pin!(until);
+
         loop {
             tokio::select! {
                 _ = switch_overs.changed() => return,
@@ -402,8 +428,8 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until all notifications have arrived that were sent before this call. They arrive in the order of their commits,
-    /// so that one of its own comes after them.
+    /// Waits for all notifications that were sent before this call. Notifications arrive in commit order, so
+    /// it suffices to send a probe and wait for that.
     async fn catch_up(&self, probe: &String) -> Result<(), Error> {
         self.client.query_typed(PROBE, &[(probe, Type::TEXT)]).await?;
         self.probed.notified().await;
@@ -439,6 +465,7 @@ impl Receiver {
         if notification.payload() == self.shared.wakes.origin {
             return;
         }
+
         let channel = self.channels.lock().get(notification.channel()).cloned();
         if let Some(channel) = channel {
             self.shared.wakes.hub.wake(&channel);

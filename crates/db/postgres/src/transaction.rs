@@ -13,16 +13,16 @@ use crate::{
     Error, connections::Parameter, error::Phase, notification::Notification, pool::Object, shared::Shared,
 };
 
-/// The statement that tells whether a transaction can still commit. After a failed statement Postgres answers COMMIT without
-/// an error, and rolls back; this statement fails then.
+/// Fails if the transaction can no longer commit. `COMMIT` alone would not show that: after a failed
+/// statement, Postgres rolls back and reports no error.
 const CHECK: &str = "SELECT 1";
 
-/// A transaction on a pooled connection, made by [`Database::begin`](crate::Database::begin). Several components can write
-/// in it, each through [`query`](Self::query) or [`client`](Self::client).
+/// A transaction on a pooled connection, made by [`Database::begin`](crate::Database::begin). Several
+/// components can write in it, each through [`query`](Self::query) or [`client`](Self::client).
 ///
 /// Dropping it rolls back (CT-03). So does the server, if it is idle for longer than
-/// [`Options::idle_transaction`](crate::Options::idle_transaction) (CT-05). After a failed statement it can only be rolled back, unless a `SAVEPOINT` preceded the
-/// statement.
+/// [`Options::idle_transaction`](crate::Options::idle_transaction) (CT-05). After a failed statement it can
+/// only be rolled back, unless a `SAVEPOINT` preceded the statement.
 pub struct HeldTransaction {
     shared: Arc<Shared>,
     /// `None` after the connection was closed or returned.
@@ -33,7 +33,8 @@ pub struct HeldTransaction {
 }
 
 impl HeldTransaction {
-    /// Begins; `mode` follows BEGIN. A transaction that others may wait for, or that may wait for others, has a permit.
+    /// Begins a transaction, with `mode` appended to `BEGIN`. A transaction that may block others, or be
+    /// blocked by them, needs a permit.
     pub(crate) fn begin<'a>(
         shared: &'a Arc<Shared>,
         mode: &'a str,
@@ -49,6 +50,7 @@ impl HeldTransaction {
                 permit,
                 wakes: BTreeSet::new(),
             };
+
             // The server ends an idle transaction by itself, even if this process is gone.
             let idle = shared
                 .options
@@ -56,6 +58,7 @@ impl HeldTransaction {
                 .as_millis()
                 .clamp(1, i32::MAX as u128);
             let sql = format!("{begin}; SET LOCAL idle_in_transaction_session_timeout = {idle}");
+
             let answer = timeout_at(deadline, transaction.client()?.batch_execute(&sql)).await;
             match answer {
                 Ok(Ok(())) => Ok(transaction),
@@ -70,7 +73,8 @@ impl HeldTransaction {
         std::ptr::eq(Arc::as_ptr(&self.shared), database.shared())
     }
 
-    /// The connection of the transaction, for the caller's own statements (CT-02). They must not end the transaction.
+    /// The connection of the transaction, for the caller's own statements (CT-02). They must not end the
+    /// transaction.
     pub fn client(&self) -> Result<&Client, Error> {
         self.session().map(|client| &**client)
     }
@@ -81,7 +85,8 @@ impl HeldTransaction {
         Ok(connection.ok_or_else(|| self.ended())?)
     }
 
-    /// Gives [`Error::Closed`] after the handle was closed. The transaction itself goes on, so that work under way can end.
+    /// Gives [`Error::Closed`] after the handle was closed. The transaction itself goes on, so that work
+    /// under way can end.
     pub fn check_open(&self) -> Result<(), Error> {
         self.shared.check_open()
     }
@@ -113,12 +118,14 @@ impl HeldTransaction {
         }
     }
 
-    /// Wakes the channel's listeners in every process after the commit (CW-05). Wakes of one transaction are merged.
+    /// Wakes the channel's listeners in every process after the commit (CW-05). Wakes of one transaction are
+    /// merged.
     pub fn wake(&mut self, channel: Channel) {
         self.wakes.insert(channel);
     }
 
-    /// Notifies the channel with a payload when the transaction commits: see [`Database::notify`](crate::Database::notify).
+    /// Notifies the channel with a payload when the transaction commits: see
+    /// [`Database::notify`](crate::Database::notify).
     pub async fn notify(&mut self, channel: &Channel, payload: &[u8]) -> Result<(), Error> {
         let channel = self.shared.connections.channel_name(channel);
         let notification = Notification::new(channel, payload)?;
@@ -127,7 +134,8 @@ impl HeldTransaction {
             .map(drop)
     }
 
-    /// Runs the end of the transaction in a task of its own. A commit in it is not undone by dropping the future (CX-10).
+    /// Runs the end of the transaction in a task of its own. A commit in it is not undone by dropping the
+    /// future (CX-10).
     pub async fn end_with<T, E, F>(self, work: impl FnOnce(Self) -> F) -> Result<T, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
@@ -144,7 +152,8 @@ impl HeldTransaction {
         self.commit_with(CHECK, &[]).await.map(drop)
     }
 
-    /// Runs a last statement and commits, in one round trip. The locks of the statement are held for that time only.
+    /// Runs a last statement and commits, in one round trip. The statement's locks are therefore never held
+    /// while the server waits for this process.
     pub async fn commit_with(
         mut self,
         template: &str,
@@ -152,7 +161,8 @@ impl HeldTransaction {
     ) -> Result<Vec<Row>, Error> {
         let both = {
             let connections = &self.shared.connections;
-            let (client, deadline) = (self.session()?, connections.deadline());
+            let client = self.session()?;
+            let deadline = connections.deadline();
             match timeout_at(deadline, connections.prepare(client, template, parameters)).await {
                 Err(_) => return Err(self.give_up(Phase::BeforeCommit)),
                 Ok(Err(error)) => return Err(Error::statement(error, Phase::BeforeCommit)),
@@ -163,6 +173,7 @@ impl HeldTransaction {
                 }
             }
         };
+
         let rows = match both {
             (None, _) | (_, Err(_)) => return Err(self.give_up(Phase::Commit)),
             // After a failed statement the commit rolls back. After a lost connection it may have succeeded.
@@ -171,13 +182,14 @@ impl HeldTransaction {
             }
             (Some(Ok(rows)), Ok(Ok(()))) => rows,
         };
-        // Returned to the pool here, because dropping the transaction would roll back first.
+
+        // Return the connection to the pool now, or `Drop` would send a needless rollback.
         drop(self.connection.take());
         self.shared.wakes.wake(mem::take(&mut self.wakes));
         Ok(rows)
     }
 
-    /// Rolls back. Resolves when no other waits for the transaction any more. Dropping the future does not stop this.
+    /// Rolls back, and resolves once the locks are released. Dropping the future does not stop the rollback.
     pub async fn rollback(mut self) -> Result<(), Error> {
         self.client()?;
         match self.roll_back() {

@@ -11,8 +11,8 @@ use crate::{
 /// The decision about an incoming event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// The event is not stored and changes nothing. The outcome is never [`Outcome::Stored`], [`Outcome::Ephemeral`] or
-    /// [`Outcome::Failed`].
+    /// The event is not stored and changes nothing. The outcome is never [`Outcome::Stored`],
+    /// [`Outcome::Ephemeral`] or [`Outcome::Failed`].
     Refuse(Outcome),
     /// The event is broadcast and not stored: [`Outcome::Ephemeral`] (STORE-W03).
     Broadcast,
@@ -25,16 +25,16 @@ pub enum Decision {
 pub struct Effects {
     /// The version that the event supersedes (STORE-W01, W02).
     pub replaced: Option<Position>,
-    /// The targets of a kind 5. An event named by id is removed if [`deletion::may_reach`] allows it (STORE-D01, D05),
-    /// a version at an address if the request [`deletion::blocks`] it (STORE-D02).
+    /// The targets of a kind 5. An event named by id is removed if [`deletion::may_reach`] allows it
+    /// (STORE-D01, D05), a version at an address if the request [`deletion::blocks`] it (STORE-D02).
     pub deleted: Targets,
-    /// The author of a vanish request and its `created_at`: all events that it [`vanish::removes`] are removed
-    /// (STORE-D07). An engine may remove their rows later, if every answer leaves them out at once.
+    /// The author of a vanish request and its `created_at`: all events that it [`vanish::removes`] are
+    /// removed (STORE-D07). An engine may remove their rows later, if every answer leaves them out at once.
     pub vanished: Option<(PublicKey, i64)>,
 }
 
 impl Effects {
-    /// The reason for which a stored event is removed when `event` is stored with these effects, if it is.
+    /// Returns why storing `event` with these effects removes `stored`, or `None` if it stays.
     pub fn remove(&self, event: &Event, stored: &Event, options: &Options) -> Option<Reason> {
         let targets = &self.deleted;
         let named = targets.name(stored.id(), None)
@@ -45,6 +45,7 @@ impl Effects {
         let may_reach =
             || deletion::may_reach(event.pubkey(), owner, stored.kind(), options.revocable_deletions);
         let vanishes = |request| vanish::removes(request, owner, stored.created_at());
+
         if self.replaced == Some(position(stored)) {
             Some(Reason::Replaced)
         } else if named && may_reach() {
@@ -55,8 +56,8 @@ impl Effects {
     }
 }
 
-/// Decides about an event at `now`. The checks have this order: expired on arrival, already stored, vanished owner,
-/// deleted, ephemeral, superseded at its address.
+/// Decides about an event at `now`. The checks have this order: expired on arrival, already stored, vanished
+/// owner, deleted, ephemeral, superseded at its address.
 pub fn decide<F: Facts>(
     event: &Event,
     now: i64,
@@ -70,6 +71,7 @@ pub fn decide<F: Facts>(
     if facts.holds(event)? {
         return Ok(Decision::Refuse(Outcome::Duplicate));
     }
+
     let owner = event.owner();
     if facts
         .vanished_at(owner)?
@@ -77,7 +79,9 @@ pub fn decide<F: Facts>(
     {
         return refuse(Rejection::Vanished);
     }
+
     let address = Address::of(event);
+    // Some kinds cannot be deleted even by their owner, and need no look-up.
     if deletion::may_reach(owner, owner, event.kind(), options.revocable_deletions)
         && facts
             .deleted_at(owner, event.id(), address.as_ref())?
@@ -85,9 +89,11 @@ pub fn decide<F: Facts>(
     {
         return refuse(Rejection::Deleted);
     }
+
     if kind::is_ephemeral(event.kind()) {
         return Ok(Decision::Broadcast);
     }
+
     let replaced = match &address {
         Some(address) => facts.version(address)?,
         None => None,
@@ -95,6 +101,7 @@ pub fn decide<F: Facts>(
     if replaced.is_some_and(|stored| !replacement::supersedes(position(event), stored)) {
         return Ok(Decision::Refuse(Outcome::Replaced));
     }
+
     let vanished = vanish::honours(event, options.relay_url.as_deref());
     Ok(Decision::Keep(Effects {
         replaced,
@@ -103,7 +110,8 @@ pub fn decide<F: Facts>(
     }))
 }
 
-/// True if an event with this expiration has expired. It expires at that second, not after it (STORE-W04, W05).
+/// True if an event with this expiration has expired. It expires at that second, not after it (STORE-W04,
+/// W05).
 pub fn is_expired(expiration: Option<i64>, now: i64) -> bool {
     expiration.is_some_and(|expiration| expiration <= now)
 }

@@ -1,7 +1,11 @@
-//! A cache of byte strings, packed into segments of one size that are used again in turn (STORE-F17).
+//! A cache of byte strings, packed into a ring of equally sized segments (STORE-F17).
 //!
-//! A cache with an allocation for each value cannot use the memory of evicted reactions for articles, so it outgrows its budget whenever
-//! the queries change. Readers copy what they need, so a slow client holds no segment.
+//! New values are appended to the newest segment. A full cache reuses the oldest one, and keeps in it only
+//! the values that have been read (second-chance eviction).
+//!
+//! With an allocation for each value, the memory of evicted reactions could not hold articles, so the cache
+//! would outgrow its budget whenever the queries change. Readers copy what they need, so a slow client holds
+//! no segment.
 
 mod admission;
 
@@ -25,7 +29,8 @@ const MOST_SHARDS: usize = 256;
 const SEGMENT: usize = 256 << 10;
 /// A shard shrinks at once when it has to leave this many more bytes to others.
 const SHRINK_STEP: usize = SEGMENT / 8;
-/// A value outlasts a turn of its segment for each use, up to this many. So one scan does not evict the popular values.
+/// Each read lets a value survive one reuse of its segment, up to this many. So one scan does not evict the
+/// popular values.
 const MOST_USES: u8 = 3;
 /// The cache remembers one offered key for so many bytes.
 const BYTES_PER_OFFER: usize = 1 << 10;
@@ -59,12 +64,14 @@ impl Cache {
         read(shard.get(key)?)
     }
 
-    /// Keeps a value that consists of these parts, unless there is no free space. Either way, the key's earlier value is dropped.
+    /// Keeps a value that consists of these parts, unless there is no free space. Either way, the key's
+    /// earlier value is dropped.
     pub fn keep(&self, key: i64, parts: &[&[u8]]) {
         lock(self.shard(key)).keep(key, parts);
     }
 
-    /// Does the same for a value that was missed. A full cache that serves its readers well takes a new key only at the second offer.
+    /// Like [`keep`](Self::keep), for a value that was missed. A full cache with a good hit rate admits a new
+    /// key only the second time.
     pub fn offer(&self, key: i64, parts: &[&[u8]]) {
         let mut shard = lock(self.shard(key));
         if !shard.is_full() || shard.places.contains_key(&key) || shard.admission.admits(key) {
@@ -72,7 +79,8 @@ impl Cache {
         }
     }
 
-    /// Returns whether to offer a value that a scan has read. A full cache wants it only at its second reading.
+    /// Returns whether to offer a value that a scan has read. A full cache wants it only at its second
+    /// reading.
     pub(crate) fn wants_scanned(&self, key: i64) -> bool {
         let mut shard = lock(self.shard(key));
         !shard.is_full() || shard.admission.was_offered(key)
@@ -137,7 +145,7 @@ struct Shard {
     places: HashMap<i64, Place, DefaultHashBuilder>,
     /// The newest is the first, and gets new values.
     segments: VecDeque<Vec<u8>>,
-    /// The number of the newest. Numbers begin again after the largest.
+    /// The number of the newest segment. It wraps around.
     newest: u16,
     segment_bytes: usize,
     budget: usize,
@@ -167,6 +175,7 @@ impl Shard {
         if uses < MOST_USES {
             place.uses.store(uses + 1, Relaxed);
         }
+
         let segment = &self.segments[self.newest.wrapping_sub(place.segment).into()];
         Some(entry(&segment[place.start as usize..]).1)
     }
@@ -183,12 +192,14 @@ impl Shard {
             self.places.remove(&key);
             return;
         };
+
         self.places.insert(key, Place::new(self.newest, segment.len(), 0));
         segment.extend(key.to_ne_bytes());
         segment.extend(length.to_ne_bytes());
         for part in parts {
             segment.extend_from_slice(part);
         }
+
         // The table of places may have grown.
         self.shrink();
     }
@@ -218,10 +229,12 @@ impl Shard {
         self.newest = self.newest.wrapping_add(1);
     }
 
-    /// Removes the oldest segment with its values. If it is to become the newest, those that were used stay in it.
+    /// Removes the oldest segment with its values. If it is to become the newest, those that were used stay
+    /// in it.
     fn take_oldest(&mut self, is_reused: bool) -> Option<Vec<u8>> {
         let mut segment = self.segments.pop_back()?;
-        let (mut start, mut kept) = (0, 0);
+        let mut start = 0;
+        let mut kept = 0;
         while start < segment.len() {
             let (key, value) = entry(&segment[start..]);
             let end = start + HEADER + value.len();
@@ -240,6 +253,7 @@ impl Shard {
             }
             start = end;
         }
+
         segment.truncate(kept);
         Some(segment)
     }

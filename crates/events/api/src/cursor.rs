@@ -22,7 +22,8 @@ impl Cursor {
     }
 }
 
-/// The progress of a query whose result is in the order of [`Position`]s: the state that engines keep in its cursor.
+/// The progress of a query whose result is in the order of [`Position`]s: the state that engines keep in its
+/// cursor.
 #[derive(Debug, Clone)]
 pub struct Progress {
     /// The filters.
@@ -74,7 +75,7 @@ impl Progress {
         plain.then_some(filter)
     }
 
-    /// True if filter `index` can still give anything, in a store without search (STORE-F11, F12, S05).
+    /// True if filter `index` can still return events, in a store without search (STORE-F11, F12, S05).
     pub fn is_open(&self, index: usize) -> bool {
         let filter = &self.filters[index];
         self.remaining[index] > 0 && !filter.matches_nothing() && !search::searches(filter)

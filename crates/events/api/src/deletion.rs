@@ -1,16 +1,18 @@
-//! The reach of a deletion request (NIP-09, kind 5).
+//! Which events a deletion request removes or blocks (NIP-09, kind 5).
 
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 
 use crate::Address;
 
-/// The events and addresses that a kind 5 names and its author may delete, each once, in order. A request may name
-/// thousands, and each stored event is looked for among them.
+/// The events and addresses that a kind 5 names and its author may delete. They are sorted and distinct for
+/// binary search, because a request may name thousands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Targets {
-    /// Events named by `e` tags. They are deleted if the request's author owns them, whatever the times (STORE-D01).
+    /// Events named by `e` tags. They are deleted if the request's author owns them, whatever the times
+    /// (STORE-D01).
     pub ids: Vec<EventId>,
-    /// The author's own addresses, named by `a` tags. Their versions up to the request's time are deleted (STORE-D02).
+    /// The author's own addresses, named by `a` tags. Their versions up to the request's time are deleted
+    /// (STORE-D02).
     pub addresses: Vec<Address>,
 }
 
@@ -21,6 +23,7 @@ impl Targets {
         if request.kind() != kind::DELETION {
             return targets;
         }
+
         for tag in request.tags() {
             match (tag.name(), tag.value()) {
                 ("e", Some(value)) => targets.ids.extend(EventId::from_hex(value)),
@@ -31,6 +34,7 @@ impl Targets {
                 _ => {}
             }
         }
+
         targets.ids.sort_unstable();
         targets.ids.dedup();
         targets.addresses.sort_unstable();
@@ -45,16 +49,17 @@ impl Targets {
     }
 }
 
-/// True if a kind 5 by `author` may delete or block an event of this owner and kind. The author must own the event.
-/// Deletions and vanish requests are out of reach unless deletions are revocable (STORE-D05).
+/// True if a kind 5 by `author` may delete or block an event of this owner and kind. The author must own the
+/// event. Deletions and vanish requests are out of reach unless deletions are revocable (STORE-D05).
 pub fn may_reach(author: PublicKey, owner: PublicKey, kind: u16, revocable: bool) -> bool {
     author == owner && (revocable || !matches!(kind, kind::DELETION | kind::VANISH))
 }
 
-/// True if a stored kind 5 that names the event blocks it (STORE-D04): it must not be older than the event. An older
-/// one that names the event by id deletes it if it is stored, and blocks nothing.
+/// True if a stored kind 5 that names the event blocks it (STORE-D04): it must not be older than the event.
+/// An older one that names the event by id deletes it if it is stored, and blocks nothing.
 ///
-/// The same comparison decides whether a kind 5 that names an address deletes the version stored there (STORE-D02).
+/// The same comparison decides whether a kind 5 that names an address deletes the version stored there
+/// (STORE-D02).
 pub fn blocks(request_created_at: i64, event: &impl EventFields) -> bool {
     request_created_at >= event.created_at()
 }

@@ -1,4 +1,5 @@
-//! The facts about stored events that admission needs: looked up one by one, or fetched once for a whole batch.
+//! The facts about stored events that admission needs: duplicates, other versions, and requests to delete or
+//! vanish. An engine looks them up one by one, or fetches them once for a whole batch.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -17,8 +18,8 @@ use crate::{
 
 /// The store's answers to [`decide`], within the transaction of the insert (STORE-W09).
 ///
-/// An engine beside its data implements this with a lookup for each fact. An engine for which every lookup is a round
-/// trip fetches [`FactsRequest`] instead and decides with [`BatchFacts`].
+/// An embedded engine implements this with a lookup for each fact. An engine for which every lookup is a
+/// round trip fetches a [`FactsRequest`] instead, and decides with [`BatchFacts`].
 ///
 /// Expired events count until the sweep removes them (STORE-W05).
 pub trait Facts {
@@ -50,7 +51,8 @@ pub struct FactsRequest {
     pub ids: HashSet<EventId>,
     /// The versions at these addresses: the batch's own, and those that its deletion requests name.
     pub addresses: HashSet<Address>,
-    /// Of these authors the vanish requests, and each kind 5 that names one of the ids or addresses.
+    /// The authors whose vanish requests are needed, and whose kind 5 events if they name one of the ids or
+    /// addresses.
     pub owners: HashSet<PublicKey>,
 }
 
@@ -77,6 +79,7 @@ impl FactsRequest {
         if !self.owners.contains(&stored.pubkey()) {
             return false;
         }
+
         match stored.kind() {
             kind::VANISH => true,
             kind::DELETION => {
@@ -89,8 +92,8 @@ impl FactsRequest {
     }
 }
 
-/// The facts for one batch, from a single answer of the store. The effects of the batch's earlier events count for the
-/// later ones (STORE-W08).
+/// The facts for one batch, from a single answer of the store. The effects of the batch's earlier events
+/// count for the later ones (STORE-W08).
 #[derive(Debug)]
 pub struct BatchFacts<'o> {
     options: &'o Options,
@@ -111,7 +114,8 @@ pub struct Unreadable {
 }
 
 impl Unreadable {
-    /// Takes the keys of its author and of the event or address that it names, and its `created_at`. A request to vanish has no target.
+    /// Takes the keys of its author and of the event or address that it names, and its `created_at`. A
+    /// request to vanish has no target.
     pub fn new(secret: Secret, author: i64, target: Option<i64>, time: i64) -> Self {
         Self {
             secret,
@@ -144,14 +148,15 @@ impl<'o> BatchFacts<'o> {
         Self { unreadable, ..self }
     }
 
-    /// Decides about the batch's next event, and notes the effects. Gives the decision, and the known events that it
-    /// removes, each with the reason: all of them, except that a vanish request also removes events that are not among the
-    /// facts.
+    /// Decides about the batch's next event, and applies the effects to these facts. Returns the decision,
+    /// and the events that it removes, each with the reason. Only for a vanish request is that list
+    /// incomplete: the engine must find the author's other events.
     ///
-    /// The later decisions rely on this one. If the engine cannot carry it out, it fetches the facts again for the rest
-    /// of the batch.
+    /// The later decisions rely on this one. If the engine cannot carry it out, it fetches the facts again
+    /// for the rest of the batch.
     pub fn decide(&mut self, event: &Arc<Event>, now: i64) -> (Decision, Vec<(Arc<Event>, Reason)>) {
         let Ok(decision) = decide(event, now, self.options, self);
+
         let mut removed = Vec::new();
         if let Decision::Keep(effects) = &decision {
             removed = self.removed_by(event, effects);
@@ -198,6 +203,7 @@ impl<'o> BatchFacts<'o> {
         }
         ids.sort_unstable();
         ids.dedup();
+
         let stored = ids.iter().filter_map(|id| self.stored.get(id));
         let removed = stored.filter_map(|stored| {
             let reason = effects.remove(event, stored, self.options)?;

@@ -1,4 +1,5 @@
-//! Queries for a reader from whom a rule outside the store hides events (STORE-F18).
+//! Queries for a reader from whom a rule outside the store, such as membership of a room, hides events
+//! (STORE-F18). Pages are read from the store and then filtered by a [`Guard`].
 
 mod halves;
 mod view;
@@ -22,7 +23,8 @@ pub trait Guard: Send + Sync {
     /// Returns `true` if the reader may see the event.
     fn sees(&self, event: Canonical<'_>) -> bool;
 
-    /// The events among which are all that match a filter and that the reader may see (STORE-A04).
+    /// The rooms, and whether the public events, that a filter must cover to find every match that the reader
+    /// may see (STORE-A04).
     #[doc(hidden)]
     fn reach(&self, _filter: &Filter) -> Reach {
         Reach::ALL
@@ -35,7 +37,8 @@ pub trait Guard: Send + Sync {
     }
 }
 
-/// Reads a page within the guard's reach, with the events in their stored form. The guard then knows the moment of the page.
+/// Reads an unfiltered page within the guard's reach, with the events in their stored form. Afterwards the
+/// guard knows every change up to the page's offset.
 async fn within_reach(
     store: &(impl EventStore + ?Sized),
     query: Query,
@@ -47,11 +50,14 @@ async fn within_reach(
         Reach::new(public && with_public, rooms)
     };
     let reaches = || query.filters.iter().map(reach).collect::<Reaches>();
+
     let assumed = reaches();
     let page = audience::page(store, query.clone(), Reaches::clone(&assumed)).await?;
     guard.catch_up(page.as_of).await?;
+
     // The reader may have joined a room that the page has left out.
-    let (known, as_of) = (reaches(), Some(page.as_of));
+    let known = reaches();
+    let as_of = Some(page.as_of);
     if known == assumed {
         return Ok(page);
     }
@@ -65,7 +71,9 @@ pub(crate) async fn read(
     guard: &dyn Guard,
     with_public: bool,
 ) -> Result<Page, Error> {
-    let (began, mut own) = (Instant::now(), Progress::of(&query)?);
+    let began = Instant::now();
+    let mut own = Progress::of(&query)?;
+
     // The first page asks for no more than the limits, because most results have no hidden event.
     let spare = query.cursor.as_ref().map_or(0, |_| query.limits.events as u64);
     let with_spare = |index| {
@@ -76,6 +84,7 @@ pub(crate) async fn read(
         }
     };
     let mut asked: Vec<u64> = (0..own.filters.len()).map(with_spare).collect();
+
     let cursor = query.cursor.as_ref().map(|_| {
         Cursor::new(Progress {
             remaining: asked.clone(),
@@ -92,19 +101,24 @@ pub(crate) async fn read(
         .as_ref()
         .map_or_else(|| query.spent + began.elapsed(), |next| next.spent);
 
-    let (mut events, mut offsets, mut is_cut) = (Vec::new(), Vec::new(), false);
+    let mut events = Vec::new();
+    let mut offsets = Vec::new();
+    let mut is_cut = false;
     for (offset, json) in zip(page.offsets, page.events) {
         let event = Canonical::new(&json);
-        let (is_seen, mut is_given) = (guard.sees(event), false);
+        let is_seen = guard.sees(event);
+        let mut is_given = false;
         for (filter, (asked, remaining)) in zip(&*own.filters, zip(&mut asked, &mut own.remaining)) {
             if *asked > 0 && *remaining > 0 && (own.filters.len() == 1 || filter.matches(&event)) {
                 *asked -= 1;
                 *remaining -= u64::from(is_seen);
                 is_given |= is_seen;
-                // The rest of the page lacks this filter's events.
+                // Hidden events have used up the store's limit for this filter, so the rest of the page may
+                // lack its matches.
                 is_cut |= *asked == 0 && *remaining > 0;
             }
         }
+
         own.after = Some(position(&event));
         if is_given {
             events.push(Event::without_audience(json));
@@ -114,6 +128,7 @@ pub(crate) async fn read(
             break;
         }
     }
+
     if let Some(next) = page.next.as_ref().filter(|_| !is_cut) {
         own.after = Progress::of(next)?.after;
     }

@@ -1,4 +1,4 @@
-//! A query's result without the text of its events, which an engine may find in its indexes alone (STORE-C03).
+//! Index-only results: a query's matches without their text, for counts and reconciliation (STORE-C03).
 
 use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter, negentropy::Item};
 
@@ -16,7 +16,8 @@ pub enum Detail {
     Authors,
 }
 
-/// A part of a query's result, in its order. Behind a [`Guard`](crate::Guard), only one with positions has an order.
+/// A part of an index-only result, in the query's order. Behind a [`Guard`](crate::Guard), it is ordered only
+/// if it has positions.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Outline {
@@ -61,7 +62,7 @@ impl Outline {
         }
     }
 
-    /// Reads a page of events, and outlines it.
+    /// Builds the result from a page of whole events, for queries that no index can answer alone.
     pub async fn of_page(
         store: &(impl EventStore + ?Sized),
         query: Query,
@@ -77,7 +78,8 @@ impl Outline {
         for (offset, json) in page.offsets.iter().zip(&page.events) {
             self.add(*offset, Canonical::new(json));
         }
-        (self.as_of, self.next) = (page.as_of, page.next);
+        self.as_of = page.as_of;
+        self.next = page.next;
         self
     }
 

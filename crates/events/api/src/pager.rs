@@ -73,6 +73,7 @@ impl Pager {
         if !self.has_budget {
             query.spent = Duration::ZERO;
         }
+
         let mut part = read(query).await?;
         self.next = part.take_next();
         Ok(Some(part))

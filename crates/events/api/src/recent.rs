@@ -1,7 +1,7 @@
-//! The events that this process has used last, so that a query reads no text from the database that was there a moment ago.
+//! The event cache, which keeps the JSON of the events that this process has recently read or written.
 //!
-//! An event never changes, but it may be removed. An engine either finds its key in the database before it asks here, or
-//! [forgets](Recent::forget) each removed event.
+//! An event never changes, but it may be removed. An engine either finds its key in the database before it
+//! asks here, or [forgets](Recent::forget) each removed event.
 
 use bytes::Bytes;
 use esker_nostr::{Canonical, EventFields, EventId};
@@ -33,7 +33,8 @@ impl Recent {
         Self(Cache::new(bytes))
     }
 
-    /// The cache that has the events. Its negative keys are free for other values, which then share the memory as the queries need it.
+    /// The cache that has the events. Its negative keys are free for other values, which then share the
+    /// memory as the queries need it.
     pub fn cache(&self) -> Cache {
         self.0.clone()
     }
@@ -72,7 +73,7 @@ impl Recent {
         self.keep_copy(key, &json, expires);
     }
 
-    /// Does the same for a borrowed event.
+    /// Like [`keep`](Self::keep), for borrowed JSON.
     pub fn keep_copy(&self, key: Key, json: &[u8], expires: Option<i64>) {
         self.0.keep(
             cache_key(key.id_order),

@@ -1,5 +1,7 @@
-//! The stored events that a subscription gets (STORE-F15). A client that continues with `until` misses nothing, because
-//! the result ends with a whole second.
+//! The stored events that a subscription receives (STORE-F15).
+//!
+//! Clients page with `until`, which counts in seconds. If a limit cut a second in two, they could miss its
+//! other events. So the result of a single filter continues past its limit to the end of that second.
 
 use std::iter::zip;
 
@@ -20,9 +22,10 @@ pub struct Selection {
 /// The way in which a selection ends.
 #[derive(Debug)]
 enum End {
-    /// With a whole second.
+    /// The result continues until its last second is complete.
     WholeSecond(OneFilter),
-    /// As the store's result does. Several filters end at different times, and no common `until` continues them all.
+    /// The result ends where the store's does. Several filters end at different times, so no common `until`
+    /// could continue them all.
     AsStored {
         /// The number of given events.
         given: u64,
@@ -32,8 +35,8 @@ enum End {
 }
 
 impl Selection {
-    /// A selection from its beginning. A single filter may give `extra` events beyond its limit, to complete its last
-    /// second. A limit of 1 is kept, since it asks for the newest event and not for a page.
+    /// A selection from its beginning. A single filter may give `extra` events beyond its limit, to complete
+    /// its last second. A limit of 1 is kept, since it asks for the newest event and not for a page.
     pub fn new(filters: Filters, limits: PageLimits, extra: u64) -> Self {
         let limits_of_filters = filters.iter().map(|filter| filter.limit.unwrap_or(u64::MAX));
         let limit = limits_of_filters.min().unwrap_or(0);
@@ -46,6 +49,7 @@ impl Selection {
             }
             _ => (End::AsStored { given: 0, limit }, Filters::clone(&filters)),
         };
+
         Self {
             filters,
             query: Some(Query::new(asked).with_limits(limits)),
@@ -58,7 +62,8 @@ impl Selection {
         &self.filters
     }
 
-    /// Reads the next page, and gives its selected events with their offsets. There may be none before the end.
+    /// Reads the next page, and gives its selected events with their offsets. There may be none before the
+    /// end.
     pub async fn next_page(&mut self, store: &dyn EventStore) -> Result<Vec<(i64, Bytes)>, Error> {
         let Some(query) = self.query.clone() else {
             return Ok(Vec::new());
@@ -72,7 +77,7 @@ impl Selection {
         self.query.is_none()
     }
 
-    /// Tells after the end whether every matching stored event was given. `None` if that is not known.
+    /// After the last page, returns whether every matching stored event was sent, or `None` if unknown.
     pub fn completeness(&self) -> Option<Completeness> {
         match &self.end {
             End::WholeSecond(progress) if progress.more => Some(Completeness::More),
@@ -122,8 +127,9 @@ impl Selection {
 
 /// The progress of a filter that goes on beyond its limit until its last second is complete.
 ///
-/// The store is asked for one event more than may be given. That event shows whether there is more, and whether the last
-/// second is complete. If it is not, the store is asked again from this second on, for more events.
+/// The store is asked for one event more than may be given. That event shows whether there is more, and
+/// whether the last second is complete. If it is not, the store is asked again from this second on, for more
+/// events.
 #[derive(Debug)]
 struct OneFilter {
     /// The filter's own bound.
@@ -154,9 +160,10 @@ impl OneFilter {
         }
     }
 
-    /// The filter for the store, from the last event's second on. It gives the events of that second again.
+    /// Builds the filter for the next store query. It starts at the last event's second, and so repeats the
+    /// events of that second.
     fn ask(&mut self, filter: &Filter) -> Filter {
-        // As many again as the second has had, so that a long one is read in few steps.
+        // Doubling the number of events lets a crowded second be read in few steps.
         let ahead = self.left.saturating_add(self.in_second.min(self.extra));
         self.asked = self.in_second.saturating_add(ahead).saturating_add(1);
         Filter {
@@ -166,12 +173,13 @@ impl OneFilter {
         }
     }
 
-    /// Decides about the next event of the store.
+    /// Returns whether the store's next event belongs to the selection, and counts it.
     fn gives(&mut self, event: Position) -> bool {
         self.asked = self.asked.saturating_sub(1);
         if self.more || self.last.is_some_and(|last| event <= last) {
             return false;
         }
+
         if self.left > 0 {
             self.left -= 1;
         } else if self.extra > 0 && self.goes_on_in(event.created_at) {
@@ -180,6 +188,7 @@ impl OneFilter {
             self.more = true;
             return false;
         }
+
         if self.last.is_none_or(|last| last.created_at != event.created_at) {
             self.in_second = 0;
         }
@@ -188,9 +197,9 @@ impl OneFilter {
         true
     }
 
-    /// True if the result goes on in this second although the limit is reached. The second of the last event is
-    /// completed. So is the next one if all events so far are of the second `until`: a client that continued with the
-    /// time of its oldest event would ask the same question again.
+    /// True if the result goes on in this second although the limit is reached. The second of the last event
+    /// is completed. So is the next one if all events so far are of the second `until`: a client that
+    /// continued with the time of its oldest event would ask the same question again.
     fn goes_on_in(&self, second: i64) -> bool {
         self.last
             .is_some_and(|last| last.created_at == second || Some(last.created_at) == self.until)

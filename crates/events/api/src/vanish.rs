@@ -15,8 +15,8 @@ pub fn honours(request: &Event, relay_url: Option<&str>) -> bool {
     names_all_relays(request) || own.is_some_and(|own| relays(request).any(|relay| own == normalise(relay)))
 }
 
-/// True if a vanish request by `author` at `until` removes an event with this owner and `created_at` that was stored before it:
-/// the author's own events up to that second (STORE-D07).
+/// True if a vanish request by `author` at `until` removes an event with this owner and `created_at` that was
+/// stored before it: the author's own events up to that second (STORE-D07).
 pub fn removes((author, until): (PublicKey, i64), owner: PublicKey, created_at: i64) -> bool {
     owner == author && created_at <= until
 }
@@ -34,13 +34,14 @@ pub fn relays(request: &Event) -> impl Iterator<Item = &str> {
         .filter_map(|tag| tag.value())
 }
 
-/// The normal form of a relay URL: scheme and host in lower case, without default port, trailing slash, fragment and
-/// surrounding white space. Text that is not `scheme://host…` stays as it is.
+/// The normal form of a relay URL: scheme and host in lower case, without default port, trailing slash,
+/// fragment and surrounding white space. Text that is not `scheme://host…` stays as it is.
 pub fn normalise(url: &str) -> String {
     let url = url.trim();
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.into();
     };
+
     let scheme = scheme.to_ascii_lowercase();
     let rest = rest.split_once('#').map_or(rest, |(before, _)| before);
     let (authority, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -50,6 +51,7 @@ pub fn normalise(url: &str) -> String {
     if scheme.is_empty() || host.is_empty() {
         return url.into();
     }
+
     let default = match scheme.as_str() {
         "ws" | "http" => Some(80),
         "wss" | "https" => Some(443),

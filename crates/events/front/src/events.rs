@@ -71,7 +71,7 @@ impl Events {
         }
     }
 
-    /// The filters, which can match the tags that the store was asked to index.
+    /// Lets the filters match the optional tags that the store was asked to index.
     fn filters<T: FromIterator<Filter>>(&self, filters: impl IntoIterator<Item = Filter>) -> T {
         filters
             .into_iter()
@@ -93,8 +93,8 @@ impl Events {
         filters
     }
 
-    /// Verifies an event's signature and stores the event. The outcome says whether it was stored and, if not, why.
-    /// An exact copy of a stored event may skip the verification.
+    /// Verifies an event's signature and stores the event. The outcome says whether it was stored and, if
+    /// not, why. An exact copy of a stored event may skip the verification.
     pub async fn insert(&self, event: Event) -> Result<Outcome, Error> {
         if self.store.is_known_duplicate(&event) {
             // A long run of duplicates must not starve other tasks.
@@ -160,8 +160,8 @@ impl Events {
     }
 
     /// Deletes the events that match any of the filters, and returns how many were deleted. A filter without
-    /// conditions deletes nothing. This is a local deletion, not a deletion request, so the events can be stored
-    /// again.
+    /// conditions deletes nothing. This is a local deletion, not a deletion request, so the events can be
+    /// stored again.
     pub async fn delete(&self, filters: impl IntoIterator<Item = Filter>) -> Result<u64, Error> {
         Ok(self.store.delete(self.filters(filters)).await?)
     }
@@ -183,11 +183,11 @@ impl Events {
         Ok(self.live.subscribe(self.filters(filters))?)
     }
 
-    /// Compares the events that match each filter with those on a relay, and transfers the events that only one
-    /// side has. With no filters, it compares all events, even private ones, and logs a warning.
+    /// Compares the events that match each filter with those on a relay, and transfers the events that only
+    /// one side has. With no filters, it compares all events, even private ones, and logs a warning.
     ///
-    /// It fails if the relay may have withheld events, or if some still
-    /// wait for it. Those that were transferred are kept. [`synchronisation`](Self::synchronisation) has more options.
+    /// It fails if the relay may have withheld events, or if some still wait for it. Those that were
+    /// transferred are kept. [`synchronisation`](Self::synchronisation) has more options.
     #[cfg(feature = "sync")]
     pub async fn sync(
         &self,
@@ -200,6 +200,7 @@ impl Events {
         let done = sync.run(filters).await;
         sync.finish().await?;
         done?;
+
         let status = sync.status();
         if status.waiting > 0 || !status.doubts.is_empty() {
             return Err(esker_events_sync::Error::Refused(status.to_string()).into());
@@ -207,7 +208,8 @@ impl Events {
         Ok(sync.figures().clone())
     }
 
-    /// Prepares a synchronisation with a relay that can authenticate (NIP-42), report its status, or go on as a mirror.
+    /// Prepares a synchronisation with a relay that can authenticate (NIP-42), report its status, or go on as
+    /// a mirror.
     #[cfg(feature = "sync")]
     pub fn synchronisation(
         &self,

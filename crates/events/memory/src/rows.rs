@@ -41,7 +41,7 @@ pub(crate) struct Rows {
 }
 
 impl Rows {
-    /// The sequence number of the newest event that was ever stored.
+    /// The offset of the newest insert or removal.
     pub(crate) fn last_offset(&self) -> i64 {
         self.last_offset
     }
@@ -50,7 +50,7 @@ impl Rows {
         self.stored.values().map(|row| &*row.event)
     }
 
-    /// The same with their offsets.
+    /// All stored events, with their offsets.
     pub(crate) fn all(&self) -> Vec<(i64, Arc<Event>)> {
         let rows = self.stored.values();
         rows.map(|row| (row.offset, Arc::clone(&row.event))).collect()
@@ -104,11 +104,13 @@ impl Rows {
             reason,
             event: None,
         };
+
         if self.has_audiences && audience::is_public(&event) {
             self.public_removals.insert(removal.offset);
         }
         let room = audience::remembered(&event).map(str::to_owned);
         self.removals.insert(removal.offset, (now, removal.clone(), room));
+
         Some(Removal {
             event: Some(event.json().clone()),
             ..removal
@@ -139,6 +141,7 @@ impl Rows {
         if start.removals_after() < self.forgotten_to {
             return LogPage::StartAgain(Gap::Forgotten);
         }
+
         let accepted = self.stored.values().map(|row| {
             Change::Accepted(Accepted {
                 offset: Some(row.offset),
@@ -152,6 +155,7 @@ impl Rows {
             .filter(|change| change.offset() > Some(start.offset()))
             .collect();
         changes.sort_unstable_by_key(Change::offset);
+
         let mut bytes = 0;
         let fitting = changes.iter().take(limits.events.max(1)).take_while(|change| {
             let fits = bytes < limits.bytes.max(1);
@@ -161,6 +165,7 @@ impl Rows {
         let fitting = fitting.count();
         let is_end = fitting == changes.len();
         changes.truncate(fitting);
+
         let last = changes.last().and_then(Change::offset);
         let next = start.at(last.filter(|_| !is_end).unwrap_or(self.last_offset));
         LogPage::Changes {
@@ -183,8 +188,9 @@ impl Rows {
         included.map(|row| row.event.clone()).collect()
     }
 
-    /// The next row of a query's result, to which the progress moves on. An event counts against every filter that it
-    /// matches and that may still give one (STORE-F07). Events that have expired by `expired_by` are left out.
+    /// Returns the next row of a query's result, and advances the progress to it. An event counts against the
+    /// limit of every unfinished filter that it matches (STORE-F07). Events that have expired by `expired_by`
+    /// are left out.
     pub(crate) fn next(
         &self,
         progress: &mut Progress,
@@ -197,6 +203,7 @@ impl Rows {
         if open.is_empty() {
             return None;
         }
+
         let after = progress.after.map_or(Bound::Unbounded, Bound::Excluded);
         for (position, row) in self.stored.range((after, Bound::Unbounded)) {
             let accepted_later = progress.as_of.is_some_and(|as_of| row.offset > as_of);
@@ -204,6 +211,7 @@ impl Rows {
             if accepted_later || hidden {
                 continue;
             }
+
             let mut selected = false;
             for index in &open {
                 if progress.filters[*index].matches(&*row.event)

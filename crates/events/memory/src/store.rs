@@ -28,13 +28,13 @@ pub struct MemoryStore {
     epoch: u64,
     /// `None` once the store is closed.
     rows: Mutex<Option<Rows>>,
-    /// Locked from a change until its observers have returned, so that they are called in commit order. The rows are
-    /// not locked meanwhile, so observers may read the store.
+    /// Locked from a change until its observers have returned, so that they are called in commit order. The
+    /// rows are not locked meanwhile, so observers may read the store.
     writing: Mutex<()>,
     observers: Mutex<Vec<Observer>>,
-    /// One permit, which a turn holds, and every other change for a moment.
+    /// Has one permit. A write turn holds it until it ends, and every other change while it runs.
     pub(crate) turns: Semaphore,
-    /// It has no permits, so a wait for one ends when it is closed together with the store.
+    /// Never has a permit, so acquiring one waits until the store closes the semaphore.
     open: Arc<Semaphore>,
 }
 
@@ -56,7 +56,7 @@ impl MemoryStore {
         lock(&self.rows).as_mut().map(work).ok_or(Error::Closed)
     }
 
-    /// Runs a change at once, or after the turns that are ahead of it.
+    /// Runs a change at once, or after the write turns that are ahead of it.
     pub(crate) fn write<'s, T: Send + 's>(
         &'s self,
         work: impl FnOnce(&mut Rows, &mut Vec<Change>) -> T + Send + 's,
@@ -75,6 +75,7 @@ impl MemoryStore {
         let _writing = lock(&self.writing);
         let mut changes = Vec::new();
         let result = self.read(|rows| work(rows, &mut changes))?;
+
         if !changes.is_empty() {
             let observers = lock(&self.observers).clone();
             for observer in observers {
@@ -90,12 +91,11 @@ impl MemoryStore {
         events: Vec<Arc<Event>>,
         changes: &mut Vec<Change>,
     ) -> Vec<Outcome> {
-        let (now, events) = (
-            self.options.clock.now(),
-            self.assign_in(rows, (events, &audience::Lacking::default()), changes),
-        );
+        let now = self.options.clock.now();
+        let events = self.assign_in(rows, (events, &audience::Lacking::default()), changes);
         let stored = rows.facts(&FactsRequest::of(&events));
         let mut facts = BatchFacts::new(stored, &self.options);
+
         let mut insert = |event| {
             let (decision, _) = facts.decide(&event, now);
             self.apply(rows, event, decision, changes)
@@ -153,8 +153,12 @@ impl MemoryStore {
         let expired_by = self.expired_by();
         let mut progress = Progress::of(&query)?;
         let as_of = *progress.as_of.get_or_insert(rows.last_offset());
-        let (mut events, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
+
+        let mut events = Vec::new();
+        let mut offsets = Vec::new();
+        let mut bytes = 0;
         let next = loop {
+            // Look ahead with a copy, so that the cursor stays before a row that does not fit the page.
             let mut ahead = progress.clone();
             let Some(row) = rows.next(&mut ahead, reach, expired_by) else {
                 break None;
@@ -167,11 +171,13 @@ impl MemoryStore {
                     ..query
                 });
             }
+
             bytes += row.event.json().len();
             events.push(row.event.stored().clone());
             offsets.push(row.offset);
             progress = ahead;
         };
+
         Ok(Page {
             events,
             offsets,
@@ -198,6 +204,7 @@ impl EventStore for MemoryStore {
     fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>> {
         let now = self.options.clock.now();
         let stored = self.write(move |rows, changes| {
+            // This engine cannot roll back, so it decides about all events before it changes anything.
             let stored = rows.facts(&FactsRequest::of(&events));
             let mut facts = BatchFacts::new(stored, &self.options);
             let decisions: Vec<_> = events.iter().map(|event| facts.decide(event, now).0).collect();
@@ -207,6 +214,7 @@ impl EventStore for MemoryStore {
                 Decision::Keep(_) => Outcome::Stored,
             });
             Refused::check(&refusals.collect::<Vec<_>>())?;
+
             let events = self.assign_in(rows, (events, &audience::Lacking::default()), changes);
             for (event, decision) in events.into_iter().zip(decisions) {
                 self.apply(rows, event, decision, changes);
@@ -262,6 +270,7 @@ impl EventStore for MemoryStore {
                 *remaining = 0;
             }
         }
+
         self.write(move |rows, changes| {
             let selected = select(rows, progress, None, usize::MAX);
             let erased = selected.into_iter().map(|position| (position, Reason::Erased));
@@ -416,7 +425,8 @@ pub(crate) fn done<'a, T: Send + 'a>(result: T) -> BoxFuture<'a, T> {
     Box::pin(ready(result))
 }
 
-/// Locks a mutex. After a panic in an observer the rows are whole, because they were changed before it was called.
+/// Locks a mutex. After a panic in an observer the rows are whole, because they were changed before it was
+/// called.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

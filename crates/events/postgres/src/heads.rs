@@ -1,7 +1,14 @@
-//! The newest index rows of authors, tags and ids, as far as queries have read them (STORE-F17).
+//! A cache of the newest index rows for each author, tag and id that queries have read (STORE-F17).
 //!
-//! A head is valid until its path gets a new event or one of its events is removed. The change log tells of both, whichever relay has
-//! written. So a query whose heads are known only asks the server for the newest offset.
+//! A [`Path`] is the range of an index under one value and kind, and its [`Head`] is its first rows. A query
+//! merges the heads of its paths in memory, and asks the server only for the current [`StoreVersion`].
+//!
+//! Writes do not update heads. Instead, the cache follows the change log, which has the writes of all relays,
+//! and records when each path last changed. A head is used only if:
+//!
+//! - it was read in the current generation, and the log has been followed at least up to that read;
+//! - its path has had no new event since;
+//! - none of the events taken from it has been removed since.
 
 use std::{
     collections::{BinaryHeap, binary_heap::PeekMut},
@@ -48,6 +55,7 @@ impl Path {
             .then(|| secret.tags(event))
             .into_iter()
             .flatten();
+
         with_kinds
             .flat_map(move |(index, value)| [(index, value, Some(kind)), (index, value, None)])
             .chain(lists.map(|tag| (Index::Lists, tag, None)))
@@ -60,10 +68,11 @@ impl Path {
     }
 }
 
-/// A state of the database.
+/// Identifies a committed state of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StoreVersion {
-    /// This number changes when rows may have changed without an entry in the log: after a repair, a crash, a restart or a fail-over.
+    /// Changes whenever rows may have changed without an entry in the log: after a repair, a crash, a restart
+    /// or a fail-over. It is derived from the table `event_era`.
     pub(crate) generation: i64,
     /// The newest offset.
     pub(crate) offset: i64,
@@ -86,9 +95,10 @@ pub(crate) fn sort_key(key: Key) -> SortKey {
     (key.time, key.id_order)
 }
 
-/// The beginning of a path.
+/// The newest rows of a path.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
+    /// The version at which the rows were read.
     pub(crate) read: StoreVersion,
     /// The keys, newest first.
     pub(crate) keys: Arc<[Key]>,
@@ -121,7 +131,7 @@ impl HeadRequest {
     }
 }
 
-/// The reason for which the heads cannot answer.
+/// Why the cache cannot answer a request.
 #[derive(Debug)]
 pub(crate) enum CacheMiss {
     /// These paths have no valid head.
@@ -136,7 +146,8 @@ pub(crate) enum CacheMiss {
     Unsuited,
 }
 
-/// The offset of the last change of each value. Values share buckets, so a change may be reported for others too.
+/// A fixed-size hash table with the offset of each value's last change. A collision only invalidates a head
+/// needlessly.
 struct LastChanges(Box<[i64]>);
 
 impl LastChanges {
@@ -192,7 +203,8 @@ impl Invalidations {
         }
     }
 
-    /// The offset of the last new event of each path. In a loop of their own, these look-ups wait for the memory at the same time.
+    /// Returns the offset of each path's last new event. The look-ups have their own loop so that their CPU
+    /// cache misses overlap.
     fn last_added(&self, request: &HeadRequest) -> Vec<i64> {
         let added = &self.added[request.index as usize];
         let mut offsets = Vec::with_capacity(request.values.len() * request.kinds.len());
@@ -202,7 +214,7 @@ impl Invalidations {
         offsets
     }
 
-    /// The newest keys of the heads together, each once.
+    /// Merges the heads, newest first and without duplicates. A head that yields a removed event is a miss.
     fn newest(
         &self,
         heads: &[(Path, &Head)],
@@ -215,7 +227,9 @@ impl Invalidations {
         };
         let first = |number: usize| entry(number, heads[number].1.newer_than(request.from));
         let mut next: BinaryHeap<_> = (0..heads.len()).filter_map(first).collect();
-        let (mut keys, mut outdated) = (Vec::new(), Vec::new());
+
+        let mut keys = Vec::new();
+        let mut outdated = Vec::new();
         while keys.len() < request.limit
             && let Some(mut newest) = next.peek_mut()
         {
@@ -228,12 +242,14 @@ impl Invalidations {
             } else if keys.last() != Some(&key) {
                 keys.push(key);
             }
+
             if is_stored && let Some(older) = entry(number, place + 1) {
                 *newest = older;
             } else {
                 PeekMut::pop(newest);
             }
         }
+
         if outdated.is_empty() {
             Ok(keys)
         } else {
@@ -254,7 +270,8 @@ const MOST_STEPS: usize = 20_000;
 /// The bytes that a value takes beside its heads.
 const ENTRY_BYTES: u64 = 140;
 
-/// A value with more heads than this loses them when it gets another, so that no client can let it grow without end.
+/// A value with more heads than this loses them when it gets another, so that clients cannot grow an entry
+/// without bound.
 const MOST_KINDS: usize = 64;
 
 /// The heads of one value, in the order of their kinds. A feed finds those of an author with one look-up.
@@ -307,11 +324,13 @@ impl HeadCache {
             Some(Invalidations::new(version, self.buckets));
     }
 
-    /// Takes the changes after one offset and up to another.
+    /// Records the changes with offsets in `after + 1..=up_to`.
     pub(crate) fn follow(&self, after: i64, up_to: i64, changes: &[Change]) {
         let mut followed = self.log.write().unwrap_or_else(PoisonError::into_inner);
+        // After a gap in the changes, no head can be trusted.
         followed.take_if(|log| log.to.offset < after);
         let Some(log) = &mut *followed else { return };
+
         let known = log.to.offset;
         for change in changes.iter().filter(|change| change.offset() > Some(known)) {
             log.note(change, self.secret);
@@ -319,18 +338,20 @@ impl HeadCache {
         log.to.offset = known.max(up_to);
     }
 
-    /// Keeps heads of one value, beside those of its other kinds.
+    /// Caches heads of one value, and keeps those of its other kinds.
     pub(crate) fn keep(&self, index: Index, value: i64, mut heads: Vec<(Option<u16>, Head)>) {
         let known = self.known.peek(&(index, value));
         if let Some(known) = known.filter(|known| known.len() <= MOST_KINDS) {
             heads.extend(known.iter().cloned());
         }
+
+        // The sort is stable, so a new head wins over an old one of the same kind.
         heads.sort_by_key(|(kind, _)| *kind);
         heads.dedup_by_key(|(kind, _)| *kind);
         self.known.insert((index, value), heads.into());
     }
 
-    /// The keys for each request, all as of one version.
+    /// Answers each request from the cache, all as of the returned version.
     pub(crate) fn merge(
         &self,
         requests: &[HeadRequest],
@@ -347,7 +368,8 @@ impl HeadCache {
         )
     }
 
-    /// The version up to which the log was followed, if no change since `then` concerns these keys.
+    /// Revalidates keys that were merged at `then`, which is cheaper than merging again. Returns the cache's
+    /// current version if no change since concerns them.
     pub(crate) fn confirm(
         &self,
         requests: &[HeadRequest],
@@ -358,6 +380,7 @@ impl HeadCache {
         let log = log
             .as_ref()
             .filter(|log| log.to.includes(then) && found.iter().all(Result::is_ok))?;
+
         let added = requests.iter().flat_map(|request| log.last_added(request));
         let removed = found
             .iter()
@@ -384,7 +407,9 @@ impl HeadCache {
             }
             known.push((value, heads));
         }
-        let (mut heads, mut unknown) = (Vec::new(), Vec::new());
+
+        let mut heads = Vec::new();
+        let mut unknown = Vec::new();
         let mut last_added = log.last_added(request).into_iter();
         for (value, own) in &known {
             for (path, added) in request.paths_of(*value).zip(&mut last_added) {
@@ -404,6 +429,7 @@ impl HeadCache {
         if !unknown.is_empty() {
             return Err(CacheMiss::Unknown(unknown));
         }
+
         let keys = log.newest(&heads, request, steps)?;
         let before_since = request
             .since
@@ -412,6 +438,8 @@ impl HeadCache {
         let end = keys
             .get(request.limit - 1)
             .map_or(before_since, |key| sort_key(*key));
+
+        // A head that stops before the result does may lack keys that belong in the result.
         heads.retain(|(_, head)| head.end > end);
         match heads.iter().map(|(_, head)| head.newer_than(request.from)).max() {
             None => Ok(keys),

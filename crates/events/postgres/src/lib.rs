@@ -1,18 +1,19 @@
 //! Internal to Esker. Applications use `esker-events`.
 //!
-//! The event store on a PostgreSQL handle: many relays share one database, 14 or newer. Every decision is made by
-//! `esker_events_api`.
+//! The event store on a PostgreSQL handle: many relays share one database, 14 or newer. Every decision is
+//! made by `esker_events_api`.
 //!
-//! Relays race: two versions of one address, a deletion against its event, a request to vanish against everything. So
-//! writes take turns. A write holds the lock of one row, the log's counter, from its first look at the stored events to its
-//! commit. Every decision therefore sees all that is committed, and offsets follow the order of commits.
+//! Relays race: two versions of one address, a deletion against its event, a request to vanish against
+//! everything. So writes take turns. A write holds the lock of one row, the log's counter, from its first
+//! look at the stored events to its commit. Every decision therefore sees all that is committed, and offsets
+//! follow the order of commits.
 //!
 //! No statement depends on a session, so a transaction pooler may stand before the server.
 //!
 //! # Code map
 //!
-//! - `writing.rs`: the turns of writes. `writing/`: a batch's facts, its decisions, and the one statement
-//!   that writes it.
+//! - `writing.rs`: the write lock and the commit. `writing/`: a batch's facts, its decisions, and the one
+//!   statement that writes it.
 //! - `queries.rs` finds the candidates of all filters in the cached first rows of scans (`heads.rs`), or with
 //!   one statement. It takes their texts from memory if it can.
 //! - `observers.rs`: the events that other relays commit.
@@ -24,7 +25,7 @@
 //!
 //! - `plan.rs` chooses the index scans of a filter, and `index_scan.rs` writes them in SQL.
 //! - `store_version.rs` asks for the newest offset, which validates the caches.
-//! - `head_loader.rs` reads missing heads with the statements of `head_statements.rs`, and `texts.rs` missing texts.
+//! - `head_loader.rs` reads missing heads with the SQL of `head_statements.rs`, and `texts.rs` missing texts.
 //! - `counting.rs` and `index_only.rs` answer from index rows alone.
 
 mod audiences;

@@ -1,12 +1,13 @@
-//! The table `event_lists`, in which a replaceable event has one row for all of its tags. A contact list has hundreds, and a row for each
-//! would take half of the time of all writes. The server deletes the row with its event.
+//! The table `event_lists`, in which a replaceable event has one row for all of its tags. A contact list has
+//! hundreds, and a row for each would take half of the time of all writes. The server deletes the row with
+//! its event.
 
 use esker_events_api::keys::{Key, Secret};
 use esker_nostr::{Event, EventFields as _, kind};
 
 use crate::parameters::{Parameters, rows_of};
 
-/// The key of each tag, combined with the kind. Other events have none.
+/// The key of each tag of a replaceable event, combined with the kind. Other events have no entries.
 pub(crate) fn entries(event: &Event, secret: Secret) -> Vec<i64> {
     if !kind::is_replaceable(event.kind()) {
         return Vec::new();
@@ -26,8 +27,10 @@ pub(crate) fn insert<'e>(
     secret: Secret,
     parameters: &mut Parameters<'_>,
 ) -> Option<String> {
-    // Postgres takes no lists of different lengths at once. So each event gets its part of one long list.
-    let (mut all, mut rows, mut pubkeys) = (Vec::new(), Vec::new(), Vec::new());
+    // Postgres has no ragged arrays, so all entries are sent as one array, with a range for each event.
+    let mut all = Vec::new();
+    let mut rows = Vec::new();
+    let mut pubkeys = Vec::new();
     let length = |all: &Vec<i64>| i64::try_from(all.len()).unwrap_or(i64::MAX);
     for (seq, event) in events {
         let first = length(&all) + 1;
@@ -41,6 +44,7 @@ pub(crate) fn insert<'e>(
     if rows.is_empty() {
         return None;
     }
+
     let mut columns: Vec<String> = (0..6)
         .map(|column| parameters.bigints(rows.iter().map(|row| row[column]).collect()))
         .collect();

@@ -1,4 +1,4 @@
-//! Tells the observers of the events that others commit, in the order of their offsets.
+//! Delivers the commits of other processes to this one's observers and caches, in offset order.
 
 use std::{sync::Weak, time::Duration};
 
@@ -30,8 +30,9 @@ impl Writer {
             fail_over::resume(&self.database, seen).await?;
             newest = log::end(&self.database).await?.offset();
         }
+
         loop {
-            // Own writes go on between two pages.
+            // The lock is released after each page, so that this process's writes can run in between.
             let mut known = self.known_offset.lock().await;
             if *known >= newest {
                 return Ok(());
@@ -40,18 +41,20 @@ impl Writer {
         }
     }
 
-    /// Tells the observers of the next changes up to an offset. `known` is the newest offset that they know.
+    /// Delivers the next page of changes up to `until`, and advances `known`, the newest delivered offset.
     pub(crate) async fn deliver_next(&self, known: &mut i64, until: i64) -> Result<(), Error> {
         if !self.has_observers() && self.heads.followed().is_none() {
-            // A query may have begun to follow just now.
+            // A query may have started the head cache just now, which must learn of the skipped changes.
             self.update_caches(until, until, &[]);
             *known = until;
             return Ok(());
         }
+
         let next = log::tell(self, *known, until).await?;
         if (*known + 1..=next.up_to).contains(&next.state.resumed_at) {
             self.call_observers_with(&[]);
         }
+
         *known = next.up_to;
         self.update_caches(next.after, next.up_to, &next.changes);
         self.call_observers(&next.changes);

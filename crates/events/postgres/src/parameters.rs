@@ -3,7 +3,7 @@
 use esker_db_postgres::Parameter;
 use tokio_postgres::types::{ToSql, Type};
 
-/// The parameters so far. Each part of the statement names its own by the text that [`add`](Self::add) gives.
+/// Collects parameters. Adding a value returns its placeholder, such as `$3`, for the statement's text.
 #[derive(Default)]
 pub(crate) struct Parameters<'v>(Vec<(Box<dyn ToSql + Sync + Send + 'v>, Type)>);
 
@@ -17,7 +17,7 @@ impl<'v> Parameters<'v> {
         self.add(value, Type::INT8)
     }
 
-    /// A limit or a length. In a statement's text, each value would need a plan of its own.
+    /// Adds a limit or a length. As a literal, each value would need its own prepared plan.
     pub(crate) fn size(&mut self, value: usize) -> String {
         self.bigint(i64::try_from(value).unwrap_or(i64::MAX))
     }
@@ -68,7 +68,8 @@ impl<'v> Parameters<'v> {
     }
 }
 
-/// The beginning of a statement that runs parts named `part_0`, `part_1` and so on. It is empty without parts.
+/// The beginning of a statement that runs parts named `part_0`, `part_1` and so on. It is empty without
+/// parts.
 pub(crate) fn with(parts: &[String]) -> String {
     if parts.is_empty() {
         return String::new();
@@ -78,7 +79,8 @@ pub(crate) fn with(parts: &[String]) -> String {
     format!("WITH {}", named.collect::<Vec<_>>().join(", "))
 }
 
-/// A subquery with a column for each array. With `unnest` after FROM, the server would first copy each array into a table.
+/// A subquery with a column for each array. With `unnest` after FROM, the server would first copy each array
+/// into a table.
 pub(crate) fn rows_of(arrays: &[String]) -> String {
     format!("(SELECT unnest({}))", arrays.join("), unnest("))
 }

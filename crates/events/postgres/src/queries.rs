@@ -1,5 +1,16 @@
-//! Answers queries in rounds. The keys of the newest candidates of every filter come from remembered heads and from one statement, as of
-//! the earlier of the two versions. Their texts come from memory, or from a further statement; each candidate is then compared with the filters.
+//! Executes queries. A page is read in one or more rounds, each with three steps:
+//!
+//! 1. Find the index keys of each filter's newest candidates, in the [head cache](crate::heads) or with one
+//!    statement.
+//! 2. Fetch the candidates' JSON, from the event cache or from the server.
+//! 3. Compare each candidate with the filters, because a scan covers only some of a filter's conditions, and
+//!    different values can share a key.
+//!
+//! The statements share no snapshot. Instead, the first round fixes an offset (`as_of`), and all rounds
+//! ignore the events after it.
+//!
+//! Every scan has a limit, so the scans of a round stop at different sort keys. A round returns events only
+//! as far as the scans of all unfinished filters have read. Otherwise the cursor could skip an event.
 
 mod counting;
 mod head_loader;
@@ -39,11 +50,11 @@ use crate::{
     writing::Writer,
 };
 
-/// The most events that a round should give.
+/// The most that one round should return.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RoundLimits {
     pub(crate) events: usize,
-    /// Bytes of JSON. The first event is given even if it has more.
+    /// Bytes of JSON. The first event is returned even if it is larger.
     pub(crate) bytes: usize,
 }
 
@@ -64,21 +75,24 @@ pub(crate) struct Round {
     pub(crate) more: bool,
 }
 
-/// The query of one caller, and the size of its next statement.
+/// Runs one query round by round, and adapts the size of its statements to the share of candidates that
+/// match.
 pub(crate) struct QueryExecutor<'w> {
     pub(crate) progress: Progress,
-    /// The events among which each filter looks.
+    /// For each filter, whether it covers public events, and which rooms.
     pub(crate) reach: Reaches,
     writer: &'w Writer,
     /// Events that expire at this time or before are hidden.
     expired_by: Option<i64>,
     /// The candidates to read for each event that is wanted. It grows while few of them match.
     overfetch: usize,
-    /// A further factor, without a bound. It grows while a statement does not reach the next sort key.
+    /// Multiplies the limits further, without a bound. It grows while so many candidates share one sort key
+    /// that a round cannot get past them.
     tie_factor: usize,
-    /// True while the events of many authors are picked out of those of all.
+    /// True until a round returns too few events. Until then, filters with many authors use
+    /// [`IndexScan::feed`].
     tries_feed_scan: bool,
-    /// True while the keys come from heads.
+    /// True until the head cache fails to answer this query.
     uses_heads: bool,
 }
 
@@ -86,7 +100,7 @@ pub(crate) struct QueryExecutor<'w> {
 const MAX_CANDIDATES: usize = 2048;
 /// The most bytes of JSON that a round asks for.
 const MAX_BYTES: usize = 4 << 20;
-/// The number of rows up to which plans to answer a filter are counted.
+/// To compare a filter's plans, the server counts at most this many rows of each scan.
 const PROBE_ROWS: usize = 1000;
 /// The most paths of a query that are merged from heads.
 const MOST_PATHS: usize = 8192;
@@ -97,12 +111,14 @@ const NEWEST_OFFSET: &str = "last_offset FROM {schema}.event_log";
 
 impl<'w> QueryExecutor<'w> {
     pub(crate) fn new(writer: &'w Writer, progress: Progress, expired_by: Option<i64>) -> Self {
-        // A scan without kinds is expensive, so it fetches extra candidates to make up for the private events among them.
+        // A scan without kinds is expensive to repeat, so it fetches extra candidates to make up for the
+        // private events among them.
         let meets_private_kinds = |filter: &Filter| {
             filter.kinds.is_none()
                 && filter.reader.is_some()
                 && (filter.authors.is_some() || !filter.tags.is_empty())
         };
+
         Self {
             overfetch: 1 + usize::from(progress.filters.iter().any(meets_private_kinds)),
             progress,
@@ -111,18 +127,19 @@ impl<'w> QueryExecutor<'w> {
             expired_by,
             tie_factor: 1,
             tries_feed_scan: true,
-            // A standby cannot tell the generation.
+            // A standby cannot read the generation, without which no head can be validated.
             uses_heads: writer.uses_heads && !writer.database.is_standby(),
         }
     }
 
-    /// Reads the next events. The progress follows, and a round that gives no event may still have more.
+    /// Runs one round and advances the progress. A round without events need not be the last.
     pub(crate) async fn next(
         &mut self,
         source: &mut Source<'_>,
         wanted: RoundLimits,
     ) -> Result<Round, Error> {
-        let (mut round, knew_audiences) = (Round::default(), self.writer.knows_audiences());
+        let mut round = Round::default();
+        let knew_audiences = self.writer.knows_audiences();
         let Some(candidates) = self.candidates(source, wanted).await? else {
             if self.progress.as_of.is_none() {
                 let newest = source.select(NEWEST_OFFSET, &Parameters::default()).await?;
@@ -130,19 +147,27 @@ impl<'w> QueryExecutor<'w> {
             }
             return Ok(round);
         };
+
+        // The scans were planned for a store without rooms, and have just shown that it has some. The next
+        // round plans them again.
         if self.writer.knows_audiences() != knew_audiences {
             round.more = true;
             return Ok(round);
         }
+
         source.needs(candidates.newest_offset);
         let texts = self.texts(source, &candidates.keys, wanted).await?;
-        let (before, read) = (self.progress.after, texts.len());
+        let before = self.progress.after;
+        let read = texts.len();
         round.more = !self.take_matches(&candidates, texts, wanted, &mut round.events);
-        // The candidates of a feed that ended early were not refused, but left for the next round.
+
+        // A feed scan that stops early leaves candidates for the next round, which says nothing about how
+        // many of them match.
         if round.events.len() * 2 < read && !candidates.used_feed_scan {
             self.overfetch = self.overfetch.saturating_mul(4).min(MAX_CANDIDATES);
         }
-        // A longer scan would not help a feed that was picked out of the newest events.
+
+        // A stuck feed scan needs no higher limit, because the next round scans by author instead.
         let is_stuck = round.more && self.progress.after == before && !self.tries_feed_scan;
         self.tries_feed_scan &= !round.more || round.events.len() >= wanted.events;
         self.tie_factor = if is_stuck {
@@ -153,7 +178,8 @@ impl<'w> QueryExecutor<'w> {
         Ok(round)
     }
 
-    /// The halves of the indexes that a filter scans.
+    /// The halves of the indexes that a filter scans. Each index keeps public events apart from those of
+    /// rooms.
     fn halves(&self, filter: usize) -> &'static [Half] {
         let Ok(halves) =
             Reach::at(&self.reach, filter).halves(|| Ok::<_, Infallible>(self.writer.knows_audiences()));
@@ -166,7 +192,7 @@ impl<'w> QueryExecutor<'w> {
         number.saturating_mul(self.tie_factor)
     }
 
-    /// Finds the newest candidates of all filters; `None` if no filter can give any.
+    /// Finds the newest candidates of all filters. Returns `None` if every filter is finished.
     async fn candidates(
         &mut self,
         source: &mut Source<'_>,
@@ -178,16 +204,20 @@ impl<'w> QueryExecutor<'w> {
             let Some(range) = range.filter(|_| self.progress.is_open(index)) else {
                 continue;
             };
+
             let remaining = usize::try_from(self.progress.remaining[index]).unwrap_or(usize::MAX);
-            // One more than wanted tells whether there are more.
+            // The extra candidate shows whether the result continues.
             let limit = self.scaled(wanted.events.min(remaining), MAX_CANDIDATES) + 1;
+
             for &half in self.halves(index) {
                 let Some(range) = range.within(half) else { continue };
                 let narrowed = Reach::at(&self.reach, index).narrowed(filter, half);
                 let scans = self
                     .cheapest_plan(source, narrowed.as_ref().unwrap_or(filter), range)
                     .await?;
-                // A head begins with the public half, which only these lack.
+
+                // A head holds a path's first rows, and public rows come first. So heads serve the rooms'
+                // half only for paths that have no public rows.
                 let starts_at_head = half != Half::Rooms
                     || narrowed.is_some()
                         && filter.authors.is_none()
@@ -207,6 +237,7 @@ impl<'w> QueryExecutor<'w> {
         if parts.is_empty() {
             return Ok(None);
         }
+
         let mut candidates = Candidates {
             newest_offset: i64::MAX,
             ends: vec![None; self.progress.filters.len()],
@@ -225,9 +256,11 @@ impl<'w> QueryExecutor<'w> {
                 rest = &parts[requests.len()..];
             }
         }
+
         if !rest.is_empty() {
             self.scan(source, rest, &mut candidates).await?;
         }
+
         candidates
             .keys
             .sort_unstable_by_key(|key| Reverse(key.in_order()));
@@ -235,13 +268,14 @@ impl<'w> QueryExecutor<'w> {
         Ok(Some(candidates))
     }
 
-    /// Moves the parts that the heads should answer to the front, and returns their requests. Heads do not know the changes of an open
-    /// transaction.
+    /// Moves the scans that the head cache should answer to the front, and returns their requests. A write
+    /// cannot use the cache, which lacks its uncommitted changes.
     fn head_requests(&self, source: &Source<'_>, parts: &mut [FilterScan]) -> Vec<HeadRequest> {
         parts.sort_by_key(|part| !part.has_heads);
         let (cacheable, others) = parts.split_at(parts.partition_point(|part| part.has_heads));
+
         let paths: usize = cacheable.iter().map(|part| part.scan.count_paths()).sum();
-        // Lists take a search for each replaceable kind.
+        // A scan of lists is worth caching by itself, as it costs a search for each replaceable kind.
         let has_lists = cacheable
             .iter()
             .any(|part| matches!(part.scan, IndexScan::Lists(..)));
@@ -249,13 +283,14 @@ impl<'w> QueryExecutor<'w> {
         if !self.uses_heads || !pays || matches!(source, Source::Write(_)) {
             return Vec::new();
         }
+
         cacheable
             .iter()
             .filter_map(|part| part.scan.head_request(part.range, part.limit))
             .collect()
     }
 
-    /// Lets the server scan through its indexes, with one statement.
+    /// Runs the scans on the server, all in one statement.
     async fn scan(
         &self,
         source: &mut Source<'_>,
@@ -282,9 +317,11 @@ impl<'w> QueryExecutor<'w> {
             });
             scans.push(format!("SELECT {} AS walk, k.* FROM ({keys}) k", scans.len()));
         }
+
         let scans = scans.join(" UNION ALL ");
         let sql =
             format!("l.last_offset, w.*, l.has_audiences FROM {{schema}}.event_log l CROSS JOIN ({scans}) w");
+        // Columns: 1 newest offset, 2 scan number, 3-5 keys, 6-7 end of a feed scan, 8 `has_audiences`.
         for row in source.select(&sql, &parameters).await? {
             let part = &parts[usize::try_from(row.get::<_, i32>(2)).unwrap_or_default()];
             let end = row.get::<_, Option<i64>>(6).zip(row.get(7));
@@ -295,8 +332,8 @@ impl<'w> QueryExecutor<'w> {
         Ok(())
     }
 
-    /// The texts of the next candidates: of as many as are wanted, or as fit into an answer. An event that was removed meanwhile has
-    /// none.
+    /// Fetches the JSON of the first candidates, within the round's limits. An event that was removed
+    /// meanwhile is `None`.
     async fn texts(
         &self,
         source: &mut Source<'_>,
@@ -308,7 +345,7 @@ impl<'w> QueryExecutor<'w> {
         texts::of(self.writer, source, keys, self.scaled(wanted.bytes, MAX_BYTES)).await
     }
 
-    /// The plan with the fewest rows.
+    /// Chooses the plan that has the fewest index rows in the range.
     async fn cheapest_plan(
         &self,
         source: &mut Source<'_>,
@@ -317,16 +354,18 @@ impl<'w> QueryExecutor<'w> {
     ) -> Result<Vec<IndexScan>, Error> {
         let mut indexes = IndexStates::default();
         if filter.long_names().next().is_some() {
-            // A fail-over can undo a part of their building, so they are not remembered.
+            // The states of optional indexes are not cached, because a fail-over can undo part of a build.
             let rows = source
                 .select("indexes FROM {schema}.event_log", &Parameters::default())
                 .await?;
             indexes = IndexStates::parse(rows.first().map_or("", |row| row.get(1)));
         }
+
         let mut plans = plans(&indexes.covered(filter), self.writer.secret);
         if plans.len() == 1 {
             return Ok(plans.swap_remove(0));
         }
+
         let mut parameters = Parameters::default();
         let mut counts = Vec::with_capacity(plans.len());
         for plan in &plans {
@@ -336,12 +375,13 @@ impl<'w> QueryExecutor<'w> {
             counts.push(scans.collect::<Vec<_>>().join(" + "));
         }
         let rows = source.select(&counts.join(", "), &parameters).await?;
+
         let count = |plan: &usize| rows.first().map_or(0, |row| row.get::<_, i64>(plan + 1));
         let best = (0..plans.len()).min_by_key(count).unwrap_or_default();
         Ok(plans.swap_remove(best))
     }
 
-    /// Gives the candidates that match. True if the result is complete.
+    /// Appends the matching candidates to `events`, in order. Returns `true` if the result is complete.
     fn take_matches(
         &mut self,
         candidates: &Candidates,
@@ -360,15 +400,18 @@ impl<'w> QueryExecutor<'w> {
         let mut texts = texts.into_iter();
         let mut open: Vec<usize> = (0..ends.len()).filter(|filter| ends[*filter].is_some()).collect();
         let mut bytes = 0;
-        // The ids of a group agree in their first 64 bits.
+
+        // A sort key has only the first 64 bits of the id. Candidates that share one form a group, which must
+        // be read completely before it can be ordered by whole ids.
         for group in keys.chunk_by(|a, b| a.same_sort_key(*b)) {
             let Some(end) = open.iter().filter_map(|filter| ends[*filter]).max() else {
                 return true;
             };
-            // Other events of this group, or before the next one, may not have been read.
+            // Stop where a scan or the fetched texts ended, since this group may be incomplete.
             if sort_key(group[0].in_order()) <= end || next.is_some_and(|next| next.same_sort_key(group[0])) {
                 return false;
             }
+
             let last = group[0].position();
             let mut group: Vec<(Key, Stored)> = group
                 .iter()
@@ -379,6 +422,7 @@ impl<'w> QueryExecutor<'w> {
             if group.len() > 1 {
                 group.sort_by_key(|(_, stored)| Canonical::new(&stored.json).id());
             }
+
             for (key, Stored { json, .. }) in group {
                 let event = Canonical::new(&json);
                 let is_matching = |filter: &usize| self.progress.filters[*filter].matches(&event);
@@ -390,6 +434,7 @@ impl<'w> QueryExecutor<'w> {
                 if events.len() >= wanted.events || !events.is_empty() && bytes >= wanted.bytes {
                     return false;
                 }
+
                 bytes += json.len();
                 self.progress.after = Some(position(&event));
                 events.push((key.seq, json));
@@ -400,6 +445,7 @@ impl<'w> QueryExecutor<'w> {
             }
             self.progress.after = Some(last);
         }
+
         // A scan that ended early may have missed events that come after all that were found.
         open.iter().all(|filter| ends[*filter] == Some(EXHAUSTED))
     }
@@ -425,13 +471,14 @@ struct FilterScan {
 /// The candidates of one round.
 #[derive(Default)]
 struct Candidates {
+    /// The offset up to which both the cache and the server had seen all changes.
     newest_offset: i64,
     /// The newest first.
     keys: Vec<Key>,
-    /// For each filter, the sort key at which its scans ended for now. Later ones may be missing, and others with this one. `None` if
-    /// the filter can give no more events.
+    /// For each filter, the first sort key at which one of its scans stopped. Candidates may be missing from
+    /// that key on. It is `None` for a finished filter.
     ends: Vec<Option<SortKey>>,
-    /// True if some were picked out of the events of all authors.
+    /// True if some candidates come from [`IndexScan::feed`].
     used_feed_scan: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Read replicas: standbys that take a query's statements once they have every commit that the query must see (STORE-K11).
+//! Read replicas: standbys that take a query's statements once they have every commit that the query must see
+//! (STORE-K11).
 
 use std::{
     pin::pin,
@@ -20,14 +21,15 @@ use tokio_postgres::Row;
 
 use crate::{BY_INDEX, log, parameters::Parameters, writing::Writer};
 
-/// The time between two looks at a replica, and the time in which it must answer.
+/// The time between two health checks of a replica.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The time in which a replica must answer a health check.
 const SILENCE: Duration = Duration::from_secs(2);
 /// The pauses before a replica that has failed is connected again.
 const RETRY: Backoff = Backoff::new(INTERVAL, Duration::from_secs(10));
-/// A replica that has been behind for this many looks is reported.
+/// A replica that has been behind for this many checks is reported.
 const LOOKS_BEHIND: u32 = 10;
-/// The longest that a query waits for a replica to catch up, and the time between its looks.
+/// The longest that a query waits for a replica to catch up, and how often it polls meanwhile.
 const PATIENCE: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(1);
 
@@ -55,7 +57,7 @@ pub(crate) struct Replicas {
 pub(crate) struct Replica {
     /// `None` while it cannot be used.
     database: watch::Sender<Option<Database>>,
-    /// Its newest offset at the last look.
+    /// The replica's newest offset at the last check.
     reached: AtomicI64,
     /// The offset for which a query has waited in vain. No other waits until the replica has reached it.
     missed: AtomicI64,
@@ -68,6 +70,7 @@ impl Replicas {
             reached: AtomicI64::new(0),
             missed: AtomicI64::new(0),
         });
+
         let mut list = writer
             .replicas
             .list
@@ -83,7 +86,7 @@ impl Replicas {
         list.iter().any(|replica| replica.is_usable())
     }
 
-    /// The usable replica whose turn it is.
+    /// Chooses a usable replica, round robin.
     pub(crate) fn next(&self) -> Option<Arc<Replica>> {
         let list = self.list.read().unwrap_or_else(PoisonError::into_inner);
         let usable: Vec<_> = list.iter().filter(|replica| replica.is_usable()).collect();
@@ -97,7 +100,8 @@ impl Replica {
         self.database.borrow().is_some() && self.reached.load(Relaxed) >= self.missed.load(Relaxed)
     }
 
-    /// Runs a statement on a snapshot that includes the end of the primary's log. `None` if the primary has to run it.
+    /// Runs a statement on a snapshot that includes the end of the primary's log. `None` if the primary has
+    /// to run it.
     pub(crate) async fn read(
         &self,
         needed: End,
@@ -114,7 +118,8 @@ impl Replica {
             self.missed.fetch_max(needed.offset, Relaxed);
             return None;
         }
-        // The URL may lead to another server than at the last look. The division then fails the transaction.
+
+        // The URL may lead to another server by now. A division by zero then fails the transaction.
         let End {
             epoch,
             offset,
@@ -124,6 +129,7 @@ impl Replica {
             "{BY_INDEX}; SELECT 1 / count(*) FROM {{schema}}.event_log WHERE epoch # tableoid::bigint = '{epoch}' \
              AND last_offset >= {offset} AND resumed_at = {resumed_at} AND pg_is_in_recovery()"
         ));
+
         let parameters = parameters.list();
         let rows = pin!(database.read_with(&guard, limit, sql, &parameters));
         let is_down = pin!(async { changes.wait_for(Option::is_none).await.is_ok() });
@@ -153,12 +159,16 @@ impl Replica {
 
     /// Connects, and keeps track of whether the replica can be used, until the store is dropped or closed.
     async fn watch(self: Arc<Self>, number: usize, url: String, writer: Weak<Writer>) {
-        let (mut was_fine, mut looks_behind, mut backoff) = (None, 0_u32, RETRY);
+        let mut was_fine = None;
+        let mut looks_behind = 0_u32;
+        let mut backoff = RETRY;
+
         let primary = || writer.upgrade().map(|writer| writer.database.clone());
         while let Some(primary) = primary().filter(|primary| !primary.is_closed()) {
             let examined = self.examine(primary, &url).await;
             // A handle that is dropped stops its own attempts to connect.
             self.database.send_replace(examined.clone().ok());
+
             looks_behind = if self.is_usable() {
                 0
             } else {
@@ -170,6 +180,7 @@ impl Replica {
             } else {
                 backoff.pause()
             };
+
             let behind = || (looks_behind >= LOOKS_BEHIND).then(|| "it is behind the primary".to_owned());
             let problem = examined.err().or_else(behind);
             if was_fine.replace(problem.is_none()) != Some(problem.is_none()) {
@@ -198,9 +209,11 @@ impl Replica {
                 .await
                 .map_err(|error| error.to_string())?,
         };
+
         let own = timeout(SILENCE, self.look(&database)).await;
         let own = own.map_err(|_| format!("it has not answered for {SILENCE:?}"))?;
         let (own, is_standby) = own.map_err(|error| error.to_string())?;
+
         let is_other = |(end, _): (End, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;
         if !is_standby || end_of(&primary).await.is_ok_and(is_other) {
             return Err("it is not a physical standby of the store's server".to_owned());

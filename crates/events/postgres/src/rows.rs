@@ -1,5 +1,5 @@
-//! The tables that index events by their tags and requests, and the rows that an event has in them. Inserts, removals and checks
-//! use the same.
+//! The tables that index events by their tags and by the targets of their deletion requests. Inserts,
+//! removals and checks all derive an event's rows here, so that they agree.
 
 use esker_events_api::{
     check::IndexRow,
@@ -14,12 +14,14 @@ use crate::parameters::{Parameters, rows_of};
 /// The target of a vanish request: everything that its author owns.
 pub(crate) const EVERYTHING: i64 = 0;
 
-/// A subquery for the events whose `id_order` is `p.value`. Four indexes have this column, and while the table is small they all look
-/// equally good to Postgres. The order names the right one, and the array keeps Postgres from dropping the order.
+/// A subquery for the events whose `id_order` is `p.value`. Four indexes have this column, and while the
+/// table is small they all look equally good to Postgres. The `ORDER BY` selects the right one, and the array
+/// keeps Postgres from optimising it away.
 pub(crate) const WITH_ID: &str =
     "(SELECT * FROM {schema}.events WHERE id_order = ANY (ARRAY[p.value]) ORDER BY id_order OFFSET 0)";
 
-/// A subquery for the events whose `address` is `p.value`. `OFFSET` keeps out the conditions that would suit other indexes.
+/// A subquery for the events whose `address` is `p.value`. `OFFSET` keeps out the conditions that would suit
+/// other indexes.
 pub(crate) const AT_ADDRESS: &str = "(SELECT * FROM {schema}.events WHERE address = p.value OFFSET 0)";
 
 /// A query for the `seq` and the first bytes of the events whose `id_order` is among `$1`.
@@ -49,7 +51,7 @@ pub(crate) const TABLES: [Table; 2] = [
 
 pub(crate) const REQUESTS: usize = 1;
 
-/// The number that tells authors with the same key apart.
+/// A check value that tells apart authors whose index keys collide.
 pub(crate) fn mark(author: PublicKey, secret: Secret) -> i32 {
     secret.author_mark(author).into()
 }
@@ -76,12 +78,15 @@ pub(crate) fn of(
     is_honoured: bool,
 ) -> Vec<IndexRow> {
     let Key { time, id_order, .. } = Key::of(event, seq);
-    let (of_kind, author) = (event.kind().into(), keys::author(event.pubkey()));
+    let of_kind = event.kind().into();
+    let author = keys::author(event.pubkey());
+
     let mut rows: Vec<_> = tags(event, secret)
         .into_iter()
         .chain(indexes.long_keys(secret, event, seq))
         .map(|tag| IndexRow::new(0, seq, [tag, of_kind, time, id_order]))
         .collect();
+
     let targets = secret
         .targets(event)
         .into_iter()
@@ -91,7 +96,7 @@ pub(crate) fn of(
 }
 
 impl Table {
-    /// The rows of this table as a set, and the names of its columns.
+    /// Returns a subquery for those of the rows that belong to this table, and the names of its columns.
     fn unnest(
         &self,
         number: usize,
@@ -100,6 +105,7 @@ impl Table {
     ) -> Option<(String, String)> {
         let mut own = rows.iter().filter(|row| row.table == number).peekable();
         own.peek()?;
+
         let last = self.columns.len() - 1;
         let mut columns = vec![Vec::new(); last + 1];
         for row in own {
@@ -108,6 +114,7 @@ impl Table {
             }
             columns[last].push(row.seq);
         }
+
         let columns: Vec<_> = columns
             .into_iter()
             .map(|column| parameters.bigints(column))
@@ -133,12 +140,13 @@ pub(crate) fn insert(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<
     TABLES.iter().enumerate().filter_map(insert).collect()
 }
 
-/// The parts of a statement that delete the rows. Each row is found by its index. Nobody can move the rows meanwhile, as this
-/// transaction has the log's lock.
+/// The parts of a statement that delete the rows. Each row's `ctid` is found through the index, and stays
+/// valid because this transaction holds the write lock.
 pub(crate) fn delete(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<String> {
     let delete = |(number, table): (usize, &Table)| {
         let (rows, names) = table.unnest(number, rows, parameters)?;
-        let (equal, table) = (table.equal(), table.name);
+        let equal = table.equal();
+        let table = table.name;
         Some(format!(
             "DELETE FROM {{schema}}.{table} WHERE ctid = ANY (ARRAY (SELECT found.ctid FROM {rows} AS r ({names}) \
              CROSS JOIN LATERAL (SELECT x.ctid FROM {{schema}}.{table} x WHERE {equal} LIMIT 1) found))"
@@ -151,7 +159,8 @@ pub(crate) fn delete(rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Vec<
 pub(crate) fn missing(number: usize, rows: &[IndexRow], parameters: &mut Parameters<'_>) -> Option<String> {
     let table = &TABLES[number];
     let (rows, names) = table.unnest(number, rows, parameters)?;
-    let (equal, table) = (table.equal(), table.name);
+    let equal = table.equal();
+    let table = table.name;
     Some(format!(
         "SELECT r.* FROM {rows} AS r ({names}) WHERE NOT EXISTS (SELECT FROM {{schema}}.{table} x WHERE {equal})"
     ))
@@ -163,11 +172,12 @@ pub(crate) fn next(number: usize, after: Option<IndexRow>, parameters: &mut Para
     let after = after.unwrap_or(IndexRow::new(number, i64::MIN, [i64::MIN; 7]));
     let values = after.columns[..columns.len() - 1].iter().chain([&after.seq]);
     let values: Vec<_> = values.map(|value| parameters.bigint(*value)).collect();
-    let (names, values) = (columns.join(", "), values.join(", "));
+    let values = values.join(", ");
+    let names = columns.join(", ");
     format!("SELECT {names} FROM {{schema}}.{name} WHERE ({names}) > ({values}) ORDER BY {names} LIMIT 5000")
 }
 
-/// A row that such a statement has given. The kind is a smaller number in the table.
+/// Decodes a row of [`missing`] or [`next`]. In the table, the kind is an `int` and not a `bigint`.
 pub(crate) fn read(number: usize, row: &Row) -> IndexRow {
     let last = TABLES[number].columns.len() - 1;
     let value = |column| {

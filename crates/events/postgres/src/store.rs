@@ -34,18 +34,19 @@ pub struct PostgresStore {
     inserts: Arc<Batcher<Insert>>,
 }
 
-/// The time in which a handle that is closed tells its observers of what others have committed.
+/// How long `close` may spend on delivering other processes' last commits to the observers.
 const FINAL_DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl PostgresStore {
-    /// Connects to a URL such as `postgres://user@host/database`, and brings the tables up to date (STORE-K04): see
-    /// [`Database::open`].
+    /// Connects to a URL such as `postgres://user@host/database`, and brings the tables up to date
+    /// (STORE-K04): see [`Database::open`].
     pub async fn open(url: &str, options: Options, database: DatabaseOptions) -> Result<Self, Error> {
         let database = Database::open(url, database, &[SCHEMA]).await.map_err(error)?;
         Self::on(database, options).await
     }
 
-    /// Puts the store on a handle that other components share. The handle was opened with [`SCHEMA`] among its schemas.
+    /// Puts the store on a handle that other components share. The handle was opened with [`SCHEMA`] among
+    /// its schemas.
     ///
     /// [`close`](EventStore::close) closes the handle, for the other components too.
     pub async fn on(database: Database, options: Options) -> Result<Self, Error> {
@@ -61,6 +62,7 @@ impl PostgresStore {
             let newest_offset = log::end(&database).await.map_err(error)?.offset();
             let secret = figures::secret(&database).await.map_err(error)?;
             let is_read_only = figures::is_read_only(&database).await.map_err(error)?;
+
             let inserts = Arc::new(Batcher::new(&database));
             let writer = Arc::new(Writer::new(
                 database,
@@ -69,6 +71,7 @@ impl PostgresStore {
                 newest_offset,
                 is_read_only,
             ));
+
             tokio::spawn(observers::follow(Arc::downgrade(&writer), wakes, interval));
             Ok(Self { writer, inserts })
         })
@@ -79,8 +82,9 @@ impl PostgresStore {
         &self.writer.database
     }
 
-    /// Sends queries to a physical standby whenever it has every commit that they must see (STORE-K11). The store connects in the
-    /// background, and does without a replica that is down or behind. Call this on a tokio runtime.
+    /// Sends queries to a physical standby whenever it has every commit that they must see (STORE-K11). The
+    /// store connects in the background, and does without a replica that is down or behind. Call this on a
+    /// tokio runtime.
     pub fn add_replica(&self, url: impl Into<String>) {
         Replicas::add(&self.writer, url.into());
     }
@@ -126,6 +130,7 @@ impl PostgresStore {
         if left.is_zero() {
             return Err(self.over_budget(&executor.progress.filters));
         }
+
         let round = executor.next(&mut Source::pool(&self.writer, left), wanted).await;
         self.within_budget(round, *left, &executor.progress.filters)
     }
@@ -151,7 +156,7 @@ impl PostgresStore {
         }
     }
 
-    /// The query that continues an executor, with the time that is left to it.
+    /// Builds the query for the next page, with the executor's progress and the time spent so far.
     fn rest(&self, query: Query, executor: QueryExecutor<'_>, left: Duration) -> Query {
         Query {
             as_of: Some(executor.progress.as_of.unwrap_or_default()),
@@ -169,22 +174,25 @@ impl PostgresStore {
     ) -> Result<Outline, Error> {
         let mut left = self.writer.options.query_budget.saturating_sub(query.spent);
         self.within_budget(Ok(()), left, &query.filters)?;
+
         let mut executor = self.executor(Progress::of(&query)?, Reaches::clone(&reach));
         let mut outline = Outline::new(&query.filters, detail);
         let most = query.limits.events.saturating_mul(Outline::PAGES);
         let more = executor
             .outline(&mut Source::pool(&self.writer, &mut left), &mut outline, most)
             .await;
+
         let Some(more) = self.within_budget(more, left, &query.filters)? else {
             let spent = self.writer.options.query_budget.saturating_sub(left);
             return Ok(outline.with(self.read_page(Query { spent, ..query }, reach).await?));
         };
+
         outline.as_of = executor.progress.as_of.unwrap_or_default();
         outline.next = more.then(|| self.rest(query, executor, left));
         Ok(outline)
     }
 
-    /// Gives the parts of a query's outline to `each`, until that returns `false`.
+    /// Passes the parts of a query's index-only result to `each`, until that returns `false`.
     async fn outline_all(
         &self,
         (filters, reach): (Filters, Reaches),
@@ -205,12 +213,17 @@ impl PostgresStore {
         Ok(())
     }
 
+    /// Runs rounds until the page is full, its time is up, or the result is complete.
     pub(crate) async fn read_page(&self, query: Query, reach: Reaches) -> Result<Page, Error> {
-        let (began, limits) = (Instant::now(), query.limits);
+        let began = Instant::now();
+        let limits = query.limits;
         let budget = self.writer.options.query_budget;
         let mut left = budget.saturating_sub(query.spent);
         let mut executor = self.executor(Progress::of(&query)?, reach);
-        let (mut events, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
+
+        let mut events = Vec::new();
+        let mut offsets = Vec::new();
+        let mut bytes = 0;
         let start = executor.progress.after;
         let more = loop {
             let wanted = RoundLimits {
@@ -223,6 +236,7 @@ impl PostgresStore {
                 offsets.push(offset);
                 events.push(json);
             }
+
             let is_full = events.len() >= limits.events || bytes >= limits.bytes;
             // Without progress, the next page would only repeat these rounds.
             let is_over = began.elapsed() >= limits.time && executor.progress.after != start;
@@ -230,6 +244,7 @@ impl PostgresStore {
                 break round.more;
             }
         };
+
         let as_of = executor.progress.as_of.unwrap_or_default();
         let next = more.then(|| self.rest(query, executor, left));
         Ok(Page {
@@ -240,7 +255,10 @@ impl PostgresStore {
         })
     }
 
-    /// Counts with or without the events of rooms, and gives the newest offset that it saw.
+    /// Counts with or without the events of rooms, and also returns the newest offset that the count saw.
+    ///
+    /// It tries the cheapest method first: a count that needs no event, then a count of one scan's rows on
+    /// the server, and last a pass over the result.
     pub(crate) async fn count_all(&self, filters: Filters, with_rooms: bool) -> Result<(u64, i64), Error> {
         if let Some(filter) = Progress::plain(&filters) {
             let budget = self.writer.options.query_budget;
@@ -250,6 +268,7 @@ impl PostgresStore {
                 other => return other.map(Option::unwrap_or_default).map_err(error),
             }
         }
+
         let reach = if with_rooms { Reach::ALL } else { Reach::PUBLIC }.for_each(&filters);
         let mut left = self.writer.options.query_budget;
         let executor = self.executor(
@@ -260,9 +279,12 @@ impl PostgresStore {
         if let Some(counted) = self.within_budget(counted, left, &filters)? {
             return Ok(counted);
         }
-        let (mut count, mut as_of) = (0, 0);
+
+        let mut count = 0;
+        let mut as_of = 0;
         self.outline_all((filters, reach), Detail::Offsets, |part| {
-            (count, as_of) = (count + part.offsets.len() as u64, part.as_of);
+            count += part.offsets.len() as u64;
+            as_of = part.as_of;
             true
         })
         .await?;
@@ -363,7 +385,8 @@ impl EventStore for PostgresStore {
     }
 
     fn check_writable(&self) -> BoxFuture<'_, Result<(), Error>> {
-        // It changes nothing, but a read-only server, a missing right or a publication can refuse it.
+        // The statement changes nothing, but a read-only server, a missing privilege or a publication can
+        // refuse it.
         let trial = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false), \
             events AS (DELETE FROM {schema}.events WHERE false) SELECT secret FROM {schema}.event_log";
         Box::pin(async move {
@@ -431,7 +454,7 @@ impl EventStore for PostgresStore {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            // If the server cannot be reached, the observers end without them.
+            // If the server cannot be reached, the observers miss the last commits.
             let _ = timeout(FINAL_DELIVERY_TIMEOUT, self.writer.catch_up()).await;
             self.database().close().await;
         })

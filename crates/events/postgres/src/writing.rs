@@ -1,4 +1,11 @@
-//! Inserts and removes events. Writes take turns: see [`WriteTurn`].
+//! Inserts and removes events. Every write runs in a [`WriteTurn`]:
+//!
+//! 1. Lock the single row of `event_log`, which excludes the writers of all processes.
+//! 2. Read the stored events that the decisions depend on, and collect the changes in a [`Batch`].
+//! 3. Write the batch and commit, in one round trip.
+//! 4. Update the caches and call the observers.
+//!
+//! Because of the lock, each decision sees all earlier commits, and offsets increase in commit order.
 
 mod audience_assignment;
 mod batch;
@@ -31,7 +38,7 @@ use crate::{
     replicas::Replicas, sums,
 };
 
-/// The parts of a store that every write uses.
+/// The state that a store's writes and queries share.
 pub(crate) struct Writer {
     pub(crate) database: Database,
     pub(crate) replicas: Replicas,
@@ -46,18 +53,18 @@ pub(crate) struct Writer {
     pub(crate) version_requests: Batcher<VersionRequest>,
     /// False without memory for heads, and on a read-only server other than a standby.
     pub(crate) uses_heads: bool,
-    /// Held by the query that lets the heads follow the log.
+    /// Held by the query that brings the head cache up to date, so that others do not repeat its work.
     pub(crate) catching_up: Mutex<()>,
     pub(crate) observers: RwLock<Vec<Observer>>,
-    /// The newest offset that the observers know. Its lock is held from before a turn until they know the turn's changes, so
-    /// that they hear of commits in their order.
+    /// The newest offset that was delivered to the observers. A write turn holds this lock from before it
+    /// begins until its changes are delivered, so that observers see commits in order.
     pub(crate) known_offset: Mutex<i64>,
-    /// The runs that the last turn has made too large. The next one cuts them.
+    /// The runs of [id sums](crate::sums) that the last write made too large. The next write splits them.
     large_runs: RwLock<Vec<RunStart>>,
 }
 
-/// The lock of all writes, of this process and others. The facts are read by a later statement, because a statement that
-/// waits for the lock does not see what was committed meanwhile.
+/// Takes the write lock of all processes. Events must be read by a later statement, because one that waits
+/// for a lock does not see what was committed meanwhile.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
     {schema}.waits_for_standby(), has_audiences FROM {schema}.event_log FOR UPDATE";
 
@@ -106,24 +113,34 @@ impl Writer {
         }
     }
 
+    /// Waits for the write lock, and begins a write turn.
     async fn turn(&self) -> Result<WriteTurn<'_>, Error> {
         let known_offset = self.known_offset.lock().await;
         let (mut transaction, log) = loop {
             let mut transaction = self.database.begin_with(BY_INDEX).await?;
             let log = only_row(&transaction.query(LOCK, &[]).await?)?.clone();
             self.check_secret(log.get(3))?;
-            if !log.get::<_, bool>(1) && log.get::<_, i64>(0) >= *known_offset {
+
+            let has_new_timeline: bool = log.get(1);
+            let last_offset: i64 = log.get(0);
+            if !has_new_timeline && last_offset >= *known_offset {
                 break (transaction, log);
             }
+
+            // A fail-over or a restore may have lost commits, whose offsets must not be used again.
             transaction.rollback().await?;
             Box::pin(fail_over::resume(&self.database, *known_offset)).await?;
         };
-        let (first_offset, indexes) = (log.get(0), IndexStates::parse(log.get(2)));
+
+        let first_offset = log.get(0);
+        let indexes = IndexStates::parse(log.get(2));
         self.note_audiences(log.get(5));
+
         let large_runs = mem::take(&mut *self.large_runs.write().unwrap_or_else(PoisonError::into_inner));
         if !large_runs.is_empty() {
             sums::cut(&mut transaction, &large_runs).await?;
         }
+
         Ok(WriteTurn {
             writer: self,
             transaction,
@@ -137,7 +154,7 @@ impl Writer {
         })
     }
 
-    /// Fails if the tables are those of another store by now. Its index keys differ.
+    /// Fails if another store's tables have replaced these. This handle would compute wrong index keys.
     pub(crate) fn check_secret(&self, secret: &[u8]) -> Result<(), Error> {
         if <[u8; 16]>::try_from(secret).is_ok_and(|secret| self.secret == secret.into()) {
             return Ok(());
@@ -161,7 +178,7 @@ impl Writer {
         !observers.unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Brings what queries remember up to date with the changes after one offset and up to another.
+    /// Applies the changes with offsets in `after + 1..=up_to` to the caches of events and heads.
     pub(crate) fn update_caches(&self, after: i64, up_to: i64, changes: &[Change]) {
         self.recent.keep_accepted(changes);
         self.heads.follow(after, up_to, changes);
@@ -173,7 +190,7 @@ impl Writer {
         }
     }
 
-    /// Without changes, this tells the observers of a fail-over.
+    /// Calls the observers even without changes. An empty list tells them of a fail-over.
     pub(crate) fn call_observers_with(&self, changes: &[Change]) {
         for observer in self
             .observers
@@ -187,7 +204,8 @@ impl Writer {
 }
 
 impl WriteTurn<'_> {
-    /// Writes the batch within the transaction and begins another. If the database refuses it, nothing of it is left.
+    /// Writes the batch without committing, and begins another. A batch that the database refuses is rolled
+    /// back and discarded.
     async fn write(&mut self) -> Result<(), Error> {
         let written = match self.batch.statement() {
             None => Ok(()),
@@ -197,6 +215,7 @@ impl WriteTurn<'_> {
                 self.transaction.query(&sql, &parameters).await.map(drop)
             }
         };
+
         if let Err(refused) = written {
             self.transaction.query("ROLLBACK TO SAVEPOINT batch", &[]).await?;
             self.batch = self
@@ -204,6 +223,7 @@ impl WriteTurn<'_> {
                 .batch(self.batch.first_offset, self.batch.indexes.clone());
             return Err(refused);
         }
+
         self.next_batch();
         Ok(())
     }
@@ -222,13 +242,14 @@ impl WriteTurn<'_> {
             }
             None => transaction.commit().await?,
         }
+
         turn.committed().await;
         Ok(())
     }
 }
 
 impl<'w, T> WriteTurn<'w, T> {
-    /// The same turn with another form of its transaction, and the form that it had.
+    /// Swaps the transaction for another form of it, such as a borrow, and returns the previous one.
     fn with<U>(self, transaction: U) -> (WriteTurn<'w, U>, T) {
         let turn = WriteTurn {
             writer: self.writer,
@@ -252,20 +273,24 @@ impl<'w, T> WriteTurn<'w, T> {
         self.written.extend(mem::replace(&mut self.batch, next).changes);
     }
 
-    /// Tells the observers: first of the events that others committed before.
+    /// Announces a commit to other processes, the caches and the observers.
     async fn committed(mut self) {
         self.writer
             .replicated
             .fetch_max(self.batch.newest_offset, Relaxed);
+
         let mut changes = self.written;
         changes.extend(self.batch.changes);
         if changes.is_empty() {
             return;
         }
+
         if self.batch.newest_offset > self.first_offset {
             let database = &self.writer.database;
             database.wake_others(observers::channel());
         }
+
+        // Observers must first get what other processes committed before this write.
         while *self.known_offset < self.first_offset {
             let told = self
                 .writer
@@ -275,6 +300,7 @@ impl<'w, T> WriteTurn<'w, T> {
                 return;
             }
         }
+
         self.writer
             .update_caches(self.first_offset, self.batch.newest_offset, &changes);
         self.writer.call_observers(&changes);

@@ -1,7 +1,10 @@
-//! Reading the result of a query with searches page by page (STORE-S02, S03).
+//! Reads the result of a query with searches page by page (STORE-S02, S03).
 //!
-//! Each filter with a search is a source of events, in the order of the result, and all other filters are one together. The result
-//! is their merge. It is ordered by relevance if every filter searches, and otherwise by time.
+//! Each filter with a search is one sorted source of events, and all other filters together are another. The
+//! result merges the sources: by relevance if every filter searches, and otherwise by time.
+//!
+//! The index only proposes candidates. Each is read from the store with the filter's other conditions, so a
+//! stale index never returns a removed event.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -28,7 +31,7 @@ use crate::{
     upkeep::Snapshot,
 };
 
-/// The number of candidates that the index gives at once: at first, and at most. It doubles in between.
+/// The initial and the maximum number of candidates to fetch from the index at once. Each fetch doubles it.
 const CANDIDATES: [usize; 2] = [512, 1 << 16];
 
 /// The most candidates that are read from the store at once.
@@ -39,9 +42,9 @@ const READ_AT_ONCE: usize = 512;
 pub(crate) struct SearchCursor {
     snapshot: Arc<Snapshot>,
     sources: Vec<Source>,
-    /// The events so far, if two filters may give the same one at different places.
+    /// The ids returned so far. They are kept only if an event can occur twice with different ranks.
     given: Option<HashSet<EventId>>,
-    /// The last event.
+    /// The rank of the last returned event.
     last: Option<Rank>,
 }
 
@@ -49,7 +52,7 @@ pub(crate) struct SearchCursor {
 #[derive(Clone)]
 struct Source {
     origin: Origin,
-    /// Events that are read and not given yet. Nothing waits here between two pages.
+    /// Events that were read but not returned yet. This is empty between pages.
     ready: VecDeque<Hit>,
 }
 
@@ -90,7 +93,7 @@ struct Hit {
 }
 
 impl SearchCursor {
-    /// The beginning of a query. `reach` tells among which events a filter looks.
+    /// Starts a query. `reach` returns whether a filter covers public events, and which rooms.
     pub(crate) fn begin(
         filters: &Filters,
         reach: impl Fn(&Filter) -> Reach,
@@ -98,13 +101,15 @@ impl SearchCursor {
         snapshot: Arc<Snapshot>,
     ) -> Result<Self, Error> {
         let by_relevance = filters.iter().all(searches);
-        // An event that has just got its audience may be in both halves.
-        let (mut sources, mut has_both_halves) = (Vec::new(), false);
+        let mut sources = Vec::new();
+        // An event that has just moved to a room may be indexed both as public and in that room.
+        let mut has_both_halves = false;
         for filter in filters.iter().filter(|filter| searches(filter)) {
             let search = Expression::parse(filter.search.as_deref().unwrap_or_default())?;
             let Some(search) = search.filter(|_| !filter.matches_nothing()) else {
                 continue;
             };
+
             let reach = reach(filter);
             let halves = reach.halves(|| snapshot.has_term(&fields.of_rooms()))?.iter();
             let halves: Vec<_> = halves
@@ -116,6 +121,7 @@ impl SearchCursor {
                 })
                 .collect();
             has_both_halves |= halves.len() > 1;
+
             sources.push(Source::new(Origin::Index(IndexSource {
                 query: Arc::new(IndexQuery::new(fields, &search, &halves, by_relevance)),
                 filter: Filter {
@@ -129,6 +135,7 @@ impl SearchCursor {
                 next: Some(CANDIDATES[0]),
             })));
         }
+
         let plain: Filters = filters
             .iter()
             .filter(|filter| !searches(filter))
@@ -140,6 +147,7 @@ impl SearchCursor {
                 last: None,
             })));
         }
+
         Ok(Self {
             snapshot,
             given: (by_relevance && (sources.len() > 1 || has_both_halves)).then(HashSet::new),
@@ -148,7 +156,7 @@ impl SearchCursor {
         })
     }
 
-    /// Reads the next page. The query has the filters and limits, and the moment that the result is of.
+    /// Reads the next page, without the events after the offset `as_of`.
     pub(crate) async fn page(
         mut self,
         store: &dyn EventStore,
@@ -164,11 +172,15 @@ impl SearchCursor {
             bytes: (limits.bytes / share).max(1),
             ..limits
         };
-        let (mut events, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
+
+        let mut events = Vec::new();
+        let mut offsets = Vec::new();
+        let mut bytes = 0;
         let mut has_read = vec![false; share];
         let has_more = 'page: loop {
             for (source, has_read) in zip(&mut self.sources, &mut has_read) {
-                // Each source reads once in any case, as what they hold is put back at the end of the page.
+                // Each source reads once even if the time is up. All start the page empty, so the query could
+                // otherwise make no progress.
                 while source.needs_events() {
                     if *has_read && began.elapsed() >= limits.time {
                         break 'page true;
@@ -179,12 +191,14 @@ impl SearchCursor {
                         .await?;
                 }
             }
+
             let Some(first) = self.first() else {
                 break false;
             };
             if events.len() >= limits.events.max(1) || bytes >= limits.bytes.max(1) {
                 break true;
             }
+
             let found = self.sources[first].ready.pop_front().expect("it is the first");
             if self.is_new(&found) {
                 bytes += found.json.len();
@@ -192,6 +206,7 @@ impl SearchCursor {
                 offsets.push(found.offset);
             }
         };
+
         for source in &mut self.sources {
             source.put_back(self.last);
         }
@@ -218,7 +233,7 @@ impl SearchCursor {
             .map(|(_, index)| index)
     }
 
-    /// Notes an event, unless another source has given it.
+    /// Records a hit, and returns `false` if its event was returned before.
     fn is_new(&mut self, found: &Hit) -> bool {
         let is_last = self.last.replace(found.rank) == Some(found.rank);
         let given = self.given.as_mut();
@@ -262,7 +277,9 @@ impl Source {
                     ..query
                 };
                 let page = store.page(query.clone()).await?;
-                (plain.next, plain.last) = (page.next, Some(query));
+                plain.next = page.next;
+                plain.last = Some(query);
+
                 let found = zip(page.offsets, page.events).map(|(offset, json)| Hit {
                     rank: Rank::by_time(position(&Canonical::new(&json))),
                     offset,
@@ -280,7 +297,7 @@ impl Source {
         Ok(())
     }
 
-    /// Makes the next page read the events again that were not given, as they may be gone by then.
+    /// Rewinds over the unreturned events. The next page reads them again, as they may be removed by then.
     fn put_back(&mut self, last: Option<Rank>) {
         let left = std::mem::take(&mut self.ready).len();
         match &mut self.origin {
@@ -302,19 +319,23 @@ impl IndexSource {
     /// Asks the index for the next candidates.
     async fn fetch_candidates(&mut self, snapshot: &Arc<Snapshot>) -> Result<(), Error> {
         let Some(count) = self.next else { return Ok(()) };
-        // A few more than needed, as some may be gone from the store.
+        // Fetch a few spare candidates, because some may be gone from the store.
         let needed = usize::try_from(self.remaining)
             .unwrap_or(usize::MAX)
             .saturating_add(8);
         let count = count.min(needed);
-        let (snapshot, query) = (Arc::clone(snapshot), Arc::clone(&self.query));
+
+        let snapshot = Arc::clone(snapshot);
+        let query = Arc::clone(&self.query);
         let after = self.candidates.last().copied();
         let found = blocking(move || first(&snapshot.searchers, &query, after, count).map_err(failed));
         let mut found = found.await?;
+
         self.next = (found.len() == count).then(|| (count * 2).min(CANDIDATES[1]));
-        // An event that was removed and stored again may be in the folder and among the newest.
+        // An event that was removed and stored again may be indexed both on disk and in memory.
         found.dedup();
-        (self.candidates, self.read) = (found.into(), 0);
+        self.candidates = found.into();
+        self.read = 0;
         Ok(())
     }
 
@@ -331,11 +352,12 @@ impl IndexSource {
             let candidates = &rest[..rest.len().min(count)];
             match self.stored(store, candidates, limits, as_of).await? {
                 Some(stored) => break (candidates.to_vec(), stored),
-                // They are large.
+                // These events exceed a page's bytes, so try half as many.
                 None => count = candidates.len().div_ceil(2),
             }
         };
         self.read += candidates.len();
+
         let found = candidates.into_iter().filter_map(|rank| {
             let (offset, json) = stored.remove(&rank.position.id)?;
             Some(Hit { rank, offset, json })
@@ -347,7 +369,8 @@ impl IndexSource {
         Ok(found)
     }
 
-    /// The candidates that the store has and that match the filter. It is `None` if several take more bytes than a page may have.
+    /// Reads the candidates that are still stored and match the filter. Returns `None` if several together
+    /// exceed a page's bytes.
     async fn stored(
         &self,
         store: &dyn EventStore,
@@ -361,7 +384,9 @@ impl IndexSource {
             ids: Some(ids.collect()),
             ..self.filter.clone()
         };
-        let (mut stored, mut bytes) = (HashMap::new(), 0);
+
+        let mut stored = HashMap::new();
+        let mut bytes = 0;
         let mut pager = Pager::new(Query {
             as_of: Some(as_of),
             ..Query::new([filter]).with_limits(limits)

@@ -1,4 +1,4 @@
-//! The question to the index that a filter with a search asks.
+//! Translates a filter with a search into tantivy queries.
 
 use std::ops::Bound;
 
@@ -21,11 +21,12 @@ use crate::{
     schema::{Fields, OF_ROOM},
 };
 
-/// The questions for one filter.
+/// The tantivy queries for one filter.
 pub(crate) struct IndexQuery {
-    /// All that match.
+    /// Finds all matches.
     pub(crate) all: Box<dyn Query>,
-    /// Those of them whose name matches too, if the order is by relevance. Only the name counts for theirs.
+    /// Finds the matches whose name matches too, scored by the name alone. Only an order by relevance uses
+    /// it.
     pub(crate) named: Option<Box<dyn Query>>,
 }
 
@@ -47,6 +48,7 @@ impl IndexQuery {
                 _ => Box::new(BooleanQuery::union(questions)),
             }
         };
+
         let all = in_each(&|half, filter| of(fields, search, filter, half));
         if !by_relevance {
             return Self {
@@ -54,6 +56,7 @@ impl IndexQuery {
                 named: None,
             };
         }
+
         let both = |half, filter: &Filter| {
             one_or_all(vec![
                 (Occur::Must, text((fields.names, half), search, false)),
@@ -66,11 +69,12 @@ impl IndexQuery {
     }
 }
 
-/// Asks for the events of a half that match a search and, apart from a few more, the filter's other conditions.
+/// Builds the query for one half of the index. It may match more than the filter does, so its results are
+/// checked against the store.
 fn of(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<dyn Query> {
     let mut parts = vec![(Occur::Must, text((fields.words, half), search, false))];
     if half != Half::Whole && search.matches(&Words::default()) {
-        // The other half has none of the words that it excludes.
+        // A search that only excludes words would match the whole other half, whose terms differ.
         let occur = if half == Half::Rooms {
             Occur::Must
         } else {
@@ -78,6 +82,7 @@ fn of(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<
         };
         parts.push((occur, unscored(any_of([fields.of_rooms()]))));
     }
+
     let mut restrict = |condition: Box<dyn Query>| parts.push((Occur::Must, unscored(condition)));
     if let Some(ids) = &filter.ids {
         restrict(any_of(ids.iter().map(|id| fields.with_id(id))));
@@ -106,10 +111,11 @@ fn of(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<
             bound(filter.until),
         )));
     }
+
     one_or_all(parts)
 }
 
-/// The same question without relevance: every answer has the same.
+/// Gives every match of a query the same score.
 fn unscored(query: Box<dyn Query>) -> Box<dyn Query> {
     Box::new(ConstScoreQuery::new(query, 0.0))
 }
@@ -131,7 +137,8 @@ fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn
             .filter(|words| !words.iter().any(|word| word.is_prefix))
         {
             Some([one]) => Box::new(TermQuery::new(term(one), IndexRecordOption::WithFreqs)),
-            // In a debug build, tantivy's phrase fails an assertion when it is asked about an earlier document, as exclusions do.
+            // In a debug build, tantivy's phrase fails an assertion when it is asked about an earlier
+            // document, as exclusions do.
             Some(several) if !is_excluded => Box::new(PhraseQuery::new(several.iter().map(term).collect())),
             _ => Box::new(PatternQuery::new(pattern, field.0, mark)),
         },

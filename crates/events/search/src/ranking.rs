@@ -1,4 +1,5 @@
-//! The order of results (STORE-S02): those whose name matches, then the most relevant, then the newest, then the lowest id.
+//! The order of results (STORE-S02): those whose name matches, then the most relevant, then the newest, then
+//! the lowest id.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -11,7 +12,7 @@ use tantivy::{
 
 use crate::{patterns, query::IndexQuery, schema::Positions};
 
-/// The place of an event in a result. The first is the least.
+/// The place of an event in a result. Smaller ranks come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     relevance: Reverse<Relevance>,
@@ -28,15 +29,15 @@ impl Rank {
     }
 }
 
-/// A score without its last digits. They depend on the order in which the index adds up the words, and would hide that two events
-/// are equally relevant.
+/// A score without its last digits. They depend on the order in which the index adds up the words, and would
+/// hide that two events are equally relevant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Relevance(u32);
 
 impl Relevance {
     const DROPPED_BITS: u32 = 12;
 
-    /// Above the bits of any score.
+    /// A flag above the bits of any score, which ranks events with a matching name first.
     const NAMED: u32 = 1 << 31;
 
     /// Scores are never negative, so their bits have the same order.
@@ -54,7 +55,7 @@ impl Relevance {
     }
 }
 
-/// Finds the first events of a result after a place in it. There are fewer than `count` if there are no more.
+/// Finds the best `count` matches that rank after `after`. Fewer mean that the result ends.
 pub(crate) fn first(
     searchers: &[Searcher],
     question: &IndexQuery,
@@ -62,7 +63,7 @@ pub(crate) fn first(
     count: usize,
 ) -> tantivy::Result<Vec<Rank>> {
     let statistics = Together(searchers);
-    // The last of them is on top.
+    // The worst of the kept matches is on top, where a better one replaces it.
     let mut found: BinaryHeap<Rank> = BinaryHeap::new();
     for searcher in searchers.iter().filter(|searcher| searcher.num_docs() > 0) {
         let scoring = EnableScoring::enabled_from_statistics_provider(&statistics, searcher);
@@ -72,6 +73,7 @@ pub(crate) fn first(
             .map(|named| named.weight(scoring))
             .transpose()?;
         let all = question.all.weight(scoring)?;
+
         for segment in searcher.segment_readers() {
             let positions = Positions::of(segment)?;
             let mut consider = |document, score, named: u32| {
@@ -90,7 +92,8 @@ pub(crate) fn first(
                 }
                 least_score(&found, count)
             };
-            // Two passes, because the index skips weak matches only for a plain query.
+
+            // Names get a separate pass, because tantivy skips weak matches only for a plain query.
             let mut named = Vec::new();
             if let Some(by_name) = &by_name {
                 by_name.for_each(segment, &mut |document, score| {
@@ -98,6 +101,7 @@ pub(crate) fn first(
                     consider(document, score, Relevance::NAMED);
                 })?;
             }
+
             let mut least = Score::MIN;
             all.for_each_pruning(least, segment, &mut |document, score| {
                 if named.binary_search(&document).is_err() {
@@ -107,6 +111,7 @@ pub(crate) fn first(
             })?;
         }
     }
+
     Ok(found.into_sorted_vec())
 }
 

@@ -44,9 +44,11 @@ struct Running {
 }
 
 impl SearchStore {
-    /// Adds search to a store. The index is in this folder, or in memory. A query ends with an error after working for `budget`.
+    /// Adds search to a store. The index is in this folder, or in memory. A query ends with an error after
+    /// working for `budget`.
     ///
-    /// The index is opened by the first search, or by [`start`](Self::start). If its folder cannot be used, it is built in memory.
+    /// The index is opened by the first search, or by [`start`](Self::start). If its folder cannot be used,
+    /// it is built in memory.
     pub fn new(store: Arc<dyn EventStore>, folder: Option<PathBuf>, budget: Duration) -> Self {
         Self {
             store,
@@ -129,7 +131,7 @@ impl SearchStore {
         })
     }
 
-    /// The index with everything up to a position of the log (STORE-S06).
+    /// Waits until the index has every change up to `end`, and returns a snapshot of it (STORE-S06).
     async fn snapshot_at(&self, upkeep: &Upkeep, end: LogPosition) -> Result<Arc<Snapshot>, Error> {
         let mut newest = upkeep.newest.subscribe();
         let is_enough =
@@ -158,6 +160,7 @@ impl SearchStore {
             .clone()
             .map(|guard| Guarded::new(Arc::clone(&self.store), guard));
         let store: &dyn EventStore = guarded.as_ref().map_or(&*self.store, |guarded| guarded);
+
         if query.spent > self.budget {
             return Err(Error::over_budget(self.budget, &query.filters));
         }
@@ -169,12 +172,15 @@ impl SearchStore {
                 .page(store, query, as_of)
                 .await;
         }
+
+        // The first page waits for the index, so that a search finds every event committed before it.
         let upkeep = self.upkeep().await?;
         let end = self.store.log().end().await?;
         let snapshot = self.snapshot_at(upkeep, end).await?;
         if let Some(guard) = &guard {
             guard.catch_up(end.offset()).await?;
         }
+
         let reach = |filter: &Filter| guard.as_ref().map_or(Reach::ALL, |guard| guard.reach(filter));
         let cursor = SearchCursor::begin(&query.filters, reach, upkeep.folder().fields(), snapshot)?;
         let as_of = query.as_of.unwrap_or(end.offset());
@@ -202,6 +208,7 @@ impl SearchStore {
             .cloned()
             .collect();
         let found = self.positions(Arc::clone(&allowed), usize::MAX).await?;
+
         let mut deleted = 0;
         for part in found.chunks(DELETED_AT_ONCE) {
             let named = Filter {

@@ -1,5 +1,8 @@
-//! The two tasks that keep the index up to date: one writes the folder in the background, the other reads the newest events into
-//! memory when somebody searches.
+//! The two tasks that keep the search index up to date from the change log.
+//!
+//! Commits to the index's folder are slow, so one task makes them in the background, and lags behind the
+//! store. When somebody searches, the other indexes the remaining changes in memory. A [`Snapshot`] combines
+//! both parts.
 
 use std::{
     convert::Infallible,
@@ -25,7 +28,7 @@ use crate::{
 /// The time between two commits of the folder. Each takes some 40 ms and flushes several files.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The time after which a failure is followed by another attempt, and the right to write the folder is asked for again.
+/// The delay before retrying after a failure, or asking again for the right to write the folder.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The time between two looks at a folder that somebody else is writing.
@@ -40,7 +43,8 @@ const COMMIT_AFTER: usize = 200_000;
 /// The most changes that are read into memory for a search. Beyond that, searches wait for the folder.
 const NEWEST_MAX: i64 = 50_000;
 
-/// The memory of a writer, in bytes: for the folder, and for the newest events, which needs the least that is possible.
+/// The memory of a writer, in bytes: for the folder, and for the newest events, which needs the least that is
+/// possible.
 const FOLDER_MEMORY: usize = 30_000_000;
 const NEWEST_MEMORY: usize = 15_000_000;
 
@@ -119,6 +123,7 @@ impl Upkeep {
                 }
             },
         };
+
         let path = path.filter(|_| opened.is_some());
         let (folder, writer) = match opened {
             Some(opened) => opened,
@@ -128,12 +133,14 @@ impl Upkeep {
                 (index, writer)
             }
         };
+
         // A store that cannot be written is only read, so its offsets may stay.
         if let Ok(Some(state)) = folder.state()
             && let Err(error) = store.log().resume_after(state.at).await
         {
             tracing::debug!(%error, "the search index is ahead of the store");
         }
+
         let upkeep = Self {
             store,
             path,
@@ -150,7 +157,8 @@ impl Upkeep {
         self.folder.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Keeps the folder up to date, until the store is closed. If its files are lost, the index is built again.
+    /// Keeps the folder up to date, until the store is closed. If its files are lost, the index is built
+    /// again.
     pub(crate) async fn keep_folder(self: Arc<Self>, mut writer: Option<Writer>) {
         loop {
             if let Some(writer) = writer.take() {
@@ -172,7 +180,7 @@ impl Upkeep {
                 return;
             }
             match self.open_again().await {
-                // Another process may keep the folder. This one goes on when that has ended.
+                // There is no writer while another process holds the folder, so the loop keeps asking.
                 Ok(opened) => writer = opened,
                 Err(error) => tracing::warn!(%error, "the search index could not be opened"),
             }
@@ -240,7 +248,7 @@ impl Upkeep {
                 Err(Error::Closed) => return,
                 Err(error) => {
                     tracing::warn!(%error, "the search index could not be read; retrying");
-                    // Its files may be lost.
+                    // The folder's files may be lost, so wake the task that rebuilds it.
                     self.news.notify_one();
                     sleep(RETRY).await;
                     self.wanted.notify_one();
@@ -255,6 +263,7 @@ impl Upkeep {
             let folder = self.folder();
             let (searcher, state) = blocking(move || folder.newest()).await?;
             let end = self.store.log().end().await?;
+
             let is_near = |at: &LogPosition| {
                 at.epoch() == end.epoch() && (0..=NEWEST_MAX).contains(&(end.offset() - at.offset()))
             };
@@ -273,6 +282,7 @@ impl Upkeep {
                         Step::StartAgain => break false,
                     }
                 };
+
                 if is_complete {
                     if end.offset() > at.offset() {
                         self.news.notify_one();
@@ -287,6 +297,7 @@ impl Upkeep {
                     return Ok((following, snapshot));
                 }
             }
+
             if !std::mem::replace(&mut has_waited, true) {
                 tracing::info!("searches wait until the search index is complete");
             }
@@ -329,8 +340,9 @@ async fn catch_up(
     }
 }
 
-/// Builds the index in a folder again, or goes on if that was interrupted. `report` gets the offset that was reached and the last
-/// one. Returns `false` if another process keeps the folder, which is left as it is then.
+/// Builds the index in a folder again, or goes on if that was interrupted. `report` gets the offset that was
+/// reached and the last one. Returns `false` if another process keeps the folder, which is left as it is
+/// then.
 pub async fn rebuild(
     store: &dyn EventStore,
     folder: &Path,
@@ -344,6 +356,7 @@ pub async fn rebuild(
     if !writer.is_rebuilding() {
         writer.clear()?;
     }
+
     let end = store.log().end().await?.offset();
     let writer = catch_up(writer, &mut tail(store), |at| {
         report(at.offset(), end.max(at.offset()));

@@ -1,4 +1,4 @@
-//! Writing an index: it takes the changes of the log in order, and notes in each commit how far it is.
+//! Applies the change log to an index. Each commit records its position in the log, so indexing can resume.
 
 use std::ops::Deref;
 
@@ -73,7 +73,9 @@ impl Writer {
     pub(crate) fn clear(&mut self) -> Result<(), Error> {
         self.documents.delete_all_documents().map_err(failed)?;
         // The next commit is needed even if it reaches the same position.
-        (self.committed, self.at, self.is_rebuilding) = (None, None, true);
+        self.committed = None;
+        self.at = None;
+        self.is_rebuilding = true;
         Ok(())
     }
 
@@ -100,12 +102,14 @@ impl Writer {
         tail: &mut LogTail<impl Deref<Target = dyn EventStore>>,
     ) -> Result<(Self, Step), Error> {
         tail.seek(self.at);
-        // After a fail-over too: the index would lack the events whose removals were lost.
+        // A fail-over also needs a rebuild, as the index would lack the events whose removals were lost.
         let Tailed::Changes(changes) = tail.read().await? else {
             return Ok((self, Step::StartAgain));
         };
-        let (next, is_end) = (tail.position(), tail.is_at_end());
-        // The index takes documents more slowly than the log gives them, and then makes its caller wait.
+
+        let next = tail.position();
+        let is_end = tail.is_at_end();
+        // Adding a document blocks while tantivy's queue is full.
         blocking(move || {
             changes.iter().try_for_each(|change| self.apply(change))?;
             self.pending += changes.len();
@@ -145,11 +149,13 @@ impl Writer {
         let Some(state) = state.filter(|_| state != self.committed) else {
             return Ok(self);
         };
+
         blocking(move || {
             let mut commit = self.documents.prepare_commit().map_err(failed)?;
             commit.set_payload(&state.to_text());
             commit.commit().map_err(failed)?;
-            (self.committed, self.pending) = (Some(state), 0);
+            self.committed = Some(state);
+            self.pending = 0;
             Ok(self)
         })
         .await

@@ -1,4 +1,8 @@
-//! Gives the events of a batch their audiences, and finds the stored answers that have arrived before them (STORE-A01 to A03).
+//! Assigns the events of a batch to their rooms, or audiences (STORE-A01 to A03).
+//!
+//! An event either names its room, or inherits it from a *target*: an event that it answers with a reply,
+//! reaction, zap or report. An answer can arrive before its target, so a new event can also move stored
+//! answers, and theirs, into its room. An event's *references* are the tags by which answers can name it.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -19,14 +23,15 @@ use crate::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed,
 const STATE: &str = "audiences";
 const DONE: i64 = i64::MAX;
 
-/// The decisions about one batch. An engine looks up its [`targets`](Self::targets), and then its [`answers`](Self::answers) until there
-/// are no more, all in the transaction of the insert.
+/// The decisions about one batch. An engine looks up its [`targets`](Self::targets), and then its
+/// [`answers`](Self::answers) until there are no more, all in the transaction of the insert.
 #[derive(Default)]
 pub struct Assignment {
     batch: Vec<Arc<Event>>,
     /// The events of the batch that have no audience yet, by the ids and addresses that they answer.
     waiting: HashMap<String, Vec<usize>>,
-    /// The rooms of the targets, and of the events that have got an audience, by the values of their references.
+    /// The rooms of the targets, and of the events that have got an audience, by the values of their
+    /// references.
     rooms: HashMap<String, String>,
     /// Those references, until their stored answers were asked for.
     unasked: Vec<(char, String)>,
@@ -52,7 +57,8 @@ pub struct Moved {
 }
 
 impl Assignment {
-    /// Returns `true` if a batch needs one in a store that gives no audiences yet. It comes from a store that does.
+    /// Returns `true` if the batch forces a store to start assigning audiences, because its events come from
+    /// a store that does.
     pub fn is_needed(batch: &[Arc<Event>]) -> bool {
         batch.iter().any(|event| event.room().is_some())
     }
@@ -65,6 +71,7 @@ impl Assignment {
             released: lacking.released.iter().copied().collect(),
             ..Self::default()
         };
+
         for (index, event) in batch.iter().enumerate().filter(|(_, event)| is_unassigned(event)) {
             for (_, value) in answered(event) {
                 assignment
@@ -74,6 +81,7 @@ impl Assignment {
                     .push(index);
             }
         }
+
         for (index, event) in batch.iter().enumerate() {
             if let Some(room) = event.room().or_else(|| own(event)).filter(|_| !is_held(event)) {
                 let references = assignment.give(index, room, false);
@@ -112,6 +120,7 @@ impl Assignment {
                 present.add(event);
             }
         }
+
         let of_stored = stored.iter().filter(|event| !is_held(event));
         let of_stored = of_stored.filter_map(|event| Some((event, event.room()?)));
         let of_stored = of_stored.flat_map(|(event, room)| {
@@ -120,6 +129,7 @@ impl Assignment {
                 .map(|(_, value)| (value, room.to_owned()))
         });
         let of_removed = removed.into_iter().map(|(id, room)| (id.to_string(), room));
+
         for (value, room) in of_removed.chain(of_stored).collect::<BTreeMap<_, _>>() {
             let references = self.give_answers(&value, &room, false);
             self.spread(references, &room);
@@ -127,15 +137,17 @@ impl Assignment {
         }
     }
 
-    /// Takes the missing targets that were public when they were removed. A marked reply does not wait for them (STORE-A02).
-    /// An engine looks them up only if the batch [needs public targets](Self::needs_public_targets).
+    /// Takes the missing targets that were public when they were removed. A marked reply does not wait for
+    /// them (STORE-A02). An engine looks them up only if the batch [needs public
+    /// targets](Self::needs_public_targets).
     pub fn found_removed_in_public(&mut self, ids: Vec<EventId>) {
         if let Some(present) = &mut self.present {
             present.add_removed(ids);
         }
     }
 
-    /// The tags whose stored events without a room are to be [offered](Self::offer) next. It is empty at the end.
+    /// The tags whose stored events without a room are to be [offered](Self::offer) next. It is empty at the
+    /// end.
     pub fn answers(&mut self) -> Vec<(char, String)> {
         // Rooms come first, so that a reply is held only if no parent gives it a room.
         if self.unasked.is_empty() && !replace(&mut self.has_decided_holds, true) {
@@ -144,8 +156,9 @@ impl Assignment {
         take(&mut self.unasked)
     }
 
-    /// The first indexed time at which to look for the answers with such a tag. Held replies are in the half of the rooms. For an
-    /// address, that half also has all answers to earlier versions, so it is left to [`settle`](super::held::settle).
+    /// The first indexed time at which to look for the answers with such a tag. Held replies are in the half
+    /// of the rooms. For an address, that half also has all answers to earlier versions, so it is left to
+    /// [`settle`](super::held::settle).
     pub fn answers_since(name: char) -> i64 {
         let half = if matches!(name, 'e' | 'E') {
             Half::Whole
@@ -155,7 +168,8 @@ impl Assignment {
         half.times(i64::MIN, i64::MAX).0
     }
 
-    /// Holds the marked replies that lack a parent, and the answers to held replies. Other marked replies become public (STORE-A06).
+    /// Holds the marked replies that lack a parent, and the answers to held replies. Other marked replies
+    /// become public (STORE-A06).
     fn decide_holds(&mut self) {
         let mut references = Vec::new();
         if let Some(mut present) = self.present.take() {
@@ -165,6 +179,7 @@ impl Assignment {
                     *event = Arc::new(event.to_public());
                 }
             }
+
             for event in &self.batch {
                 present.add(event);
             }
@@ -177,19 +192,22 @@ impl Assignment {
                 });
             }
         }
+
         for (_, value) in take(&mut self.held_targets) {
             references.extend(self.give_answers(&value, HELD, true));
         }
         self.spread(references, HELD);
     }
 
-    /// Looks at stored events, each with its offset. Those that name a room or answer an event of one are moved.
+    /// Looks at stored events, each with its offset. Those that name a room or answer an event of one are
+    /// moved.
     pub fn offer(&mut self, mut stored: Vec<(i64, Arc<Event>)>) {
         stored.sort_unstable_by_key(|(offset, _)| *offset);
         for (offset, from) in stored {
             if !is_unassigned(&from) || self.moved.contains_key(&offset) {
                 continue;
             }
+
             let was_held = is_held(&from);
             let inherited = || answered(&from).find_map(|(_, value)| Some(&**self.rooms.get(value)?));
             let room = own(&from).or_else(inherited).map(str::to_owned);
@@ -197,7 +215,8 @@ impl Assignment {
                 Some(room) if !was_held || room != HELD => {
                     // Without a batch, what it answers is stored too.
                     let is_early = was_held || own(&from).is_none() && !self.batch.is_empty();
-                    // Hooks skip an event that they have seen at its former offset, and they see no held reply.
+                    // Hooks skip an event that they have seen at its former offset, and they see no held
+                    // reply.
                     let former_offset = if was_held {
                         from.former_offset()
                     } else {
@@ -216,7 +235,7 @@ impl Assignment {
     /// The events to move first, and the batch with its audiences.
     pub fn finish(mut self) -> (Vec<Moved>, Vec<Arc<Event>>) {
         for event in self.batch.iter_mut().filter(|event| event.room().is_none()) {
-            // A request that names anything else must reach everybody.
+            // A deletion request belongs to a room only if all of its targets do.
             let rooms: Vec<_> = withdrawn(event).map(|(_, value)| self.rooms.get(value)).collect();
             if let [Some(room), ..] = rooms[..]
                 && room != HELD
@@ -235,7 +254,7 @@ impl Assignment {
         references(&self.batch[index])
     }
 
-    /// The same for those that answer an id or an address.
+    /// Like [`give`](Self::give), for the batch's events that answer an id or an address.
     fn give_answers(&mut self, value: &str, room: &str, is_early: bool) -> Vec<(char, String)> {
         let mut references = Vec::new();
         for index in self.waiting.remove(value).unwrap_or_default() {
@@ -256,12 +275,15 @@ impl Assignment {
     }
 }
 
-/// Makes a store give audiences, and gives them to the events that it has. It continues where an earlier call has stopped, and
-/// only reads a state once that is done. Returns `false` for a store that knows no audiences.
+/// Makes a store give audiences, and gives them to the events that it has. It continues where an earlier call
+/// has stopped, and only reads a state once that is done. Returns `false` for a store that knows no
+/// audiences.
 pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
-    let (Some(audiences), log) = (store.audiences(), store.log()) else {
+    let Some(audiences) = store.audiences() else {
         return Ok(false);
     };
+
+    let log = store.log();
     let state = log.state_of(STATE.into()).await?;
     let mut done = state
         .and_then(|state| state.try_into().ok())
@@ -269,6 +291,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
     if done == DONE && audiences.are_assigned().await? {
         return Ok(true);
     }
+
     audiences.assign(Lacking::default()).await?;
     let end = log.end().await?;
     done = if done > end.offset() { 0 } else { done };
@@ -281,7 +304,9 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
     let mut tail = LogTail::new(store, Some(start))
         .ignoring_removals()
         .with_limits(limits);
-    let (mut tenths, mut has_moved) = (None, done > 0);
+
+    let mut tenths = None;
+    let mut has_moved = done > 0;
     while done < end.offset() {
         let Tailed::Changes(changes) = tail.read().await? else {
             return Err(Error::Engine("the store has lost commits meanwhile".into()));
@@ -292,17 +317,20 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
         });
         let lacking = Lacking::among(audiences, &events.collect::<Vec<_>>()).await?;
         done = tail.position().map_or(done, |position| position.offset());
+
         if !lacking.is_empty() {
             audiences.assign(lacking).await?;
             has_moved = true;
             log.save_state(STATE.into(), Some(done.to_be_bytes().into()))
                 .await?;
         }
+
         let tenth = done.saturating_mul(10) / end.offset();
         if tenth < 10 && tenths.replace(tenth) != Some(tenth) {
             tracing::info!(percent = tenth * 10, "indexing the events of rooms");
         }
     }
+
     if has_moved {
         audiences.tidy().await?;
     }

@@ -1,4 +1,7 @@
-//! The two halves of an index, and the times under which it has events. This is part of the stored format.
+//! Partitions every index into two halves: public events, and the events of rooms.
+//!
+//! An event of a room is indexed under a time far in the past. A scan selects a half by its range of times
+//! alone, so a reader of public events never steps over the rows of rooms. This is part of the stored format.
 
 use std::ops::RangeInclusive;
 
@@ -31,7 +34,8 @@ impl Half {
         }
     }
 
-    /// The first and the last indexed time of its events between two times. The first is greater if there can be none.
+    /// The first and the last indexed time of its events between two times. The first is greater if there can
+    /// be none.
     pub fn times(self, since: i64, until: i64) -> (i64, i64) {
         match self {
             Self::Whole => (since, until),

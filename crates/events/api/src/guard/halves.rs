@@ -1,4 +1,7 @@
-//! Counts and outlines that take the events without an audience from the indexes, and show the guard only the others (STORE-A04).
+//! Counts and index-only results for a reader with a guard (STORE-A04).
+//!
+//! A guard needs whole events, which are slow to read. If it hides no public event, the query is split: the
+//! public half comes from the indexes alone, and only the events of rooms pass through the guard.
 
 use std::collections::VecDeque;
 
@@ -27,10 +30,11 @@ struct Apart {
     rooms: Rest,
 }
 
+/// The progress of one half.
 #[derive(Clone)]
 struct Rest {
     query: Option<Query>,
-    /// The events of an outline that were read and not given, with their offsets.
+    /// The positions and offsets that were read, and wait to be merged with the other half's.
     waiting: VecDeque<(Position, i64)>,
 }
 
@@ -45,7 +49,8 @@ impl<'s> Halves<'s> {
         })
     }
 
-    /// The same, if they can read a query apart. A limit would have to be shared.
+    /// Like [`new`](Self::new), but only if the query can be split. One with a limit cannot, because both
+    /// halves would have to share it.
     pub(super) fn of(store: &'s dyn EventStore, guard: &'s dyn Guard, query: &Query) -> Option<Self> {
         let mut filters = query.filters.iter();
         let suits =
@@ -60,6 +65,7 @@ impl<'s> Halves<'s> {
         if !self.reaches_rooms(&query) {
             return Ok(None);
         }
+
         let as_of = Some(as_of);
         read(self.store, Query { as_of, ..query }, self.guard, false)
             .await
@@ -72,12 +78,14 @@ impl<'s> Halves<'s> {
     }
 
     pub(super) async fn count_page(self, mut query: Query) -> Result<(u64, Option<Query>), Error> {
-        let (mut apart, mut counted) = (Apart::resume(&query), 0);
+        let mut apart = Apart::resume(&query);
+        let mut counted = 0;
         if let Some(public) = apart.public.take(&query) {
             let as_of;
             (counted, apart.public.query, as_of) = self.audiences.count_public(public).await?;
             query.as_of.get_or_insert(as_of);
         }
+
         if apart.public.query.is_none()
             && let Some(rooms) = apart.rooms.take(&query)
             && let Some(page) = self.of_rooms(rooms, query.as_of.unwrap_or_default()).await?
@@ -85,26 +93,28 @@ impl<'s> Halves<'s> {
             counted += page.events.len() as u64;
             apart.rooms.query = page.next;
         }
+
         Ok((counted, apart.suspend(query)))
     }
 
     pub(super) async fn outline(self, mut query: Query, detail: Detail) -> Result<Outline, Error> {
-        let (mut apart, mut outline) = (Apart::resume(&query), Outline::new(&query.filters, detail));
+        let mut apart = Apart::resume(&query);
+        let mut outline = Outline::new(&query.filters, detail);
+
         if let Some(public) = apart.public.take(&query) {
-            // Few positions should wait for those of the rooms.
+            // Public positions may have to wait in the cursor for those of the rooms, so read fewer.
             let may_wait =
                 detail == Detail::Positions && apart.rooms.query.is_some() && self.reaches_rooms(&query);
             let events = query
                 .limits
                 .events
                 .div_ceil(if may_wait { Outline::PAGES } else { 1 });
-            let (limits, reach) = (
-                PageLimits {
-                    events,
-                    ..query.limits
-                },
-                Reach::PUBLIC.for_each(&query.filters),
-            );
+            let limits = PageLimits {
+                events,
+                ..query.limits
+            };
+            let reach = Reach::PUBLIC.for_each(&query.filters);
+
             let part = self
                 .audiences
                 .outline_within(public.with_limits(limits), reach, detail)
@@ -113,12 +123,14 @@ impl<'s> Halves<'s> {
             apart.public.add(part, &mut outline);
         }
         outline.as_of = query.as_of.unwrap_or_default();
+
         if let Some(rooms) = apart.rooms.take(&query)
             && let Some(page) = self.of_rooms(rooms, outline.as_of).await?
         {
             let part = Outline::new(&query.filters, detail).with(page);
             apart.rooms.add(part, &mut outline);
         }
+
         while let Some((position, offset)) = apart.next() {
             outline
                 .positions
@@ -130,7 +142,8 @@ impl<'s> Halves<'s> {
         Ok(outline)
     }
 
-    /// Answers from the store's sums. `None` if the guard shows more than `most` events of rooms, which each step reads.
+    /// Answers from the store's sums. `None` if the guard shows more than `most` events of rooms, which each
+    /// step reads.
     pub(super) async fn reconcile(self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
         let mut items = Vec::new();
         let mut pager = Pager::new(Query::new([step.filter()]));
@@ -141,6 +154,7 @@ impl<'s> Halves<'s> {
                 return Ok(None);
             }
         }
+
         self.audiences.reconcile_public(step, items).await.map(Some)
     }
 }
@@ -176,7 +190,7 @@ impl Apart {
         })
     }
 
-    /// The next event of both halves, if that is known.
+    /// Takes the next event in merged order. Returns `None` at the end, or if a half must read on first.
     fn next(&mut self) -> Option<(Position, i64)> {
         match (self.public.waiting.front(), self.rooms.waiting.front()) {
             (Some(public), Some(of_room)) if public < of_room => self.public.waiting.pop_front(),
@@ -193,14 +207,15 @@ impl Rest {
         self.query.is_none() && self.waiting.is_empty()
     }
 
-    /// Its query if it has to read on, with the time that the whole has spent.
+    /// Takes this half's query if its buffer is empty, with the time that the whole query has spent.
     fn take(&mut self, whole: &Query) -> Option<Query> {
         let is_due = self.waiting.is_empty();
-        let (query, spent) = (self.query.take_if(|_| is_due)?, whole.spent);
+        let query = self.query.take_if(|_| is_due)?;
+        let spent = whole.spent;
         Some(Query { spent, ..query })
     }
 
-    /// Takes the next part of its outline. Only events with positions have to wait for their turn.
+    /// Adds the next part of this half. Only results with positions are ordered, and so buffered for merging.
     fn add(&mut self, part: Outline, whole: &mut Outline) {
         self.query = part.next;
         match part.positions {

@@ -14,12 +14,13 @@ use crate::{
     internal::{Pager, count_by_pages},
 };
 
-/// A store whose results, counts, log and observers lack the events that a guard hides. Counts and reconciliations read every
-/// event that it may hide, because an index does not know the guard. Writes and statistics are those of the store itself.
+/// A store whose results, counts, log and observers lack the events that a guard hides. Counts and
+/// reconciliations read every event that it may hide, because an index does not know the guard. Writes and
+/// statistics are those of the store itself.
 pub struct Guarded {
     store: Arc<dyn EventStore>,
     guard: Arc<dyn Guard>,
-    /// Each observer, with the one that stands for it in the store.
+    /// Each observer, with the filtering wrapper that is registered in the store.
     observers: Mutex<Vec<(Observer, Observer)>>,
 }
 
@@ -39,7 +40,8 @@ impl Guarded {
         }
     }
 
-    /// Answers a step of a reconciliation from the store's sums. `None` if it would have to read more than `most` events for that.
+    /// Answers a step of a reconciliation from the store's sums. `None` if it would have to read more than
+    /// `most` events for that.
     #[doc(hidden)]
     pub async fn reconcile_by_sums(&self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
         match Halves::new(&*self.store, &*self.guard, false) {
@@ -102,6 +104,7 @@ impl EventStore for Guarded {
             {
                 positions.extend(part.positions.into_iter().flatten());
             }
+
             positions.truncate(max.saturating_add(1));
             positions.sort_unstable();
             Ok(positions)
@@ -118,7 +121,8 @@ impl EventStore for Guarded {
     }
 
     fn observe(&self, observer: Observer) {
-        let (guard, inner) = (Arc::clone(&self.guard), Arc::clone(&observer));
+        let guard = Arc::clone(&self.guard);
+        let inner = Arc::clone(&observer);
         let guarded: Observer = Arc::new(move |changes| {
             let shown = changes.iter().filter(|change| shows(&*guard, change));
             let shown: Vec<_> = shown.cloned().collect();
@@ -127,6 +131,7 @@ impl EventStore for Guarded {
                 inner(&shown);
             }
         });
+
         self.store.observe(Arc::clone(&guarded));
         let mut observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner);
         observers.push((observer, guarded));
@@ -206,7 +211,8 @@ impl ChangeLog for Guarded {
 
     fn accepted_at(&self, mut offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
-            let (mut found, mut left) = (Vec::new(), bytes.max(1));
+            let mut found = Vec::new();
+            let mut left = bytes.max(1);
             // Hidden events do not count against the bytes.
             while left > 0 && !offsets.is_empty() {
                 let mut part = self.store.log().accepted_at(offsets.clone(), left).await?;

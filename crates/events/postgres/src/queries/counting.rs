@@ -1,4 +1,4 @@
-//! Lets the server count the index rows of one filter, so that none has to travel (STORE-C03).
+//! Counts the index rows of one filter on the server, without transferring them (STORE-C03).
 
 use esker_db_postgres::Error;
 use esker_events_api::audience::Half;
@@ -10,14 +10,16 @@ use super::{
 use crate::{log::only_row, parameters::Parameters};
 
 impl QueryExecutor<'_> {
-    /// The number of matches, and the newest offset that it includes. `None` unless each row proves a match of its own.
+    /// Returns the number of matches, and the newest offset that it includes. Returns `None` unless each
+    /// index row stands for exactly one match.
     pub(crate) async fn count(&self, source: &mut Source<'_>) -> Result<Option<(u64, i64)>, Error> {
-        // With a limit, an outline ends early.
+        // With a limit, reading the rows is cheaper, because it stops early.
         let Some((filter, half, range, scan)) =
             self.single_scan().filter(|(filter, ..)| filter.limit.is_none())
         else {
             return Ok(None);
         };
+
         let mut parameters = Parameters::default();
         let (private, unseen) = private_kinds(filter);
         let Some(rows) =
@@ -25,6 +27,7 @@ impl QueryExecutor<'_> {
         else {
             return Ok(None);
         };
+
         let private = parameters.kinds(private.iter().copied());
         let expired = self.expired(&mut parameters);
         let sql = format!(
@@ -35,9 +38,12 @@ impl QueryExecutor<'_> {
              ) n ON true GROUP BY 2, 3",
             rows.paths, rows.of_path
         );
+
         let found = source.select(&sql, &parameters).await?;
         let found = only_row(&found)?;
         self.writer.note_audiences(found.get(2));
+
+        // A scan of the whole index assumes that the store has no rooms.
         let is_proven = found.get(3) && !(half == Half::Whole && found.get(2));
         Ok(is_proven.then(|| (found.get::<_, i64>(4).unsigned_abs(), found.get(1))))
     }

@@ -1,4 +1,4 @@
-//! Finds keys in the [heads](crate::heads), and reads those heads from the server that are unknown or too short.
+//! Answers scans from the [head cache](crate::heads), and loads the heads that are missing or too short.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,10 +21,11 @@ use crate::{
 
 const BEGIN_GENERATION: &str = "INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT DO NOTHING";
 
-/// Three statements read all heads. Writes may make some invalid meanwhile.
+/// Three statements suffice to load all heads. The fourth is for those that writes invalidate meanwhile.
 const MAX_STATEMENTS: usize = 4;
 
-/// Most tags have few rows, such as the reactions to a note. From this number of unknown paths on, one search for each tag is tried first.
+/// Most tags have few rows, such as the reactions to a note. With at least this many unknown paths, the
+/// loader first tries one search per tag, for all kinds together.
 const MANY_PATHS: usize = 32;
 /// A tag with this many rows needs a search for each kind after all.
 const RARE_TAG_ROWS: usize = 32;
@@ -35,10 +36,12 @@ const MOST_ROWS: usize = 100_000;
 /// The most keys of a head.
 const MAX_DEPTH: usize = 1_100;
 
-/// The most changes that a query reads from the log. After more, it does without heads until the handle has followed.
+/// The most changes that a query reads from the log itself. If the cache is further behind, the query
+/// bypasses it.
 const MOST_CHANGES: i64 = 64;
 
-/// The keys for each request, and the newest offset that they include. `None` if scans on the server are the better way.
+/// Returns the newest offset that the answer includes, and the keys for each request. Returns `None` if the
+/// server should run the scans instead.
 pub(super) async fn keys(
     writer: &Writer,
     source: &mut Source<'_>,
@@ -50,10 +53,12 @@ pub(super) async fn keys(
             break;
         };
         let Some(now) = read(writer, source, &reads).await? else {
-            // A role that may only read does without heads until another has done this.
+            // A read-only role cannot begin a generation, and bypasses the cache until another role has.
             let _refused = writer.database.write(BEGIN_GENERATION, &[]).await;
             break;
         };
+
+        // The query must see every earlier commit, so the cache has to reach the server's version.
         let is_current = |followed: &StoreVersion| followed.includes(now);
         if !reads.is_empty() || !followed.as_ref().is_some_and(is_current) {
             catch_up(writer, now).await;
@@ -62,6 +67,7 @@ pub(super) async fn keys(
                 (followed, found) = writer.heads.merge(requests);
             }
         }
+
         let Some(followed) = followed.filter(is_current) else {
             break;
         };
@@ -72,7 +78,8 @@ pub(super) async fn keys(
     Ok(None)
 }
 
-/// Lets the heads follow the log up to a version, if that is near. The task that follows the log reports failures.
+/// Advances the cache to `now`, unless it is far behind. Errors are ignored here, because the task that
+/// follows the log reports them.
 async fn catch_up(writer: &Writer, now: StoreVersion) {
     let _guard = writer.catching_up.lock().await;
     match writer
@@ -102,7 +109,7 @@ struct HeadRead<'p> {
 }
 
 impl<'p> HeadRead<'p> {
-    /// The reads for all that is lacking; `None` if they would be too large.
+    /// Plans the reads that fill the cache misses. Returns `None` if they would be too large.
     fn plan(
         requests: &[HeadRequest],
         found: &'p [Result<Vec<Key>, CacheMiss>],
@@ -122,7 +129,7 @@ impl<'p> HeadRead<'p> {
                     is_by_tag: false,
                 },
                 Err(CacheMiss::Unknown(paths)) => {
-                    // The tags that are left are the frequent ones.
+                    // The first statement has loaded the rare tags, so the remaining ones share the limit.
                     let sharing = if has_kinds_of_tags && !is_first {
                         paths.len()
                     } else {
@@ -148,6 +155,7 @@ impl<'p> HeadRead<'p> {
                 },
             });
         }
+
         let rows: usize = reads.iter().map(|read| read.paths.len() * read.depth).sum();
         (rows <= MOST_ROWS && reads.iter().all(|read| read.depth <= MAX_DEPTH)).then_some(reads)
     }
@@ -174,7 +182,7 @@ impl<'p> HeadRead<'p> {
         }
     }
 
-    /// Keeps the heads in the server's answer.
+    /// Caches the heads in a row of the server's answer.
     fn keep(&self, heads: &HeadCache, read: StoreVersion, row: &Row) {
         // The keys of each search, with their kinds if it has several.
         let mut found = vec![Vec::new(); self.paths.len()];
@@ -183,6 +191,7 @@ impl<'p> HeadRead<'p> {
         for (key, number) in read_keys(row, 4).zip(numbers) {
             found[usize::try_from(number - 1).unwrap_or_default()].push((key, kinds.next()));
         }
+
         // All tags of lists share their search, and so its end.
         let shared_end = self.is_of_lists().then(|| {
             let all: BTreeSet<Key> = read_keys(row, 4).collect();
@@ -190,6 +199,7 @@ impl<'p> HeadRead<'p> {
                 .filter(|_| all.len() >= self.depth)
                 .map_or(self.end, |key| sort_key(*key).max(self.end))
         });
+
         let head = |path: &Path, found: &[(Key, Option<i32>)]| {
             let own = found.iter().filter(|(_, kind)| {
                 kind.zip(path.kind)
@@ -206,6 +216,7 @@ impl<'p> HeadRead<'p> {
             };
             (path.kind, Head { read, keys, end })
         };
+
         let mut found = found.iter();
         for paths in self.by_value() {
             let own = if self.is_by_tag {
@@ -240,6 +251,7 @@ async fn read(
             return Ok(generation.map(|generation| StoreVersion { generation, offset }));
         }
     };
+
     let parts = reads.iter().enumerate().map(|(number, read)| {
         let keys = read.statement(&mut parameters);
         format!("SELECT {number} AS part, k.* FROM ({keys}) k")
@@ -249,6 +261,7 @@ async fn read(
         "{generation}, l.last_offset, h.* FROM {{schema}}.event_log l CROSS JOIN ({parts}) h ORDER BY h.part"
     );
     let rows = source.select(&sql, &parameters).await?;
+
     let first = log::only_row(&rows)?;
     let Some(generation) = first.get(1) else {
         return Ok(None);
@@ -257,6 +270,7 @@ async fn read(
         generation,
         offset: first.get(2),
     };
+
     for (read, row) in reads.iter().zip(&rows) {
         read.keep(&writer.heads, now, row);
     }

@@ -1,5 +1,5 @@
-//! The statements that read [heads](crate::heads). Each gives one row of arrays: the three parts of the keys, the number of each key's
-//! search, and its kind if a search has several.
+//! The statements that read [heads](crate::heads). Each returns one row of arrays: the three parts of the
+//! keys, the number of the search that found each key, and its kind if a search covers several.
 
 use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
 use crate::{
@@ -11,7 +11,8 @@ use crate::{
 const KEYS: &str = "array_agg(w.time), array_agg(w.id_order), array_agg(w.seq), array_agg(p.number)";
 const NEWEST_FIRST: &str = "ORDER BY time DESC, id_order DESC";
 
-/// At most `depth` keys of each path, and none below `end`. The paths are of one index, and either all or none of them have a kind.
+/// Selects at most `depth` keys of each path, and none below `end`. The paths belong to one index, and either
+/// all or none of them have a kind.
 pub(super) fn of_paths(
     paths: &[Path],
     depth: usize,
@@ -30,12 +31,14 @@ pub(super) fn of_paths(
         "SELECT x.time, x.id_order, x.seq FROM {table} x WHERE {condition} \
          AND (x.time, x.id_order) >= ({time}, {id_order}) ORDER BY x.time DESC, x.id_order DESC LIMIT {depth}"
     );
+
     if leading.is_empty() || paths.iter().any(|path| path.kind.is_some()) {
         let kinds = parameters.kinds(paths.iter().map(|path| path.kind.unwrap_or_default()));
         return format!(
             "SELECT {KEYS}, NULL::int[] FROM unnest({values}, {kinds}) WITH ORDINALITY p (value, kind, number) CROSS JOIN LATERAL ({rows}) w"
         );
     }
+
     let kinds = KINDS_PRESENT.replace("TABLE", table).replace("LEADING", leading);
     format!(
         "SELECT {KEYS}, NULL::int[] FROM unnest({values}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\
@@ -53,8 +56,9 @@ pub(super) fn of_tags(tags: Vec<i64>, depth: usize, parameters: &mut Parameters<
     )
 }
 
-/// The newest `depth` events with any of the tags in their lists, each for every tag that it has. A search of that index costs much
-/// even if it finds nothing, so all tags share one. The `||` makes the server fetch a long list once, and not for each tag.
+/// Selects the newest `depth` events with any of the tags in their lists, once for each tag that they have. A
+/// search of that index is expensive even if it finds nothing, so all tags share one. The `||` makes the
+/// server fetch a long list once, and not for each tag.
 pub(super) fn of_lists(
     paths: &[Path],
     depth: usize,

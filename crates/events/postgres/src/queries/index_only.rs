@@ -1,4 +1,5 @@
-//! Outlines the result of one filter from index rows, and reads only the events whose rows prove nothing (STORE-C03).
+//! Answers one filter from index rows, for counts and other index-only results ([`Outline`]). An event is
+//! read only if its row does not prove that it matches (STORE-C03).
 
 use esker_db_postgres::Error;
 use esker_events_api::{
@@ -19,14 +20,15 @@ use crate::{parameters::Parameters, rows};
 /// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
 pub(super) const MOST_EXPIRED: usize = 10_000;
 
-/// A part reads the texts of events with at most this many statements.
+/// The most statements with which one part of a result fetches events.
 const MOST_READS: usize = 16;
 
 /// The places of the [rest of the id](rows::id_rest) and of the author in canonical JSON.
 const ID_REST: &str = "FROM 24 FOR 48";
 const AUTHOR: &str = "FROM 84 FOR 64";
 
-/// An index row. If it proves a match, it has the rest of the id or the author that the outline needs, or no bytes.
+/// A key, with `Some` if the row proves a match. The bytes are what the result needs besides: the rest of the
+/// id, the author, or nothing.
 type IndexRow = (Key, Option<Vec<u8>>);
 
 /// The next rows of a filter.
@@ -39,7 +41,8 @@ struct IndexRows {
 }
 
 impl QueryExecutor<'_> {
-    /// Adds about `most` events to an outline, and tells whether there may be more. `None` if only pages of events can go on.
+    /// Adds about `most` events to the result, and returns whether there may be more. Returns `None` if the
+    /// caller must read whole events instead.
     pub(crate) async fn outline(
         &mut self,
         source: &mut Source<'_>,
@@ -50,13 +53,17 @@ impl QueryExecutor<'_> {
         else {
             return Ok(None);
         };
+
         let as_of = self.progress.as_of.unwrap_or(i64::MAX);
         let unproven: Vec<Key> = rows
             .iter()
             .filter(|(_, proof)| proof.is_none())
             .map(|(key, _)| *key)
             .collect();
-        let (mut texts, mut read, mut reads) = (Vec::new().into_iter(), 0, 0);
+
+        let mut texts = Vec::new().into_iter();
+        let mut read = 0;
+        let mut reads = 0;
         for (key, proof) in rows {
             let before = outline.offsets.len();
             if let Some(proof) = proof {
@@ -72,8 +79,10 @@ impl QueryExecutor<'_> {
                         .texts(source, &unproven[read..], RoundLimits::MANY)
                         .await?
                         .into_iter();
-                    (read, reads) = (read + texts.len(), reads + 1);
+                    read += texts.len();
+                    reads += 1;
                 }
+
                 let stored = texts
                     .next()
                     .flatten()
@@ -83,6 +92,7 @@ impl QueryExecutor<'_> {
                     outline.add(key.seq, event);
                 }
             }
+
             self.progress.after = Some(key.position());
             self.progress.remaining[0] -= (outline.offsets.len() - before) as u64;
             if self.progress.remaining[0] == 0 {
@@ -92,18 +102,21 @@ impl QueryExecutor<'_> {
         Ok(Some(more))
     }
 
-    /// The one filter that is open, with its half, its range and its scan, unless it or the place in its result needs whole events.
+    /// Returns the one scan that answers the rest of the query. Returns `None` if it takes several, or if the
+    /// filter or the cursor needs whole events.
     pub(super) fn single_scan(&self) -> Option<(&Filter, Half, Range, IndexScan)> {
         let mut open = (0..self.progress.filters.len()).filter(|index| self.progress.is_open(*index));
         let (Some(0), None) = (open.next(), open.next()) else {
             return None;
         };
-        let (filter, &[half]) = (&self.progress.filters[0], self.halves(0)) else {
+        let filter = &self.progress.filters[0];
+        let &[half] = self.halves(0) else {
             return None;
         };
         if Reach::at(&self.reach, 0).narrowed(filter, half).is_some() {
             return None;
         }
+
         // Only whole ids tell which events with the last sort key were given already.
         let after = self.progress.after;
         let is_between = after.is_none_or(|after| Key::after(after).position() == after);
@@ -134,6 +147,7 @@ impl QueryExecutor<'_> {
         let Some((filter, half, range, scan)) = self.single_scan() else {
             return Ok(None);
         };
+
         let remaining = usize::try_from(self.progress.remaining[0]).unwrap_or(usize::MAX);
         let limit = most.min(remaining).clamp(1, 1 << 20) + 1;
         let mut parameters = Parameters::default();
@@ -147,19 +161,24 @@ impl QueryExecutor<'_> {
         ) else {
             return Ok(None);
         };
-        let (private, needed) = (parameters.kinds(private.iter().copied()), needed(outline));
+
+        let private = parameters.kinds(private.iter().copied());
+        let needed = needed(outline);
         let expired = self.expired(&mut parameters);
         let sql = format!(
             "l.last_offset, ARRAY ({expired}), k.*, l.has_audiences \
              FROM {{schema}}.event_log l CROSS JOIN (SELECT array_agg(time), array_agg(id_order), array_agg(seq), \
              array_agg(CASE WHEN is_match AND kind <> ALL ({private}) THEN {needed} END), bool_or(ends_early) IS TRUE FROM ({proofs}) w) k"
         );
+
         let found = source.select(&sql, &parameters).await?;
         let found = crate::log::only_row(&found)?;
         self.writer.note_audiences(found.get(8));
+        // The scan was planned for a store without rooms, but this one has some.
         if half == Half::Whole && found.get(8) {
             return Ok(None);
         }
+
         source.needs(found.get(1));
         self.progress.as_of.get_or_insert(found.get(1));
         let mut hidden: Vec<i64> = found.get(2);
@@ -168,6 +187,7 @@ impl QueryExecutor<'_> {
             .get::<_, Option<Vec<Option<Vec<u8>>>>>(6)
             .unwrap_or_default();
         let mut rows: Vec<IndexRow> = read_keys(found, 3).zip(proofs).collect();
+
         let is_cut = rows.len() >= limit && !matches!(scan, IndexScan::Lists(..));
         let more = order(&mut rows, is_cut) || found.get(7);
         let is_stuck = more && rows.is_empty() || hidden.len() > MOST_EXPIRED;
@@ -185,13 +205,15 @@ fn single_scan(filter: &Filter, secret: Secret) -> Option<IndexScan> {
     if conditions > 1 || has_empty_d || !filter.tags_all.is_empty() || filter.long_names().next().is_some() {
         return None;
     }
+
     let [plan] = <[_; 1]>::try_from(plans(filter, secret)).ok()?;
     let [scan] = <[_; 1]>::try_from(plan).ok()?;
-    // The newest few of a frequent tag are found sooner than all.
+    // An index-only scan of lists reads all rows of the tag, so an ordinary query serves a limit faster.
     (filter.limit.is_none() || !matches!(scan, IndexScan::Lists(..))).then_some(scan)
 }
 
-/// The kinds whose rows prove nothing about this reader's right, and those of which the reader sees no event.
+/// Returns the kinds whose rows cannot prove that the reader may see the event, and the kinds that are hidden
+/// from the reader altogether.
 pub(super) fn private_kinds(filter: &Filter) -> (&[u16], &[u16]) {
     match &filter.reader {
         Some(reader) if reader.keys.is_empty() => (&reader.private_kinds, &reader.private_kinds),
@@ -221,11 +243,12 @@ fn needed(outline: &Outline) -> String {
     }
 }
 
-/// Sorts the rows and keeps those before the first two that share a sort key. If the rows were cut, the last may be one of such two.
-/// Returns `true` if there may be more.
+/// Sorts the rows, and truncates them at the first two that share a sort key, which only whole ids can order.
+/// If a limit cut the rows, the last may be one of such a pair. Returns `true` if there may be more.
 fn order(rows: &mut Vec<IndexRow>, is_cut: bool) -> bool {
     rows.sort_unstable_by_key(|(key, _)| std::cmp::Reverse(*key));
     rows.dedup_by_key(|(key, _)| *key);
+
     let shared = rows
         .windows(2)
         .position(|pair| pair[0].0.same_sort_key(pair[1].0));

@@ -1,8 +1,10 @@
-//! The ways to the events of a filter: scans through an index, each newest first.
+//! Builds the SQL of index scans, which read from the newest event to the oldest.
 //!
-//! A scan has a path for each of its leading values and kinds, and reads as many rows of each as are wanted in all. Postgres
-//! chooses the index again for each statement, so the statement leaves it no choice: every path is a lateral subquery with
-//! a limit, and only one index has its columns and its order.
+//! A *path* is the range of an index under one prefix, such as one author and one kind. Only the rows within
+//! a path are ordered by time, so a scan reads up to its limit from each of its paths, and sorts them.
+//!
+//! The statements leave the planner no choice of index: every path is a lateral subquery with a limit, and
+//! only one index has its columns and its order. `query_plans.rs` tests this.
 
 use esker_events_api::{
     Position,
@@ -16,7 +18,7 @@ use crate::{
     rows::{AT_ADDRESS, WITH_ID},
 };
 
-/// The index and the values that a scan begins at.
+/// An index, and the values to look up in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum IndexScan {
     /// All events, by time.
@@ -58,7 +60,7 @@ impl Range {
         if let Some(position) = position {
             let key = Key::after(position);
             from = (key.time, key.id_order);
-            // Nothing else can have the sort key of the last position that it covers.
+            // The position is the last one that its sort key can stand for, so that key is finished.
             if key.position() == position {
                 from = match key.id_order.checked_sub(1) {
                     Some(lower) => (key.time, lower),
@@ -66,6 +68,7 @@ impl Range {
                 };
             }
         }
+
         let until = until.unwrap_or(i64::MAX);
         let range = Self {
             from: from.min((until, i64::MAX)),
@@ -74,7 +77,8 @@ impl Range {
         (range.since <= range.from.0).then_some(range)
     }
 
-    /// The rows that a half has of these events, if there can be any.
+    /// Translates the range to the times under which one half of the index stores its events. Returns `None`
+    /// if the result is empty.
     pub(crate) fn within(self, half: Half) -> Option<Self> {
         let (since, time) = half.times(self.since, self.from.0);
         let id_order = if created_at(time) == self.from.0 {
@@ -87,18 +91,20 @@ impl Range {
     }
 }
 
-/// From this number of paths on, a first pass over their two newest rows finds the time from which the second one reads. The second
-/// leaves out the paths that have no two rows from then on.
+/// A scan with at least this many paths takes two passes. The first reads two rows of each path, which gives
+/// a lower bound for the times in the result. The second reads on only where both rows are within that bound.
 const TWO_PASS_PATHS: usize = 9;
 
-/// The rows that a feed reads for each author, and in all. A first look at an author costs as much as some 16 rows.
+/// The rows that a feed scan may read per author, and in total. Seeking to one author costs about as much as
+/// reading 16 rows.
 const FEED_ROWS: usize = 25;
 const MOST_FEED_ROWS: usize = 10_000;
 
-/// The rows by which a feed judges whether it would find enough. On a public relay they are mostly by other authors.
+/// The rows that a feed scan samples to judge whether it would find enough. On a public relay, most are by
+/// other authors.
 const SAMPLE: usize = 48;
 
-/// Below this limit, spare rows cost less than the further statements that a part of the limit may need.
+/// Below this limit, [`IndexScan::proofs`] does not halve it: surplus rows cost less than more statements.
 const MIN_HALVED_LIMIT: usize = 256;
 
 /// The conditions that a row `x` is on the path `p`.
@@ -108,8 +114,8 @@ pub(super) const BY_TAG: &str = "x.tag = p.value AND x.kind = p.kind";
 pub(super) const EVENTS: &str = "{schema}.events";
 pub(super) const TAGS: &str = "{schema}.event_tags";
 
-/// The kinds under a leading value and their newest times, with one search for each. The order includes the time, which only the leading
-/// value's index has. In a store of mostly one author, Postgres would otherwise look for another among all events by kind.
+/// A skip scan for the kinds under a leading value, each with its newest time. Ordering by time forces the
+/// leading value's index. In a store of mostly one author, Postgres would otherwise use the index by kind.
 pub(super) const KINDS_PRESENT: &str = "
     WITH RECURSIVE present AS (
         (SELECT kind, time FROM TABLE x WHERE x.LEADING = l.value ORDER BY kind DESC, time DESC LIMIT 1)
@@ -123,10 +129,12 @@ pub(super) const REPLACEABLE: &str = "SELECT kind FROM {schema}.event_kinds WHER
     AND (kind IN (0, 3) OR kind BETWEEN 10000 AND 19999)";
 
 impl IndexScan {
-    /// A query for the time, the `id_order` and the `seq` of the newest events in the range, each once, in order.
+    /// Builds a query for the distinct keys (time, `id_order`, `seq`) of the newest events in the range.
     pub(crate) fn newest(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> String {
         let order = "ORDER BY time DESC, id_order DESC";
-        let (is_one_pass, limit) = (self.needs_one_pass(limit), parameters.size(limit));
+        let is_one_pass = self.needs_one_pass(limit);
+        let limit = parameters.size(limit);
+
         if let Self::Lists(tags, kinds) = self {
             let lists = lists(tags, kinds.as_deref(), range, &limit, parameters);
             return format!("{lists} {order} LIMIT {limit}");
@@ -135,12 +143,14 @@ impl IndexScan {
             let rows = self.rows("true", range, parameters);
             return format!("SELECT time, id_order, seq FROM ({rows} LIMIT {limit}) w");
         };
+
         let rows = self.rows(condition, range, parameters);
         if is_one_pass {
             return format!(
                 "SELECT DISTINCT w.* FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {limit}) w {order} LIMIT {limit}"
             );
         }
+
         let paths = match self {
             Self::Authors(_, None) | Self::Tags(_, None) => promising(&paths, range, &limit, parameters),
             _ => paths,
@@ -168,6 +178,7 @@ impl IndexScan {
             let lists = lists(tags, kinds.as_deref(), range, &most.to_string(), parameters);
             return format!("SELECT count(*) FROM ({lists} LIMIT {most}) counted");
         }
+
         let (paths, condition) = self.paths(parameters).unwrap_or_else(one_path);
         let rows = self.rows(condition, range, parameters);
         format!(
@@ -175,12 +186,15 @@ impl IndexScan {
         )
     }
 
-    /// A query for the newest rows in the range, with their `kind`. `is_match` tells whether a row proves that its event is on the scan,
-    /// and `pubkey` and `id_rest` are there if the row has them. `marks` are those of the authors, each combined with the key. The
-    /// `unseen` kinds may be left out. `None` if the scan has no such rows, or too many paths.
+    /// Builds an index-only query for the newest rows in the range. Returns `None` if this index cannot prove
+    /// matches, or the scan has too many paths.
     ///
-    /// Several paths are read back to one time, at which the densest has given half of a large limit. Reading the whole limit from each would
-    /// waste most rows. `ends_early` is true if that time has ended the rows.
+    /// The column `is_match` is true if the row alone proves that its event meets the scan's condition.
+    /// `kind` is always set, and `pubkey` and `id_rest` if the index has them. `marks` are the authors' check
+    /// values, each combined with its key. The `unseen` kinds may be left out.
+    ///
+    /// Reading the whole limit from each of several paths would waste most rows. So all stop at the time
+    /// where the densest has yielded half of a large limit, and `ends_early` reports that.
     pub(crate) fn proofs(
         &self,
         range: Range,
@@ -198,6 +212,7 @@ impl IndexScan {
             Self::Tags(..) | Self::Kinds(_) => ("true".to_owned(), "NULL::bytea"),
             _ => return None,
         };
+
         let (paths, condition) = self.paths(parameters)?;
         let columns =
             format!(", x.kind, {is_match} AS is_match, NULL::bytea AS pubkey, {id_rest} AS id_rest");
@@ -210,6 +225,7 @@ impl IndexScan {
                 "SELECT w.*, false AS ends_early FROM ({paths}) p CROSS JOIN LATERAL ({rows} LIMIT {most}) w"
             ));
         }
+
         let recent = format!("{condition} AND x.time >= coalesce(f.time, {})", i64::MIN);
         let recent = self.rows_with(&columns, &recent, range, parameters);
         let half = parameters.size(if limit < MIN_HALVED_LIMIT {
@@ -226,7 +242,8 @@ impl IndexScan {
         ))
     }
 
-    /// The queries for all rows of the range, if no event has two of them. The arguments are those of [`proofs`](Self::proofs).
+    /// Builds the queries for all rows of the range. Returns `None` unless each event has only one row. The
+    /// arguments are those of [`proofs`](Self::proofs).
     pub(crate) fn distinct_rows(
         &self,
         range: Range,
@@ -240,6 +257,7 @@ impl IndexScan {
             Self::Kinds(_) => "true".to_owned(),
             _ => return None,
         };
+
         let (paths, condition) = self.paths(parameters)?;
         let unseen = parameters.kinds(unseen.iter().copied());
         Some(DistinctRows {
@@ -248,13 +266,13 @@ impl IndexScan {
         })
     }
 
-    /// A query for the rows `x` of the range that meet a condition, newest first. The order names the index: no other has the
-    /// same (see `tables.sql`).
+    /// Builds a query for the rows `x` of the range that meet a condition, newest first. Its `ORDER BY`
+    /// selects the index, because no two indexes have the same order (see `tables.sql`).
     fn rows(&self, condition: &str, range: Range, parameters: &mut Parameters<'_>) -> String {
         self.rows_with("", condition, range, parameters)
     }
 
-    /// The same with further columns, each after a comma.
+    /// Like [`rows`](Self::rows), with further columns. Each must be preceded by a comma.
     fn rows_with(
         &self,
         columns: &str,
@@ -268,9 +286,10 @@ impl IndexScan {
             _ => ("x.time", ""),
         };
         let table = self.table();
-        let (from, id_order) = range.from;
-        let (from, id_order) = (parameters.bigint(from), parameters.bigint(id_order));
+        let from = parameters.bigint(range.from.0);
+        let id_order = parameters.bigint(range.from.1);
         let since = parameters.bigint(range.since);
+
         format!(
             "SELECT x.time, x.id_order, x.seq{columns} FROM {table} x WHERE {condition} \
              AND ({time}, x.id_order) <= ({from}, {id_order}) AND {time} >= {since} \
@@ -278,9 +297,11 @@ impl IndexScan {
         )
     }
 
-    /// A query that picks the events of many authors out of the newest of each kind, or of all, for as long as that is faster than a look at every
-    /// author. It gives a row for each kind: the keys, and where the look ended if it found less than the limit. No later kind
-    /// is read further back than that look. Postgres makes a hash table of a subquery's values, and `IS TRUE` keeps it from making a join.
+    /// Builds a feed scan, which reads the newest events of each kind (or of all) and keeps those of the
+    /// wanted authors. It gives up once seeking to every author would be faster.
+    ///
+    /// The query returns a row for each kind: the keys, and where the scan stopped if it found fewer than the
+    /// limit. Later kinds are read no further back than that.
     pub(crate) fn feed(&self, range: Range, limit: usize, parameters: &mut Parameters<'_>) -> Option<String> {
         let Self::Authors(authors, kinds) = self else {
             return None;
@@ -288,9 +309,11 @@ impl IndexScan {
         if self.needs_one_pass(limit) {
             return None;
         }
+
         let most = authors.len().saturating_mul(FEED_ROWS).min(MOST_FEED_ROWS);
         let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
         let [limit, most, enough] = [limit, most, enough].map(|number| parameters.size(number));
+
         let all = kinds.clone().map_or(Self::Time, Self::Kinds);
         let condition = match kinds {
             Some(kinds) => format!(
@@ -299,11 +322,14 @@ impl IndexScan {
             ),
             None => "true".to_owned(),
         };
-        let (paths, since) = (parameters.size(all.count_paths()), parameters.bigint(range.since));
+        let paths = parameters.size(all.count_paths());
+        let since = parameters.bigint(range.since);
         let rows = all.rows_with(", x.author", &condition, range, parameters);
         let last = all.rows(&format!("{condition} AND f.found < {limit}"), range, parameters);
         let authors = parameters.bigints(authors.clone());
+        // Postgres hashes the subquery's values. `IS TRUE` keeps it from planning a join instead.
         let is_picked = format!("(author IN (SELECT unnest({authors}))) IS TRUE");
+
         Some(format!(
             "WITH RECURSIVE picked (done, since, times, id_orders, seqs, time, id_order) AS (\
              SELECT 0, {since}, NULL::bigint[], NULL::bigint[], NULL::bigint[], NULL::bigint, NULL::bigint UNION ALL \
@@ -335,6 +361,7 @@ impl IndexScan {
             Self::Lists(tags, None) => (Index::Lists, tags, &None),
             _ => return None,
         };
+
         Some(HeadRequest {
             index,
             values: values.clone(),
@@ -356,8 +383,8 @@ impl IndexScan {
         }
     }
 
-    /// A query for the paths, and the condition that a row `x` of the table is on the path `p`. A scan through all events
-    /// has no paths.
+    /// Builds a query for the paths, and the condition that a row `x` of the table is on the path `p`. Scans
+    /// by time and scans of lists have no paths.
     fn paths(&self, parameters: &mut Parameters<'_>) -> Option<(String, &'static str)> {
         let leading = |parameters: &mut Parameters<'_>, values: &[i64]| {
             format!("unnest({}) AS l (value)", parameters.bigints(values.to_vec()))
@@ -373,6 +400,7 @@ impl IndexScan {
             };
             format!("SELECT l.value, k.* FROM {leading} CROSS JOIN {kinds} AS k (kind)")
         };
+
         let (paths, condition) = match self {
             Self::Time | Self::Lists(..) => return None,
             Self::Authors(authors, kinds) => (with_kinds("author", authors, kinds), BY_AUTHOR),
@@ -393,7 +421,7 @@ impl IndexScan {
         Some((paths, condition))
     }
 
-    /// The number of paths. Without kinds, an author or a tag has a few.
+    /// Estimates the number of paths. An author or a tag is assumed to have four kinds, if none are named.
     pub(crate) fn count_paths(&self) -> usize {
         match self {
             Self::Time => 1,
@@ -422,8 +450,8 @@ impl IndexScan {
     }
 }
 
-/// A query for the paths that may have one of the newest rows in the range, of [those that know](KINDS_PRESENT) their newest time.
-/// Only different times count towards the limit, because an event may be on several paths.
+/// Narrows paths that [know their newest time](KINDS_PRESENT) to those that may contribute to the result.
+/// Only distinct times count towards the limit, because an event may be on several paths.
 fn promising(paths: &str, range: Range, limit: &str, parameters: &mut Parameters<'_>) -> String {
     let [from, since] = [range.from.0, range.since].map(|time| parameters.bigint(time));
     format!(
@@ -458,12 +486,14 @@ fn lists(
     let (from, id_order) = range.from;
     let bounds = [from, id_order, range.since].map(|bound| parameters.bigint(bound));
     let bounds = bounds.join(", ");
+
     format!(
         "SELECT w.* FROM {kinds} CROSS JOIN LATERAL {{schema}}.events_with_list(k.kind, {tags}, {bounds}, {most}) AS w (time, id_order, seq)"
     )
 }
 
-/// A query for the [proofs](IndexScan::proofs) of a tag in lists. Their index has no order, so it gives all of them at once.
+/// Builds the [index-only query](IndexScan::proofs) for a tag in lists. That index is unordered, so the query
+/// returns all rows at once.
 fn whole_list(tag: i64, kind: u16, Range { from, since }: Range, parameters: &mut Parameters<'_>) -> String {
     let [tag, kind, from, id_order, since] =
         [tag, kind.into(), from.0, from.1, since].map(|number| parameters.bigint(number));

@@ -23,8 +23,8 @@ use super::index_scan::IndexScan;
 /// More combined keys than this are not looked up one by one.
 const MAX_COMBINED_KEYS: usize = 1024;
 
-/// The plans to answer a filter that can match something: each finds all matches, so the one with the fewest rows is the best.
-/// A plan is one scan or several.
+/// Lists the alternative plans for a filter that can match something. A plan is a set of scans that together
+/// find all matches, so the caller may choose the one with the fewest rows.
 pub(crate) fn plans(filter: &Filter, secret: Secret) -> Vec<Vec<IndexScan>> {
     if let Some(ids) = &filter.ids {
         return vec![vec![IndexScan::Ids(distinct(ids.iter().map(|id| id_order(*id))))]];
@@ -33,6 +33,7 @@ pub(crate) fn plans(filter: &Filter, secret: Secret) -> Vec<Vec<IndexScan>> {
         let addresses = addresses.iter().map(|address| secret.address(address));
         return vec![vec![IndexScan::Addresses(distinct(addresses))]];
     }
+
     let kinds = filter.kinds.as_ref().map(|kinds| kinds.to_vec());
     let by_author = filter.authors.as_ref().map(|authors| {
         let authors = authors.iter().map(|author| keys::author(*author));
@@ -41,6 +42,7 @@ pub(crate) fn plans(filter: &Filter, secret: Secret) -> Vec<Vec<IndexScan>> {
     if !filter.tags.is_empty() || !filter.tags_all.is_empty() {
         return by_tags(filter, secret, by_author);
     }
+
     vec![vec![match (by_author, kinds) {
         (Some(authors), _) => authors,
         (None, Some(kinds)) => IndexScan::Kinds(kinds),
@@ -59,29 +61,33 @@ fn by_tags(filter: &Filter, secret: Secret, by_author: Option<IndexScan>) -> Vec
         .tags
         .iter()
         .map(|condition| (condition.name, condition.values.iter().collect::<Vec<_>>()))
-        // Any single value of `&x` will do.
+        // An `&x` condition requires all of its values, so a scan for any one finds every match.
         .chain(
             filter
                 .tags_all
                 .iter()
                 .flat_map(|TagCondition { name, values }| values.iter().map(|value| (*name, vec![value]))),
         );
-    let (mut plans, mut pairs) = (Vec::new(), Vec::new());
+
+    let mut plans = Vec::new();
+    let mut pairs = Vec::new();
     for (name, values) in conditions {
         if name == TagCondition::LONG {
-            // Events of every kind have rows for these.
+            // Tags with long names are in `event_tags` even for replaceable events.
             plans.push(vec![IndexScan::Tags(
                 distinct(values.iter().map(|value| secret.tag(name, value))),
                 kinds.clone(),
             )]);
             continue;
         }
+
         if paired && values.len() * authors.len() <= MAX_COMBINED_KEYS {
             let combined = authors
                 .iter()
                 .flat_map(|author| values.iter().map(|value| secret.tag_of(name, value, *author)));
             pairs.push(vec![IndexScan::Tags(distinct(combined), kinds.clone())]);
         }
+
         let tags = values.iter().map(|value| secret.tag(name, value));
         let mut plan = with_tags(distinct(tags), kinds.as_deref());
         if name == 'd' && values.iter().any(|value| value.is_empty()) {
@@ -89,19 +95,23 @@ fn by_tags(filter: &Filter, secret: Secret, by_author: Option<IndexScan>) -> Vec
         }
         plans.push(plan);
     }
+
     // The rows of an author and a value together are never more than those of either.
     if !pairs.is_empty() {
         return pairs;
     }
+
     plans.extend(by_author.map(|scan| vec![scan]));
     plans
 }
 
-/// The scans that find tags: replaceable events have them in lists.
+/// The scans that find tags. Those of replaceable events are in `event_lists`, and all others in
+/// `event_tags`.
 fn with_tags(tags: Vec<i64>, kinds: Option<&[u16]>) -> Vec<IndexScan> {
     let Some(kinds) = kinds else {
         return vec![IndexScan::Tags(tags.clone(), None), IndexScan::Lists(tags, None)];
     };
+
     let (replaceable, others): (Vec<u16>, Vec<u16>) =
         kinds.iter().partition(|kind| kind::is_replaceable(**kind));
     let mut scans = Vec::new();
@@ -124,7 +134,7 @@ fn replaceable(kinds: Option<&[u16]>) -> Option<IndexScan> {
     (!kinds.is_empty()).then_some(IndexScan::Kinds(kinds))
 }
 
-/// Each key once, because a path that occurs twice would give its events twice.
+/// Removes duplicate keys, which would make a scan return their events twice.
 fn distinct(keys: impl Iterator<Item = i64>) -> Vec<i64> {
     let mut keys: Vec<i64> = keys.collect();
     keys.sort_unstable();

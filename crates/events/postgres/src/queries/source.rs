@@ -29,21 +29,23 @@ pub(crate) struct Pool<'s> {
     route: Route,
 }
 
-/// The server for the next statement. It changes only to the primary, so that no statement sees less than an earlier one.
+/// The server for the next statement. Once chosen, it changes only to the primary, so that no statement sees
+/// less than an earlier one.
 enum Route {
     Undecided,
     Primary,
-    /// A replica, if it gets to where the primary was in this generation.
+    /// A replica, with the end of the primary's log that it must reach, and the primary's generation.
     Replica(Arc<Replica>, End, Option<i64>),
 }
 
-/// The number of a generation. A backup has it too, but comes back in other tables or with a new start of the server.
-/// It also changes when the store gets audiences.
+/// The SQL for the generation of cached heads. A backup contains the stored number too, so the table's OID
+/// and the server's start time are mixed in to reveal a restore. It also changes when the store gets
+/// audiences.
 pub(super) const GENERATION: &str = "(SELECT number # tableoid::bigint FROM {schema}.event_era WHERE one) \
     # (date_part('epoch', pg_postmaster_start_time()) * 1e6)::bigint # has_audiences::int";
 
-/// The microseconds that the server has worked on a statement that is a transaction of its own. A wait for this process or
-/// the network does not count as the work of a query (STORE-K05).
+/// The microseconds that the server has spent on a statement that is its own transaction. Time spent waiting
+/// for this process or the network does not count against a query's budget (STORE-K05).
 const SERVER_MICROS: &str = "(date_part('epoch', clock_timestamp() - now()) * 1e6)::bigint";
 
 impl<'s> Source<'s> {
@@ -56,7 +58,8 @@ impl<'s> Source<'s> {
         Self::Pool(Pool { writer, left, route })
     }
 
-    /// The primary's generation and newest offset, if a replica may run the next statement. A standby cannot read the generation.
+    /// Returns the primary's generation and newest offset, if a replica may run the next statement. The
+    /// replica cannot read the generation itself, because its table is unlogged.
     pub(super) async fn primary(&mut self) -> Result<Option<(Option<i64>, i64)>, Error> {
         let Self::Pool(pool) = self else { return Ok(None) };
         pool.choose_route().await?;
@@ -71,7 +74,7 @@ impl<'s> Source<'s> {
         matches!(self, Self::Pool(pool) if pool.left.is_zero())
     }
 
-    /// Lets the next statements see the changes up to an offset.
+    /// Makes later statements see all changes up to `offset`, even on a replica.
     pub(super) fn needs(&mut self, offset: i64) {
         if let Self::Pool(Pool {
             route: Route::Replica(_, end, _),
@@ -82,7 +85,8 @@ impl<'s> Source<'s> {
         }
     }
 
-    /// Runs a query for these columns, which follow [`SERVER_MICROS`] in the answer.
+    /// Runs `SELECT` with these columns, and charges its time to the query. The caller's columns start at
+    /// index 1, after [`SERVER_MICROS`].
     pub(super) async fn select(
         &mut self,
         columns: &str,
@@ -112,6 +116,7 @@ impl Pool<'_> {
         if !matches!(self.route, Route::Undecided) {
             return Ok(());
         }
+
         let now = format!(
             "SELECT epoch # tableoid::bigint, last_offset, {GENERATION}, (timeline <> {{schema}}.timeline()) IS TRUE, resumed_at \
              FROM {{schema}}.event_log"
@@ -123,7 +128,9 @@ impl Pool<'_> {
             offset: now.get(1),
             resumed_at: now.get(4),
         };
-        // Until the offsets have jumped after a fail-over, a replica may be ahead with commits that were lost.
+
+        // Until the offsets have jumped after a fail-over, a replica may be ahead with commits that were
+        // lost.
         let replica = self.writer.replicas.next().filter(|_| !now.get::<_, bool>(3));
         self.route = replica.map_or(Route::Primary, |replica| Route::Replica(replica, end, now.get(2)));
         Ok(())
@@ -137,6 +144,7 @@ impl Pool<'_> {
             self.writer.replicas.reads.increment();
             return rows;
         }
+
         self.route = Route::Primary;
         let database = &self.writer.database;
         match &parameters.list()[..] {
@@ -150,7 +158,7 @@ impl Pool<'_> {
     }
 }
 
-/// The keys that a scan has found: a column for each part of them, empty if there are none.
+/// Decodes a scan's keys from three array columns, starting at `first`. The arrays are null without keys.
 pub(super) fn read_keys(row: &Row, first: usize) -> impl Iterator<Item = Key> {
     let column = |index| {
         row.get::<_, Option<Vec<i64>>>(index)

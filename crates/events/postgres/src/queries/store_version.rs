@@ -1,11 +1,12 @@
-//! Asks the primary for its state. Queries that ask at the same time share a statement, which begins after each of them has asked.
+//! Reads the store's version from the primary, to validate cached heads. Concurrent queries share one
+//! statement. It starts after each of them has asked, so none gets a stale answer.
 
 use esker_db_postgres::{Call, Database, Error};
 
 use super::source::GENERATION;
 use crate::{heads::StoreVersion, log};
 
-/// The question. Its answer is `None` if no generation has begun.
+/// A request for the current version. The answer is `None` if no generation has begun.
 pub(crate) struct VersionRequest;
 
 impl Call for VersionRequest {
@@ -21,7 +22,9 @@ impl Call for VersionRequest {
         let sql = format!("SELECT {GENERATION}, last_offset FROM {{schema}}.event_log");
         let rows = log::read_row(database, &sql).await?;
         let row = log::only_row(&rows)?;
-        let (generation, offset): (Option<i64>, i64) = (row.get(0), row.get(1));
+
+        let generation: Option<i64> = row.get(0);
+        let offset: i64 = row.get(1);
         Ok(vec![
             generation
                 .map(|generation| StoreVersion { generation, offset });

@@ -1,4 +1,4 @@
-//! Takes the texts of candidates from memory, and reads the others from the server.
+//! Fetches the JSON of a query's candidates, from the event cache or else from the server.
 
 use std::collections::HashMap;
 
@@ -12,15 +12,16 @@ use esker_events_api::{
 use super::Source;
 use crate::{parameters::Parameters, writing::Writer};
 
-/// The events with these offsets, without the texts that are longer than `$2`. A running sum of the lengths would bound the answer
-/// exactly, but takes the server a third longer.
+/// Selects events by offset, but omits texts longer than `$2`. A running sum of the lengths would bound the
+/// answer exactly, but takes the server a third longer.
 pub(super) const TEXTS: &str = "seq, octet_length(json), expires, CASE WHEN octet_length(json) <= $2 THEN json END, checksum \
     FROM {schema}.events WHERE seq = ANY ($1)";
 
 /// A text may have this many times its share of the bytes before it needs a second statement.
 const SLACK: usize = 4;
 
-/// The texts of the first keys: of all, or of enough to have read `bytes`. An event that was removed meanwhile, or is damaged, has none.
+/// Fetches the texts of the keys in order, and may stop once it has `bytes`. An event that is damaged, or was
+/// removed meanwhile, is `None`.
 pub(super) async fn of(
     Writer { recent, damage, .. }: &Writer,
     source: &mut Source<'_>,
@@ -30,12 +31,14 @@ pub(super) async fn of(
     let mut texts = cached(recent, keys, bytes);
     let mut missing: Vec<usize> = (0..texts.len()).filter(|index| texts[*index].is_none()).collect();
     let mut longest = bytes.saturating_mul(SLACK) / missing.len().max(1);
+
     while !missing.is_empty() {
         let mut parameters = Parameters::default();
         parameters.bigints(missing.iter().map(|index| keys[*index].seq).collect());
         parameters.size(longest);
         let rows = source.select(TEXTS, &parameters).await?;
         let rows: HashMap<i64, _> = rows.iter().map(|row| (row.get(1), row)).collect();
+
         let mut read = 0;
         for index in std::mem::take(&mut missing) {
             let Some(row) = rows.get(&keys[index].seq) else {
@@ -53,6 +56,7 @@ pub(super) async fn of(
                     recent.keep_copy(keys[index], &stored.json, stored.expires);
                     texts[index] = Some(stored);
                 }
+                // The server omitted this text as too long.
                 None if read < bytes => missing.push(index),
                 None => {
                     texts.truncate(index);
@@ -61,6 +65,8 @@ pub(super) async fn of(
             }
             read += usize::try_from(row.get::<_, i32>(2)).unwrap_or_default();
         }
+
+        // The remaining texts have been counted against `bytes`, so they need no length limit.
         longest = usize::MAX;
     }
     Ok(texts)
@@ -68,7 +74,8 @@ pub(super) async fn of(
 
 /// Copies of the cached texts of the first keys: of all, or of enough to exceed `bytes`.
 fn cached(recent: &Recent, keys: &[Key], bytes: usize) -> Vec<Option<Stored>> {
-    let (mut texts, mut copied) = (Vec::with_capacity(keys.len()), 0);
+    let mut texts = Vec::with_capacity(keys.len());
+    let mut copied = 0;
     for key in keys {
         let text = recent.get(*key);
         copied += text.as_ref().map_or(0, |text| text.json.len());

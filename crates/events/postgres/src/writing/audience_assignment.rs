@@ -1,4 +1,5 @@
-//! Gives the events of a batch their audiences, and moves the stored events that get one (STORE-A01 to A03).
+//! Assigns the events of a batch to their rooms (audiences), and moves the stored replies that thereby get
+//! one (STORE-A01 to A03). [`Assignment`] decides, and this file runs its look-ups.
 
 use std::{borrow::BorrowMut, collections::HashSet, sync::Arc};
 
@@ -46,13 +47,15 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
     pub(super) async fn switch_on_audiences(&mut self) -> Result<(), Error> {
         if !self.has_audiences {
             self.transaction.borrow_mut().query(SWITCH_ON, &[]).await?;
-            (self.has_audiences, self.must_commit) = (true, true);
+            self.has_audiences = true;
+            self.must_commit = true;
             self.writer.note_audiences(true);
         }
         Ok(())
     }
 
-    /// Returns the events that it has moved, which are the answers and the `lacking` ones, and the batch with its audiences.
+    /// Returns the stored events that were moved (replies and the `lacking` ones), and the batch's events
+    /// with their audiences.
     pub(super) async fn assign(
         &mut self,
         events: &[Arc<Event>],
@@ -66,9 +69,12 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             .into_iter()
             .map(|(_, event)| event)
             .collect();
+
+        // A removed parent still passes on its room, as long as the change log remembers it.
         let stored: HashSet<_> = found.iter().map(|event| event.id()).collect();
         let missing = targets.ids.iter().filter(|id| !stored.contains(id));
-        let (missing, mut removed) = (missing.map(|id| &id.0[..]).collect::<Vec<_>>(), Vec::new());
+        let missing: Vec<_> = missing.map(|id| &id.0[..]).collect();
+        let mut removed = Vec::new();
         if !missing.is_empty() {
             let parameters = [(&missing as _, Type::BYTEA_ARRAY)];
             removed = rooms(&self.transaction.borrow_mut().query(REMOVED, &parameters).await?);
@@ -83,8 +89,11 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         }
         assignment.found(&found, removed);
 
-        let (ids, addresses) = (lacking.ids().to_vec(), Vec::new());
+        let ids = lacking.ids().to_vec();
+        let addresses = Vec::new();
         assignment.offer(self.named(&Targets { ids, addresses }).await?);
+
+        // Each pass follows the stored replies one level deeper.
         while let tags @ [_, ..] = &assignment.answers()[..] {
             let keys: Vec<_> = tags
                 .iter()
@@ -117,6 +126,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         if ids.is_empty() && addresses.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut parameters = Parameters::default();
         let ids = parameters.bigints(ids.iter().map(|id| id_order(*id)).collect());
         let addresses = addresses
@@ -127,6 +137,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             "SELECT seq, json, checksum FROM unnest({ids}) p (value) CROSS JOIN LATERAL {WITH_ID} x \
              UNION ALL SELECT seq, json, checksum FROM unnest({addresses}) p (value) CROSS JOIN LATERAL {AT_ADDRESS} x"
         );
+
         let rows = self
             .transaction
             .borrow_mut()

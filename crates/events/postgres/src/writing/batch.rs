@@ -43,8 +43,9 @@ pub(super) struct Batch<'w> {
     removed_seqs: HashSet<i64>,
     removals: Vec<RemovalRow>,
     ephemeral: Vec<(i64, Arc<Event>)>,
-    /// The events that deletion requests remove from the quarantine, and the owners who vanish from it, up to a time.
+    /// The events that deletion requests remove from the quarantine.
     withdrawn: Vec<Withdrawn>,
+    /// The owners whose quarantined events vanish, each up to a time.
     vanished: Vec<(PublicKey, i64)>,
     /// The changes in their order, for the observers.
     pub(super) changes: Vec<Change>,
@@ -83,14 +84,14 @@ impl<'w> Batch<'w> {
         }
     }
 
-    /// Notes a stored event that the batch may remove, unless it has moved it.
+    /// Records a stored event's `seq` for a later removal, unless the batch has moved the event to a room.
     pub(super) fn know(&mut self, seq: i64, event: &Event) {
         if !self.removed_seqs.contains(&seq) {
             self.known.insert(event.id(), seq);
         }
     }
 
-    /// Passes an ephemeral event to the observers of all relays. It has a place in the order of changes, and is not stored.
+    /// Passes an ephemeral event to the observers of all relays. It takes an offset, but no query finds it.
     pub(super) fn broadcast(&mut self, event: Arc<Event>) {
         self.newest_offset += 1;
         self.ephemeral.push((self.newest_offset, Arc::clone(&event)));
@@ -127,6 +128,7 @@ impl<'w> Batch<'w> {
         if !self.removed_seqs.insert(seq) {
             return;
         }
+
         self.newest_offset += 1;
         let removal = Removal {
             offset: self.newest_offset,
@@ -140,23 +142,29 @@ impl<'w> Batch<'w> {
             was_public: audience::is_public(&event),
         });
         self.changes.push(Change::Removed(removal));
+
+        // An event that this batch added has no rows to delete yet.
         if self.added.remove(&seq).is_none() {
             self.removed.push((seq, event));
         }
     }
 
-    /// The statement that writes everything; `None` if nothing changes.
+    /// Builds one statement that writes the whole batch, with a `WITH` clause for each table's change.
+    /// Returns `None` if nothing changes.
     pub(super) fn statement(&self) -> Option<(String, Parameters<'_>)> {
         if self.newest_offset == self.first_offset {
             return None;
         }
+
         let now = self.options.clock.now();
         let mut parameters = Parameters::default();
         let mut parts = Vec::new();
+
         if !self.added.is_empty() {
             parts.push(self.insert_events(&mut parameters));
             let events = self.added.iter().map(|(seq, event)| (*seq, &**event));
             parts.extend(lists::insert(events, self.secret, &mut parameters));
+
             let relay_url = self.options.relay_url.as_deref();
             let rows = |(seq, event): (&i64, &Arc<Event>)| {
                 rows::of(
@@ -167,14 +175,15 @@ impl<'w> Batch<'w> {
                 )
             };
             let mut added: Vec<_> = self.added.iter().flat_map(rows).collect();
-            // Neighbours in the index are inserted faster.
+            // The server inserts rows faster in index order.
             added.sort_unstable_by_key(|row| row.columns[0]);
             parts.extend(rows::insert(&added, &mut parameters));
         }
+
         if !self.removed.is_empty() {
             let seqs = parameters.bigints(self.removed.iter().map(|(seq, _)| *seq).collect());
             parts.push(format!("DELETE FROM {{schema}}.events WHERE seq = ANY ({seqs})"));
-            // The store may have had another URL when the request came.
+            // Any request to vanish may have rows, as the store may have had another URL when it arrived.
             let rows = |(seq, event): &(i64, Arc<Event>)| {
                 rows::of(
                     event,
@@ -186,6 +195,7 @@ impl<'w> Batch<'w> {
             let removed: Vec<_> = self.removed.iter().flat_map(rows).collect();
             parts.extend(rows::delete(&removed, &mut parameters));
         }
+
         if !self.removals.is_empty() {
             parts.push(self.insert_removals(now, &mut parameters));
         }
@@ -195,6 +205,7 @@ impl<'w> Batch<'w> {
         if !self.withdrawn.is_empty() || !self.vanished.is_empty() {
             parts.push(self.delete_withdrawn(&mut parameters));
         }
+
         parts.extend(self.tally(&mut parameters));
         let sums = sums::update(&self.sums(), &mut parameters);
         let returning = sums.map(|sums| {
@@ -204,6 +215,7 @@ impl<'w> Batch<'w> {
                 sums::returning(&format!("part_{}", parts.len() - 1))
             )
         });
+
         let parts = with(&parts);
         let offset = parameters.bigint(self.newest_offset);
         let returning = returning.unwrap_or_default();
@@ -224,7 +236,9 @@ impl<'w> Batch<'w> {
             parameters.optional_byteas(rooms.collect()),
             parameters.booleans(self.removals.iter().map(|row| row.was_public).collect()),
         ];
-        let (columns, now) = (columns.join(", "), parameters.bigint(now));
+
+        let columns = columns.join(", ");
+        let now = parameters.bigint(now);
         format!(
             "INSERT INTO {{schema}}.event_removals (seq, id, reason, room, time, was_public) \
              SELECT r.seq, r.id, r.reason, r.room, {now}, \
@@ -234,7 +248,8 @@ impl<'w> Batch<'w> {
     }
 
     fn delete_withdrawn<'b>(&'b self, parameters: &mut Parameters<'b>) -> String {
-        let (named, vanished) = (|| self.withdrawn.iter(), || self.vanished.iter());
+        let named = || self.withdrawn.iter();
+        let vanished = || self.vanished.iter();
         let named = [
             parameters.byteas(named().map(|named| &named.key[..]).collect()),
             parameters.byteas(named().map(|named| &named.owner.0[..]).collect()),
@@ -244,7 +259,9 @@ impl<'w> Batch<'w> {
             parameters.byteas(vanished().map(|(owner, _)| &owner.0[..]).collect()),
             parameters.bigints(vanished().map(|(_, until)| *until).collect()),
         ];
-        let (named, vanished) = (named.join(", "), vanished.join(", "));
+
+        let named = named.join(", ");
+        let vanished = vanished.join(", ");
         let held = "SELECT id, owner, time FROM {schema}.event_quarantine q";
         format!(
             "DELETE FROM {{schema}}.event_quarantine WHERE id = ANY (ARRAY(\
@@ -267,8 +284,10 @@ impl<'w> Batch<'w> {
                     .collect(),
             ),
         ];
+
         let columns = columns.join(", ");
-        let (old, now) = (parameters.bigint(now - EPHEMERAL_KEPT), parameters.bigint(now));
+        let old = parameters.bigint(now - EPHEMERAL_KEPT);
+        let now = parameters.bigint(now);
         [
             format!("DELETE FROM {{schema}}.ephemeral_events WHERE time < {old}"),
             format!(
@@ -298,6 +317,7 @@ impl<'w> Batch<'w> {
             parameters.ints(events().map(|(_, event)| checksum(event.stored())).collect()),
             parameters.optional_byteas(events().map(|(_, event)| Some(rows::id_rest(event))).collect()),
         ];
+
         format!(
             "INSERT INTO {{schema}}.events (seq, time, id_order, author, kind, expires, address, json, mark, checksum, id_rest) \
              SELECT * FROM {} e",

@@ -24,6 +24,7 @@ pub(crate) async fn begin(writer: &Writer) -> Result<Begun<'_>, Error> {
     if writer.database.is_closed() {
         return Err(Error::Closed);
     }
+
     let (turn, held) = writer.turn().await.map_err(error)?.with(());
     Ok((Box::new(PausedTurn(Some(turn))), Box::new(held)))
 }
@@ -68,12 +69,16 @@ impl EngineTurn for PausedTurn<'_> {
             let mut turn = self.resume(held)?;
             let mut executor =
                 QueryExecutor::new(turn.writer, Progress::new([Filter::default().ids(ids)]), None);
-            let (mut removed, mut has_more) = (0, true);
+
+            let mut removed = 0;
+            let mut has_more = true;
             while has_more {
                 let next = turn.remove_next(&mut executor, Reason::Erased, |_| true);
                 let (count, more) = next.await.map_err(error)?;
-                (removed, has_more) = (removed + count, more);
+                removed += count;
+                has_more = more;
             }
+
             self.pause(turn).await.map_err(error)?;
             Ok(removed)
         })
@@ -86,7 +91,8 @@ impl EngineTurn for PausedTurn<'_> {
         state: Option<Vec<u8>>,
     ) -> BoxFuture<'t, Result<(), Error>> {
         Box::pin(async move {
-            let (held, name) = (lent::<HeldTransaction>(held)?, (&name as _, Type::TEXT));
+            let held = lent::<HeldTransaction>(held)?;
+            let name = (&name as _, Type::TEXT);
             let saved = match &state {
                 Some(state) => held.query(SAVE_STATE, &[name, (state, Type::BYTEA)]).await,
                 None => held.query(REMOVE_STATE, &[name]).await,

@@ -1,4 +1,5 @@
-//! Fetches the facts for a batch in one round trip (see `esker_events_api::facts`).
+//! Fetches the stored events that decide whether a batch's events are admitted: duplicates, other versions,
+//! deletion requests and their targets. This usually takes one round trip (see `esker_events_api::facts`).
 
 use std::sync::Arc;
 
@@ -18,22 +19,25 @@ use crate::{
     rows::{AT_ADDRESS, EVERYTHING, WITH_ID},
 };
 
-/// The number of requests that are read for an author and a target, newest first, because the newest decides. The others
-/// stand in for requests that only share its key.
+/// How many deletion requests are read for an author and a target, newest first. The newest decides, and the
+/// others are read in case it only shares the key by collision.
 const REQUESTS: usize = 4;
 
 const UNREADABLE: &str =
     "SELECT author, target, time FROM {schema}.event_requests WHERE author = ANY ($1) AND seq = ANY ($2)";
 
-/// The stored events that a [`FactsRequest`] for the batch includes, with their `seq`, and perhaps a few others that share a
-/// key with them. The requests for which only their index row counts come separately: damaged ones, and requests to vanish
+/// Returns the stored events that the batch's [`FactsRequest`] includes, with their `seq`, and perhaps a few
+/// whose keys collide.
+///
+/// The second list has the requests of which only the index row counts: damaged ones, and requests to vanish
 /// that were honoured under another relay URL than this handle has.
 pub(crate) async fn fetch(
     transaction: &mut HeldTransaction,
     events: &[Arc<Event>],
     writer: &Writer,
 ) -> Result<(Vec<(i64, Arc<Event>)>, Vec<Unreadable>), Error> {
-    let (options, secret) = (&writer.options, writer.secret);
+    let options = &writer.options;
+    let secret = writer.secret;
     let FactsRequest { ids, addresses, .. } = FactsRequest::of(events);
     // The batch itself may remove requests.
     let requests = if options.revocable_deletions {
@@ -41,12 +45,15 @@ pub(crate) async fn fetch(
     } else {
         REQUESTS
     };
+
     let mut parameters = Parameters::default();
     let ids = parameters.bigints(ids.iter().map(|id| id_order(*id)).collect());
     let addresses = addresses.iter().map(|address| secret.address(address));
     let addresses = parameters.bigints(addresses.collect());
     let (authors, targets) = requests_about(events, secret).into_iter().unzip();
-    let (authors, targets) = (parameters.bigints(authors), parameters.bigints(targets));
+    let authors = parameters.bigints(authors);
+    let targets = parameters.bigints(targets);
+
     let sql = format!(
         "SELECT found.seq, e.json, e.checksum FROM (\
            SELECT f.seq FROM unnest({ids}) AS p (value) CROSS JOIN LATERAL {WITH_ID} f \
@@ -58,17 +65,21 @@ pub(crate) async fn fetch(
     );
     let rows = transaction.query(&sql, &parameters.list()).await?;
     let stored = stored::events(&rows, &writer.damage)?;
+
     let relay_url = options.relay_url.as_deref();
     let names_other_url = |event: &Event| event.kind() == kind::VANISH && !vanish::honours(event, relay_url);
     if stored.len() == rows.len() && !stored.iter().any(|(_, event)| names_other_url(event)) {
         return Ok((stored, Vec::new()));
     }
+
+    // Damaged requests and those for another URL must still block events, so read their index rows.
     let mut seqs: Vec<i64> = rows.iter().map(|row| row.get(0)).collect();
     seqs.retain(|seq| {
         stored
             .iter()
             .all(|(other, event)| other != seq || names_other_url(event))
     });
+
     let owners: Vec<i64> = events.iter().map(|event| keys::author(event.owner())).collect();
     let parameters = [(&owners as _, Type::INT8_ARRAY), (&seqs as _, Type::INT8_ARRAY)];
     let request = |row: &Row| {

@@ -16,16 +16,17 @@ use esker_nostr::Event;
 use super::{WriteTurn, Writer, facts};
 use crate::sums;
 
-/// A batch of one caller.
+/// The events of one call. The database's batcher combines concurrent calls.
 pub(crate) struct Insert {
     pub(crate) writer: Arc<Writer>,
     pub(crate) events: Vec<Arc<Event>>,
 }
 
-/// The bytes of JSON that weigh as much as one event more, so that batches of large events stay small.
+/// Each this many bytes of JSON count as one more event, so that batches of large events stay small.
 const BYTES_PER_WEIGHT: usize = 8 << 10;
 
-/// From this number of events on, one more round trip is cheaper than a search for the run of each.
+/// With this many events, a round trip for the newest run of id sums is cheaper than a search for each
+/// event's run.
 const LARGE_BATCH: usize = 32;
 
 impl Call for Insert {
@@ -34,7 +35,7 @@ impl Call for Insert {
     /// Writes take turns, so a second batch would only wait, and grow no larger.
     const IN_FLIGHT: usize = 1;
 
-    /// An event counts half, because a turn has several round trips, which more events should share.
+    /// An event counts half, so that more events share the several round trips of a write turn.
     fn weight(&self) -> usize {
         let weights = self
             .events
@@ -47,10 +48,12 @@ impl Call for Insert {
         let Some(Self { writer, .. }) = calls.first() else {
             return Ok(Vec::new());
         };
+
         let events: Vec<_> = calls
             .iter()
             .flat_map(|call| call.events.iter().cloned())
             .collect();
+
         let mut outcomes = writer.insert(&events).await?.into_iter();
         let of_call = |call: &&Self| outcomes.by_ref().take(call.events.len()).collect();
         Ok(calls.iter().map(of_call).collect())
@@ -58,8 +61,9 @@ impl Call for Insert {
 }
 
 impl Writer {
-    /// Inserts a batch in one transaction (STORE-W08). The decisions are made in memory, so a refused event leaves nothing
-    /// to undo. Only if the database refuses a value is the batch repeated with a savepoint for each event.
+    /// Inserts a batch in one transaction (STORE-W08). The decisions are made in memory, so a refused event
+    /// leaves nothing to undo. If the database refuses a value, the batch is repeated with a savepoint for
+    /// each event.
     async fn insert(&self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
         let mut turn = self.turn().await?;
         let outcomes = turn.insert(events).await?;
@@ -70,7 +74,7 @@ impl Writer {
         }
     }
 
-    /// Inserts events of which all are stored, or none (STORE-W13).
+    /// Stores either all of the events or none (STORE-W13).
     pub(crate) async fn insert_together(&self, events: &[Arc<Event>]) -> Result<Result<(), Refused>, Error> {
         let mut turn = self.turn().await?;
         let outcomes = turn.insert(events).await?;
@@ -78,6 +82,7 @@ impl Writer {
             turn.transaction.rollback().await?;
             return Ok(Err(refused));
         }
+
         turn.commit().await?;
         Ok(Ok(()))
     }
@@ -93,6 +98,7 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         }
+
         turn.commit().await?;
         Ok(outcomes)
     }
@@ -106,9 +112,11 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         if events.len() >= LARGE_BATCH {
             self.batch.newest_run = sums::newest_run(self.transaction.borrow_mut()).await?;
         }
+
         if Assignment::is_needed(events) {
             self.switch_on_audiences().await?;
         }
+        // Replies inherit their parent's room, so a new parent can also move stored replies into a room.
         let (moved, events) = if self.has_audiences {
             let (moved, events) = Box::pin(self.assign(events, &Lacking::default())).await?;
             (moved, Cow::Owned(events))
@@ -116,12 +124,14 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             (Vec::new(), Cow::Borrowed(events))
         };
         let events = &*events;
+
         let (stored, unreadable) = facts::fetch(self.transaction.borrow_mut(), events, self.writer).await?;
         for (seq, event) in &stored {
             self.batch.know(*seq, event);
         }
         let stored = stored.into_iter().map(|(_, event)| event);
         let mut facts = BatchFacts::new(stored.chain(moved), options).with_unreadable(unreadable);
+
         let mut outcomes = Vec::with_capacity(events.len());
         for event in events {
             let (decision, removed) = facts.decide(event, now);

@@ -10,7 +10,7 @@ use tokio_postgres::types::Type;
 use super::{WriteTurn, Writer, batch::EPHEMERAL_KEPT, stored};
 use crate::queries::{QueryExecutor, RoundLimits, Source};
 
-/// The events that one turn removes. Other writes run in between.
+/// The most that one transaction removes, so that other writes can run in between.
 pub(super) const SLICE: RoundLimits = RoundLimits {
     events: 500,
     bytes: 4 << 20,
@@ -38,6 +38,7 @@ impl Writer {
                 *remaining = 0;
             }
         }
+
         let mut executor = QueryExecutor::new(self, progress, None);
         let mut removed = 0;
         loop {
@@ -62,6 +63,7 @@ impl Writer {
                 .transaction
                 .query(EXPIRED, &[(&now, Type::INT8), (&slice, Type::INT8)])
                 .await?;
+
             // Damaged events stay until they are set aside.
             let intact = stored::events(&expired, &self.damage)?;
             let count = intact.len() as u64;
@@ -74,16 +76,20 @@ impl Writer {
                 break;
             }
         }
+
         self.trim_log(now).await?;
         Ok(removed)
     }
 
-    /// Forgets the removals that are older than the change log keeps them, and ephemeral events that were delivered.
+    /// Forgets the removals that are older than the change log keeps them, and ephemeral events that were
+    /// delivered.
     async fn trim_log(&self, now: i64) -> Result<(), Error> {
-        let (before, ephemeral) = (self.options.forgets_before(now), now - EPHEMERAL_KEPT);
+        let before = self.options.forgets_before(now);
+        let ephemeral = now - EPHEMERAL_KEPT;
         self.database
             .write(FORGET_EPHEMERAL, &[(&ephemeral, Type::INT8)])
             .await?;
+
         let slice = i64::try_from(SLICE.events).unwrap_or(i64::MAX);
         let parameters = [(&before as _, Type::INT8), (&slice as _, Type::INT8)];
         while !self
@@ -97,12 +103,13 @@ impl Writer {
 }
 
 impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
-    /// Removes all events that a vanish request removes (STORE-D07): the author's own, except gift wraps to others, and the
-    /// gift wraps to the author (STORE-W06).
+    /// Removes all events that a vanish request removes (STORE-D07): the author's own, except gift wraps to
+    /// others, and the gift wraps to the author (STORE-W06).
     pub(super) async fn vanish(&mut self, effects: &Effects) -> Result<(), Error> {
         let Some((author, until)) = effects.vanished else {
             return Ok(());
         };
+
         let own = Filter {
             authors: Some([author].into_iter().collect()),
             until: Some(until),
@@ -117,6 +124,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
             until: Some(until),
             ..Filter::default()
         };
+
         let mut executor = QueryExecutor::new(self.writer, Progress::new([own, wraps]), None);
         loop {
             let next = self.remove_next(&mut executor, Reason::Vanished, |owner| owner == author);
@@ -126,7 +134,8 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         }
     }
 
-    /// Removes the next events of a query whose owner passes the test. Gives their number, and whether there are more.
+    /// Removes the next events of a query whose owner passes the test. Gives their number, and whether there
+    /// are more.
     pub(super) async fn remove_next(
         &mut self,
         executor: &mut QueryExecutor<'_>,
@@ -136,6 +145,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         let round = executor
             .next(&mut Source::Write(self.transaction.borrow_mut()), SLICE)
             .await?;
+
         let mut removed = 0;
         for (seq, json) in round.events {
             let event = stored::parse(json)?;

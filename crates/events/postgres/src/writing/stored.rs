@@ -1,4 +1,4 @@
-//! Stored events, parsed.
+//! Parses rows of stored events, and skips those whose checksum is wrong.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ pub(crate) fn events(rows: &[Row], damage: &Damage) -> Result<Vec<(i64, Arc<Even
 
 /// The JSON of such a row, unless it is missing or damaged.
 pub(crate) fn intact(row: &Row, damage: &Damage) -> Option<Bytes> {
-    let (json, checksum): (Option<&[u8]>, Option<i32>) = (row.get("json"), row.get("checksum"));
+    let json: Option<&[u8]> = row.get("json");
+    let checksum: Option<i32> = row.get("checksum");
     let json = json.filter(|json| damage.passes(row.get("seq"), json, checksum.map(i64::from)));
     json.map(Bytes::copy_from_slice)
 }
