@@ -1,7 +1,7 @@
 //! Queries for a reader from whom a rule outside the store, such as membership of a room, hides events
 //! (STORE-F18). Pages are read from the store and then filtered by a [`Guard`].
 
-mod halves;
+mod split_reader;
 mod view;
 
 use std::{iter::zip, time::Instant};

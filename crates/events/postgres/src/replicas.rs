@@ -22,16 +22,16 @@ use tokio_postgres::Row;
 use crate::{BY_INDEX, log, parameters::Parameters, writing::Writer};
 
 /// The time between two health checks of a replica.
-const INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The time in which a replica must answer a health check.
-const SILENCE: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pauses before a replica that has failed is connected again.
-const RETRY: Backoff = Backoff::new(INTERVAL, Duration::from_secs(10));
+const RETRY: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(10));
 /// A replica that has been behind for this many checks is reported.
-const LOOKS_BEHIND: u32 = 10;
+const CHECKS_BEHIND: u32 = 10;
 /// The longest that a query waits for a replica to catch up, and how often it polls meanwhile.
-const PATIENCE: Duration = Duration::from_millis(20);
-const PAUSE: Duration = Duration::from_millis(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(20);
+const CATCH_UP_POLL: Duration = Duration::from_millis(1);
 
 const END: &str =
     "SELECT epoch # tableoid::bigint, last_offset, resumed_at, pg_is_in_recovery() FROM {schema}.event_log";
@@ -49,7 +49,7 @@ pub(crate) struct End {
 #[derive(Default)]
 pub(crate) struct Replicas {
     list: RwLock<Vec<Arc<Replica>>>,
-    turn: AtomicUsize,
+    next_index: AtomicUsize,
     /// The statements of queries that they have answered.
     pub(crate) reads: Counter,
 }
@@ -90,8 +90,8 @@ impl Replicas {
     pub(crate) fn next(&self) -> Option<Arc<Replica>> {
         let list = self.list.read().unwrap_or_else(PoisonError::into_inner);
         let usable: Vec<_> = list.iter().filter(|replica| replica.is_usable()).collect();
-        let turn = self.turn.fetch_add(1, Relaxed).checked_rem(usable.len())?;
-        Some(Arc::clone(usable[turn]))
+        let next_index = self.next_index.fetch_add(1, Relaxed).checked_rem(usable.len())?;
+        Some(Arc::clone(usable[next_index]))
     }
 }
 
@@ -112,7 +112,7 @@ impl Replica {
         let mut changes = self.database.subscribe();
         let database = changes.borrow().clone()?;
         if !matches!(
-            timeout(PATIENCE, self.reach(&database, needed.offset)).await,
+            timeout(CATCH_UP_TIMEOUT, self.wait_for_offset(&database, needed.offset)).await,
             Ok(Ok(()))
         ) {
             self.missed.fetch_max(needed.offset, Relaxed);
@@ -144,14 +144,14 @@ impl Replica {
         }
     }
 
-    async fn reach(&self, database: &Database, offset: i64) -> Result<(), Error> {
-        while self.reached.load(Relaxed) < offset && self.look(database).await?.0.offset < offset {
-            sleep(PAUSE).await;
+    async fn wait_for_offset(&self, database: &Database, offset: i64) -> Result<(), Error> {
+        while self.reached.load(Relaxed) < offset && self.read_end(database).await?.0.offset < offset {
+            sleep(CATCH_UP_POLL).await;
         }
         Ok(())
     }
 
-    async fn look(&self, database: &Database) -> Result<(End, bool), Error> {
+    async fn read_end(&self, database: &Database) -> Result<(End, bool), Error> {
         let found = end_of(database).await?;
         self.reached.store(found.0.offset, Relaxed);
         Ok(found)
@@ -160,7 +160,7 @@ impl Replica {
     /// Connects, and keeps track of whether the replica can be used, until the store is dropped or closed.
     async fn watch(self: Arc<Self>, number: usize, url: String, writer: Weak<Writer>) {
         let mut was_fine = None;
-        let mut looks_behind = 0_u32;
+        let mut checks_behind = 0_u32;
         let mut backoff = RETRY;
 
         let primary = || writer.upgrade().map(|writer| writer.database.clone());
@@ -169,19 +169,19 @@ impl Replica {
             // A handle that is dropped stops its own attempts to connect.
             self.database.send_replace(examined.clone().ok());
 
-            looks_behind = if self.is_usable() {
+            checks_behind = if self.is_usable() {
                 0
             } else {
-                looks_behind.saturating_add(1)
+                checks_behind.saturating_add(1)
             };
             let pause = if examined.is_ok() {
                 backoff.reset();
-                INTERVAL
+                CHECK_INTERVAL
             } else {
                 backoff.pause()
             };
 
-            let behind = || (looks_behind >= LOOKS_BEHIND).then(|| "it is behind the primary".to_owned());
+            let behind = || (checks_behind >= CHECKS_BEHIND).then(|| "it is behind the primary".to_owned());
             let problem = examined.err().or_else(behind);
             if was_fine.replace(problem.is_none()) != Some(problem.is_none()) {
                 match problem {
@@ -210,8 +210,8 @@ impl Replica {
                 .map_err(|error| error.to_string())?,
         };
 
-        let own = timeout(SILENCE, self.look(&database)).await;
-        let own = own.map_err(|_| format!("it has not answered for {SILENCE:?}"))?;
+        let own = timeout(CHECK_TIMEOUT, self.read_end(&database)).await;
+        let own = own.map_err(|_| format!("it has not answered for {CHECK_TIMEOUT:?}"))?;
         let (own, is_standby) = own.map_err(|error| error.to_string())?;
 
         let is_other = |(end, _): (End, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;

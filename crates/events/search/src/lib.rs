@@ -12,7 +12,7 @@
 //!
 //! # Code map
 //!
-//! - `index.rs`: the folder. `upkeep.rs`: the two tasks that follow the change log.
+//! - `index.rs`: the folder. `indexer.rs`: the two tasks that follow the change log.
 //! - `query.rs` and `ranking.rs`: candidates in the order of relevance.
 //! - `paging.rs`: pages of results, checked against the store.
 //!
@@ -20,6 +20,7 @@
 
 mod checking;
 mod index;
+mod indexer;
 mod merging;
 mod paging;
 mod patterns;
@@ -29,12 +30,11 @@ mod removal;
 mod runtime;
 mod schema;
 mod store;
-mod upkeep;
 mod writer;
 
 pub use checking::check;
+pub use indexer::{MEMORY, rebuild};
 pub use store::SearchStore;
-pub use upkeep::{MEMORY, rebuild};
 
 use esker_events_api::Error;
 

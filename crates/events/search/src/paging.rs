@@ -25,10 +25,10 @@ use esker_nostr::{Canonical, EventId, Filter};
 
 use crate::{
     blocking, failed,
+    indexer::Snapshot,
     query::IndexQuery,
     ranking::{Rank, first},
     schema::Fields,
-    upkeep::Snapshot,
 };
 
 /// The initial and the maximum number of candidates to fetch from the index at once. Each fetch doubles it.

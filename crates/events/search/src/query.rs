@@ -38,14 +38,11 @@ impl IndexQuery {
         halves: &[(Half, Filter)],
         by_relevance: bool,
     ) -> Self {
-        let in_each = |question: &dyn Fn(Half, &Filter) -> Box<dyn Query>| {
-            let mut questions: Vec<_> = halves
-                .iter()
-                .map(|(half, filter)| question(*half, filter))
-                .collect();
-            match questions.len() {
-                1 => questions.remove(0),
-                _ => Box::new(BooleanQuery::union(questions)),
+        let in_each = |build: &dyn Fn(Half, &Filter) -> Box<dyn Query>| {
+            let mut queries: Vec<_> = halves.iter().map(|(half, filter)| build(*half, filter)).collect();
+            match queries.len() {
+                1 => queries.remove(0),
+                _ => Box::new(BooleanQuery::union(queries)),
             }
         };
 

@@ -58,21 +58,21 @@ impl Relevance {
 /// Finds the best `count` matches that rank after `after`. Fewer mean that the result ends.
 pub(crate) fn first(
     searchers: &[Searcher],
-    question: &IndexQuery,
+    query: &IndexQuery,
     after: Option<Rank>,
     count: usize,
 ) -> tantivy::Result<Vec<Rank>> {
-    let statistics = Together(searchers);
+    let statistics = CombinedStatistics(searchers);
     // The worst of the kept matches is on top, where a better one replaces it.
     let mut found: BinaryHeap<Rank> = BinaryHeap::new();
     for searcher in searchers.iter().filter(|searcher| searcher.num_docs() > 0) {
         let scoring = EnableScoring::enabled_from_statistics_provider(&statistics, searcher);
-        let by_name = question
+        let by_name = query
             .named
             .as_ref()
             .map(|named| named.weight(scoring))
             .transpose()?;
-        let all = question.all.weight(scoring)?;
+        let all = query.all.weight(scoring)?;
 
         for segment in searcher.segment_readers() {
             let positions = Positions::of(segment)?;
@@ -134,15 +134,15 @@ fn least_score(found: &BinaryHeap<Rank>, count: usize) -> Score {
 }
 
 /// The statistics of all parts of the index, so that the relevance of an event does not depend on its part.
-struct Together<'s>(&'s [Searcher]);
+struct CombinedStatistics<'s>(&'s [Searcher]);
 
-impl Together<'_> {
+impl CombinedStatistics<'_> {
     fn sum(&self, of: impl Fn(&Searcher) -> tantivy::Result<u64>) -> tantivy::Result<u64> {
         self.0.iter().map(of).sum()
     }
 }
 
-impl Bm25StatisticsProvider for Together<'_> {
+impl Bm25StatisticsProvider for CombinedStatistics<'_> {
     fn total_num_tokens(&self, field: Field) -> tantivy::Result<u64> {
         self.sum(|searcher| searcher.total_num_tokens(field))
     }

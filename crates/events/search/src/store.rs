@@ -21,9 +21,9 @@ use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answ
 use tokio::{runtime::Handle, sync::OnceCell, task::JoinSet, time::timeout};
 
 use crate::{
+    indexer::{Indexer, Mode, Snapshot},
     paging::SearchCursor,
     runtime,
-    upkeep::{Mode, Snapshot, Upkeep},
 };
 
 /// The number of events that one step of a deletion removes.
@@ -39,7 +39,7 @@ pub struct SearchStore {
 }
 
 struct Running {
-    upkeep: Arc<Upkeep>,
+    indexer: Arc<Indexer>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -83,22 +83,23 @@ impl SearchStore {
 
     /// Opens the index, and keeps it up to date from now on.
     pub async fn start(&self) -> Result<(), Error> {
-        self.upkeep().await.map(drop)
+        self.indexer().await.map(drop)
     }
 
-    async fn upkeep(&self) -> Result<&Arc<Upkeep>, Error> {
+    async fn indexer(&self) -> Result<&Arc<Indexer>, Error> {
         let running = self.running.get_or_try_init(|| self.run()).await?;
-        Ok(&running.upkeep)
+        Ok(&running.indexer)
     }
 
     async fn run(&self) -> Result<Running, Error> {
-        let (upkeep, writer) = Upkeep::open(Arc::clone(&self.store), self.folder.clone(), self.mode).await?;
+        let (indexer, writer) =
+            Indexer::open(Arc::clone(&self.store), self.folder.clone(), self.mode).await?;
         let runtime = self.runtime()?;
         let mut tasks = JoinSet::new();
-        tasks.spawn_on(Arc::clone(&upkeep).keep_folder(writer), &runtime);
-        tasks.spawn_on(Arc::clone(&upkeep).keep_newest(), &runtime);
+        tasks.spawn_on(Arc::clone(&indexer).keep_folder(writer), &runtime);
+        tasks.spawn_on(Arc::clone(&indexer).keep_newest(), &runtime);
         Ok(Running {
-            upkeep,
+            indexer,
             tasks: Mutex::new(tasks),
         })
     }
@@ -119,7 +120,7 @@ impl SearchStore {
         Box::pin(async move {
             let result = write.await;
             if let Some(running) = self.running.get() {
-                running.upkeep.news.notify_one();
+                running.indexer.news.notify_one();
             }
             result
         })
@@ -132,12 +133,12 @@ impl SearchStore {
     }
 
     /// Waits until the index has every change up to `end`, and returns a snapshot of it (STORE-S06).
-    async fn snapshot_at(&self, upkeep: &Upkeep, end: LogPosition) -> Result<Arc<Snapshot>, Error> {
-        let mut newest = upkeep.newest.subscribe();
+    async fn snapshot_at(&self, indexer: &Indexer, end: LogPosition) -> Result<Arc<Snapshot>, Error> {
+        let mut newest = indexer.newest.subscribe();
         let is_enough =
             |snapshot: &Option<Arc<Snapshot>>| snapshot.as_ref().is_some_and(|snapshot| snapshot.covers(end));
         if !is_enough(&newest.borrow()) {
-            upkeep.wanted.notify_one();
+            indexer.wanted.notify_one();
         }
 
         let runtime = self.runtime()?;
@@ -174,15 +175,15 @@ impl SearchStore {
         }
 
         // The first page waits for the index, so that a search finds every event committed before it.
-        let upkeep = self.upkeep().await?;
+        let indexer = self.indexer().await?;
         let end = self.store.log().end().await?;
-        let snapshot = self.snapshot_at(upkeep, end).await?;
+        let snapshot = self.snapshot_at(indexer, end).await?;
         if let Some(guard) = &guard {
             guard.catch_up(end.offset()).await?;
         }
 
         let reach = |filter: &Filter| guard.as_ref().map_or(Reach::ALL, |guard| guard.reach(filter));
-        let cursor = SearchCursor::begin(&query.filters, reach, upkeep.folder().fields(), snapshot)?;
+        let cursor = SearchCursor::begin(&query.filters, reach, indexer.folder().fields(), snapshot)?;
         let as_of = query.as_of.unwrap_or(end.offset());
         cursor.page(store, query, as_of).await
     }

@@ -7,7 +7,7 @@ use std::{
 
 use esker_nostr::{Canonical, Event, EventId, PublicKey, negentropy::Answer};
 
-use super::{Guard, halves::Halves};
+use super::{Guard, split_reader::SplitReader};
 use crate::{
     BoxFuture, Change, ChangeLog, Detail, Error, EventStore, Filters, LogPage, LogPosition, Observer,
     Outcome, Outline, Page, PageLimits, Position, Query, Reconcile, Refused, Stats,
@@ -44,8 +44,8 @@ impl Guarded {
     /// `most` events for that.
     #[doc(hidden)]
     pub async fn reconcile_by_sums(&self, step: Reconcile, most: usize) -> Result<Option<Answer>, Error> {
-        match Halves::new(&*self.store, &*self.guard, false) {
-            Some(halves) => halves.reconcile(step, most).await,
+        match SplitReader::new(&*self.store, &*self.guard, false) {
+            Some(reader) => reader.reconcile(step, most).await,
             None => Ok(None),
         }
     }
@@ -76,8 +76,8 @@ impl EventStore for Guarded {
 
     fn count_page(&self, query: Query) -> BoxFuture<'_, Result<(u64, Option<Query>), Error>> {
         Box::pin(async move {
-            if let Some(halves) = Halves::of(&*self.store, &*self.guard, &query) {
-                return halves.count_page(query).await;
+            if let Some(reader) = SplitReader::of(&*self.store, &*self.guard, &query) {
+                return reader.count_page(query).await;
             }
             let page = self.page(query).await?;
             Ok((page.events.len() as u64, page.next))
@@ -89,8 +89,8 @@ impl EventStore for Guarded {
     }
 
     fn outline(&self, query: Query, detail: Detail) -> BoxFuture<'_, Result<Outline, Error>> {
-        match Halves::of(&*self.store, &*self.guard, &query) {
-            Some(halves) => Box::pin(halves.outline(query, detail)),
+        match SplitReader::of(&*self.store, &*self.guard, &query) {
+            Some(reader) => Box::pin(reader.outline(query, detail)),
             None => Box::pin(Outline::of_page(self, query, detail)),
         }
     }

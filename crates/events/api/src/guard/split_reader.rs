@@ -17,7 +17,7 @@ use crate::{
 
 /// A store and a guard that hides no event without an audience.
 #[derive(Clone, Copy)]
-pub(super) struct Halves<'s> {
+pub(super) struct SplitReader<'s> {
     store: &'s dyn EventStore,
     audiences: &'s dyn Audiences,
     guard: &'s dyn Guard,
@@ -25,20 +25,20 @@ pub(super) struct Halves<'s> {
 
 /// The cursor of a query that reads the halves apart.
 #[derive(Clone)]
-struct Apart {
-    public: Rest,
-    rooms: Rest,
+struct SplitCursor {
+    public: HalfProgress,
+    rooms: HalfProgress,
 }
 
 /// The progress of one half.
 #[derive(Clone)]
-struct Rest {
+struct HalfProgress {
     query: Option<Query>,
     /// The positions and offsets that were read, and wait to be merged with the other half's.
     waiting: VecDeque<(Position, i64)>,
 }
 
-impl<'s> Halves<'s> {
+impl<'s> SplitReader<'s> {
     /// `None` unless the guard sees the public half, or did so when a query `has_begun`.
     pub(super) fn new(store: &'s dyn EventStore, guard: &'s dyn Guard, has_begun: bool) -> Option<Self> {
         let audiences = store.audiences().filter(|_| has_begun || guard.sees_public())?;
@@ -55,7 +55,7 @@ impl<'s> Halves<'s> {
         let mut filters = query.filters.iter();
         let suits =
             query.cursor.is_none() && filters.all(|filter| filter.limit.is_none() && !searches(filter));
-        let has_begun = Apart::of(query).is_some();
+        let has_begun = SplitCursor::of(query).is_some();
         Self::new(store, guard, has_begun).filter(|_| suits || has_begun)
     }
 
@@ -78,33 +78,33 @@ impl<'s> Halves<'s> {
     }
 
     pub(super) async fn count_page(self, mut query: Query) -> Result<(u64, Option<Query>), Error> {
-        let mut apart = Apart::resume(&query);
+        let mut cursor = SplitCursor::resume(&query);
         let mut counted = 0;
-        if let Some(public) = apart.public.take(&query) {
+        if let Some(public) = cursor.public.take(&query) {
             let as_of;
-            (counted, apart.public.query, as_of) = self.audiences.count_public(public).await?;
+            (counted, cursor.public.query, as_of) = self.audiences.count_public(public).await?;
             query.as_of.get_or_insert(as_of);
         }
 
-        if apart.public.query.is_none()
-            && let Some(rooms) = apart.rooms.take(&query)
+        if cursor.public.query.is_none()
+            && let Some(rooms) = cursor.rooms.take(&query)
             && let Some(page) = self.of_rooms(rooms, query.as_of.unwrap_or_default()).await?
         {
             counted += page.events.len() as u64;
-            apart.rooms.query = page.next;
+            cursor.rooms.query = page.next;
         }
 
-        Ok((counted, apart.suspend(query)))
+        Ok((counted, cursor.suspend(query)))
     }
 
     pub(super) async fn outline(self, mut query: Query, detail: Detail) -> Result<Outline, Error> {
-        let mut apart = Apart::resume(&query);
+        let mut cursor = SplitCursor::resume(&query);
         let mut outline = Outline::new(&query.filters, detail);
 
-        if let Some(public) = apart.public.take(&query) {
+        if let Some(public) = cursor.public.take(&query) {
             // Public positions may have to wait in the cursor for those of the rooms, so read fewer.
             let may_wait =
-                detail == Detail::Positions && apart.rooms.query.is_some() && self.reaches_rooms(&query);
+                detail == Detail::Positions && cursor.rooms.query.is_some() && self.reaches_rooms(&query);
             let events = query
                 .limits
                 .events
@@ -120,25 +120,25 @@ impl<'s> Halves<'s> {
                 .outline_within(public.with_limits(limits), reach, detail)
                 .await?;
             query.as_of.get_or_insert(part.as_of);
-            apart.public.add(part, &mut outline);
+            cursor.public.add(part, &mut outline);
         }
         outline.as_of = query.as_of.unwrap_or_default();
 
-        if let Some(rooms) = apart.rooms.take(&query)
+        if let Some(rooms) = cursor.rooms.take(&query)
             && let Some(page) = self.of_rooms(rooms, outline.as_of).await?
         {
             let part = Outline::new(&query.filters, detail).with(page);
-            apart.rooms.add(part, &mut outline);
+            cursor.rooms.add(part, &mut outline);
         }
 
-        while let Some((position, offset)) = apart.next() {
+        while let Some((position, offset)) = cursor.next() {
             outline
                 .positions
                 .iter_mut()
                 .for_each(|positions| positions.push(position));
             outline.offsets.push(offset);
         }
-        outline.next = apart.suspend(query);
+        outline.next = cursor.suspend(query);
         Ok(outline)
     }
 
@@ -159,13 +159,13 @@ impl<'s> Halves<'s> {
     }
 }
 
-impl Apart {
+impl SplitCursor {
     fn of(query: &Query) -> Option<&Self> {
         query.cursor.as_ref()?.state().ok()
     }
 
     fn resume(query: &Query) -> Self {
-        let whole = || Rest {
+        let whole = || HalfProgress {
             query: Some(query.clone()),
             waiting: VecDeque::new(),
         };
@@ -202,7 +202,7 @@ impl Apart {
     }
 }
 
-impl Rest {
+impl HalfProgress {
     fn has_ended(&self) -> bool {
         self.query.is_none() && self.waiting.is_empty()
     }

@@ -82,7 +82,7 @@ impl Snapshot {
 }
 
 /// The state that searches and both tasks share.
-pub(crate) struct Upkeep {
+pub(crate) struct Indexer {
     pub(crate) store: Arc<dyn EventStore>,
     /// `None` if the index is in memory.
     path: Option<PathBuf>,
@@ -103,7 +103,7 @@ struct Newest {
     writer: Writer,
 }
 
-impl Upkeep {
+impl Indexer {
     /// Opens the index in a folder, or in memory if there is none or it cannot be used.
     pub(crate) async fn open(
         store: Arc<dyn EventStore>,
@@ -141,7 +141,7 @@ impl Upkeep {
             tracing::debug!(%error, "the search index is ahead of the store");
         }
 
-        let upkeep = Self {
+        let indexer = Self {
             store,
             path,
             folder: RwLock::new(folder),
@@ -150,7 +150,7 @@ impl Upkeep {
             wanted: Notify::new(),
             newest: watch::Sender::new(None),
         };
-        Ok((Arc::new(upkeep), writer))
+        Ok((Arc::new(indexer), writer))
     }
 
     pub(crate) fn folder(&self) -> EventIndex {
