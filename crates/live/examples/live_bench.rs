@@ -1,19 +1,15 @@
-//! Measures live delivery inside one process: lookups, registrations, deliveries and memory.
+//! Measures the index of filters: lookups, registrations and memory. `esker bench fanout` and
+//! `esker bench broadcast` measure deliveries.
 //!
 //! `cargo run --release -p esker-live --example live_bench`
 
 use std::{
-    sync::{
-        Arc,
-        mpsc::{SyncSender, sync_channel},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use esker_events_api::{Accepted, Change, Filters};
-use esker_live::{Dispatcher, FilterIndex, Options, Outbound, OutboundLimits, Sink, Subscription};
-use esker_nostr::{Event, EventFields, EventId, Filter, Keys, PublicKey, TagCondition};
+use esker_live::{FilterIndex, Outbound, OutboundLimits, Subscription};
+use esker_nostr::{EventFields, EventId, Filter, PublicKey, TagCondition};
 
 const FILTERS: u32 = 100_000;
 
@@ -119,10 +115,6 @@ fn main() {
     lookups(&mut index, &notes);
     drop(index);
 
-    for subscriptions in [100, 1_000, 10_000, 100_000] {
-        latency(subscriptions);
-    }
-    broadcast(10_000);
     memory();
 }
 
@@ -201,90 +193,6 @@ fn mixed(index: &mut FilterIndex<u32>, notes: &[Note], filters: &[Filter]) {
     for n in registered.saturating_sub(1000)..registered {
         index.unregister(FILTERS + n % FILTERS);
     }
-}
-
-struct Signal(SyncSender<Instant>);
-
-impl Sink for Signal {
-    fn deliver(&self, _: Option<i64>, _: &Bytes) {
-        // An error means that the benchmark has ended.
-        let _ = self.0.send(Instant::now());
-    }
-}
-
-fn note() -> Arc<Event> {
-    Arc::new(Keys::from_seed(1).sign(1, 1, &[] as &[Vec<String>], &"text ".repeat(60)))
-}
-
-fn dispatcher() -> Dispatcher {
-    Dispatcher::start(&Options::default()).expect("a thread")
-}
-
-/// Measures the time from commit to delivery through the dispatcher's thread, with one matching subscription among
-/// many.
-fn latency(subscriptions: u32) {
-    let dispatcher = dispatcher();
-    let event = note();
-    let (signal, arrived) = sync_channel(1);
-    let sink: Arc<dyn Sink> = Arc::new(Signal(signal));
-    let mine = Filter {
-        authors: Some([event.pubkey()].into_iter().collect()),
-        ..filter(0)
-    };
-    let _registrations: Vec<_> = (1..subscriptions)
-        .map(filter)
-        .chain([mine])
-        .map(|filter| dispatcher.register([filter].into(), Arc::clone(&sink)))
-        .collect();
-    dispatcher.flush();
-    let observer = dispatcher.observer();
-    let times = (0..5000)
-        .map(|offset| {
-            let start = Instant::now();
-            observer(&[Change::Accepted(Accepted {
-                offset: Some(offset),
-                event: Arc::clone(&event),
-            })]);
-            let end = arrived.recv().expect("the dispatcher runs");
-            nanoseconds(end - start, 1) / 1000.0
-        })
-        .collect();
-    let (p50, p99) = median(times);
-    println!("commit to sink, one of {subscriptions}: p50 {p50:.1} us, p99 {p99:.1} us");
-}
-
-fn broadcast(connections: u32) {
-    let dispatcher = dispatcher();
-    let everything: Filters = [Filter::default()].into();
-    let limits = OutboundLimits {
-        bytes: 1 << 30,
-        frames: 1 << 20,
-    };
-    let open: Vec<_> = (0..connections)
-        .map(|_| {
-            let outbound = Arc::new(Outbound::new(limits));
-            let subscription = Arc::new(Subscription::new("s", outbound));
-            subscription.stored_done(None);
-            let registration = dispatcher.register(
-                Arc::clone(&everything),
-                Arc::clone(&subscription) as Arc<dyn Sink>,
-            );
-            (subscription, registration)
-        })
-        .collect();
-    let event = note();
-    let observer = dispatcher.observer();
-    dispatcher.flush();
-    let start = Instant::now();
-    for offset in 1..=100 {
-        observer(&[Change::Accepted(Accepted {
-            offset: Some(offset),
-            event: Arc::clone(&event),
-        })]);
-    }
-    dispatcher.flush();
-    let each = nanoseconds(start.elapsed(), 100 * open.len());
-    println!("broadcast to {connections} buffers: {each:.0} ns a delivery");
 }
 
 fn memory() {
