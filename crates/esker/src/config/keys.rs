@@ -21,15 +21,16 @@ const U32: i64 = 0xFFFF_FFFF;
 
 /// Every key, in the order of the reference.
 pub(crate) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
+    let rules = esker_relay::Rules::default();
     [
         RELAY,
-        policy::KEYS,
-        community::KEYS,
+        &policy::keys(&rules),
+        &community::keys(&rules),
         media::KEYS,
         tls::KEYS,
         STORE,
         BACKUP,
-        limits::KEYS,
+        &limits::keys(),
         LOG,
     ]
     .concat()
