@@ -22,4 +22,6 @@ pub mod random;
 pub mod relay;
 pub mod rules;
 pub mod thorough;
+#[cfg(feature = "websocket")]
+pub mod websocket;
 pub mod wire;

@@ -2,10 +2,10 @@
 
 use esker_coord::Clock;
 use esker_nostr::Keys;
-use futures_util::{SinkExt as _, StreamExt as _};
+use esker_testing::websocket::WebSocket;
 use serde_json::json;
 
-use crate::support::{Client, Folder, Relay, patiently, words};
+use crate::support::{Client, Folder, Relay, words};
 
 const OPERATOR: u64 = 1;
 const STRANGER: u64 = 2;
@@ -22,16 +22,8 @@ fn init(purpose: &str) -> Folder {
 
 /// Returns `true` if a new client that asks for notes gets a challenge first.
 async fn challenges_a_reader(relay: &Relay) -> bool {
-    let (mut socket, _) = Box::pin(tokio_tungstenite::connect_async(&relay.url))
-        .await
-        .unwrap();
-    socket
-        .send(r#"["REQ","notes",{"kinds":[1]}]"#.into())
-        .await
-        .unwrap();
-
-    let first = patiently(socket.next()).await.unwrap().unwrap();
-    first.to_text().unwrap().starts_with(r#"["AUTH""#)
+    let mut socket = WebSocket::connect(&relay.url).await;
+    socket.ask(r#"["REQ","notes",{"kinds":[1]}]"#).await[0] == "AUTH"
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
+    ops::{Deref, DerefMut},
     path::{Path, PathBuf},
     process::{Child, ChildStderr, Command, ExitStatus, Output, Stdio},
     time::Duration,
@@ -9,7 +10,8 @@ use std::{
 
 use esker_coord::{Clock, Store, sqlite::SqliteEngine};
 use esker_nostr::{Event, Keys, kind};
-use futures_util::{SinkExt as _, StreamExt as _};
+use esker_testing::websocket::WebSocket;
+pub(crate) use esker_testing::websocket::patiently;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, tungstenite::Message};
@@ -152,12 +154,6 @@ pub(crate) fn wait_for_line(stream: &mut impl std::io::BufRead, text: &str) {
     }
 }
 
-/// Fails a test that hangs. No test depends on the time otherwise.
-pub(crate) async fn patiently<T>(future: impl Future<Output = T>) -> T {
-    let limited = tokio::time::timeout(Duration::from_mins(2), future);
-    limited.await.expect("this should have come long ago")
-}
-
 /// Waits for a condition that other processes bring about.
 pub(crate) async fn until(mut condition: impl AsyncFnMut() -> bool) {
     patiently(async {
@@ -288,8 +284,22 @@ impl Drop for Relay {
     }
 }
 
-/// A connection to a relay.
-pub(crate) struct Client(WebSocketStream<MaybeTlsStream<TcpStream>>);
+/// A connection to a relay, with the exchanges that these tests repeat.
+pub(crate) struct Client(WebSocket);
+
+impl Deref for Client {
+    type Target = WebSocket;
+
+    fn deref(&self) -> &WebSocket {
+        &self.0
+    }
+}
+
+impl DerefMut for Client {
+    fn deref_mut(&mut self) -> &mut WebSocket {
+        &mut self.0
+    }
+}
 
 impl Client {
     /// A client that has received its challenge.
@@ -309,8 +319,7 @@ impl Client {
     }
 
     async fn challenged(relay: &Relay) -> (Self, String) {
-        let connecting = Box::pin(tokio_tungstenite::connect_async(&relay.url));
-        let mut client = Self(connecting.await.unwrap().0);
+        let mut client = Self(WebSocket::connect(&relay.url).await);
         if relay.defers_challenge {
             client
                 .send(&serde_json::json!(["REQ", "challenge", { "kinds": [kind::GIFT_WRAP] }]))
@@ -325,16 +334,10 @@ impl Client {
         (client, challenge[1].as_str().unwrap().to_owned())
     }
 
-    /// Sends a message.
-    pub(crate) async fn send(&mut self, message: &serde_json::Value) {
-        self.0.send(Message::text(message.to_string())).await.unwrap();
-    }
-
     /// Sends an event. Returns `false` if the connection is closed.
     pub(crate) async fn publish(&mut self, event: &Event) -> bool {
         let json = std::str::from_utf8(event.json()).unwrap();
-        self.0
-            .send(Message::text(format!("[\"EVENT\",{json}]")))
+        self.try_send(Message::text(format!("[\"EVENT\",{json}]")))
             .await
             .is_ok()
     }
@@ -358,33 +361,9 @@ impl Client {
         self.next().await.unwrap()[2]["count"].as_u64().unwrap()
     }
 
-    /// The next text message, or `None` at the end of the connection.
-    pub(crate) async fn next(&mut self) -> Option<serde_json::Value> {
-        loop {
-            match self.0.next().await? {
-                Ok(Message::Text(text)) => return Some(serde_json::from_str(&text).unwrap()),
-                Ok(Message::Close(_)) | Err(_) => return None,
-                Ok(_) => {}
-            }
-        }
-    }
-
-    /// Reads to the end of the connection, and answers the relay's Close. Returns the text messages and the close code.
-    pub(crate) async fn rest(&mut self) -> (Vec<serde_json::Value>, Option<u16>) {
-        let (mut messages, mut code) = (Vec::new(), None);
-        while let Some(Ok(message)) = self.0.next().await {
-            match message {
-                Message::Text(text) => messages.push(serde_json::from_str(&text).unwrap()),
-                Message::Close(frame) => code = frame.map(|frame| frame.code.into()),
-                _ => {}
-            }
-        }
-        (messages, code)
-    }
-
     /// The stream, for writing and reading at the same time.
     pub(crate) fn stream(self) -> WebSocketStream<MaybeTlsStream<TcpStream>> {
-        self.0
+        self.0.into_stream()
     }
 }
 

@@ -5,8 +5,7 @@ mod ordering;
 use std::{io::Write as _, net::TcpListener, ops::Range, sync::Arc};
 
 use esker_nostr::{Keys, nip19::npub};
-use esker_testing::authority::Authority;
-use futures_util::{SinkExt as _, StreamExt as _};
+use esker_testing::{authority::Authority, websocket::WebSocket};
 use rustix::process::Signal;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -18,7 +17,6 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::support::{
     Client, Folder, Relay, free_port, note, patiently, signal, until, wait_for_line, words,
@@ -31,8 +29,6 @@ struct Visitor {
     config: ClientConfig,
     port: u16,
 }
-
-struct Socket(WebSocketStream<TlsStream<TcpStream>>);
 
 impl Visitor {
     fn new(root: &str, port: u16) -> Self {
@@ -73,7 +69,7 @@ impl Visitor {
     }
 
     /// Subscribes to all notes, and reads nothing yet.
-    async fn subscribe(&self) -> Socket {
+    async fn subscribe(&self) -> WebSocket<TlsStream<TcpStream>> {
         let stream = patiently(async {
             loop {
                 match self.connect(HOST).await {
@@ -82,26 +78,12 @@ impl Visitor {
                 }
             }
         });
-        let upgrade = tokio_tungstenite::client_async(format!("wss://{HOST}"), stream.await);
-        let mut socket = Box::pin(upgrade).await.unwrap().0;
-        socket
-            .send(Message::text(json!(["REQ", "all", { "kinds": [1] }]).to_string()))
-            .await
-            .unwrap();
-        Socket(socket)
-    }
-}
+        let stream = stream.await;
 
-impl Socket {
-    /// The next message of a type.
-    async fn next(&mut self, verb: &str) -> Value {
-        loop {
-            let message = patiently(self.0.next()).await.unwrap().unwrap();
-            let message: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
-            if message[0] == verb {
-                return message;
-            }
-        }
+        let url = format!("wss://{HOST}");
+        let mut socket = Box::pin(WebSocket::upgrade(&url, stream)).await.unwrap();
+        socket.send(&json!(["REQ", "all", { "kinds": [1] }])).await;
+        socket
     }
 }
 
@@ -172,7 +154,7 @@ async fn relay_130_each_host_gets_its_certificate_and_a_client_without_a_name_th
 async fn relay_130_new_files_are_served_without_ending_a_connection_and_bad_ones_are_not() {
     let (folder, authority, mut relay, visitor) = with_files("");
     let mut socket = visitor.subscribe().await;
-    socket.next("EOSE").await;
+    socket.skip_to("EOSE").await;
     let new = write_certificate(&folder, &authority, HOST);
     signal(&relay.process, Signal::HUP);
     until(async || visitor.certificate(HOST).await.as_ref() == Some(&new)).await;
@@ -196,15 +178,13 @@ async fn relay_130_new_files_are_served_without_ending_a_connection_and_bad_ones
     until(async || health(&relay)["status"] == "warning").await;
     let large = note(1, 1_700_000_000, &"x".repeat(60_000));
     socket
-        .0
-        .send(Message::text(format!(
-            r#"["EVENT",{}]"#,
-            str::from_utf8(large.json()).unwrap()
-        )))
-        .await
-        .unwrap();
+        .say(format!(r#"["EVENT",{}]"#, str::from_utf8(large.json()).unwrap()))
+        .await;
     assert_eq!(
-        socket.next("EVENT").await[2]["content"].as_str().unwrap().len(),
+        socket.skip_to("EVENT").await[2]["content"]
+            .as_str()
+            .unwrap()
+            .len(),
         60_000
     );
     drop(relay);
@@ -324,11 +304,11 @@ async fn relay_131_a_long_answer_arrives_whole_over_tls() {
     let mut socket = visitor.subscribe().await;
     for second in (0..100).rev() {
         assert_eq!(
-            socket.next("EVENT").await[2]["created_at"],
+            socket.skip_to("EVENT").await[2]["created_at"],
             1_700_000_000 + second
         );
     }
-    socket.next("EOSE").await;
+    socket.skip_to("EOSE").await;
 }
 
 #[tokio::test]

@@ -251,7 +251,10 @@ async fn relay_02_a_wrong_signature_is_refused() {
 async fn relay_12_a_binary_message_gets_a_notice_and_the_connection_lives() {
     let relay = TestRelay::start();
     let mut client = relay.connect().await;
-    client.send(Message::binary(&b"[\"REQ\",\"s\",{}]"[..])).await;
+    client
+        .try_send(Message::binary(&b"[\"REQ\",\"s\",{}]"[..]))
+        .await
+        .unwrap();
     assert_eq!(
         client.hear().await,
         json!(["NOTICE", "invalid: messages must be sent as text frames"])

@@ -2,6 +2,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    ops::{Deref, DerefMut},
     sync::Arc,
     time::Duration,
 };
@@ -10,7 +11,8 @@ use esker_events_api::{Clock, EventStore, Options};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, Keys};
 use esker_relay::{Builder, Config, Counters, Info, Limits, Policy, Rules, Server};
-use futures_util::{SinkExt, StreamExt};
+use esker_testing::websocket::WebSocket;
+pub(crate) use esker_testing::websocket::patiently;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -18,22 +20,10 @@ use tokio::{
     sync::oneshot,
     task::JoinHandle,
 };
-use tokio_tungstenite::{
-    MaybeTlsStream, WebSocketStream, client_async, connect_async,
-    tungstenite::{self, Message, protocol::CloseFrame},
-};
+use tokio_tungstenite::{MaybeTlsStream, tungstenite};
 
 /// The fixed time of all tests.
 pub(crate) const NOW: i64 = 1_700_000_000;
-
-/// The time after which a test that hangs fails. No test depends on it otherwise.
-const HANG_TIMEOUT: Duration = Duration::from_mins(2);
-
-pub(crate) async fn patiently<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(HANG_TIMEOUT, future)
-        .await
-        .expect("this should have come long ago")
-}
 
 /// Waits for a condition that other tasks bring about.
 pub(crate) async fn until(mut condition: impl AsyncFnMut() -> bool) {
@@ -144,17 +134,13 @@ impl TestRelay {
     }
 
     pub(crate) async fn connect_at_once(&self) -> Client {
-        let (socket, _) = patiently(Box::pin(connect_async(format!("ws://{}/", self.address))))
-            .await
-            .unwrap();
-        Client(socket)
+        Client(WebSocket::connect(&format!("ws://{}/", self.address)).await)
     }
 
     /// A client that means the relay by this URL.
     pub(crate) async fn connect_to(&self, url: &str) -> Result<Client, tungstenite::Error> {
         let stream = patiently(TcpStream::connect(self.address)).await.unwrap();
-        let handshake = Box::pin(client_async(url, MaybeTlsStream::Plain(stream)));
-        let mut client = Client(patiently(handshake).await?.0);
+        let mut client = Client(WebSocket::upgrade(url, MaybeTlsStream::Plain(stream)).await?);
         assert_eq!(client.hear().await[0], "AUTH");
         Ok(client)
     }
@@ -217,46 +203,24 @@ pub(crate) fn id(event: &Event) -> String {
     value(event)["id"].as_str().unwrap().to_owned()
 }
 
-/// A client that speaks the protocol, over tungstenite.
-pub(crate) struct Client(WebSocketStream<MaybeTlsStream<TcpStream>>);
+/// A connection, with the exchanges that these tests repeat.
+pub(crate) struct Client(WebSocket);
+
+impl Deref for Client {
+    type Target = WebSocket;
+
+    fn deref(&self) -> &WebSocket {
+        &self.0
+    }
+}
+
+impl DerefMut for Client {
+    fn deref_mut(&mut self) -> &mut WebSocket {
+        &mut self.0
+    }
+}
 
 impl Client {
-    pub(crate) async fn say(&mut self, message: impl Into<String>) {
-        patiently(self.0.send(Message::text(message.into())))
-            .await
-            .unwrap();
-    }
-
-    pub(crate) async fn send(&mut self, message: Message) {
-        patiently(self.0.send(message)).await.unwrap();
-    }
-
-    pub(crate) async fn receive(&mut self) -> Message {
-        patiently(self.0.next())
-            .await
-            .expect("the connection is open")
-            .unwrap()
-    }
-
-    /// The next message of the protocol.
-    pub(crate) async fn hear(&mut self) -> Value {
-        patiently(async {
-            loop {
-                match self.receive().await {
-                    Message::Text(text) => return serde_json::from_str(&text).unwrap(),
-                    Message::Ping(_) | Message::Pong(_) => {}
-                    other => panic!("expected a text message, got {other:?}"),
-                }
-            }
-        })
-        .await
-    }
-
-    pub(crate) async fn ask(&mut self, message: impl Into<String>) -> Value {
-        self.say(message).await;
-        self.hear().await
-    }
-
     /// Publishes an event, and returns the flag and the text of its OK.
     pub(crate) async fn publish(&mut self, event: &Event) -> (bool, String) {
         let ok = self.ask(format!("[\"EVENT\",{}]", text(event))).await;
@@ -281,17 +245,6 @@ impl Client {
     pub(crate) async fn req(&mut self, subscription: &str, filters: &str) -> Vec<String> {
         self.say(format!("[\"REQ\",\"{subscription}\",{filters}]")).await;
         self.stored(subscription).await
-    }
-
-    /// The next message, which must be the close frame.
-    pub(crate) async fn closed(&mut self) -> CloseFrame {
-        loop {
-            match self.receive().await {
-                Message::Close(frame) => return frame.expect("a close code"),
-                Message::Ping(_) | Message::Pong(_) => {}
-                other => panic!("expected a close, got {other:?}"),
-            }
-        }
     }
 
     /// Checks that the connection works: the next message must be the answer to a new query.

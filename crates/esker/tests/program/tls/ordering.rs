@@ -170,7 +170,7 @@ async fn relay_132_two_nodes_make_one_order_and_subscriptions_outlive_three_rene
     signal(&pebble.processes[1].0, Signal::CONT);
     let mut sockets = [first.subscribe().await, second.subscribe().await];
     for socket in &mut sockets {
-        socket.next("EOSE").await;
+        socket.skip_to("EOSE").await;
     }
     let mut seen = Vec::new();
     for _ in 0..4 {
@@ -189,7 +189,7 @@ async fn relay_132_two_nodes_make_one_order_and_subscriptions_outlive_three_rene
         .await
         .unwrap();
     for socket in &mut sockets {
-        assert_eq!(socket.next("EVENT").await[2]["content"], "still here");
+        assert_eq!(socket.skip_to("EVENT").await[2]["content"], "still here");
     }
     assert_eq!(pebble.log("pebble").matches("POST /sign-me-up").count(), 1);
 }
