@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The time after which a command says what it waits for.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(10);
 
 const UNLISTED: &str = "the change is no longer listed";
 
@@ -182,7 +182,7 @@ impl Settings {
     /// Waits until the events of all changes up to this one are moved.
     pub(crate) async fn carry_out(&self, last: i64) -> anyhow::Result<()> {
         let remark = async {
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(WAIT_NOTICE_DELAY).await;
             eprintln!(
                 "change {last} is in force; waiting until its events are moved, which Ctrl-C leaves to the relay"
             );

@@ -11,9 +11,9 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::{
     commands::{
-        admin, backup, bench, changes, check, compact, config, copy, count, decide, delete, doctor, export,
-        follow, import, import_config, init, invite, prune, query, reindex, restore, role, room, rotate,
-        serve, stats, sync,
+        admin, backup, ban_allow, bench, changes, check, compact, config, copy, count, delete, doctor,
+        export, follow, import, import_config, init, invite, prune, query, reindex, restore, role, room,
+        rotate, serve, stats, sync,
     },
     config::{Config, Sources, sections::LogFormat},
     context::Context,
@@ -71,9 +71,9 @@ enum Command {
     /// Print a sign-in link for the relay's admin console
     Admin(admin::Admin),
     /// Ban authors, events, kinds or addresses, or list the bans
-    Ban(decide::Ban),
+    Ban(ban_allow::Ban),
     /// Allow authors, events, kinds or addresses, and choose who may write and read
-    Allow(decide::Allow),
+    Allow(ban_allow::Allow),
     /// Appoint operators, and manage their roles
     Role(role::RoleArgs),
     /// Create, list and delete invites for new members
@@ -216,8 +216,8 @@ impl Command {
             Self::Init(_) | Self::Completions(_) => unreachable!("it runs before a configuration is loaded"),
             Self::Doctor(_) => Box::pin(doctor::run(context)),
             Self::Admin(args) => Box::pin(admin::run(context, args)),
-            Self::Ban(args) => Box::pin(decide::ban(context, args)),
-            Self::Allow(args) => Box::pin(decide::allow(context, args)),
+            Self::Ban(args) => Box::pin(ban_allow::ban(context, args)),
+            Self::Allow(args) => Box::pin(ban_allow::allow(context, args)),
             Self::Role(args) => Box::pin(role::run(context, args)),
             Self::Invite(args) => Box::pin(invite::run(context, args)),
             Self::Room(args) => Box::pin(room::run(context, args)),

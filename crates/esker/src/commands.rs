@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod backup;
+pub(crate) mod ban_allow;
 #[cfg_attr(not(feature = "bench"), path = "commands/no_bench.rs")]
 pub(crate) mod bench;
 pub(crate) mod changes;
@@ -10,7 +11,6 @@ pub(crate) mod compact;
 pub(crate) mod config;
 pub(crate) mod copy;
 pub(crate) mod count;
-pub(crate) mod decide;
 pub(crate) mod delete;
 pub(crate) mod doctor;
 pub(crate) mod export;

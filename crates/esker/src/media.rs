@@ -14,7 +14,7 @@ use esker_relay::{
 };
 
 use crate::{
-    config::{Config, sections::Linked},
+    config::{Config, sections::LinkAccess},
     exit::Usage,
     outbound, store,
 };
@@ -85,9 +85,9 @@ pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<B
         author_bytes: media.author_bytes,
         total_bytes: media.total_bytes,
         by_link: match media.by_link {
-            Linked::None => ByLink::None,
-            Linked::Encrypted => ByLink::Encrypted,
-            Linked::All => ByLink::All,
+            LinkAccess::None => ByLink::None,
+            LinkAccess::Encrypted => ByLink::Encrypted,
+            LinkAccess::All => ByLink::All,
         },
     };
     Ok(with_media(builder, options, storage))

@@ -10,12 +10,12 @@ use esker_relay::{
 
 use crate::{config::Config, exit::Usage};
 
-const LACKING: &str = "this build cannot store files; rebuild with `--features media`";
+const FEATURE_MISSING: &str = "this build cannot store files; rebuild with `--features media`";
 
 pub(crate) fn add(builder: Builder, config: &Config, _first: &Config) -> Result<Builder, Usage> {
     (!config.media.enabled)
         .then_some(builder)
-        .ok_or_else(|| Usage(LACKING.into()))
+        .ok_or_else(|| Usage(FEATURE_MISSING.into()))
 }
 
 pub(crate) fn check(

@@ -58,13 +58,13 @@ pub(crate) struct Copy {
 }
 
 /// The pause after copying the state is this many times as long as that took, since it is compared as a whole.
-const REST: u32 = 10;
+const STATE_PAUSE_FACTOR: u32 = 10;
 
 /// The longest time between two copies of the state. Jobs change without a word to the copy.
 const STATE_PAUSE: Duration = Duration::from_secs(5);
 
 /// The names that are shown of the things that stay behind.
-const NAMED: usize = 3;
+const MAX_NAMES_SHOWN: usize = 3;
 
 const SAME_STORE: &str = "the source and destination are the same store, or one is a file copy of the other; choose a \
     different destination";
@@ -177,7 +177,7 @@ async fn copy(
             let is_due = state_at <= now;
             if is_due {
                 copy.copy_state().await.map_err(|error| anyhow!(error))?;
-                state_at = Instant::now() + REST * now.elapsed();
+                state_at = Instant::now() + STATE_PAUSE_FACTOR * now.elapsed();
             }
             let next = if is_due {
                 state_at.max(now + STATE_PAUSE)
@@ -250,7 +250,7 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
 fn left_behind(kind: &str, names: &[String]) -> String {
     let shown: Vec<_> = names
         .iter()
-        .take(NAMED)
+        .take(MAX_NAMES_SHOWN)
         .map(|name| format!("`{}`", printable(name)))
         .collect();
     let more = match names.len() - shown.len() {

@@ -1,11 +1,11 @@
 //! `esker init`: writes a configuration for a purpose (RELAY-70 to 73).
 
 mod file;
-mod losses;
+mod lost_settings;
 mod proxy;
 mod questions;
 mod recipe;
-mod starting;
+mod start_service;
 mod steps;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use esker_nostr::{PublicKey, text::has_secret_key};
 use serde_json::json;
 
 use self::{
-    losses::Losses,
+    lost_settings::LostSettings,
     proxy::Proxy,
     recipe::{Purpose, Recipe, is_kept},
 };
@@ -95,7 +95,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         _ if package::is_configuration(&path) => Some(package::FOLDER.into()),
         _ => Some(std::env::current_dir()?),
     };
-    let has_service = starting::is_possible(&path);
+    let has_service = start_service::is_possible(&path);
     if args.start && !has_service {
         return Err(Usage("--start needs root, systemd, and the package's /etc/esker.toml".into()).into());
     }
@@ -117,7 +117,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         .context("nothing was written, because the new file would not be valid")?;
     acme_checks::warn(&after);
     let needs_port = recipe.acme && !before.tls.is_on() && after.tls.listen.is_none();
-    let can_start = has_service && !(needs_port && starting::is_taken(recipe.url.port));
+    let can_start = has_service && !(needs_port && start_service::is_taken(recipe.url.port));
     if args.start && !can_start {
         return Err(Usage(format!(
             "nothing was written, because another program has port {}; stop it, or leave out --acme and use it as a reverse proxy",
@@ -125,7 +125,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         ))
         .into());
     }
-    let losses = Losses::between(&before, &after);
+    let losses = LostSettings::between(&before, &after);
     if exists && !args.replace {
         questions::confirm_replacing(&path, &losses)?;
     }
@@ -141,7 +141,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         );
     }
     let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header).filter(|_| !after.tls.is_on());
-    let start = || starting::start(&path, listen, &recipe.url);
+    let start = || start_service::start(&path, listen, &recipe.url);
     if in_json {
         output::line(json!({
             "file": path.to_string_lossy(),

@@ -1,7 +1,7 @@
 //! `esker sync`: finds out which events only one of two relays has, and transfers them.
 
-mod gates;
 mod report;
+mod rules;
 
 use anyhow::Context as _;
 use clap::ValueEnum;
@@ -20,8 +20,8 @@ use crate::{
     key_file, outbound,
     store::{self, Access, Purpose},
 };
-use gates::Gates;
 use report::Report;
+use rules::SyncRules;
 
 /// Arguments of `sync`.
 #[derive(Debug, clap::Args)]
@@ -127,12 +127,12 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
         keys = Some(relay_keys(&context, if only_reads { Access::Inspect } else { access }).await?);
     }
     let store = store::open(&context.config, Purpose::Events, access).await?;
-    let (store, gates) = Gates::open(&context.config, store, &args, filters).await?;
+    let (store, rules) = SyncRules::open(&context.config, store, &args, filters).await?;
 
     let report = Report::new(context.json);
-    let mut sync = Synchronisation::new(connection, gates.events, args.direction.into())
+    let mut sync = Synchronisation::new(connection, rules.events, args.direction.into())
         .connecting_with(connect)
-        .screening(gates.down, gates.up)
+        .screening(rules.down, rules.up)
         .without(context.config.events.private_kinds.iter().copied().collect())
         .telling(|progress| report.show(&progress));
     if args.dry_run {
@@ -141,7 +141,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     if !only_reads {
         sync = sync.resumable();
     }
-    if let Some(rule) = gates.hold_rule {
+    if let Some(rule) = rules.hold_rule {
         let fetcher = document_fetcher(outbound::connector(&context.config), args.url.clone());
         sync = sync.holding_replies(rule).fetching_document_with(fetcher);
     }
@@ -151,7 +151,7 @@ pub(crate) async fn run(context: Context, args: Sync) -> anyhow::Result<Exit> {
     }
 
     let done = context
-        .unless_interrupted(Box::pin(sync.run(gates.filters)))
+        .unless_interrupted(Box::pin(sync.run(rules.filters)))
         .await;
     // Received events are stored even after an error or an interrupt.
     let stored = sync.finish().await;

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Pairs of limits of which the first must not be greater, if both are chosen and neither is 0.
-const ORDERED: [(&str, &str); 3] = [
+const ORDERED_LIMITS: [(&str, &str); 3] = [
     ("limits.limit_default", "limits.limit_max"),
     ("limits.event_bytes", "limits.message_bytes"),
     ("events.kept_bytes", "sqlite.max_bytes"),
@@ -35,7 +35,7 @@ impl Config {
                 "quiet clients would be disconnected before they are pinged; make the timeout longer than the interval",
             );
         }
-        for (lower, upper) in ORDERED {
+        for (lower, upper) in ORDERED_LIMITS {
             if values.is_chosen(lower)
                 && values.is_chosen(upper)
                 && (1..values.integer(lower)).contains(&values.integer(upper))

@@ -1,11 +1,11 @@
 //! The configurations of strfry, its router and nostr-rs-relay, translated. The result is never more open than the original,
 //! and every value that it does not keep is listed (RELAY-49).
 
+mod mappings;
 mod router;
 mod strfry;
 #[cfg(test)]
 mod tests;
-mod uses;
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use esker_support::text::elide;
 use serde_json::Value as Json;
 use toml::de::{DeTable, DeValue};
 
-use self::uses::{NOSTR_RS_RELAY, Relay, STRFRY, Use};
+use self::mappings::{Mapping, NOSTR_RS_RELAY, Relay, STRFRY};
 use super::{Config, Origin, Problems, Values, checks, file::line_at, keys::Kind, spelling::to_json};
 
 /// The time that a client has to answer a ping, as between Esker's own defaults, in milliseconds.
@@ -112,7 +112,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     let known = |relay: &&Relay| {
         entries
             .iter()
-            .filter(|entry| relay.use_of(&entry.name).is_some())
+            .filter(|entry| relay.mapping_of(&entry.name).is_some())
             .count()
     };
     let relay = [&NOSTR_RS_RELAY, &STRFRY]
@@ -135,7 +135,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
             translator.close_to_strangers(sign);
         }
         for &(name, value) in relay.defaults {
-            let value = if unknown.is_some() && name == relay.apart[0] {
+            let value = if unknown.is_some() && name == relay.dependent[0] {
                 "127.0.0.1"
             } else {
                 value
@@ -207,11 +207,11 @@ impl Translator<'_> {
                 .filter(|section| entry.name.starts_with(**section));
             if sections.any(|section| find(&format!("{section}enabled")).is_none_or(Entry::is_off)) {
                 self.unneeded.extend((entry.line > 0).then(|| entry.name.clone()));
-            } else if self.relay.use_of(&entry.name) != Some(Use::Apart) {
+            } else if self.relay.mapping_of(&entry.name) != Some(Mapping::Dependent) {
                 self.translate_entry(entry);
             }
         }
-        let [host, port, contact] = self.relay.apart.map(find);
+        let [host, port, contact] = self.relay.dependent.map(find);
         if let Some((host, port)) = host.zip(port) {
             let name = host.text();
             let name = if name.contains(':') && !name.starts_with('[') {
@@ -266,8 +266,8 @@ impl Translator<'_> {
 
     fn translate_entry(&mut self, entry: &Entry) {
         let text = entry.text();
-        match self.relay.use_of(&entry.name) {
-            Some(Use::Allowed(key, closing)) if entry.value.is_array() || !text.trim().is_empty() => {
+        match self.relay.mapping_of(&entry.name) {
+            Some(Mapping::Allowed(key, closing)) if entry.value.is_array() || !text.trim().is_empty() => {
                 if self.set_list(entry, key) == 0 {
                     self.set(entry, closing.0, closing.1);
                     self.differ(
@@ -277,7 +277,7 @@ impl Translator<'_> {
                 }
             }
             // An empty list of allowed kinds has denied them all.
-            Some(Use::List(key)) if self.values.text(key) != "0-65535" => drop(self.set_list(entry, key)),
+            Some(Mapping::List(key)) if self.values.text(key) != "0-65535" => drop(self.set_list(entry, key)),
             None if entry.may_restrict() => {
                 self.set(entry, "policy.writers", "allowed");
                 self.set(entry, "policy.readers", "allowed");
@@ -288,14 +288,16 @@ impl Translator<'_> {
                 );
             }
             _ if matches!(&*text, "" | "unset") => {}
-            Some(Use::Key(key)) => self.set(entry, key, &text),
-            Some(Use::Limit(key, factor)) => self.set_limit(entry, key, factor),
-            Some(Use::OptionalLimit(key, factor)) if !entry.is_off() => self.set_limit(entry, key, factor),
-            Some(Use::OptionalLimit(key, _)) => self.differ(
+            Some(Mapping::Key(key)) => self.set(entry, key, &text),
+            Some(Mapping::Limit(key, factor)) => self.set_limit(entry, key, factor),
+            Some(Mapping::OptionalLimit(key, factor)) if !entry.is_off() => {
+                self.set_limit(entry, key, factor)
+            }
+            Some(Mapping::OptionalLimit(key, _)) => self.differ(
                 entry,
                 &format!("means no limit; Esker's default for `{key}` applies"),
             ),
-            Some(Use::ProxyHeader) => {
+            Some(Mapping::ProxyHeader) => {
                 self.set(entry, "proxy.header", &text);
                 self.set(entry, "proxy.trusted", "127.0.0.0/8 ::1");
                 self.differ(
@@ -303,17 +305,17 @@ impl Translator<'_> {
                     "is believed only from this machine; add other proxies to `proxy.trusted`",
                 );
             }
-            Some(Use::Switch(key, off, on)) => {
+            Some(Mapping::Switch(key, off, on)) => {
                 if let Some(value) = if entry.is_off() { off } else { on } {
                     self.set(entry, key, value);
                 }
             }
-            Some(Use::Gate) if !entry.is_off() => {
+            Some(Mapping::WriteRestriction) if !entry.is_off() => {
                 self.set(entry, "policy.writers", "allowed");
                 self.differ(entry, "has no equivalent, so only allowed authors may write; see `esker allow` and `policy.plugin`");
             }
-            Some(Use::Nothing | Use::Gate) => self.unneeded.push(entry.name.clone()),
-            Some(Use::Remark | Use::Allowed(..) | Use::List(_) | Use::Apart) => {}
+            Some(Mapping::Nothing | Mapping::WriteRestriction) => self.unneeded.push(entry.name.clone()),
+            Some(Mapping::Remark | Mapping::Allowed(..) | Mapping::List(_) | Mapping::Dependent) => {}
             // rnostr's name for the address.
             None if entry.name == "network.host" => {
                 self.differ(entry, "is not carried over; Esker's address is in `listen`");
@@ -321,8 +323,8 @@ impl Translator<'_> {
             None => self.differ(entry, "has no equivalent"),
         }
         if matches!(
-            self.relay.use_of(&entry.name),
-            Some(Use::List(PRIVATE) | Use::Switch(PRIVATE, ..))
+            self.relay.mapping_of(&entry.name),
+            Some(Mapping::List(PRIVATE) | Mapping::Switch(PRIVATE, ..))
         ) {
             self.list_public_messages(entry);
         }

@@ -155,7 +155,7 @@ pub(crate) struct Media {
     pub(crate) author_bytes: Option<u64>,
     #[serde(deserialize_with = "fields::optional")]
     pub(crate) total_bytes: Option<u64>,
-    pub(crate) by_link: Linked,
+    pub(crate) by_link: LinkAccess,
     #[serde(deserialize_with = "fields::optional")]
     pub(crate) folder: Option<String>,
     pub(crate) folder_is_shared: bool,
@@ -171,7 +171,7 @@ pub(crate) struct Media {
 /// The files that anybody with the link can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Linked {
+pub(crate) enum LinkAccess {
     None,
     Encrypted,
     All,

@@ -31,7 +31,7 @@ pub(super) fn caches(config: &Config) -> u64 {
 
 /// The shares of `memory_mib` on SQLite. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Shares {
+pub(super) struct MemoryBudget {
     /// The page cache of SQLite's writer.
     pub(super) writer_cache: u64,
     /// The page cache of each of SQLite's readers.
@@ -42,7 +42,7 @@ pub(super) struct Shares {
     pub(super) events: u64,
 }
 
-impl Shares {
+impl MemoryBudget {
     pub(super) fn of(config: &Config, readers: usize, purpose: Purpose) -> Self {
         let mut shares = Self::divide(caches(config), readers as u64, config.sqlite.waiting_tag_rows);
         if purpose == Purpose::Events {
@@ -84,10 +84,10 @@ impl Shares {
 
 #[cfg(test)]
 mod tests {
-    use super::{MIB, Purpose, Shares, WAITING_ROW_BYTES, WRITER_CACHE};
+    use super::{MIB, MemoryBudget, Purpose, WAITING_ROW_BYTES, WRITER_CACHE};
     use crate::config::{Config, Sources};
 
-    fn sum(shares: &Shares, readers: u64) -> u64 {
+    fn sum(shares: &MemoryBudget, readers: u64) -> u64 {
         shares.events
             + shares.writer_cache
             + readers * shares.reader_cache
@@ -98,7 +98,7 @@ mod tests {
     fn the_shares_use_all_of_the_memory() {
         for caches in [1, 40, 200, 5_000].map(|mib| mib * MIB) {
             for (readers, most_rows) in [(1, 0), (2, 600_000), (7, 10_000_000)] {
-                let shares = Shares::divide(caches, readers, most_rows);
+                let shares = MemoryBudget::divide(caches, readers, most_rows);
                 assert_eq!(sum(&shares, readers), caches, "{shares:?}");
                 assert!(shares.writer_cache <= WRITER_CACHE && shares.waiting_rows <= most_rows);
                 assert!(shares.events >= caches * 2 / 5, "{caches}: {shares:?}");
@@ -106,12 +106,12 @@ mod tests {
         }
     }
 
-    fn set(sets: &[&str]) -> Shares {
+    fn set(sets: &[&str]) -> MemoryBudget {
         let sources = Sources {
             sets: sets.iter().map(|set| (*set).to_owned()).collect(),
             ..Sources::default()
         };
-        Shares::of(&Config::load(&sources).unwrap(), 2, Purpose::Serving)
+        MemoryBudget::of(&Config::load(&sources).unwrap(), 2, Purpose::Serving)
     }
 
     #[test]

@@ -8,7 +8,7 @@ use esker_events_sqlite::Settings;
 
 use super::{
     Purpose,
-    memory::{Shares, caches},
+    memory::{MemoryBudget, caches},
 };
 use crate::{
     config::{Config, sections::Durability},
@@ -102,8 +102,8 @@ fn readers(config: &Config) -> usize {
         .unwrap_or_else(|| sqlite::Options::default().readers)
 }
 
-fn shares(config: &Config, purpose: Purpose) -> Shares {
-    Shares::of(config, readers(config), purpose)
+fn shares(config: &Config, purpose: Purpose) -> MemoryBudget {
+    MemoryBudget::of(config, readers(config), purpose)
 }
 
 fn size(number: u64) -> usize {

@@ -14,7 +14,7 @@ mod manual;
 mod power_cuts;
 mod replication;
 mod restoring;
-mod ways_back;
+mod rollbacks;
 
 use std::{collections::BTreeSet, path::Path};
 

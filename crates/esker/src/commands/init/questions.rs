@@ -8,11 +8,11 @@ use std::{
 use clap::ValueEnum as _;
 use esker_nostr::PublicKey;
 
-use super::{Losses, Purpose, shown, starting};
+use super::{LostSettings, Purpose, shown, start_service};
 use crate::{exit::Usage, output::printable, public_url::PublicUrl, secrets::Stderr};
 
 /// Succeeds if the user agrees to replace the file.
-pub(super) fn confirm_replacing(path: &Path, losses: &Losses) -> anyhow::Result<()> {
+pub(super) fn confirm_replacing(path: &Path, losses: &LostSettings) -> anyhow::Result<()> {
     let mut effect =
         "A new file keeps its `store`, `listen`, `[tls]` and `[media]`, and a copy of the old one stays beside it.".to_owned();
     effect.extend(losses.sentences().map(|sentence| format!(" {sentence}")));
@@ -78,7 +78,7 @@ pub(super) fn acme(url: &PublicUrl, directory: &str) -> anyhow::Result<bool> {
         printable(directory)
     };
     eprintln!("The relay can serve {url} without a reverse proxy, with a certificate from {authority}.");
-    let is_taken = starting::is_taken(url.port);
+    let is_taken = start_service::is_taken(url.port);
     if is_taken {
         eprintln!(
             "Another program has port {} now, and would have to stop.",

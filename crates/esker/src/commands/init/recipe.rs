@@ -8,7 +8,7 @@ use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 use crate::{commands::admin::reachable, config::Config, location, public_url::PublicUrl};
 
 /// The keys that a new file takes over from the one that it replaces.
-const KEPT: [&str; 6] = [
+const INHERITED_KEYS: [&str; 6] = [
     "store",
     "listen",
     "relay.name",
@@ -19,7 +19,7 @@ const KEPT: [&str; 6] = [
 
 /// True for one of those, and for the keys of `[tls]` and `[media]`, without which clients would lose the relay or its files.
 pub(super) fn is_kept(key: &str) -> bool {
-    KEPT.contains(&key) || key.starts_with("tls.") || key.starts_with("media.")
+    INHERITED_KEYS.contains(&key) || key.starts_with("tls.") || key.starts_with("media.")
 }
 
 /// The purpose of a relay.

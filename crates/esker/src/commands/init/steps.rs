@@ -5,7 +5,7 @@ use std::{fmt::Write as _, net::SocketAddr, path::Path};
 use super::{Proxy, Purpose, Recipe};
 use crate::{
     acme_checks,
-    config::{Config, sections::Linked},
+    config::{Config, sections::LinkAccess},
     package,
     public_url::PublicUrl,
 };
@@ -89,7 +89,7 @@ pub(super) fn text(
     });
     let mut text = String::new();
     let media = &state.config.media;
-    if recipe.purpose.has_members() && media.enabled && media.by_link == Linked::All {
+    if recipe.purpose.has_members() && media.enabled && media.by_link == LinkAccess::All {
         text += "Anyone who has a file's link can read it, because `media.by_link` is \"all\". Remove that key to make pictures private.\n";
     }
     for (number, step) in (1..).zip(steps) {

@@ -20,7 +20,7 @@ use crate::{
 const SHOWN: usize = 5;
 
 /// The later members who are named. JSON has all.
-const NAMED: usize = 50;
+const MAX_NAMES_SHOWN: usize = 50;
 
 const DRY_RUN: &str = "dry run: nothing was changed; this would be the result";
 
@@ -104,17 +104,17 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
             "these keys have lost a membership or a role, which --with-grants carries over:".to_owned(),
         );
     }
-    for holder in grants.holders.iter().take(NAMED) {
+    for holder in grants.holders.iter().take(MAX_NAMES_SHOWN) {
         let key = shown(Subject::Author, &holder.key);
         lines.push(match &holder.room {
             Some(room) => format!("  {key} in the room {}", printable(room)),
             None => format!("  {key}"),
         });
     }
-    if grants.holders.len() > NAMED {
+    if grants.holders.len() > MAX_NAMES_SHOWN {
         lines.push(format!(
             "  and {} more, which --json lists",
-            grants.holders.len() - NAMED
+            grants.holders.len() - MAX_NAMES_SHOWN
         ));
     }
     if grants.refused > 0 {

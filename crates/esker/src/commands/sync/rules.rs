@@ -23,7 +23,7 @@ const MEMBERS_ONLY: &str =
     "restricted: only members may read this relay; to send its events anyway, add --for-member";
 
 /// The store as the other relay may see it, with the filters for it.
-pub(super) struct Gates {
+pub(super) struct SyncRules {
     pub(super) events: Arc<dyn EventStore>,
     pub(super) filters: Vec<Filter>,
     pub(super) down: Screen,
@@ -53,7 +53,7 @@ async fn limits_readers(config: &Config) -> anyhow::Result<bool> {
     Ok(relay.limits_readers())
 }
 
-impl Gates {
+impl SyncRules {
     /// Chooses the rules for a sync. A store with rooms is reopened together with its settings, so the
     /// caller must use the store that is returned.
     pub(super) async fn open(
@@ -65,7 +65,7 @@ impl Gates {
         let sends = args.direction != Direction::Down;
         let only_reads = args.dry_run || args.direction == Direction::Up;
         let has_key = args.auth || args.key_file.is_some();
-        let mut gates = Self {
+        let mut rules = Self {
             events: Arc::clone(store.events()),
             filters,
             down: warning(Privacy::new(config)),
@@ -75,10 +75,10 @@ impl Gates {
 
         if sends && !args.for_member && limits_readers(config).await? {
             eprintln!("note: only members may read this relay, so nothing is sent without --for-member");
-            gates.up = always(Err(MEMBERS_ONLY.to_owned()));
+            rules.up = always(Err(MEMBERS_ONLY.to_owned()));
         }
 
-        if (sends || !args.dry_run) && administration::has_rooms(config, &*gates.events).await? {
+        if (sends || !args.dry_run) && administration::has_rooms(config, &*rules.events).await? {
             store.close().await;
             let relay;
             let access = if only_reads {
@@ -87,19 +87,19 @@ impl Gates {
                 Access::Change
             };
             (store, relay) = administration::open_for(config, access).await?;
-            gates.events = Arc::clone(store.events());
-            gates.down = relay.screen().await.map_err(|error| anyhow!(error))?;
-            gates.hold_rule = Some(relay.hold_rule(args.include_private));
+            rules.events = Arc::clone(store.events());
+            rules.down = relay.screen().await.map_err(|error| anyhow!(error))?;
+            rules.hold_rule = Some(relay.hold_rule(args.include_private));
             if sends {
-                let view = relay.public_view(gates.filters).await;
-                (gates.events, gates.filters) = view.map_err(|error| anyhow!(error))?;
+                let view = relay.public_view(rules.filters).await;
+                (rules.events, rules.filters) = view.map_err(|error| anyhow!(error))?;
                 eprintln!("note: only what a stranger may read of the rooms is sent");
             }
         } else if has_key && !only_reads && !args.include_private && !limits_readers(config).await? {
-            gates.decline_private(config);
+            rules.decline_private(config);
         }
 
-        Ok((store, gates))
+        Ok((store, rules))
     }
 
     /// Leaves out the other relay's private rooms, because a store without rooms hides none of their events.

@@ -3,7 +3,7 @@
 mod backups;
 mod job_databases;
 mod peers;
-mod vanishing;
+mod vanish_requests;
 
 use esker_coord::sqlite::rusqlite::Connection;
 use esker_testing::postgres::Database;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::{commands::doctor, output::printable, package, public_url::PublicUrl, system};
 
 /// The time in which the first certificate usually comes.
-const PATIENCE: Duration = Duration::from_mins(1);
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// True if this process can start the relay of a configuration file.
 pub(super) fn is_possible(file: &Path) -> bool {
@@ -61,7 +61,7 @@ pub(super) fn start(file: &Path, listen: SocketAddr, url: &PublicUrl) -> anyhow:
 }
 
 async fn certified(listen: SocketAddr, url: &PublicUrl) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
     loop {
         let report = doctor::health_report(listen, Some(url.clone())).await;
         let lacking = report

@@ -3,14 +3,14 @@
 use crate::config::Config;
 
 /// The names of keys and tables that the old file sets.
-pub(super) struct Losses {
+pub(super) struct LostSettings {
     /// Those that the new file does not set.
     pub(super) dropped: Vec<&'static str>,
     /// Those to which it gives another value.
     pub(super) changed: Vec<&'static str>,
 }
 
-impl Losses {
+impl LostSettings {
     pub(super) fn between(old: &Config, new: &Config) -> Self {
         let (mut changed, dropped): (Vec<_>, _) = old
             .chosen()

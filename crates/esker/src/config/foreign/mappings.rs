@@ -1,8 +1,8 @@
 //! The settings of strfry and nostr-rs-relay, and what each means to Esker.
 
-/// The use of a foreign value.
+/// What a foreign value becomes in Esker.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum Mapping {
     /// It is the value of this key.
     Key(&'static str),
     /// Its valid entries are the list in this key.
@@ -18,16 +18,18 @@ pub(super) enum Use {
     /// It gives this key a value if it is off, or if it is on.
     Switch(&'static str, Option<&'static str>, Option<&'static str>),
     /// A restriction on writers that Esker lacks.
-    Gate,
+    WriteRestriction,
     /// It only has a remark.
     Remark,
-    /// It is one of [`Relay::apart`].
-    Apart,
+    /// It is one of [`Relay::dependent`].
+    Dependent,
     /// Esker needs no such setting.
     Nothing,
 }
 
-use Use::{Allowed, Gate, Key, Limit, List, Nothing, OptionalLimit, ProxyHeader, Remark, Switch};
+use Mapping::{
+    Allowed, Key, Limit, List, Nothing, OptionalLimit, ProxyHeader, Remark, Switch, WriteRestriction,
+};
 
 const SAME: i64 = 1_000;
 const TO_MS: i64 = 1_000 * SAME;
@@ -36,11 +38,11 @@ const TO_MS: i64 = 1_000 * SAME;
 pub(super) struct Relay {
     pub(super) name: &'static str,
     /// A name that ends with a dot stands for a whole section.
-    uses: &'static [(&'static str, Use)],
+    mappings: &'static [(&'static str, Mapping)],
     /// Its other settings and sections, which have no equivalent.
     others: &'static [&'static str],
     /// Its address, its port and its operator's key, which depend on other values.
-    pub(super) apart: [&'static str; 3],
+    pub(super) dependent: [&'static str; 3],
     /// The defaults that differ from Esker's and restrict clients.
     pub(super) defaults: &'static [(&'static str, &'static str)],
     /// The sections whose values count only with `enabled = true`.
@@ -52,14 +54,14 @@ pub(super) struct Relay {
 impl Relay {
     /// Returns `true` if this relay has a setting of this name.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.use_of(name).is_some() || self.others.iter().any(|known| is_named(known, name))
+        self.mapping_of(name).is_some() || self.others.iter().any(|known| is_named(known, name))
     }
 
-    pub(super) fn use_of(&self, name: &str) -> Option<Use> {
-        let found = self.uses.iter().find(|(known, _)| is_named(known, name));
+    pub(super) fn mapping_of(&self, name: &str) -> Option<Mapping> {
+        let found = self.mappings.iter().find(|(known, _)| is_named(known, name));
         found
             .map(|(_, found)| *found)
-            .or(self.apart.contains(&name).then_some(Use::Apart))
+            .or(self.dependent.contains(&name).then_some(Mapping::Dependent))
     }
 }
 
@@ -69,7 +71,7 @@ fn is_named(known: &str, name: &str) -> bool {
 
 pub(super) static STRFRY: Relay = Relay {
     name: "strfry",
-    uses: &[
+    mappings: &[
         ("relay.info.name", Key("relay.name")),
         ("relay.info.description", Key("relay.description")),
         ("relay.info.contact", Key("relay.contact")),
@@ -147,7 +149,7 @@ pub(super) static STRFRY: Relay = Relay {
         ("dbParams.", Nothing),
     ],
     others: &["relay.", "events."],
-    apart: ["relay.bind", "relay.port", "relay.info.pubkey"],
+    dependent: ["relay.bind", "relay.port", "relay.info.pubkey"],
     defaults: &[
         ("relay.bind", "127.0.0.1"),
         ("relay.port", "7777"),
@@ -194,7 +196,7 @@ pub(super) static STRFRY: Relay = Relay {
 
 pub(super) static NOSTR_RS_RELAY: Relay = Relay {
     name: "nostr-rs-relay",
-    uses: &[
+    mappings: &[
         ("info.relay_url", Key("relay.url")),
         ("info.name", Key("relay.name")),
         ("info.description", Key("relay.description")),
@@ -248,9 +250,9 @@ pub(super) static NOSTR_RS_RELAY: Relay = Relay {
             "authorization.nip42_dms",
             Switch("events.private_kinds", Some(""), Some("4, 44, 1059, 21059")),
         ),
-        ("grpc.event_admission_server", Gate),
-        ("verified_users.mode", Gate),
-        ("pay_to_relay.enabled", Gate),
+        ("grpc.event_admission_server", WriteRestriction),
+        ("verified_users.mode", WriteRestriction),
+        ("pay_to_relay.enabled", WriteRestriction),
         ("database.data_directory", Remark),
         ("database.engine", Remark),
         ("database.", Nothing),
@@ -266,7 +268,7 @@ pub(super) static NOSTR_RS_RELAY: Relay = Relay {
         "retention.",
         "verified_users.",
     ],
-    apart: ["network.address", "network.port", "info.pubkey"],
+    dependent: ["network.address", "network.port", "info.pubkey"],
     defaults: &[
         ("network.address", "0.0.0.0"),
         ("network.port", "8080"),
