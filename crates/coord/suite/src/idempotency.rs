@@ -38,7 +38,8 @@ async fn sweep_after(world: &World, seconds: i64) -> bool {
 /// The ids that 50 concurrent requests get.
 async fn request_at_once(queues: &[Queue]) -> BTreeSet<i64> {
     let mut requests = JoinSet::new();
-    for queue in queues.iter().cycle().take(50).cloned() {
+    for queue in queues.iter().cycle().take(50) {
+        let queue = queue.clone();
         requests.spawn(async move { enqueue(&queue, "key").await });
     }
     requests.join_all().await.into_iter().collect()

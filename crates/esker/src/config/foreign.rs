@@ -291,7 +291,7 @@ impl Translator<'_> {
             Some(Mapping::Key(key)) => self.set(entry, key, &text),
             Some(Mapping::Limit(key, factor)) => self.set_limit(entry, key, factor),
             Some(Mapping::OptionalLimit(key, factor)) if !entry.is_off() => {
-                self.set_limit(entry, key, factor)
+                self.set_limit(entry, key, factor);
             }
             Some(Mapping::OptionalLimit(key, _)) => self.differ(
                 entry,

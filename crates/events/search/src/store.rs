@@ -142,11 +142,11 @@ impl SearchStore {
         }
 
         let runtime = self.runtime()?;
-        let indexed = {
+        let caught_up = {
             let _context = runtime.enter();
             timeout(self.budget, newest.wait_for(is_enough))
         };
-        match indexed.await {
+        match caught_up.await {
             Ok(Ok(snapshot)) => Ok(snapshot.clone().expect("it covers the log")),
             Ok(Err(_)) => Err(Error::Closed),
             Err(_) => Err(Error::Engine(

@@ -33,7 +33,7 @@ const LAST_REMOVAL: &str = "SELECT max(forgotten_to, coalesce((SELECT max(seq) F
 /// The most urgent task in a share of the shards. Runs are purged if they were begun up to a time, and before the removal at an offset.
 pub(super) fn next_task(
     sql: &Connection,
-    share: impl Fn(usize) -> bool,
+    includes: impl Fn(usize) -> bool,
     policy: CompactionStrategy,
     began: i64,
     removed_to: i64,
@@ -47,7 +47,7 @@ pub(super) fn next_task(
         let (run, shard, state, rows, is_old): (_, _, String, _, bool) = row.try_into()?;
         // Purges come first, because a busy store always has merges.
         match state.as_str() {
-            _ if !share(shard) => {}
+            _ if !includes(shard) => {}
             "building" | "live" if is_old => return Ok(Some(Task::Purge { shard })),
             "building" => building = Some(Task::Compaction { shard, policy }),
             "live" => sizes.push((shard, rows)),
