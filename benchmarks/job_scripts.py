@@ -7,6 +7,7 @@ bulk      enqueues the jobs twice, with one call each time, and prints `took SEC
 bulk-in   does the same in transactions of the app's own connection
 
 Times are seconds of the monotonic clock.
+With BENCHMARK_PROGRESS=N, a worker in Node also prints `progress TIME` after every N jobs.
 """
 
 import hashlib

@@ -6,12 +6,14 @@ export const [jobs, tasks, steps, tuned] = process.argv.slice(4).map(Number);
 export const names = Array.from({ length: tasks }, (_, number) => `work${number}`);
 
 const now = () => Number(process.hrtime.bigint()) / 1e9;
-let isFirstJob = true;
+const progressInterval = Number(process.env.BENCHMARK_PROGRESS ?? Infinity);
+let startedJobs = 0;
 
 /** Each handler calls this first. */
 export function started({ mark }) {
-  if (isFirstJob) console.log(`first ${now()}`);
-  isFirstJob = false;
+  startedJobs++;
+  if (startedJobs === 1) console.log(`first ${now()}`);
+  if (startedJobs % progressInterval === 0) console.log(`progress ${now()}`);
   if (mark) console.log(`at ${now()}`);
 }
 

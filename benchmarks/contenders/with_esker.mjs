@@ -11,7 +11,8 @@ async function work(payload, job) {
 }
 
 const app = new App(url);
-const [task] = names.map((name) => app.task(name, work, tuned ? { prefetch: CAPACITY } : {}));
+const limit = process.env.BENCHMARK_VARIANT === 'queue limit' ? { concurrency: 100 } : {};
+const [task] = names.map((name) => app.task(name, work, tuned ? { prefetch: CAPACITY } : limit));
 
 if (command === 'work') {
   await app.work(tuned ? { capacity: CAPACITY } : {});

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import sqlite3
 from contextlib import closing
 
@@ -33,6 +34,11 @@ def fill() -> None:
     else:
         with closing(sqlite3.connect(URL)) as database, database:
             database.executemany("INSERT INTO esker_enqueue_job (queue, payload) VALUES (?, ?)", rows)
+
+
+def fill_with_unique_keys() -> None:
+    batch = [{"mark": mark} for mark in marks()]
+    tasks[0].enqueue_many(batch, options=[{"unique_key": str(number)} for number in range(len(batch))])
 
 
 def bulk() -> None:
@@ -67,4 +73,5 @@ if __name__ == "__main__":
         asyncio.run(send_pings())
     else:
         app.migrate()
-        {"fill": fill, "bulk": bulk, "bulk-in": bulk_in_transaction}[COMMAND]()
+        has_keys = os.environ.get("BENCHMARK_VARIANT") == "unique keys"
+        {"fill": fill_with_unique_keys if has_keys else fill, "bulk": bulk, "bulk-in": bulk_in_transaction}[COMMAND]()
