@@ -158,8 +158,9 @@ impl Lease {
         let mut wait = self.first;
         let mut doubts = self.doubts.clone();
         let mut shared_timer = self.shared_timer.clone();
+
         loop {
-            // Even a timer for no time takes some.
+            // Even a timer of zero length would delay the renewal.
             if !wait.is_zero() {
                 let timer = match shared_timer.take() {
                     Some(shared) => shared.left_future(),
@@ -170,10 +171,13 @@ impl Lease {
                     () = pin!(timer.fuse()) => {}
                 }
             }
-            let (now, Term { end, expiry }) = (time.now(), self.term());
+
+            let now = time.now();
+            let Term { end, expiry } = self.term();
             if now >= expiry {
                 return Ok(());
             }
+
             let late = now + LATE_RENEWAL.min(self.interval / 2);
             let until = end.max(late.min(expiry));
             match renewed(time, until, self.interval, &renew, &failed).await? {
@@ -204,6 +208,7 @@ async fn renewed<F: Future<Output = Result<bool>>>(
 ) -> Result<Option<Instant>> {
     let mut backoff = Backoff::default();
     let mut last = Error::database("no answer in time", Outcome::Unknown);
+
     loop {
         let asked = time.now();
         let left = until.saturating_duration_since(asked);
@@ -211,6 +216,7 @@ async fn renewed<F: Future<Output = Result<bool>>>(
             renewal = pin!(renew().fuse()) => renewal,
             () = pin!(time.sleep(left).fuse()) => return Err(last),
         };
+
         match renewal {
             Ok(held) => return Ok(held.then_some(asked)),
             Err(error) if error.is_transient() => {
@@ -219,6 +225,7 @@ async fn renewed<F: Future<Output = Result<bool>>>(
             }
             Err(error) => return Err(error),
         }
+
         let left = until.saturating_duration_since(time.now());
         if left.is_zero() {
             return Err(last);

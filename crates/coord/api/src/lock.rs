@@ -62,6 +62,7 @@ impl Lock {
     /// Times are in whole seconds, so a lock can expire up to a second early.
     pub async fn renew(&self, ttl: i64) -> Result<bool> {
         positive("ttl", ttl)?;
+
         let asked = Instant::now();
         let held = self.engine.renew_lock(self.name.clone(), self.fence, ttl).await?;
         if held {
@@ -83,11 +84,13 @@ impl Lock {
     /// the ttl remains before the lock expires: see [`margin`](Self::margin).
     pub async fn keep(&self, ttl: i64) -> Result<()> {
         renewable("ttl", ttl)?;
+
         let third = Self::margin(ttl);
         let expires = *self.expires.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = |error: &Error| {
             tracing::warn!(lock = %self.name, error = error.report(), "could not renew a lock; retrying");
         };
+
         let lease = Lease::new(expires, shortest(seconds(ttl)), third, third).at_once();
         lease.keep(|| self.renew(ttl), failed).await
     }

@@ -71,6 +71,7 @@ impl Queue {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
+
         self.engine.enqueue_full(self.name.clone(), jobs).await
     }
 
@@ -106,11 +107,13 @@ impl Queue {
         if n == 0 {
             return Ok(Vec::new());
         }
+
         let asked = Instant::now();
         let claimed = self
             .engine
             .claim(self.name.clone(), worker.clone(), new_token(), n)
             .await?;
+
         let handle = |claimed| JobHandle::new(self.engine.clone(), claimed, worker.clone(), asked);
         Ok(claimed.into_iter().map(handle).collect())
     }
@@ -126,6 +129,7 @@ impl Queue {
         if claims.is_empty() {
             return Ok(0);
         }
+
         let acked = self.engine.ack(self.name.clone(), claims).await?;
         Ok(acked.into_iter().filter(|acked| *acked).count())
     }

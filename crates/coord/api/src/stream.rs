@@ -185,7 +185,8 @@ impl Stream {
     pub async fn seek(&self, consumer: &str, offset: i64) -> Result<i64> {
         let consumer = LocalName::new(consumer)?;
         let mut transaction = self.engine.begin().await?;
-        // This also keeps the consumer until the commit.
+
+        // Reading the offset in the transaction also locks the consumer until the commit.
         let before = transaction
             .get_offset(self.name.clone(), consumer.clone())
             .await?;
@@ -193,6 +194,7 @@ impl Stream {
             .save_offset(self.name.clone(), consumer, offset, i64::MIN..=i64::MAX)
             .await?;
         saved.check(&self.name, offset)?;
+
         transaction.wake(channels::stream(&self.name)).await?;
         transaction.commit().await?;
         Ok(before)
@@ -225,6 +227,7 @@ impl Stream {
     /// Subscribes to the stream from the consumer's saved offset (CS-07). Offsets are not saved automatically.
     pub async fn subscribe(&self, consumer: &str) -> Result<EventReceiver> {
         let consumer = LocalName::new(consumer)?;
+
         // Listen before the first read, so that no event is missed between them.
         let wakes = self.listen().await?;
         let position = self
@@ -301,11 +304,13 @@ impl EventReceiver {
             if let Some(event) = self.next() {
                 return Some(Ok(event));
             }
+
             if let Some(backoff) = &mut self.backoff {
                 backoff.wait().await;
             }
             let filled = self.fill(woken).await;
             self.backoff = filled.is_err().then(|| self.backoff.take().unwrap_or_default());
+
             match filled {
                 Ok(true) => {}
                 Ok(false) => {
@@ -352,6 +357,8 @@ impl EventReceiver {
         let (Some(offset), Some(consumer)) = (self.yielded, &self.consumer) else {
             return Ok(());
         };
+
+        // The save applies only if the stored offset is in this range, so it cannot undo a seek backwards.
         let from = self.saved..=offset.saturating_sub(1);
         let saved = self.stream.save(consumer.clone(), offset, from).await?;
         if saved < offset {
@@ -413,6 +420,7 @@ impl EventReceiver {
         let Some(consumer) = &self.consumer else {
             return Ok(false);
         };
+
         let saved = self.stream.get_offset(consumer.as_str()).await?;
         let moved = saved < self.saved;
         if moved {
@@ -434,9 +442,11 @@ impl EventReceiver {
         let Some(last) = events.last() else {
             return if woken { self.follow().await } else { Ok(false) };
         };
+
         if self.position > 0 && events[0].offset - 1 > self.position {
             self.note_gap(events[0].offset).await?;
         }
+
         self.position = last.offset;
         self.waiting.found();
         self.page = events.into();

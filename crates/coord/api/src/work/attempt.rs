@@ -240,6 +240,7 @@ impl Attempt {
         if !self.has_saved_in.load(Relaxed) && !self.in_transaction.load(Relaxed) {
             return call.await;
         }
+
         match select(pin!(call), Box::pin(sleep(OWN_LOCK_WAIT))).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Err(Error::database(OWN_LOCK, Outcome::Unknown)),
@@ -255,6 +256,7 @@ impl Attempt {
         let began = Instant::now();
         let limit = Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs());
         let mut backoff = Backoff::default();
+
         loop {
             let answer = call();
             // The outer error is about the handler's own lock, which a retry would meet again.
@@ -262,6 +264,7 @@ impl Attempt {
                 Err(error) if error.is_transient() && began.elapsed() < limit => error,
                 result => return result,
             };
+
             self.replay().has_retried = true;
             tracing::warn!(
                 queue = %self.queue,
@@ -282,6 +285,7 @@ impl Attempt {
         {
             return Ok(settings);
         }
+
         let controls = Box::pin(self.retrying(|| self.handle.engine.controls())).await?;
         Ok(controls.of_queue(self.queue.as_str()))
     }
@@ -291,6 +295,7 @@ impl Attempt {
         if self.attempts == 1 || !self.replay().has_progressed {
             return self.attempts;
         }
+
         let stored = self.handle.engine.get_job(self.handle.queue(), self.id).await;
         stored.ok().flatten().map_or(self.attempts, |job| job.attempts)
     }
@@ -311,6 +316,7 @@ impl Attempt {
         if !self.stays_cancellable.load(Relaxed) {
             return Ok(self.in_transaction.load(Relaxed));
         }
+
         let engine = &self.handle.engine;
         // A job that was swept is still stored.
         let is_gone = engine.get_job(self.handle.queue(), self.id).await?.is_none();
@@ -346,6 +352,7 @@ impl Attempt {
         let last = steps.pop().expect("the job waits for something");
         let mut call = self.step_call(&last, StepAction::Sleep(self.handle.claim.clone()));
         call.also_awaited = steps;
+
         self.sleep.get_or_init(|| Box::new(call));
         self.changed.notify_one();
     }
@@ -370,19 +377,21 @@ impl Attempt {
             if let Some(call) = self.sleep.get() {
                 return Interruption::Sleep(call.clone());
             }
+
             let at = *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner);
             let left = at.map(|at| at.saturating_duration_since(Instant::now()));
             if left.is_some_and(|left| left.is_zero()) {
                 self.has_timed_out.store(true, Relaxed);
                 return Interruption::Timeout;
             }
-            let over = async {
+
+            let timeout = async {
                 match left {
                     Some(left) => sleep(left).await,
                     None => pending().await,
                 }
             };
-            select(pin!(self.changed.notified()), pin!(over)).await;
+            select(pin!(self.changed.notified()), pin!(timeout)).await;
         }
     }
 

@@ -1,4 +1,16 @@
-//! A dispatcher's one claim loop. It waits for a free slot, polls the queues that have changed, and claims the most urgent jobs (CQ-18).
+//! The loop that claims jobs for all queues of a dispatcher (CQ-18).
+//!
+//! Each step waits for a free slot, a wake or a timer, and polls the queues whose state is unknown. The
+//! planner then divides the free slots among the most urgent queues. One call to the engine, the *exchange*,
+//! acknowledges the finished jobs and claims their replacements in the same commit.
+//!
+//! Invariants:
+//! - The loop listens for wakes before its first claim, so it misses no enqueue between the two.
+//! - At most one exchange is in flight. A stop lets it finish, unless the grace period expires.
+//! - Each claimed job occupies a slot before the dispatcher receives it.
+//! - A *suspect*, a job that may have crashed a worker, starts only after the dispatcher's other jobs have
+//!   ended. Nothing is claimed while it runs (CJ-21).
+//! - When the loop ends for any reason, the dispatcher stops.
 
 use std::{
     future::poll_fn,
@@ -29,10 +41,11 @@ use crate::{
     queue::new_token,
 };
 
-/// The wait for a job from which a worker suspects the clock.
+/// If the next job is further away than this, the worker checks whether the clock was set back.
 const LONG_WAIT: Duration = Duration::from_mins(1);
 
-/// How long a dispatcher leaves a suspect unclaimed while its own jobs end. Meanwhile, the suspect holds up the queue's other workers too.
+/// How long a dispatcher leaves a suspect unclaimed while its own jobs end. Meanwhile, the suspect holds up
+/// the queue's other workers too.
 const SUSPECT_WAIT: Duration = Duration::from_secs(5);
 
 /// Claims jobs and sends them to `jobs`, until the stop or a lasting error.
@@ -44,6 +57,7 @@ pub(super) fn run(
     Box::pin(async move {
         let stopping = &dispatcher.stopping;
         let _stop = stopping.drop_guard_ref();
+
         let mut backoff = Backoff::default();
         let (alarms, standby) = loop {
             match stopping.run_until_cancelled(prepare(dispatcher)).await {
@@ -52,6 +66,7 @@ pub(super) fn run(
                 None => return Ok(()),
             }
         };
+
         let mut claims = ClaimLoop {
             dispatcher,
             slots,
@@ -63,6 +78,7 @@ pub(super) fn run(
             is_waiting: false,
             last_attempts_wait_until: None,
         };
+
         while !stopping.is_cancelled() {
             match claims.step().await {
                 Ok(true) => backoff.reset(),
@@ -93,6 +109,7 @@ async fn prepare(dispatcher: &Dispatcher) -> Result<(Alarms, Standby)> {
         Standby::listen(dispatcher.engine.clone(), names),
     )
     .await?;
+
     if dispatcher.queues.iter().any(|queue| queue.may_prefetch()) {
         upkeep::read_settings(dispatcher).await?;
     }
@@ -104,6 +121,7 @@ async fn back_off(dispatcher: &Dispatcher, error: Error, backoff: &mut Backoff) 
     if !error.is_transient() {
         return Err(error);
     }
+
     let only_queue = (dispatcher.queues.len() == 1).then(|| dispatcher.queues[0].name.as_str());
     tracing::warn!(
         queue = only_queue,
@@ -157,6 +175,7 @@ impl ClaimLoop<'_> {
             .run_until_cancelled(poll_fn(|cx| self.receive(cx)))
             .await
             .transpose()?;
+
         let has_room = self.turns.candidates().any(|(queue, _)| self.room(queue) > 0);
         if has_room {
             self.slots.gather().await;
@@ -165,6 +184,7 @@ impl ClaimLoop<'_> {
                 .await
                 .transpose()?;
         }
+
         let turns = self.turns.plan(|queue| self.room(queue));
         if turns.is_empty() || stopping.is_cancelled() {
             self.slots.decline_acks();
@@ -187,8 +207,9 @@ impl ClaimLoop<'_> {
         Ok(has_room)
     }
 
-    /// Returns `true` if a finished job outranks all ready ones. Its acknowledgement must then come before the next poll and claim,
-    /// because it may free a key or a place that an equally urgent job waits for.
+    /// Returns `true` if a finished job outranks all ready ones. Its acknowledgement must then come before
+    /// the next poll and claim, because it may free a key or a concurrency slot that an equally urgent job
+    /// waits for.
     fn recheck_urgent_queues(&mut self) -> bool {
         let highest = self.turns.candidates().map(|(_, priority)| priority).max();
         let mut has_any = false;
@@ -263,9 +284,11 @@ impl ClaimLoop<'_> {
                 .iter()
                 .map(|queue| self.dispatcher.queues[*queue].name.clone())
                 .collect();
+
             let asked = Instant::now();
             let polls = self.dispatcher.engine.poll_queues(names).await?;
             self.standby.round_trip = asked.elapsed();
+
             for (queue, poll) in queues.into_iter().zip(polls) {
                 self.turns.queues[queue] = self.note_poll(queue, poll);
             }
@@ -278,6 +301,7 @@ impl ClaimLoop<'_> {
         let history = &mut self.histories[queue];
         let empty_claim = history.empty_claim.take();
         match poll {
+            // The last claim accepted any priority and got nothing, so others have locked the ready jobs.
             QueuePoll::Ready { .. } if empty_claim == Some(i64::MIN) => {
                 self.alarms.set_after(queue, history.contention.pause());
                 Readiness::Idle
@@ -298,6 +322,7 @@ impl ClaimLoop<'_> {
                         .upkeep
                         .check_clock(self.dispatcher.queues[queue].name.clone());
                 }
+
                 self.alarms.set_at(queue, time);
                 self.standby.note_idle(queue, time);
                 Readiness::Idle
@@ -314,6 +339,7 @@ impl ClaimLoop<'_> {
         if permits.is_some() {
             self.last_attempts_wait_until = None;
         }
+
         let has_waited = self
             .last_attempts_wait_until
             .is_some_and(|end| Instant::now() >= end);
@@ -325,7 +351,8 @@ impl ClaimLoop<'_> {
         self.exchange(turns, admission, permits).await
     }
 
-    /// Acknowledges the finished jobs and claims new ones in one commit. Each last attempt gets one of the permits.
+    /// Acknowledges the finished jobs and claims new ones in one commit. Each job on its last attempt gets
+    /// one of the permits.
     async fn exchange(
         &mut self,
         turns: &[Turn],
@@ -339,6 +366,7 @@ impl ClaimLoop<'_> {
             grace_expired,
             ..
         } = self.dispatcher;
+
         let mut exchange = Exchange {
             acks: self.slots.acks(),
             claims: Vec::new(),
@@ -359,12 +387,14 @@ impl ClaimLoop<'_> {
                 queue.may_prefetch().then(|| queue.settings.subscribe()),
             ));
         }
+
         let asked = Instant::now();
         // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
         let Some(reply) = grace_expired.run_until_cancelled(engine.exchange(exchange)).await else {
             return Ok(None);
         };
         let reply = reply.inspect_err(|error| self.slots.fail_acks(error))?;
+
         self.slots.confirm_acks(&reply.acked);
         self.slots.begin_batch(asked.elapsed());
         if !reply.acked.is_empty() && !turns.is_empty() {
@@ -394,6 +424,7 @@ impl ClaimLoop<'_> {
                     },
                 });
             }
+
             if let Some(job) = reply.risky.filter(|job| job.is_suspect && suspect.is_none()) {
                 let start = CancellationToken::new();
                 if let Some(claimed) = jobs.last_mut().filter(|_| job.is_claimed) {
@@ -410,12 +441,14 @@ impl ClaimLoop<'_> {
                 });
             }
         }
+
         if !jobs.is_empty() && self.jobs.send(jobs).is_err() {
             unreachable!("jobs are received until this sender is dropped")
         }
         Ok(suspect)
     }
 
+    /// Updates each queue's readiness and history from the jobs that its claim returned.
     fn note_claims(&mut self, turns: &[Turn], replies: &[ClaimReply]) {
         let claims = turns.iter().zip(replies);
         let served: Vec<usize> = claims
@@ -424,9 +457,11 @@ impl ClaimLoop<'_> {
             .map(|(turn, _)| turn.queue)
             .collect();
         self.turns.served(&served);
+
         for (turn, reply) in claims {
             let history = &mut self.histories[turn.queue];
             let readiness = &mut self.turns.queues[turn.queue];
+
             if let Some(last) = reply.jobs.last() {
                 self.standby.note_job(turn.queue);
                 history.contention.reset();
@@ -437,6 +472,7 @@ impl ClaimLoop<'_> {
                     *priority = last.job.priority;
                 }
             }
+
             if let Some(last_attempt) = reply.risky.filter(|job| !job.is_suspect) {
                 *readiness = Readiness::Idle;
                 self.standby.hand_over(turn.queue);
@@ -470,6 +506,7 @@ impl ClaimLoop<'_> {
         else {
             return Ok(());
         };
+
         if !suspect.job.is_claimed {
             // More urgent jobs may have got in front of it, or another worker may have taken it.
             let count = self.room(suspect.queue).max(1);
@@ -486,6 +523,8 @@ impl ClaimLoop<'_> {
                 None => return Ok(()),
             }
         }
+
+        // The one slot that stays occupied is the suspect's. Cancelling the token lets it start.
         self.slots.drain_to(1).await;
         suspect.start.cancel();
         self.slots.drain_to(0).await;

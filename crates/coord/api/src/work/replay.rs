@@ -1,4 +1,15 @@
-//! What one run knows about the steps of its job, which it reads once (CP-08).
+//! One run's cache of its job's saved steps (CP-08).
+//!
+//! A job that resumes runs its handler from the start. Each step that an earlier run saved returns its stored
+//! value instead of running again: this is *replay*. Steps are matched by name, and `sequencer.rs` delivers
+//! their answers in the recorded order.
+//!
+//! Invariants:
+//! - The first read fills the cache. A later read replaces only the step that was asked for.
+//! - The cache is not trusted for a step with an unconfirmed write. Once another program has the claim's
+//!   token, it is not trusted for a missing step either.
+//! - A name is reserved by one call at a time, so no step gets the value of another.
+//! - Each new order number is higher than all that were loaded or handed out before.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -8,7 +19,7 @@ use crate::{Name, Step, signals::numbered_name};
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Replay {
-    /// `None` until they are read.
+    /// The saved steps by name, or `None` until they are read.
     steps: Option<BTreeMap<String, Step>>,
     /// The names under which something may have been written that `steps` lacks.
     doubtful: BTreeSet<Name>,
@@ -50,6 +61,7 @@ impl Replay {
             .iter()
             .filter_map(|step| step.begin_order.max(step.answer_order));
         self.last_order = orders.fold(self.last_order, i64::max);
+
         let is_first = !self.is_loaded();
         let wanted = steps
             .into_iter()
@@ -74,7 +86,7 @@ impl Replay {
         self.doubtful.insert(name.clone());
     }
 
-    /// The names of those writes.
+    /// The names of the steps whose writes are unconfirmed.
     pub(super) fn doubtful_names(&self) -> Vec<Name> {
         self.doubtful.iter().cloned().collect()
     }
@@ -113,6 +125,7 @@ impl Replay {
         if self.used.contains_key(name) {
             return Err(clash(name));
         }
+
         self.used.insert(name.clone(), User::Step);
         Ok(())
     }
@@ -130,8 +143,8 @@ impl Replay {
         }
     }
 
-    /// Reserves a name for `spawn_in`, which repeats it when its transaction is retried. `replayed` is the hash of its children, if the
-    /// step was there already.
+    /// Reserves a name for `spawn_in`, which repeats it when its transaction is retried. `replayed` is the
+    /// hash of its children, if the step was there already.
     pub(super) fn reserve_for_children(
         &mut self,
         name: &Name,
@@ -141,10 +154,12 @@ impl Replay {
         if self.used.get(name).is_some_and(|earlier| *earlier != user) {
             return Err(clash(name));
         }
+
         self.used.insert(name.clone(), user);
         Ok(())
     }
 
+    /// Ends a reservation, so that the next call can get the same name.
     pub(super) fn free(&mut self, name: &Name) {
         self.used.remove(name);
 

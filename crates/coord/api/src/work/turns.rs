@@ -1,4 +1,5 @@
-//! Decides which queues get a dispatcher's free slots (CQ-19). Queues are named by their positions in the dispatcher.
+//! Decides which queues get a dispatcher's free slots (CQ-19). Queues are named by their positions in the
+//! dispatcher.
 
 /// While urgent jobs keep other queues waiting, one claim in so many serves the queue that has waited longest.
 const STARVATION_CLAIMS: u32 = 20;
@@ -6,13 +7,13 @@ const STARVATION_CLAIMS: u32 = 20;
 /// What is known about a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readiness {
-    /// It was woken, and probably has a job.
+    /// The queue was woken, and probably has a job.
     Woken,
-    /// It probably has no job: its last claim came up short, or only the safety interval has passed.
+    /// The queue probably has no job: its last claim came up short, or only the safety interval has passed.
     Drained,
-    /// It has ready jobs, with at most this priority.
+    /// The queue has ready jobs, with at most this priority.
     Ready(i64),
-    /// It has no ready job.
+    /// The queue has no ready job.
     Idle,
 }
 
@@ -41,7 +42,8 @@ pub(super) struct Turns {
     order: Vec<usize>,
     /// The claims in a row that have passed over the ready queue that had waited longest.
     overtakes: u32,
-    /// A turn may have so many jobs even if that is more than its share, because each further queue in a claim costs the database a search.
+    /// A quota may have this many jobs even if that exceeds an equal share, because each further queue in a
+    /// claim costs the database a search.
     batch: usize,
     max_batch: usize,
 }
@@ -57,7 +59,7 @@ impl Turns {
         }
     }
 
-    /// The queues that may have jobs, in the order of their turns, with their highest possible priorities.
+    /// The queues that may have jobs, longest waiting first, with their highest possible priorities.
     pub(super) fn candidates(&self) -> impl Iterator<Item = (usize, i64)> + Clone {
         self.order.iter().filter_map(|&queue| match self.queues[queue] {
             Readiness::Idle => None,
@@ -66,7 +68,8 @@ impl Turns {
         })
     }
 
-    /// The queues to poll before the next claim. A woken queue without rivals is claimed from at once, which saves a round trip.
+    /// The queues to poll before the next claim. A woken queue without rivals is claimed from at once, which
+    /// saves a round trip.
     pub(super) fn to_poll(&self) -> Vec<usize> {
         let has_rivals = self.candidates().nth(1).is_some();
         let needs_poll = |queue: &usize| match self.queues[*queue] {
@@ -83,6 +86,7 @@ impl Turns {
             let longest_waiting = candidates.take(1).filter(|(queue, _)| room(*queue) > 0);
             return longest_waiting.map(|(queue, _)| Turn::first_job(queue)).collect();
         }
+
         let priorities = candidates.clone().map(|(_, priority)| priority);
         let highest = priorities.clone().max().unwrap_or(i64::MIN);
         let urgent = candidates.filter(|(_, priority)| *priority == highest);
@@ -91,18 +95,21 @@ impl Turns {
         let min_priority = match next_highest {
             _ if rivals > 1 => highest,
             None => i64::MIN,
-            // The queue's priority is unknown, and may stay so. It must not be shut out from the turns of its equals.
+            // The queue's priority is unknown, and may stay so. It must still get jobs that are only as
+            // urgent as those of the next queue.
             Some(next) if highest == i64::MAX => next,
             Some(next) => next + 1,
         };
+
         let mut turns = Vec::new();
         let mut planned = 0;
         for (queue, _) in urgent {
             let free = room(queue).saturating_sub(planned);
-            // A later queue may have room to prefetch, but its jobs would take the slot that this one waits for.
+            // A later queue may be able to prefetch, but its jobs would take the slot this one waits for.
             if free == 0 {
                 break;
             }
+
             let count = free
                 .div_ceil(rivals - turns.len())
                 .max(self.batch.min(self.max_batch))
@@ -117,7 +124,8 @@ impl Turns {
         turns
     }
 
-    /// Lets turns grow while jobs keep ending and the queues have backlogs. The arguments describe a claim that has replaced finished jobs.
+    /// Lets quotas grow while jobs keep ending and the queues have backlogs. The arguments describe a claim
+    /// that has replaced finished jobs.
     pub(super) fn resize(&mut self, wanted: usize, claimed: usize) {
         self.batch = if claimed == wanted {
             self.batch.max(2 * wanted)
@@ -136,11 +144,13 @@ impl Turns {
         let Some((longest_waiting, _)) = self.candidates().next().filter(|_| !queues.is_empty()) else {
             return;
         };
+
         self.overtakes = if queues.contains(&longest_waiting) {
             0
         } else {
             self.overtakes + 1
         };
+
         self.order.retain(|queue| !queues.contains(queue));
         self.order.extend(queues);
     }
