@@ -24,7 +24,7 @@ impl Budget {
         }
     }
 
-    /// Returns `true` if there is room for another item.
+    /// Returns `true` if there is capacity for another item.
     pub fn is_left(&self) -> bool {
         self.items > 0 && self.bytes > 0
     }
@@ -35,7 +35,7 @@ impl Budget {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// Takes items from the front while there is room. `bytes` returns the size of an item's payload.
+    /// Takes items from the front while there is capacity. `bytes` returns the size of an item's payload.
     pub fn take<T>(
         &mut self,
         items: impl IntoIterator<Item = T>,

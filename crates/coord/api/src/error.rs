@@ -170,14 +170,14 @@ mod tests {
     #[test]
     fn cx_07_no_error_repeats_its_source() {
         let codec = crate::Payload::new("{").decode::<u32>().unwrap_err();
-        let aborted = Error::database("no room", Outcome::Aborted);
+        let aborted = Error::database("no space", Outcome::Aborted);
         let unknown = Error::database("no answer", Outcome::Unknown);
         for error in [&codec, &aborted, &unknown] {
             let source = error.source().expect("the cause is the source").to_string();
             assert!(!error.to_string().contains(&source), "{error}");
             assert_eq!(error.report(), format!("{error}: {source}"));
         }
-        assert_eq!(aborted.report(), "the database failed: no room");
+        assert_eq!(aborted.report(), "the database failed: no space");
         assert_eq!(
             unknown.report(),
             "the database failed, and the work may have been done: no answer"
@@ -195,8 +195,8 @@ mod tests {
     #[test]
     fn cx_07_a_report_contains_each_cause_once() {
         for (message, cause, report) in [
-            ("no room", "disk full", "no room: disk full"),
-            ("no room: disk full", "disk full", "no room: disk full"),
+            ("no space", "disk full", "no space: disk full"),
+            ("no space: disk full", "disk full", "no space: disk full"),
             (
                 "unable to open",
                 "Error code 14: unable to open",

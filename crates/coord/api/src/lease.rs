@@ -28,7 +28,7 @@ pub(crate) struct Lease {
     /// The time from one renewal to the next.
     interval: Duration,
     /// Changes when the lease may have been lost, so that it is renewed at once.
-    doubts: Option<watch::Receiver<()>>,
+    renewal_triggers: Option<watch::Receiver<()>>,
     /// Stands in for the timer of the first renewal.
     shared_timer: Option<SharedTimer>,
 }
@@ -73,7 +73,7 @@ impl Lease {
             margin,
             first: interval,
             interval,
-            doubts: None,
+            renewal_triggers: None,
             shared_timer: None,
         }
     }
@@ -96,9 +96,12 @@ impl Lease {
         }
     }
 
-    /// Renews at once when `doubts` changes.
-    pub(crate) fn doubted_by(self, doubts: Option<watch::Receiver<()>>) -> Self {
-        Self { doubts, ..self }
+    /// Renews at once when `renewal_triggers` changes.
+    pub(crate) fn renewed_early_by(self, renewal_triggers: Option<watch::Receiver<()>>) -> Self {
+        Self {
+            renewal_triggers,
+            ..self
+        }
     }
 
     /// Shares the timer of the first renewal with other leases.
@@ -137,7 +140,7 @@ impl Lease {
         .await
     }
 
-    /// Renews the lease at each interval, and sooner after a failure or in doubt.
+    /// Renews the lease at each interval, and sooner after a failure or a trigger.
     ///
     /// Returns `Ok` when the lock or claim is lost. Returns the last error when the lease ends without a renewal,
     /// even if the store does not answer.
@@ -156,7 +159,7 @@ impl Lease {
         failed: impl Fn(&Error),
     ) -> Result<()> {
         let mut wait = self.first;
-        let mut doubts = self.doubts.clone();
+        let mut renewal_triggers = self.renewal_triggers.clone();
         let mut shared_timer = self.shared_timer.clone();
 
         loop {
@@ -167,7 +170,7 @@ impl Lease {
                     None => time.sleep(wait).right_future(),
                 };
                 select_biased! {
-                    () = pin!(doubted(&mut doubts).fuse()) => {}
+                    () = pin!(triggered(&mut renewal_triggers).fuse()) => {}
                     () = pin!(timer.fuse()) => {}
                 }
             }
@@ -235,9 +238,9 @@ async fn renewed<F: Future<Output = Result<bool>>>(
 }
 
 /// Resolves at the next change. Never if there can be none.
-async fn doubted(doubts: &mut Option<watch::Receiver<()>>) {
-    let changed = match doubts {
-        Some(doubts) => doubts.changed().await.is_ok(),
+async fn triggered(renewal_triggers: &mut Option<watch::Receiver<()>>) {
+    let changed = match renewal_triggers {
+        Some(renewal_triggers) => renewal_triggers.changed().await.is_ok(),
         None => false,
     };
     if !changed {

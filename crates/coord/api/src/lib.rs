@@ -15,7 +15,7 @@
 //! - `engine.rs`: the trait that engines implement. `derived_calls.rs`: the calls that they all share.
 //! - `effects.rs`: changes that commit with a transaction. `foreign.rs`: transactions of other libraries.
 //! - `work.rs`: workers. `lease.rs` renews claims and locks, and `work/presence.rs` lists the live workers.
-//! - `work/dispatcher.rs` runs the jobs of many queues. `work/claim_loop.rs` claims them, in the order that `work/turns.rs` decides, with
+//! - `work/dispatcher.rs` runs the jobs of many queues. `work/claim_loop.rs` claims them, in the order that `work/claim_planner.rs` decides, with
 //!   the calls of `exchange.rs`.
 //! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
 //! - `steps.rs`: the engines' side of steps. `work/steps.rs`: the handlers' side, and `work/sequencer.rs`: their order.
@@ -167,10 +167,10 @@ pub mod internal {
             dispatcher::{Execution, Placement, dispatch},
             executors::{Executor, ExecutorId, ExecutorSlot, Executors},
             isolation::DispatcherGroup,
+            maintenance::{MAX_PRUNED, next_pruning},
             presence::{LiveWorker, WORKER_TTL_S, is_unserved, live_workers},
             remote::{FailureObserver, Remote},
             result::{RESULT_STEP, store_result},
-            upkeep::{MAX_PRUNED, next_pruning},
             workflow::{StepAttempt, StepOutcome, StepPolicy, WorkflowRun},
         },
     };

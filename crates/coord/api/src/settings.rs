@@ -414,9 +414,9 @@ mod tests {
             let period = usize::try_from(seconds.min(3600)).unwrap();
             let claim = |now| {
                 let mut claimed = 0;
-                while let room @ 1.. = gate.room(2, 0, now) {
-                    gate.spend(room, now);
-                    claimed += i64::try_from(room).unwrap();
+                while let allowed @ 1.. = gate.room(2, 0, now) {
+                    gate.spend(allowed, now);
+                    claimed += i64::try_from(allowed).unwrap();
                 }
                 claimed
             };

@@ -16,7 +16,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::{Step, Timer, replay_notes::replay_warning};
 
-/// The longest name of a workflow's step. It leaves room for the suffixes.
+/// The longest name of a workflow's step. It leaves space for the suffixes.
 pub(crate) const MAX_NAME_BYTES: usize = 160;
 
 /// The longest message of an error that Rust saves, in bytes.

@@ -6,11 +6,13 @@ mod catch_up;
 mod changes;
 mod children;
 mod claim_loop;
+mod claim_planner;
 pub(crate) mod decline;
 pub(crate) mod dispatcher;
 mod error;
 pub(crate) mod executors;
 pub(crate) mod isolation;
+pub(crate) mod maintenance;
 #[cfg(feature = "metrics")]
 mod measured;
 pub(crate) mod presence;
@@ -24,9 +26,7 @@ mod spawned;
 mod standby;
 mod start;
 mod steps;
-mod turns;
 mod unreached;
-pub(crate) mod upkeep;
 mod verdict;
 mod waits;
 pub(crate) mod worker;
@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 pub use attempt::Attempt;
 use dispatcher::{Execution, dispatch};
 pub use error::JobError;
-use run::{Ending, RunContext, run};
+use run::{RunContext, RunOutcome, run};
 
 use crate::{Error, LocalName, Queue, Result, Store};
 
@@ -128,13 +128,13 @@ pub struct WorkReport {
 }
 
 impl WorkReport {
-    fn count(&mut self, ending: Ending) {
+    fn count(&mut self, ending: RunOutcome) {
         let (counter, panicked) = match ending {
-            Ending::Acked => (&mut self.acked, false),
-            Ending::Retried { panicked } => (&mut self.retried, panicked),
-            Ending::Failed { panicked } => (&mut self.failed, panicked),
-            Ending::Released | Ending::Snoozed => (&mut self.released, false),
-            Ending::Lost => (&mut self.lost, false),
+            RunOutcome::Acked => (&mut self.acked, false),
+            RunOutcome::Retried { panicked } => (&mut self.retried, panicked),
+            RunOutcome::Failed { panicked } => (&mut self.failed, panicked),
+            RunOutcome::Released | RunOutcome::Snoozed => (&mut self.released, false),
+            RunOutcome::Lost => (&mut self.lost, false),
         };
         *counter += 1;
         self.claimed += 1;
@@ -259,7 +259,7 @@ impl Queue {
         let mut report = WorkReport::default();
         while let Some(ending) = self.work_one(&worker, &handler).await? {
             report.count(ending);
-            if ending == Ending::Released {
+            if ending == RunOutcome::Released {
                 break;
             }
         }
@@ -271,7 +271,7 @@ impl Queue {
         &self,
         worker: &str,
         handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
-    ) -> Result<Option<Ending>> {
+    ) -> Result<Option<RunOutcome>> {
         let Some(handle) = self.claim_one(worker).await? else {
             return Ok(None);
         };

@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{
-    link::{InUse, Line, Link, OnHang},
+    link::{InUse, Link, OnHang, RunChannel},
     messages::Outgoing,
 };
 
@@ -63,7 +63,7 @@ pub(super) struct RunObserver {
 }
 
 impl RunObserver {
-    pub(super) fn attach(job: &Attempt, line: &Line, reports: &ReportSender) -> Arc<Self> {
+    pub(super) fn attach(job: &Attempt, line: &RunChannel, reports: &ReportSender) -> Arc<Self> {
         let observer = Arc::new(Self {
             id: job.id,
             queue: job.queue.clone(),
@@ -121,7 +121,7 @@ impl Drop for RunObserver {
             error,
             stack: self.stack.take(),
             trace_context: self.trace_context.take(),
-            run: Some(Line::tag(self.run)),
+            run: Some(RunChannel::tag(self.run)),
         };
         // A report that finds no receiver logs itself.
         let _stopped = self.reports.send(Report {

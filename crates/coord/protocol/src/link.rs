@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::messages::{CancelReason, Hello, OfRun, Outgoing, Request, to_json};
+use super::messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_json};
 use esker_support::text::printable;
 
 /// The longest line from a program, without its end.
@@ -34,7 +34,7 @@ const REQUEST: char = 'r';
 /// A message, or what is wrong with it.
 pub(super) type Parsed<T> = Result<T, String>;
 
-type Inbox = mpsc::UnboundedSender<Parsed<OfRun>>;
+type Inbox = mpsc::UnboundedSender<Parsed<RunMessage>>;
 
 /// The connection to a program.
 #[derive(Default)]
@@ -109,7 +109,7 @@ impl Link {
         self: &Arc<Self>,
         place: impl Send + 'static,
         on_hang: OnHang,
-    ) -> (Line, mpsc::UnboundedReceiver<Parsed<OfRun>>) {
+    ) -> (RunChannel, mpsc::UnboundedReceiver<Parsed<RunMessage>>) {
         let ((sender, inbox), mut runs) = (mpsc::unbounded_channel(), self.runs.lock());
         runs.last += 1;
         let run = runs.last;
@@ -117,7 +117,7 @@ impl Link {
             runs.open.insert(run, (sender, Box::new(place)));
         }
         (
-            Line {
+            RunChannel {
                 link: Arc::clone(self),
                 run,
                 on_hang,
@@ -197,8 +197,8 @@ impl Link {
         }
     }
 
-    fn deliver(&self, run: u64, message: Parsed<OfRun>) {
-        let (is_end, mut runs) = (message.as_ref().is_ok_and(OfRun::is_end), self.runs.lock());
+    fn deliver(&self, run: u64, message: Parsed<RunMessage>) {
+        let (is_end, mut runs) = (message.as_ref().is_ok_and(RunMessage::is_end), self.runs.lock());
         if let Some((inbox, _)) = runs.open.get(&run) {
             let _cancelled = inbox.send(message);
         }
@@ -238,14 +238,14 @@ impl Link {
 }
 
 /// One run on a link.
-pub(super) struct Line {
+pub(super) struct RunChannel {
     pub(super) link: Arc<Link>,
     pub(super) run: u64,
     on_hang: OnHang,
     is_cancelled: OnceLock<()>,
 }
 
-impl Line {
+impl RunChannel {
     pub(super) fn tag(run: u64) -> String {
         format!("{RUN}{run}")
     }

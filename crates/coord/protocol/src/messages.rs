@@ -30,7 +30,7 @@ pub(super) fn json_of(payload: &Payload) -> Option<Json> {
 /// A message of the program about one of its runs.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum OfRun {
+pub(super) enum RunMessage {
     Step {
         call: u64,
         name: String,
@@ -140,7 +140,7 @@ pub(super) enum OfRun {
     Release {},
 }
 
-impl OfRun {
+impl RunMessage {
     /// True if it is the last message of its run.
     pub(super) fn is_end(&self) -> bool {
         matches!(

@@ -11,7 +11,7 @@ use super::messages::Json;
 
 /// Rounds up, as the SQL interface does.
 #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
-pub(super) fn whole(seconds: f64) -> i64 {
+pub(super) fn ceil_seconds(seconds: f64) -> i64 {
     seconds.ceil() as i64
 }
 
@@ -50,10 +50,10 @@ impl JobOptions {
         let options = QueueOptions {
             visibility_timeout_s: self
                 .visibility_timeout_s
-                .map_or(usual.visibility_timeout_s, whole),
+                .map_or(usual.visibility_timeout_s, ceil_seconds),
             max_attempts: self.max_attempts.unwrap_or(usual.max_attempts),
-            backoff_base_s: self.backoff_base_s.map_or(usual.backoff_base_s, whole),
-            dead_letter_retention_s: self.dead_letter_retention_s.map(whole),
+            backoff_base_s: self.backoff_base_s.map_or(usual.backoff_base_s, ceil_seconds),
+            dead_letter_retention_s: self.dead_letter_retention_s.map(ceil_seconds),
         };
         store.queue(name, options)
     }
@@ -61,15 +61,15 @@ impl JobOptions {
     pub(super) fn job(&self, payload: &Json) -> anyhow::Result<NewJob> {
         let start = match (self.delay, self.run_at) {
             (Some(_), Some(_)) => anyhow::bail!("give delay or run_at, not both"),
-            (Some(delay), None) => Start::After(whole(delay)),
-            (None, Some(at)) => Start::At(whole(at)),
+            (Some(delay), None) => Start::After(ceil_seconds(delay)),
+            (None, Some(at)) => Start::At(ceil_seconds(at)),
             (None, None) => Start::Now,
         };
         let mut job = NewJob::new(payload.get().to_owned())
             .start(start)
             .priority(self.priority.unwrap_or(0));
         if let Some(seconds) = self.expires_after {
-            job = job.expires_after(whole(seconds));
+            job = job.expires_after(ceil_seconds(seconds));
         }
         if let Some(key) = &self.unique_key {
             job = job.unique(key, self.repeat()?);
@@ -78,7 +78,7 @@ impl JobOptions {
             job = job.idempotency_key(key);
         }
         if let Some(seconds) = self.idempotency_ttl_s {
-            job = job.idempotency_ttl(whole(seconds));
+            job = job.idempotency_ttl(ceil_seconds(seconds));
         }
         if let Some(key) = &self.serial_key {
             job = job.serial(key, self.serial_limit.unwrap_or(1));
@@ -176,14 +176,14 @@ impl QueueSpec {
         change = self.concurrency.map_or(change, |jobs| change.concurrency(jobs));
         change = self
             .rate
-            .map_or(change, |(jobs, period)| change.rate(jobs, whole(period)));
+            .map_or(change, |(jobs, period)| change.rate(jobs, ceil_seconds(period)));
         change = self.fair.map_or(change, |fair| change.fair(fair));
         change = self
             .keep_done
-            .map_or(change, |seconds| change.keep_done_for(whole(seconds)));
+            .map_or(change, |seconds| change.keep_done_for(ceil_seconds(seconds)));
         change = self
             .keep_dead
-            .map_or(change, |seconds| change.keep_dead_for(whole(seconds)));
+            .map_or(change, |seconds| change.keep_dead_for(ceil_seconds(seconds)));
         let mut declaration =
             QueueDeclaration::new(store.queue(&self.name, QueueOptions::default())?, change);
         for schedule in self.schedule.iter().chain(&self.schedules) {

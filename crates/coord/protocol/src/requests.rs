@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     link::{Link, OnHang, Parsed},
     messages::{Hello, Json, Outgoing, Request, json_of, to_json},
-    options::{QueueSpec, duration, whole},
+    options::{QueueSpec, ceil_seconds, duration},
     run::Forwarder,
     setup::{declare, remove_undeclared},
     status::status,
@@ -217,7 +217,7 @@ impl Session<'_> {
                 let clock = self
                     .clock
                     .context("the clock moves only with `esker connect --manual-clock`")?;
-                clock.advance(whole(seconds));
+                clock.advance(ceil_seconds(seconds));
                 to_json(&clock.now())
             }
             Request::Hello(_) | Request::Close {} | Request::Retire {} => {

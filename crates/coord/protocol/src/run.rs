@@ -18,9 +18,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     failures::{Cause, ReportSender, RunObserver},
-    link::{Line, Link, OnHang, Parsed},
-    messages::{AttemptFields, CancelReason, Json, OfRun, Outgoing, json_of, to_json},
-    options::{QueueSpec, duration, whole},
+    link::{Link, OnHang, Parsed, RunChannel},
+    messages::{AttemptFields, CancelReason, Json, Outgoing, RunMessage, json_of, to_json},
+    options::{QueueSpec, ceil_seconds, duration},
 };
 
 /// The most calls that one run may have open. Each poll goes through all of them.
@@ -104,24 +104,24 @@ impl Forwarder<'_> {
         // The job must not run again while the program still works on it.
         run.cancel();
         while let Some(message) = inbox.recv().await {
-            if let Ok(OfRun::Stuck { stack }) = message {
+            if let Ok(RunMessage::Stuck { stack }) = message {
                 run.note_stack(&stack);
             }
         }
 
         let end = ended?;
-        if matches!(end, OfRun::Done { .. }) {
+        if matches!(end, RunMessage::Done { .. }) {
             Remote::admit_completion(job).await?;
         }
         match end {
-            OfRun::Done {
+            RunMessage::Done {
                 result_error: Some(error),
                 ..
             } => store_result(job, Err(error)).await,
-            OfRun::Done {
+            RunMessage::Done {
                 result: Some(result), ..
             } => store_result(job, Ok(result)).await,
-            OfRun::Done { .. } => Ok(()),
+            RunMessage::Done { .. } => Ok(()),
             end => Err(Box::pin(run.error_of(end)).await),
         }
     }
@@ -133,7 +133,7 @@ type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
 struct Run<'a> {
     store: &'a Store,
     job: &'a Attempt,
-    line: Line,
+    line: RunChannel,
     observer: Option<Arc<RunObserver>>,
     workflow: Option<WorkflowRun>,
     /// The number of answers that were sent.
@@ -149,10 +149,10 @@ impl Run<'_> {
     fn poll<'r>(
         &'r self,
         calls: &mut Calls<'r>,
-        inbox: &mut mpsc::UnboundedReceiver<Parsed<OfRun>>,
+        inbox: &mut mpsc::UnboundedReceiver<Parsed<RunMessage>>,
         passive: &mut Context<'_>,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<OfRun, JobError>> {
+    ) -> Poll<Result<RunMessage, JobError>> {
         while let Poll::Ready(message) = inbox.poll_recv(passive) {
             let message = message.ok_or_else(|| self.lost_process())?;
             if let Some(end) = self.take(message.map_err(broken)?, calls)? {
@@ -182,24 +182,24 @@ impl Run<'_> {
     }
 
     /// Returns the error that a run's last message asks for.
-    async fn error_of(&self, end: OfRun) -> JobError {
+    async fn error_of(&self, end: RunMessage) -> JobError {
         let (mut error, step) = match end {
-            OfRun::Retry {
+            RunMessage::Retry {
                 error,
                 delay: None,
                 step,
             } => (JobError::retry(error), step),
-            OfRun::Retry {
+            RunMessage::Retry {
                 error,
                 delay: Some(delay),
                 step,
-            } => (JobError::retry_after(error, whole(delay)), step),
-            OfRun::Fail { error, step } => (JobError::fail(error), step),
-            OfRun::Decline {
+            } => (JobError::retry_after(error, ceil_seconds(delay)), step),
+            RunMessage::Fail { error, step } => (JobError::fail(error), step),
+            RunMessage::Decline {
                 error,
                 seconds,
                 permanent,
-            } => match decline(self.job, &error, whole(seconds)) {
+            } => match decline(self.job, &error, ceil_seconds(seconds)) {
                 Some(declined) => {
                     self.cancel_report();
                     return declined;
@@ -207,7 +207,7 @@ impl Run<'_> {
                 None if permanent => (JobError::fail(error), None),
                 None => (JobError::retry(error), None),
             },
-            OfRun::Snooze { delay } => (JobError::snooze(whole(delay)), None),
+            RunMessage::Snooze { delay } => (JobError::snooze(ceil_seconds(delay)), None),
             _ => (JobError::release(), None),
         };
 
@@ -263,19 +263,23 @@ impl Run<'_> {
     }
 
     /// Deals with a message, or gives it back if it ends the run.
-    fn take<'r>(&'r self, message: OfRun, calls: &mut Calls<'r>) -> Result<Option<OfRun>, JobError> {
+    fn take<'r>(
+        &'r self,
+        message: RunMessage,
+        calls: &mut Calls<'r>,
+    ) -> Result<Option<RunMessage>, JobError> {
         match message {
-            OfRun::Idle { seen, awake, blocked } => {
+            RunMessage::Idle { seen, awake, blocked } => {
                 self.is_busy.set(seen != self.answers.get());
                 Remote::keep_awake(self.job, awake);
                 Remote::expect_hidden_work(self.job, self.workflow.is_some() && !blocked);
             }
-            OfRun::Stuck { stack } => self.note_stack(&stack),
-            OfRun::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
-            OfRun::AckInSql {} => Remote::leave_ack_to_process(self.job),
-            OfRun::SaveInSql {} => Remote::note_save_in(self.job),
-            OfRun::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
-            OfRun::Abandon { call } => self.end_work(
+            RunMessage::Stuck { stack } => self.note_stack(&stack),
+            RunMessage::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
+            RunMessage::AckInSql {} => Remote::leave_ack_to_process(self.job),
+            RunMessage::SaveInSql {} => Remote::note_save_in(self.job),
+            RunMessage::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
+            RunMessage::Abandon { call } => self.end_work(
                 call,
                 StepOutcome::Failed {
                     error: to_json(&()),
@@ -283,7 +287,7 @@ impl Run<'_> {
                     is_permanent: false,
                 },
             )?,
-            OfRun::StepFailed {
+            RunMessage::StepFailed {
                 call,
                 error,
                 delay,
@@ -292,25 +296,25 @@ impl Run<'_> {
                 call,
                 StepOutcome::Failed {
                     error,
-                    delay: delay.map(whole),
+                    delay: delay.map(ceil_seconds),
                     is_permanent: permanent,
                 },
             )?,
-            OfRun::Drop { call } => {
+            RunMessage::Drop { call } => {
                 self.works.borrow_mut().remove(&call);
                 calls.remove(&call);
                 self.is_busy.set(true);
             }
-            OfRun::Step { call, .. }
-            | OfRun::Saved { call, .. }
-            | OfRun::Patched { call, .. }
-            | OfRun::Sleep { call, .. }
-            | OfRun::Wait { call, .. }
-            | OfRun::Receive { call, .. }
-            | OfRun::Spawn { call, .. }
-            | OfRun::Join { call, .. }
-            | OfRun::Children { call, .. }
-            | OfRun::Report { call, .. } => {
+            RunMessage::Step { call, .. }
+            | RunMessage::Saved { call, .. }
+            | RunMessage::Patched { call, .. }
+            | RunMessage::Sleep { call, .. }
+            | RunMessage::Wait { call, .. }
+            | RunMessage::Receive { call, .. }
+            | RunMessage::Spawn { call, .. }
+            | RunMessage::Join { call, .. }
+            | RunMessage::Children { call, .. }
+            | RunMessage::Report { call, .. } => {
                 if calls.len() == MAX_CALLS {
                     return Err(JobError::fail(format!(
                         "more than {MAX_CALLS} steps are open at once; spawn children instead"
@@ -330,11 +334,11 @@ impl Run<'_> {
         Ok(None)
     }
 
-    async fn answer_to(&self, call: u64, message: OfRun) -> Result<Outgoing<'static>, JobError> {
+    async fn answer_to(&self, call: u64, message: RunMessage) -> Result<Outgoing<'static>, JobError> {
         let value = match (&self.workflow, message) {
             (
                 Some(workflow),
-                OfRun::Step {
+                RunMessage::Step {
                     name,
                     max_attempts,
                     backoff_base_s,
@@ -344,7 +348,7 @@ impl Run<'_> {
             ) => {
                 let policy = StepPolicy {
                     max_attempts,
-                    backoff_base_s: backoff_base_s.map(whole),
+                    backoff_base_s: backoff_base_s.map(ceil_seconds),
                     fails_on_crash: fail_on_crash,
                 };
                 let work = |attempt| self.work(call, Some(attempt)).map(Ok);
@@ -353,29 +357,33 @@ impl Run<'_> {
                     Err(error) => return Ok(Outgoing::StepError { call, error }),
                 }
             }
-            (Some(_), OfRun::Saved { name, .. }) => WorkflowRun::saved(self.job, &name).await?,
+            (Some(_), RunMessage::Saved { name, .. }) => WorkflowRun::saved(self.job, &name).await?,
             (_, message) => self.call(message).await?,
         };
         Ok(Outgoing::Answer { call, value })
     }
 
-    async fn call(&self, message: OfRun) -> Result<Option<Json>, JobError> {
+    async fn call(&self, message: RunMessage) -> Result<Option<Json>, JobError> {
         let job = self.job;
         Ok(match message {
-            OfRun::Step {
+            RunMessage::Step {
                 call,
                 name,
                 max_attempts: None,
                 backoff_base_s: None,
                 fail_on_crash: false,
             } => self.step(call, &name).await?,
-            OfRun::Step { .. } => return Err(broken("only the steps of a workflow have their own attempts")),
-            OfRun::Saved { name, .. } => job.saved(&name).await?,
-            OfRun::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
-            OfRun::Sleep { name, seconds, .. } => job.sleep(&name, whole(seconds)).await.map(|()| None)?,
-            OfRun::Wait { name, seconds, .. } => job.wait(&name, whole(seconds)).await?,
-            OfRun::Receive { name, seconds, .. } => job.receive(&name, whole(seconds)).await?,
-            OfRun::Spawn {
+            RunMessage::Step { .. } => {
+                return Err(broken("only the steps of a workflow have their own attempts"));
+            }
+            RunMessage::Saved { name, .. } => job.saved(&name).await?,
+            RunMessage::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
+            RunMessage::Sleep { name, seconds, .. } => {
+                job.sleep(&name, ceil_seconds(seconds)).await.map(|()| None)?
+            }
+            RunMessage::Wait { name, seconds, .. } => job.wait(&name, ceil_seconds(seconds)).await?,
+            RunMessage::Receive { name, seconds, .. } => job.receive(&name, ceil_seconds(seconds)).await?,
+            RunMessage::Spawn {
                 name,
                 queue,
                 payloads,
@@ -391,20 +399,22 @@ impl Run<'_> {
                     .await
                     .map(|()| None)?
             }
-            OfRun::Join {
+            RunMessage::Join {
                 name, seconds: None, ..
             } => Some(to_json(&job.join(&name).await?)),
-            OfRun::Join {
+            RunMessage::Join {
                 name,
                 seconds: Some(seconds),
                 ..
             } => job
-                .join_within(&name, whole(seconds))
+                .join_within(&name, ceil_seconds(seconds))
                 .await?
                 .as_ref()
                 .map(to_json),
-            OfRun::Children { name, .. } => Some(children(&job.children(&name).await?)),
-            OfRun::Report { value, .. } => Some(to_json(&Remote::report_progress(job, value.get()).await?)),
+            RunMessage::Children { name, .. } => Some(children(&job.children(&name).await?)),
+            RunMessage::Report { value, .. } => {
+                Some(to_json(&Remote::report_progress(job, value.get()).await?))
+            }
             _ => unreachable!("only calls come here"),
         })
     }

@@ -28,12 +28,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     alarms::{self, Alarm, Alarms},
+    claim_planner::{ClaimPlanner, QueueQuota, Readiness},
     dispatcher::{Assignment, ClaimedJob, Dispatcher},
     isolation::{self, Permits},
+    maintenance,
     slots::Slots,
     standby::Standby,
-    turns::{Readiness, Turn, Turns},
-    upkeep,
 };
 use crate::{
     BoxFuture, Error, JobHandle, NextTime, Result, channels,
@@ -73,7 +73,7 @@ pub(super) fn run(
             jobs,
             alarms,
             standby,
-            turns: Turns::new(dispatcher.queues.len(), dispatcher.engine.longest_turn()),
+            planner: ClaimPlanner::new(dispatcher.queues.len(), dispatcher.engine.longest_turn()),
             histories: vec![QueueHistory::default(); dispatcher.queues.len()],
             is_waiting: false,
             last_attempts_wait_until: None,
@@ -111,7 +111,7 @@ async fn prepare(dispatcher: &Dispatcher) -> Result<(Alarms, Standby)> {
     .await?;
 
     if dispatcher.queues.iter().any(|queue| queue.may_prefetch()) {
-        upkeep::read_settings(dispatcher).await?;
+        maintenance::read_settings(dispatcher).await?;
     }
     Ok((Alarms::new(dispatcher.engine.clone(), wakes), standby))
 }
@@ -159,7 +159,7 @@ struct ClaimLoop<'d> {
     jobs: mpsc::UnboundedSender<Vec<ClaimedJob>>,
     alarms: Alarms,
     standby: Standby,
-    turns: Turns,
+    planner: ClaimPlanner,
     histories: Vec<QueueHistory>,
     /// True if nothing can be claimed before the next alarm or free slot.
     is_waiting: bool,
@@ -176,8 +176,11 @@ impl ClaimLoop<'_> {
             .await
             .transpose()?;
 
-        let has_room = self.turns.candidates().any(|(queue, _)| self.room(queue) > 0);
-        if has_room {
+        let has_free_slots = self
+            .planner
+            .candidates()
+            .any(|(queue, _)| self.free_slots(queue) > 0);
+        if has_free_slots {
             self.slots.gather().await;
             stopping
                 .run_until_cancelled(self.poll_queues())
@@ -185,40 +188,40 @@ impl ClaimLoop<'_> {
                 .transpose()?;
         }
 
-        let turns = self.turns.plan(|queue| self.room(queue));
-        if turns.is_empty() || stopping.is_cancelled() {
+        let quotas = self.planner.plan(|queue| self.free_slots(queue));
+        if quotas.is_empty() || stopping.is_cancelled() {
             self.slots.decline_acks();
             self.is_waiting = true;
-            if self.turns.candidates().next().is_none() {
-                self.turns.rest();
+            if self.planner.candidates().next().is_none() {
+                self.planner.rest();
             }
         } else if self.recheck_urgent_queues() {
             self.exchange(&[], Admission::All, None).await?;
-        } else if let Some(suspect) = self.claim(&turns).await? {
+        } else if let Some(suspect) = self.claim(&quotas).await? {
             self.standby.hand_over_all();
             self.isolate(suspect).await?;
         }
 
-        for (queue, _) in self.turns.candidates() {
-            if self.is_waiting || self.room(queue) == 0 {
+        for (queue, _) in self.planner.candidates() {
+            if self.is_waiting || self.free_slots(queue) == 0 {
                 self.standby.hand_over(queue);
             }
         }
-        Ok(has_room)
+        Ok(has_free_slots)
     }
 
     /// Returns `true` if a finished job outranks all ready ones. Its acknowledgement must then come before
     /// the next poll and claim, because it may free a key or a concurrency slot that an equally urgent job
     /// waits for.
     fn recheck_urgent_queues(&mut self) -> bool {
-        let highest = self.turns.candidates().map(|(_, priority)| priority).max();
+        let highest = self.planner.candidates().map(|(_, priority)| priority).max();
         let mut has_any = false;
         for (queue, _) in self
             .slots
             .finished()
             .filter(|(_, priority)| Some(*priority) > highest)
         {
-            self.turns.queues[queue] = Readiness::Drained;
+            self.planner.queues[queue] = Readiness::Drained;
             has_any = true;
         }
         has_any
@@ -235,7 +238,7 @@ impl ClaimLoop<'_> {
                 Alarm::Timer(queue) => self.wake(queue, Readiness::Woken),
                 Alarm::Safety => {
                     self.is_waiting = false;
-                    for (readiness, history) in self.turns.queues.iter_mut().zip(&mut self.histories) {
+                    for (readiness, history) in self.planner.queues.iter_mut().zip(&mut self.histories) {
                         if *readiness == Readiness::Idle {
                             *readiness = Readiness::Drained;
                             history.lacks_wake = true;
@@ -252,7 +255,7 @@ impl ClaimLoop<'_> {
             }
         }
         // A job in a deferred queue may be more urgent than those that the worker is about to claim (CQ-19).
-        let has_other_work = self.turns.candidates().next().is_some();
+        let has_other_work = self.planner.candidates().next().is_some();
         for queue in self.standby.take_due(cx, has_other_work) {
             self.wake(queue, Readiness::Drained);
         }
@@ -267,18 +270,18 @@ impl ClaimLoop<'_> {
     /// Makes the next step look at a queue.
     fn wake(&mut self, queue: usize, readiness: Readiness) {
         self.is_waiting = false;
-        self.turns.queues[queue] = readiness;
+        self.planner.queues[queue] = readiness;
         self.histories[queue].lacks_wake = false;
         self.histories[queue].empty_claim = None;
     }
 
     /// The number of jobs that may be claimed from a queue.
-    fn room(&self, queue: usize) -> usize {
-        self.slots.room(self.dispatcher.queues[queue].prefetch())
+    fn free_slots(&self, queue: usize) -> usize {
+        self.slots.free_slots(self.dispatcher.queues[queue].prefetch())
     }
 
     async fn poll_queues(&mut self) -> Result<()> {
-        let queues = self.turns.to_poll();
+        let queues = self.planner.to_poll();
         if !queues.is_empty() {
             let names = queues
                 .iter()
@@ -290,7 +293,7 @@ impl ClaimLoop<'_> {
             self.standby.round_trip = asked.elapsed();
 
             for (queue, poll) in queues.into_iter().zip(polls) {
-                self.turns.queues[queue] = self.note_poll(queue, poll);
+                self.planner.queues[queue] = self.note_poll(queue, poll);
             }
         }
         Ok(())
@@ -319,7 +322,7 @@ impl ClaimLoop<'_> {
                 let distant = time.filter(|time| time.wait > LONG_WAIT).map(|time| time.at);
                 if distant.is_some() && replace(&mut history.checked_time, distant) != distant {
                     self.dispatcher
-                        .upkeep
+                        .maintenance
                         .check_clock(self.dispatcher.queues[queue].name.clone());
                 }
 
@@ -331,11 +334,11 @@ impl ClaimLoop<'_> {
     }
 
     /// Claims the jobs that may start beside the running ones.
-    async fn claim(&mut self, turns: &[Turn]) -> Result<Option<Suspect>> {
+    async fn claim(&mut self, quotas: &[QueueQuota]) -> Result<Option<Suspect>> {
         if !self.dispatcher.isolates {
-            return self.exchange(turns, Admission::All, None).await;
+            return self.exchange(quotas, Admission::All, None).await;
         }
-        let permits = isolation::try_reserve(turns.iter().map(|turn| turn.count).sum());
+        let permits = isolation::try_reserve(quotas.iter().map(|quota| quota.count).sum());
         if permits.is_some() {
             self.last_attempts_wait_until = None;
         }
@@ -348,14 +351,14 @@ impl ClaimLoop<'_> {
         } else {
             Admission::NoLastAttempts
         };
-        self.exchange(turns, admission, permits).await
+        self.exchange(quotas, admission, permits).await
     }
 
     /// Acknowledges the finished jobs and claims new ones in one commit. Each job on its last attempt gets
     /// one of the permits.
     async fn exchange(
         &mut self,
-        turns: &[Turn],
+        quotas: &[QueueQuota],
         admission: Admission,
         mut permits: Option<Permits>,
     ) -> Result<Option<Suspect>> {
@@ -374,12 +377,12 @@ impl ClaimLoop<'_> {
             token: new_token(),
         };
         let mut receivers = Vec::new();
-        for turn in turns {
-            let queue = &queues[turn.queue];
+        for quota in quotas {
+            let queue = &queues[quota.queue];
             exchange.claims.push(ClaimRequest {
                 queue: queue.name.clone(),
-                count: turn.count,
-                min_priority: turn.min_priority,
+                count: quota.count,
+                min_priority: quota.min_priority,
                 admission,
             });
             receivers.push((
@@ -397,15 +400,15 @@ impl ClaimLoop<'_> {
 
         self.slots.confirm_acks(&reply.acked);
         self.slots.begin_batch(asked.elapsed());
-        if !reply.acked.is_empty() && !turns.is_empty() {
-            self.turns.resize(turns[0].count, reply.claims[0].jobs.len());
+        if !reply.acked.is_empty() && !quotas.is_empty() {
+            self.planner.resize(quotas[0].count, reply.claims[0].jobs.len());
         }
-        self.note_claims(turns, &reply.claims);
+        self.note_claims(quotas, &reply.claims);
 
         let first_renewals = Arc::default();
         let mut suspect = None;
         let mut jobs = Vec::new();
-        for ((turn, reply), (taken, settings)) in turns.iter().zip(reply.claims).zip(receivers) {
+        for ((quota, reply), (taken, settings)) in quotas.iter().zip(reply.claims).zip(receivers) {
             for claimed in reply.jobs {
                 let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
                 jobs.push(ClaimedJob {
@@ -415,8 +418,8 @@ impl ClaimLoop<'_> {
                         .filter(|_| is_last)
                         .and_then(|permits| permits.split(1)),
                     assignment: Assignment {
-                        queue: Arc::clone(&queues[turn.queue]),
-                        slot: self.slots.occupy(turn.queue),
+                        queue: Arc::clone(&queues[quota.queue]),
+                        slot: self.slots.occupy(quota.queue),
                         first_renewals: Arc::clone(&first_renewals),
                         taken: taken.clone(),
                         settings: settings.clone(),
@@ -435,7 +438,7 @@ impl ClaimLoop<'_> {
                         .take_if(|_| admission != Admission::UpToSuspect);
                 }
                 suspect = Some(Suspect {
-                    queue: turn.queue,
+                    queue: quota.queue,
                     job,
                     start,
                 });
@@ -449,21 +452,21 @@ impl ClaimLoop<'_> {
     }
 
     /// Updates each queue's readiness and history from the jobs that its claim returned.
-    fn note_claims(&mut self, turns: &[Turn], replies: &[ClaimReply]) {
-        let claims = turns.iter().zip(replies);
+    fn note_claims(&mut self, quotas: &[QueueQuota], replies: &[ClaimReply]) {
+        let claims = quotas.iter().zip(replies);
         let served: Vec<usize> = claims
             .clone()
             .filter(|(_, reply)| !reply.jobs.is_empty())
-            .map(|(turn, _)| turn.queue)
+            .map(|(quota, _)| quota.queue)
             .collect();
-        self.turns.served(&served);
+        self.planner.served(&served);
 
-        for (turn, reply) in claims {
-            let history = &mut self.histories[turn.queue];
-            let readiness = &mut self.turns.queues[turn.queue];
+        for (quota, reply) in claims {
+            let history = &mut self.histories[quota.queue];
+            let readiness = &mut self.planner.queues[quota.queue];
 
             if let Some(last) = reply.jobs.last() {
-                self.standby.note_job(turn.queue);
+                self.standby.note_job(quota.queue);
                 history.contention.reset();
                 if take(&mut history.lacks_wake) {
                     self.dispatcher.engine.note_lost_wake();
@@ -475,13 +478,13 @@ impl ClaimLoop<'_> {
 
             if let Some(last_attempt) = reply.risky.filter(|job| !job.is_suspect) {
                 *readiness = Readiness::Idle;
-                self.standby.hand_over(turn.queue);
-                self.alarms.set_after(turn.queue, history.contention.pause());
+                self.standby.hand_over(quota.queue);
+                self.alarms.set_after(quota.queue, history.contention.pause());
                 self.last_attempts_wait_until
                     .get_or_insert_with(|| Instant::now() + last_attempt.longest_wait());
-            } else if reply.jobs.len() < turn.count && reply.risky.is_none() {
+            } else if reply.jobs.len() < quota.count && reply.risky.is_none() {
                 *readiness = Readiness::Drained;
-                history.empty_claim = reply.jobs.is_empty().then_some(turn.min_priority);
+                history.empty_claim = reply.jobs.is_empty().then_some(quota.min_priority);
             }
         }
     }
@@ -509,14 +512,14 @@ impl ClaimLoop<'_> {
 
         if !suspect.job.is_claimed {
             // More urgent jobs may have got in front of it, or another worker may have taken it.
-            let count = self.room(suspect.queue).max(1);
-            let turn = Turn {
+            let count = self.free_slots(suspect.queue).max(1);
+            let quota = QueueQuota {
                 count,
-                ..Turn::first_job(suspect.queue)
+                ..QueueQuota::first_job(suspect.queue)
             };
             let own_permits = permits.as_mut().and_then(|permits| permits.split(count));
             match self
-                .exchange(&[turn], Admission::UpToSuspect, own_permits)
+                .exchange(&[quota], Admission::UpToSuspect, own_permits)
                 .await?
             {
                 Some(claimed) => suspect = claimed,

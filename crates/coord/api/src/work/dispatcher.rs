@@ -24,10 +24,10 @@ use super::{
     Attempt, JobError, WorkOptions, WorkReport, check_prefetch, claim_loop,
     executors::Executors,
     isolation::{DispatcherGroup, Permits},
+    maintenance::{self, Maintenance},
     presence::Presence,
-    run::{Ending, RunContext, run},
+    run::{RunContext, RunOutcome, run},
     slots::{Slot, Slots},
-    upkeep::{self, Upkeep},
 };
 use crate::{
     BoxFuture, Engine, Error, JobHandle, LocalName, Name, Queue, QueueSettings, Result, claim_end::Crash,
@@ -141,7 +141,7 @@ pub(super) struct Assignment {
     pub(super) alone: Option<CancellationToken>,
 }
 
-/// The state that a dispatcher's claim loop, handlers and upkeep share.
+/// The state that a dispatcher's claim loop, handlers and maintenance share.
 pub(super) struct Dispatcher {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) queues: Vec<Arc<ServedQueue>>,
@@ -153,7 +153,7 @@ pub(super) struct Dispatcher {
     pub(super) stopping: CancellationToken,
     /// Cancelled after the grace period: handlers are dropped.
     pub(super) grace_expired: CancellationToken,
-    pub(super) upkeep: Upkeep,
+    pub(super) maintenance: Maintenance,
     presence: Presence,
     pub(super) placement: Placement,
     pub(super) executors: Arc<Executors>,
@@ -220,7 +220,7 @@ impl Dispatcher {
             group: Arc::clone(&execution.group),
             stopping: stop.child_token(),
             grace_expired: execution.grace_expired.clone(),
-            upkeep: Upkeep::default(),
+            maintenance: Maintenance::default(),
             queues: served,
             engine,
             isolates,
@@ -228,7 +228,7 @@ impl Dispatcher {
         })
     }
 
-    /// Does the upkeep, and ends the grace period. It never resolves.
+    /// Does the maintenance, and ends the grace period. It never resolves.
     fn background(&self) -> BoxFuture<'_, ()> {
         let grace = async {
             self.stopping.cancelled().await;
@@ -237,7 +237,7 @@ impl Dispatcher {
             self.grace_expired.cancel();
             pending::<()>().await;
         };
-        let all = join3(upkeep::run(self), self.presence.keep(), grace).map(drop);
+        let all = join3(maintenance::run(self), self.presence.keep(), grace).map(drop);
         // In a set of its own, it is polled only when it is woken, and not for each job.
         FuturesUnordered::from_iter([all]).collect().boxed()
     }
@@ -259,7 +259,7 @@ impl Dispatcher {
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {
-        join(upkeep::finish(self), self.presence.leave())
+        join(maintenance::finish(self), self.presence.leave())
             .map(drop)
             .boxed()
     }
@@ -290,7 +290,7 @@ impl Dispatcher {
         &self,
         job: ClaimedJob,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
-    ) -> Ending {
+    ) -> RunOutcome {
         let context = RunContext {
             options: &self.options,
             stopping: &self.stopping,
@@ -299,7 +299,7 @@ impl Dispatcher {
         };
         let id = job.handle.job().id;
         let queue = job.handle.queue();
-        let waited_s = upkeep::waited(job.handle.job());
+        let waited_s = maintenance::waited(job.handle.job());
         let ending = run(job.handle, handler, context).await.unwrap_or_else(|error| {
             tracing::error!(
                 queue = queue.as_str(),
@@ -307,10 +307,10 @@ impl Dispatcher {
                 error = error.report(),
                 "could not store the result of a job; it can be claimed again after its deadline"
             );
-            Ending::Lost
+            RunOutcome::Lost
         });
         drop(job.last_attempt);
-        self.upkeep.count(queue, ending, waited_s);
+        self.maintenance.count(queue, ending, waited_s);
         ending
     }
 }

@@ -4,18 +4,21 @@ use std::time::Instant;
 
 use metrics::{counter, histogram};
 
-use super::run::Ending;
+use super::run::RunOutcome;
 use crate::Result;
 
 /// Runs a job and records its result.
-pub(super) async fn measured(queue: String, job: impl Future<Output = Result<Ending>>) -> Result<Ending> {
+pub(super) async fn measured(
+    queue: String,
+    job: impl Future<Output = Result<RunOutcome>>,
+) -> Result<RunOutcome> {
     let ending = job.await;
     let result = match ending {
-        Ok(Ending::Acked) => "done",
-        Ok(Ending::Retried { .. }) => "retried",
-        Ok(Ending::Failed { .. }) => "dead",
-        Ok(Ending::Released | Ending::Snoozed) => "released",
-        Ok(Ending::Lost) | Err(_) => "lost",
+        Ok(RunOutcome::Acked) => "done",
+        Ok(RunOutcome::Retried { .. }) => "retried",
+        Ok(RunOutcome::Failed { .. }) => "dead",
+        Ok(RunOutcome::Released | RunOutcome::Snoozed) => "released",
+        Ok(RunOutcome::Lost) | Err(_) => "lost",
     };
     counter!("esker_jobs_total", "queue" => queue, "result" => result).increment(1);
     ending

@@ -22,7 +22,7 @@ pub(super) struct Replay {
     /// The saved steps by name, or `None` until they are read.
     steps: Option<BTreeMap<String, Step>>,
     /// The names under which something may have been written that `steps` lacks.
-    doubtful: BTreeSet<Name>,
+    unconfirmed: BTreeSet<Name>,
     /// True if another program has the claim's token, and may save any step.
     pub(super) is_shared: bool,
     /// True if the run may have saved a step or spawned children.
@@ -33,7 +33,7 @@ pub(super) struct Replay {
     pub(super) has_warned: bool,
     last_order: i64,
     /// The names that calls of this run have reserved.
-    used: BTreeMap<Name, User>,
+    used: BTreeMap<Name, ReservedBy>,
     /// For each numbered name, a number up to which all are reserved. It keeps a replay linear.
     reserved_up_to: BTreeMap<String, u64>,
     /// The step attempts that this run has begun alone, each with the note that shows its survival (CP-16).
@@ -42,7 +42,7 @@ pub(super) struct Replay {
 
 /// The call that has reserved a name.
 #[derive(PartialEq)]
-enum User {
+enum ReservedBy {
     Step,
     /// `spawn_in`, whose transaction may have been rolled back since.
     Spawned,
@@ -77,28 +77,28 @@ impl Replay {
 
     /// Notes a step as it is stored now.
     pub(super) fn remember(&mut self, name: &Name, step: Step) {
-        self.doubtful.remove(name);
+        self.unconfirmed.remove(name);
         self.steps.get_or_insert_default().insert(name.to_string(), step);
     }
 
     /// Notes a write whose result is not known yet.
-    pub(super) fn doubt(&mut self, name: &Name) {
-        self.doubtful.insert(name.clone());
+    pub(super) fn mark_unconfirmed(&mut self, name: &Name) {
+        self.unconfirmed.insert(name.clone());
     }
 
     /// The names of the steps whose writes are unconfirmed.
-    pub(super) fn doubtful_names(&self) -> Vec<Name> {
-        self.doubtful.iter().cloned().collect()
+    pub(super) fn unconfirmed_names(&self) -> Vec<Name> {
+        self.unconfirmed.iter().cloned().collect()
     }
 
     /// True if the store may know more about a step.
-    pub(super) fn is_doubtful(&self, name: &Name) -> bool {
+    pub(super) fn may_be_stale(&self, name: &Name) -> bool {
         let is_missing = || {
             self.steps
                 .as_ref()
                 .is_none_or(|steps| !steps.contains_key(name.as_str()))
         };
-        self.doubtful.contains(name) || self.is_shared && is_missing()
+        self.unconfirmed.contains(name) || self.is_shared && is_missing()
     }
 
     /// The number for the next thing that the handler begins or gets.
@@ -110,7 +110,7 @@ impl Replay {
     /// True if the handler has begun no step since it got the answer with this number.
     pub(super) fn ends_with(&self, order: i64) -> bool {
         let mut steps = self.steps.iter().flat_map(BTreeMap::values);
-        self.doubtful.is_empty() && steps.all(|step| step.begin_order <= Some(order))
+        self.unconfirmed.is_empty() && steps.all(|step| step.begin_order <= Some(order))
     }
 
     /// The timeouts of the calls with this name that the handler has not seen pass.
@@ -126,7 +126,7 @@ impl Replay {
             return Err(clash(name));
         }
 
-        self.used.insert(name.clone(), User::Step);
+        self.used.insert(name.clone(), ReservedBy::Step);
         Ok(())
     }
 
@@ -137,7 +137,7 @@ impl Replay {
             *number += 1;
             let candidate = Name::trusted(numbered_name(name, *number));
             if let Entry::Vacant(free) = self.used.entry(candidate.clone()) {
-                free.insert(User::Step);
+                free.insert(ReservedBy::Step);
                 return candidate;
             }
         }
@@ -150,12 +150,12 @@ impl Replay {
         name: &Name,
         replayed: Option<u64>,
     ) -> Result<(), JobError> {
-        let user = replayed.map_or(User::Spawned, User::Replayed);
-        if self.used.get(name).is_some_and(|earlier| *earlier != user) {
+        let reserved_by = replayed.map_or(ReservedBy::Spawned, ReservedBy::Replayed);
+        if self.used.get(name).is_some_and(|earlier| *earlier != reserved_by) {
             return Err(clash(name));
         }
 
-        self.used.insert(name.clone(), user);
+        self.used.insert(name.clone(), reserved_by);
         Ok(())
     }
 

@@ -47,7 +47,7 @@ impl<'w> RunContext<'w> {
 
 /// The result of a claimed job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum RunOutcome {
     /// The job was done.
     Acked,
     /// The job is pending again.
@@ -68,7 +68,7 @@ pub(super) async fn run(
     handle: JobHandle,
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     context: RunContext<'_>,
-) -> Result<Ending> {
+) -> Result<RunOutcome> {
     #[cfg(feature = "metrics")]
     let queue = handle.job().queue.to_string();
     let running = supervise(handle, handler, context);
@@ -81,7 +81,7 @@ async fn supervise(
     handle: JobHandle,
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     context: RunContext<'_>,
-) -> Result<Ending> {
+) -> Result<RunOutcome> {
     let assignment = context.assignment();
     let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
     let job = Attempt::new(handle, context.stopping.clone(), queue);
@@ -90,7 +90,7 @@ async fn supervise(
         job.options.visibility_timeout_s,
         context.options.heartbeats,
     )
-    .doubted_by(assignment.map(|assignment| assignment.taken.clone()))
+    .renewed_early_by(assignment.map(|assignment| assignment.taken.clone()))
     .timed_by(assignment.map(|assignment| &*assignment.first_renewals));
 
     // An `Err` means that the claim is lost, and has the database's error if that is the reason.
@@ -156,7 +156,7 @@ async fn supervise(
                 error = error.map(|error| error.report()),
                 "a job was cancelled or its claim was lost; its handler was dropped"
             );
-            Ok(Ending::Lost)
+            Ok(RunOutcome::Lost)
         }
     }
 }

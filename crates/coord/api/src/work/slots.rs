@@ -173,7 +173,7 @@ impl Slots {
     }
 
     /// The number of jobs that the next claim may take from a queue with this prefetch.
-    pub(super) fn room(&self, prefetch: usize) -> usize {
+    pub(super) fn free_slots(&self, prefetch: usize) -> usize {
         let most = self.capacity + prefetch;
         let free = most.saturating_sub(self.held - self.acks.len());
         // Unless handlers take hardly any time, one half of many slots runs while the other half is exchanged.

@@ -200,19 +200,19 @@ impl Attempt {
         if !self.replay().is_loaded() {
             call.turn(Rank::Load).await;
         }
-        let (is_loaded, is_doubtful) = {
+        let (is_loaded, may_be_stale) = {
             let replay = self.replay();
-            (replay.is_loaded(), replay.is_doubtful(name))
+            (replay.is_loaded(), replay.may_be_stale(name))
         };
         if !is_loaded
-            || is_doubtful && self.act(self.step_call(name, StepAction::Read)).await? != StepReply::Missing
+            || may_be_stale && self.act(self.step_call(name, StepAction::Read)).await? != StepReply::Missing
         {
             let steps = self.stored_steps().await?;
             if !is_loaded {
                 self.sequencer.expect(&steps);
 
                 // This run has written these itself, in a transaction.
-                let written = self.replay().doubtful_names();
+                let written = self.replay().unconfirmed_names();
                 for name in written {
                     self.sequencer.reach(name.as_str());
                 }
@@ -245,7 +245,7 @@ impl Attempt {
         held(self.retrying(|| self.handle.engine.step(call.clone())).await?)
     }
 
-    /// Like [`act`](Self::act). The step is in doubt until the caller remembers it.
+    /// Like [`act`](Self::act). The step is unconfirmed until the caller remembers it.
     pub(super) async fn write(&self, call: StepCall) -> Result<StepReply, JobError> {
         self.note_write(&call);
         self.act(call).await
@@ -269,7 +269,7 @@ impl Attempt {
 
     fn note_write(&self, call: &StepCall) {
         let mut replay = self.replay();
-        replay.doubt(&call.name);
+        replay.mark_unconfirmed(&call.name);
         replay.has_progressed |= matches!(call.action, StepAction::Save(..) | StepAction::Spawn(_));
     }
 

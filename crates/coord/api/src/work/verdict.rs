@@ -9,7 +9,7 @@ use super::{
     Attempt, JobError,
     attempt::Interruption,
     error::FailureAction,
-    run::{Ending, RunContext},
+    run::{RunContext, RunOutcome},
     workflow::note_survival,
 };
 use crate::{
@@ -62,7 +62,7 @@ impl Verdict {
         job: &Attempt,
         lease: &Lease,
         context: RunContext<'_>,
-    ) -> Result<Ending> {
+    ) -> Result<RunOutcome> {
         let writer = VerdictWriter { job, lease, context };
         match self {
             Self::Ack => writer.ack().await,
@@ -72,8 +72,8 @@ impl Verdict {
                 // The claim is gone if the transaction was committed.
                 let error = JobError::retry("the handler's transaction was not committed");
                 let ending = Box::pin(writer.end_claim(error, FailureCause::Error)).await?;
-                Ok(if ending == Ending::Lost {
-                    Ending::Acked
+                Ok(if ending == RunOutcome::Lost {
+                    RunOutcome::Acked
                 } else {
                     ending
                 })
@@ -89,7 +89,7 @@ struct VerdictWriter<'a> {
 }
 
 impl VerdictWriter<'_> {
-    async fn ack(&self) -> Result<Ending> {
+    async fn ack(&self) -> Result<RunOutcome> {
         let handle = &self.job.handle;
         let assignment = self.context.assignment();
         let ack = || async move {
@@ -98,18 +98,18 @@ impl VerdictWriter<'_> {
                 None => handle.ack().await,
             }
         };
-        self.store(Ending::Acked, ack).await
+        self.store(RunOutcome::Acked, ack).await
     }
 
-    async fn sleep(&self, call: &StepCall) -> Result<Ending> {
+    async fn sleep(&self, call: &StepCall) -> Result<RunOutcome> {
         self.prepare().await;
 
         let engine = &self.job.handle.engine;
         let sleep = || async move { Ok(engine.step(call.clone()).await? != StepReply::Refused) };
-        self.store(Ending::Snoozed, sleep).await
+        self.store(RunOutcome::Snoozed, sleep).await
     }
 
-    async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<Ending> {
+    async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
         let job = self.job;
         let action = error.action;
         if action != FailureAction::Crash {
@@ -141,12 +141,12 @@ impl VerdictWriter<'_> {
 
         let panicked = cause == FailureCause::Panic;
         let ending = match end {
-            ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => Ending::Retried { panicked },
-            ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => Ending::Failed { panicked },
-            ClaimEnd::Release if action == FailureAction::Release => Ending::Released,
-            ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => Ending::Snoozed,
+            ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => RunOutcome::Retried { panicked },
+            ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => RunOutcome::Failed { panicked },
+            ClaimEnd::Release if action == FailureAction::Release => RunOutcome::Released,
+            ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => RunOutcome::Snoozed,
         };
-        let is_dead = matches!(ending, Ending::Failed { .. });
+        let is_dead = matches!(ending, RunOutcome::Failed { .. });
         if is_dead && let Some(step) = &error.step {
             self.mark_unreadable(step).await;
         }
@@ -159,7 +159,7 @@ impl VerdictWriter<'_> {
         };
         let ending = self.store(ending, write).await?;
 
-        if matches!(ending, Ending::Retried { .. } | Ending::Failed { .. })
+        if matches!(ending, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
             && let Some(observer) = job.observer.get()
         {
             let failure = JobFailure {
@@ -203,7 +203,7 @@ impl VerdictWriter<'_> {
     }
 
     /// Returns `ending` if `write` finds the claim valid. Repeats a failed write while the claim may be.
-    async fn store<F>(&self, ending: Ending, write: impl Fn() -> F) -> Result<Ending>
+    async fn store<F>(&self, ending: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
     where
         F: Future<Output = Result<bool>>,
     {
@@ -214,7 +214,7 @@ impl VerdictWriter<'_> {
             let error = match write().await {
                 // If an earlier call lost its answer and the claim is gone now, that call did the work.
                 Ok(was_valid) if was_valid || may_be_stored => return Ok(ending),
-                Ok(_) => return Ok(Ending::Lost),
+                Ok(_) => return Ok(RunOutcome::Lost),
                 Err(error) => error,
             };
             if !error.is_transient() || self.lease.has_ended() || grace_expired.is_cancelled() {

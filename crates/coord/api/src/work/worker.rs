@@ -26,7 +26,7 @@ use super::{
     Attempt, JobError, WorkOptions, WorkReport,
     changes::OnChange,
     dispatcher::{Execution, Placement, dispatch},
-    run::Ending,
+    run::RunOutcome,
 };
 use crate::{
     BoxFuture, Error, NewJob, Queue, QueueOptions, Result, Store, Task, scheduler::fire_due_schedules,
@@ -313,7 +313,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
                 failures.wait_for_hooks().await;
 
                 // A job that its handler has released would be ready again forever.
-                if ending != Some(Ending::Released) {
+                if ending != Some(RunOutcome::Released) {
                     queues.push(queue);
                 }
             }
@@ -327,7 +327,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         &'a self,
         queue: &'a Queue,
         failures: &Arc<FailureReporter>,
-    ) -> BoxFuture<'a, Result<Option<Ending>>> {
+    ) -> BoxFuture<'a, Result<Option<RunOutcome>>> {
         let route = self.router(failures);
         let handler = move |job: &Attempt| route(job);
         Box::pin(queue.work_one(&self.options.worker, handler))

@@ -19,14 +19,14 @@ pub(super) enum Readiness {
 
 /// A queue's share of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Turn {
+pub(super) struct QueueQuota {
     pub(super) queue: usize,
     pub(super) count: usize,
     pub(super) min_priority: i64,
 }
 
-impl Turn {
-    /// A turn for the first job of a queue, whatever its priority is.
+impl QueueQuota {
+    /// A quota for the first job of a queue, whatever its priority is.
     pub(super) fn first_job(queue: usize) -> Self {
         Self {
             queue,
@@ -36,7 +36,7 @@ impl Turn {
     }
 }
 
-pub(super) struct Turns {
+pub(super) struct ClaimPlanner {
     pub(super) queues: Vec<Readiness>,
     /// All queues, beginning with the one that has waited longest.
     order: Vec<usize>,
@@ -48,7 +48,7 @@ pub(super) struct Turns {
     max_batch: usize,
 }
 
-impl Turns {
+impl ClaimPlanner {
     pub(super) fn new(queues: usize, max_batch: usize) -> Self {
         Self {
             queues: vec![Readiness::Woken; queues],
@@ -79,12 +79,14 @@ impl Turns {
         (0..self.queues.len()).filter(needs_poll).collect()
     }
 
-    /// Divides the free slots. `room` gives the number of jobs that a queue could claim by itself.
-    pub(super) fn plan(&self, room: impl Fn(usize) -> usize) -> Vec<Turn> {
+    /// Divides the free slots. `free_slots` gives the number of jobs that a queue could claim by itself.
+    pub(super) fn plan(&self, free_slots: impl Fn(usize) -> usize) -> Vec<QueueQuota> {
         let candidates = self.candidates();
         if self.overtakes + 1 >= STARVATION_CLAIMS {
-            let longest_waiting = candidates.take(1).filter(|(queue, _)| room(*queue) > 0);
-            return longest_waiting.map(|(queue, _)| Turn::first_job(queue)).collect();
+            let longest_waiting = candidates.take(1).filter(|(queue, _)| free_slots(*queue) > 0);
+            return longest_waiting
+                .map(|(queue, _)| QueueQuota::first_job(queue))
+                .collect();
         }
 
         let priorities = candidates.clone().map(|(_, priority)| priority);
@@ -101,27 +103,27 @@ impl Turns {
             Some(next) => next + 1,
         };
 
-        let mut turns = Vec::new();
+        let mut quotas = Vec::new();
         let mut planned = 0;
         for (queue, _) in urgent {
-            let free = room(queue).saturating_sub(planned);
+            let free = free_slots(queue).saturating_sub(planned);
             // A later queue may be able to prefetch, but its jobs would take the slot this one waits for.
             if free == 0 {
                 break;
             }
 
             let count = free
-                .div_ceil(rivals - turns.len())
+                .div_ceil(rivals - quotas.len())
                 .max(self.batch.min(self.max_batch))
                 .min(free);
             planned += count;
-            turns.push(Turn {
+            quotas.push(QueueQuota {
                 queue,
                 count,
                 min_priority,
             });
         }
-        turns
+        quotas
     }
 
     /// Lets quotas grow while jobs keep ending and the queues have backlogs. The arguments describe a claim
@@ -160,42 +162,42 @@ impl Turns {
 mod tests {
     use super::*;
 
-    fn ready(priorities: &[i64]) -> Turns {
-        Turns {
+    fn ready(priorities: &[i64]) -> ClaimPlanner {
+        ClaimPlanner {
             queues: priorities.iter().copied().map(Readiness::Ready).collect(),
-            ..Turns::new(priorities.len(), usize::MAX)
+            ..ClaimPlanner::new(priorities.len(), usize::MAX)
         }
     }
 
-    fn shares(turns: &[Turn]) -> Vec<(usize, usize, i64)> {
-        turns
+    fn shares(quotas: &[QueueQuota]) -> Vec<(usize, usize, i64)> {
+        quotas
             .iter()
-            .map(|turn| (turn.queue, turn.count, turn.min_priority))
+            .map(|quota| (quota.queue, quota.count, quota.min_priority))
             .collect()
     }
 
     #[test]
-    fn cq_19_idle_slots_are_divided_and_turns_grow_with_backlogs() {
-        let mut turns = ready(&[5, 0, 5, 5]);
-        assert_eq!(shares(&turns.plan(|_| 7)), [(0, 3, 5), (2, 2, 5), (3, 2, 5)]);
-        turns.resize(3, 3);
-        assert_eq!(shares(&turns.plan(|_| 7)), [(0, 6, 5), (2, 1, 5)]);
-        assert_eq!(shares(&turns.plan(|_| 1)), [(0, 1, 5)]);
-        turns.resize(6, 4);
-        assert_eq!(shares(&turns.plan(|_| 7)), [(0, 4, 5), (2, 3, 5)]);
-        turns.rest();
-        assert_eq!(turns.plan(|_| 7).len(), 3);
+    fn cq_19_idle_slots_are_divided_and_quotas_grow_with_backlogs() {
+        let mut planner = ready(&[5, 0, 5, 5]);
+        assert_eq!(shares(&planner.plan(|_| 7)), [(0, 3, 5), (2, 2, 5), (3, 2, 5)]);
+        planner.resize(3, 3);
+        assert_eq!(shares(&planner.plan(|_| 7)), [(0, 6, 5), (2, 1, 5)]);
+        assert_eq!(shares(&planner.plan(|_| 1)), [(0, 1, 5)]);
+        planner.resize(6, 4);
+        assert_eq!(shares(&planner.plan(|_| 7)), [(0, 4, 5), (2, 3, 5)]);
+        planner.rest();
+        assert_eq!(planner.plan(|_| 7).len(), 3);
         assert_eq!(shares(&ready(&[0, 9, 3]).plan(|_| 7)), [(1, 7, 4)]);
         assert_eq!(shares(&ready(&[0, i64::MAX, 3]).plan(|_| 7)), [(1, 7, 3)]);
     }
 
     #[test]
-    fn cq_19_a_queue_that_prefetches_waits_for_the_turn_of_one_that_does_not() {
-        let mut turns = ready(&[0, 0]);
-        let room = |queue| [0, 50][queue];
-        assert_eq!(turns.plan(room), []);
-        turns.served(&[0]);
-        assert_eq!(shares(&turns.plan(room)), [(1, 25, 0)]);
+    fn cq_19_a_queue_that_prefetches_waits_for_the_quota_of_one_that_does_not() {
+        let mut planner = ready(&[0, 0]);
+        let free_slots = |queue| [0, 50][queue];
+        assert_eq!(planner.plan(free_slots), []);
+        planner.served(&[0]);
+        assert_eq!(shares(&planner.plan(free_slots)), [(1, 25, 0)]);
     }
 
     #[test]
@@ -208,9 +210,9 @@ mod tests {
             ([Woken, Woken], &[0, 1]),
         ] {
             assert_eq!(
-                Turns {
+                ClaimPlanner {
                     queues: queues.to_vec(),
-                    ..Turns::new(2, 1)
+                    ..ClaimPlanner::new(2, 1)
                 }
                 .to_poll(),
                 expected

@@ -16,7 +16,7 @@ use futures_util::{
 };
 use tokio::sync::Notify;
 
-use super::{alarms, dispatcher::Dispatcher, run::Ending};
+use super::{alarms, dispatcher::Dispatcher, run::RunOutcome};
 use crate::{Engine, Job, Name, NextTime, Result, channels, details::Activity};
 
 /// The most queues whose retention one call of an engine applies.
@@ -46,9 +46,9 @@ pub fn next_pruning(pruned: usize, now: i64) -> NextTime {
     NextTime::new(now.saturating_add(pause), now)
 }
 
-/// The upkeep that is due.
+/// The maintenance that is due.
 #[derive(Default)]
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     settings_are_stale: Notify,
     /// The queues whose settings have changed since their retention was applied.
     configured: Mutex<BTreeSet<Name>>,
@@ -60,11 +60,11 @@ pub(super) struct Upkeep {
     has_activity: Notify,
 }
 
-impl Upkeep {
+impl Maintenance {
     /// Counts a job. `waited_s` is the result of [`waited`].
-    pub(super) fn count(&self, queue: Name, ending: Ending, waited_s: i64) {
-        let has_failed = matches!(ending, Ending::Retried { .. } | Ending::Failed { .. });
-        let added = Activity::new((ending == Ending::Acked).into(), has_failed.into(), waited_s);
+    pub(super) fn count(&self, queue: Name, ending: RunOutcome, waited_s: i64) {
+        let has_failed = matches!(ending, RunOutcome::Retried { .. } | RunOutcome::Failed { .. });
+        let added = Activity::new((ending == RunOutcome::Acked).into(), has_failed.into(), waited_s);
         if added != Activity::default() {
             lock(&self.activity).entry(queue).or_default().add(added);
             self.has_activity.notify_one();
@@ -78,11 +78,11 @@ impl Upkeep {
     }
 }
 
-/// Does the upkeep until the future is dropped.
+/// Does the maintenance until the future is dropped.
 pub(super) async fn run(dispatcher: &Dispatcher) {
     let reporting = async {
         loop {
-            dispatcher.upkeep.has_activity.notified().await;
+            dispatcher.maintenance.has_activity.notified().await;
             sleep(ACTIVITY_INTERVAL).await;
             store_activity(dispatcher).await;
         }
@@ -107,7 +107,7 @@ pub(super) async fn read_settings(
     Dispatcher {
         engine,
         queues,
-        upkeep,
+        maintenance,
         ..
     }: &Dispatcher,
 ) -> Result<()> {
@@ -124,8 +124,8 @@ pub(super) async fn read_settings(
             .settings
             .send_if_modified(|known| known.replace(read) != Some(read))
         {
-            lock(&upkeep.configured).insert(queue.name.clone());
-            upkeep.has_configured.notify_one();
+            lock(&maintenance.configured).insert(queue.name.clone());
+            maintenance.has_configured.notify_one();
         }
         let _changed_again = queue.unread_changes.compare_exchange(changes, 0, SeqCst, SeqCst);
         if queue.prefetch() > prefetch {
@@ -140,7 +140,7 @@ async fn watch_taken(
     Dispatcher {
         engine,
         queues,
-        upkeep,
+        maintenance,
         stopping,
         ..
     }: &Dispatcher,
@@ -157,15 +157,15 @@ async fn watch_taken(
             _ => return,
         }
     };
-    let doubt = |queue: usize| {
+    let mark_stale = |queue: usize| {
         queues[queue].unread_changes.fetch_add(1, SeqCst);
         queues[queue].taken.send_replace(());
-        upkeep.settings_are_stale.notify_one();
+        maintenance.settings_are_stale.notify_one();
     };
     // A job may have been cancelled before.
-    (0..queues.len()).for_each(doubt);
+    (0..queues.len()).for_each(mark_stale);
     while let Some(queue) = wakes.next().await {
-        doubt(queue);
+        mark_stale(queue);
     }
 }
 
@@ -173,7 +173,7 @@ async fn follow_settings(dispatcher: &Dispatcher) {
     let mut pause = PAUSE;
     loop {
         select(
-            pin!(dispatcher.upkeep.settings_are_stale.notified()),
+            pin!(dispatcher.maintenance.settings_are_stale.notified()),
             pin!(sleep(pause)),
         )
         .await;
@@ -188,12 +188,12 @@ async fn prune(
     Dispatcher {
         engine,
         queues,
-        upkeep,
+        maintenance,
         ..
     }: &Dispatcher,
 ) {
     loop {
-        let mut due = take(&mut *lock(&upkeep.configured));
+        let mut due = take(&mut *lock(&maintenance.configured));
         let mut has_retention = false;
         for queue in queues {
             if queue
@@ -213,7 +213,7 @@ async fn prune(
             }
             _ => Box::pin(pending()),
         };
-        select(pin!(upkeep.has_configured.notified()), pause).await;
+        select(pin!(maintenance.has_configured.notified()), pause).await;
     }
 }
 
@@ -233,10 +233,14 @@ async fn prune_queues(engine: &dyn Engine, mut due: Vec<Name>) -> Result<Option<
     Ok(next)
 }
 
-async fn cut_leases(Dispatcher { engine, upkeep, .. }: &Dispatcher) {
+async fn cut_leases(
+    Dispatcher {
+        engine, maintenance, ..
+    }: &Dispatcher,
+) {
     loop {
-        upkeep.has_distant.notified().await;
-        let queues = take(&mut *lock(&upkeep.distant));
+        maintenance.has_distant.notified().await;
+        let queues = take(&mut *lock(&maintenance.distant));
         for queue in queues {
             if let Err(error) = engine.cut_leases(queue).await {
                 tracing::debug!(
@@ -253,12 +257,12 @@ async fn store_activity(
     Dispatcher {
         engine,
         queues,
-        upkeep,
+        maintenance,
         ..
     }: &Dispatcher,
 ) {
     for queue in queues {
-        let activity = lock(&upkeep.activity).remove(&queue.name);
+        let activity = lock(&maintenance.activity).remove(&queue.name);
         if let Some(activity) = activity
             && let Err(error) = engine.add_activity(queue.name.clone(), activity).await
         {
