@@ -16,6 +16,7 @@ pub(crate) fn until(engine: &dyn Engine, time: Option<NextTime>) -> BoxFuture<'s
     let Some(time) = time else {
         return Box::pin(pending());
     };
+
     // The clock may be set back meanwhile (CX-14).
     let overdue = Box::pin(sleep(time.wait.saturating_add(OVERDUE)));
     Box::pin(select(engine.sleep_until(time), overdue).map(drop))
@@ -59,6 +60,7 @@ impl Waiting {
     pub(crate) async fn wait(&mut self, time: Option<NextTime>) -> Woken {
         let due = until(&*self.engine, time);
         let safety = safety_interval(&*self.engine);
+
         self.unasked = false;
         select_biased! {
             wake = self.wakes.recv().fuse() => match wake {

@@ -110,12 +110,15 @@ impl Link {
         place: impl Send + 'static,
         on_hang: OnHang,
     ) -> (RunChannel, mpsc::UnboundedReceiver<Parsed<RunMessage>>) {
-        let ((sender, inbox), mut runs) = (mpsc::unbounded_channel(), self.runs.lock());
+        let (sender, inbox) = mpsc::unbounded_channel();
+
+        let mut runs = self.runs.lock();
         runs.last += 1;
         let run = runs.last;
         if self.ending().is_none() {
             runs.open.insert(run, (sender, Box::new(place)));
         }
+
         (
             RunChannel {
                 link: Arc::clone(self),
@@ -161,7 +164,9 @@ impl Link {
         input: impl AsyncRead + Unpin,
         requests: mpsc::Sender<(u64, Parsed<Request>)>,
     ) {
-        let (mut input, mut line) = (BufReader::with_capacity(1 << 16, input), Vec::new());
+        let mut input = BufReader::with_capacity(1 << 16, input);
+        let mut line = Vec::new();
+
         while let Ok(true) = read_line(&mut input, &mut line).await {
             match split(&line) {
                 Some((RUN, run, body)) => self.deliver(run, parse(&line, body)),
@@ -175,6 +180,7 @@ impl Link {
                 },
                 _ => self.blame(&line),
             }
+
             line.clear();
             line.shrink_to(1 << 16);
         }
@@ -188,9 +194,11 @@ impl Link {
                 .run_until_cancelled(self.has_unsent.notified())
                 .await
                 .is_some();
+
             let lines = std::mem::take(&mut *self.unsent.lock());
             output.write_all(&lines).await?;
             output.flush().await?;
+
             if !is_open {
                 return output.shutdown().await;
             }
@@ -198,7 +206,9 @@ impl Link {
     }
 
     fn deliver(&self, run: u64, message: Parsed<RunMessage>) {
-        let (is_end, mut runs) = (message.as_ref().is_ok_and(RunMessage::is_end), self.runs.lock());
+        let is_end = message.as_ref().is_ok_and(RunMessage::is_end);
+
+        let mut runs = self.runs.lock();
         if let Some((inbox, _)) = runs.open.get(&run) {
             let _cancelled = inbox.send(message);
         }
@@ -224,6 +234,7 @@ impl Link {
         let start = unsent.len();
         write!(unsent, "{letter}{number} ").expect("a vector takes all bytes");
         serde_json::to_writer(&mut *unsent, message).expect("messages are JSON");
+
         // A payload may have line breaks between its tokens.
         for byte in &mut unsent[start..] {
             *byte = if matches!(byte, b'\n' | b'\r') {
@@ -232,6 +243,7 @@ impl Link {
                 *byte
             };
         }
+
         unsent.push(b'\n');
         self.has_unsent.notify_one();
     }
@@ -261,13 +273,16 @@ impl RunChannel {
 
     /// Cancels the run, unless the program has ended it.
     pub(super) fn cancel(&self, reason: impl FnOnce() -> CancelReason) {
-        let (link, run) = (Arc::clone(&self.link), self.run);
+        let link = Arc::clone(&self.link);
+        let run = self.run;
         let is_open = move |link: &Link| link.runs.lock().open.contains_key(&run);
+
         if is_open(&link) && self.is_cancelled.set(()).is_ok() {
             self.send(&Outgoing::Cancel { reason: reason() });
             if self.on_hang == OnHang::Wait {
                 return;
             }
+
             tokio::spawn(async move {
                 tokio::time::sleep(CLEAN_UP).await;
                 if is_open(&link) {
@@ -285,6 +300,7 @@ async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) 
         if input.take(MAX_LINE as u64 + 1).read_until(b'\n', line).await? == 0 {
             return Ok(false);
         }
+
         let is_whole = line.pop_if(|last| *last == b'\n').is_some();
         if kept > MAX_LINE {
             line.truncate(kept);
@@ -310,6 +326,7 @@ fn parse<T: serde::de::DeserializeOwned>(line: &[u8], body: &[u8]) -> Parsed<T> 
     if line.len() > MAX_LINE {
         return Err(format!("the message is larger than {} MiB", MAX_LINE >> 20));
     }
+
     serde_json::from_slice(body).map_err(|error| {
         let reason: String = error.to_string().chars().take(500).collect();
         format!("the message is malformed: {reason}")

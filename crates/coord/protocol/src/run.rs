@@ -53,6 +53,7 @@ impl Forwarder<'_> {
             line.discard();
             return Err(JobError::fail("the payload is not JSON"));
         };
+
         let mut remote = Remote::new(job);
         line.send(&Outgoing::Job {
             id: job.id,
@@ -101,6 +102,7 @@ impl Forwarder<'_> {
             })
             .await
         };
+
         // The job must not run again while the program still works on it.
         run.cancel();
         while let Some(message) = inbox.recv().await {
@@ -159,6 +161,7 @@ impl Run<'_> {
                 return Poll::Ready(Ok(end));
             }
         }
+
         let mut failure = None;
         calls.retain(|_, call| match call.poll_unpin(cx) {
             Poll::Pending => true,
@@ -172,10 +175,11 @@ impl Run<'_> {
 
     fn lost_process(&self) -> JobError {
         let link = &self.line.link;
-        // Esker has killed it for the sake of another job.
+        // Esker has killed the process because another job was stuck, so this attempt does not count.
         if link.is_stuck.is_cancelled() {
             return JobError::release();
         }
+
         let error = format!("{PROCESS_ENDED}: {}", link.ending().unwrap_or_default());
         self.note_error(Cause::Crash, &error);
         Remote::crash(&error)
@@ -320,6 +324,7 @@ impl Run<'_> {
                         "more than {MAX_CALLS} steps are open at once; spawn children instead"
                     )));
                 }
+
                 let answered = async move {
                     self.answer(&self.answer_to(call, message).await?);
                     Ok(())
@@ -429,6 +434,7 @@ impl Run<'_> {
                 Err(JobError::retry("the step has failed"))
             }
         };
+
         match self.job.step(name, work).await {
             Err(_) if has_failed.get() => Ok(None),
             result => result.map(Some),
@@ -481,6 +487,7 @@ fn children(all: &[esker_coord_api::Child]) -> Json {
         state: &'static str,
         result: Option<Json>,
     }
+
     let child = |child: &esker_coord_api::Child| Child {
         id: child.id,
         state: child.state(),

@@ -181,6 +181,7 @@ pub async fn dispatch(
     let Either::Right(((report, claiming), _)) = select(dispatcher.background(), pin!(work)).await else {
         unreachable!("the background work never ends")
     };
+
     dispatcher.leave().await;
     claiming.map(|()| report)
 }
@@ -198,6 +199,7 @@ impl Dispatcher {
             .ok_or_else(|| Error::option("queues", "a worker needs at least one"))?;
         let engine = first.engine.clone();
         let isolates = first.isolates;
+
         let mut served: Vec<Arc<ServedQueue>> = Vec::new();
         for (queue, prefetch) in queues {
             check_prefetch(prefetch)?;
@@ -211,6 +213,7 @@ impl Dispatcher {
                 }));
             }
         }
+
         let names = served.iter().map(|queue| queue.name.clone()).collect();
         Ok(Self {
             presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
@@ -237,8 +240,9 @@ impl Dispatcher {
             self.grace_expired.cancel();
             pending::<()>().await;
         };
+
         let all = join3(maintenance::run(self), self.presence.keep(), grace).map(drop);
-        // In a set of its own, it is polled only when it is woken, and not for each job.
+        // In a set of its own, the background work is polled only when it is woken, and not for each job.
         FuturesUnordered::from_iter([all]).collect().boxed()
     }
 
@@ -273,6 +277,7 @@ impl Dispatcher {
         let mut report = WorkReport::default();
         let mut running = FuturesUnordered::new();
         let mut claimed = stream::poll_fn(move |cx| claimed.poll_recv(cx)).fuse();
+
         loop {
             select_biased! {
                 jobs = claimed.select_next_some() => {
@@ -300,6 +305,7 @@ impl Dispatcher {
         let id = job.handle.job().id;
         let queue = job.handle.queue();
         let waited_s = maintenance::waited(job.handle.job());
+
         let ending = run(job.handle, handler, context).await.unwrap_or_else(|error| {
             tracing::error!(
                 queue = queue.as_str(),
@@ -309,6 +315,7 @@ impl Dispatcher {
             );
             RunOutcome::Lost
         });
+
         drop(job.last_attempt);
         self.maintenance.count(queue, ending, waited_s);
         ending

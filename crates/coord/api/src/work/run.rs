@@ -126,6 +126,7 @@ async fn supervise(
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(work))) {
         tracing::error!(queue = %job.queue, job = job.id, panic = panic_message(&*panic), "dropping a handler panicked");
     }
+
     if let Some(task) = job.take_aborted_task() {
         let time_is_over = async {
             if !may_clean_up {
@@ -197,7 +198,9 @@ async fn call_handler(
 
 /// Renews the claim until it is lost. A job that has ended with the handler's transaction is not.
 async fn keep(attempt: &Attempt, lease: &Lease) -> Result<()> {
-    let (handle, job) = (&attempt.handle, attempt.handle.job());
+    let handle = &attempt.handle;
+    let job = handle.job();
+
     let renew = async || {
         let held = handle.heartbeat(job.options.visibility_timeout_s).await?;
         Ok(held || attempt.may_be_acknowledged().await?)
@@ -210,5 +213,6 @@ async fn keep(attempt: &Attempt, lease: &Lease) -> Result<()> {
             "could not renew a claim; retrying"
         );
     };
+
     lease.keep(renew, failed).await
 }

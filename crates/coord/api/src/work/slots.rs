@@ -70,12 +70,15 @@ impl Slot {
                 duration: self.began.elapsed(),
                 reply,
             };
+
             drop(self.messages.send(Message::Ack(ack)));
             if let Ok(answer) = answer.await {
                 self.is_freed.store(answer.is_ok(), Relaxed);
                 return answer;
             }
         }
+
+        // The claim loop has declined the acknowledgement or has stopped, or this call is a retry.
         handle.ack().await
     }
 }
@@ -143,6 +146,7 @@ impl Slots {
     pub(super) fn occupy(&mut self, position: usize) -> Slot {
         self.held += 1;
         self.latest.unfinished += 1;
+
         Slot {
             position,
             began: self.latest.began,
@@ -160,6 +164,7 @@ impl Slots {
         if !are_short || left.is_zero() || self.acks.len() + self.latest.unfinished > SMALL_CLAIM {
             return;
         }
+
         let mut timeout = pin!(sleep(left));
         poll_fn(|cx| {
             while self.receive(cx) {}
@@ -176,7 +181,9 @@ impl Slots {
     pub(super) fn free_slots(&self, prefetch: usize) -> usize {
         let most = self.capacity + prefetch;
         let free = most.saturating_sub(self.held - self.acks.len());
-        // Unless handlers take hardly any time, one half of many slots runs while the other half is exchanged.
+
+        // Unless handlers take hardly any time, a large worker claims for half of its slots at once, so that
+        // the other half keeps running during the exchange.
         let overlaps = self
             .acks
             .last()
@@ -227,6 +234,7 @@ impl Slots {
             .messages
             .poll_recv_many(cx, &mut messages, usize::MAX)
             .is_ready();
+
         for message in messages {
             match message {
                 Message::Ack(ack) => {
