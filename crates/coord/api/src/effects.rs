@@ -77,6 +77,7 @@ impl Effects<'_> {
         if events.is_empty() {
             return Ok(Vec::new());
         }
+
         self.engine().publish(stream, events).await
     }
 
@@ -100,6 +101,7 @@ impl Effects<'_> {
         if events.is_empty() {
             return Ok(());
         }
+
         self.engine().publish_at_commit(stream, events).await
     }
 
@@ -114,7 +116,9 @@ impl Effects<'_> {
     /// the events or the offset inside the same transaction, not before it. An offset beyond the newest event fails
     /// with [`OffsetBeyondNewest`](crate::Error::OffsetBeyondNewest).
     pub async fn save_offset(&mut self, stream: &str, consumer: &str, offset: i64) -> Result<()> {
-        let (stream, consumer) = (Name::new(stream)?, LocalName::new(consumer)?);
+        let stream = Name::new(stream)?;
+        let consumer = LocalName::new(consumer)?;
+
         let lower = SavedOffset::below(offset);
         let saved = self
             .engine()
@@ -126,7 +130,8 @@ impl Effects<'_> {
     /// Returns a consumer's saved offset, or 0 if it has none. Other transactions that read the offset block until
     /// this one ends (CS-06).
     pub async fn get_offset(&mut self, stream: &str, consumer: &str) -> Result<i64> {
-        let (stream, consumer) = (Name::new(stream)?, LocalName::new(consumer)?);
+        let stream = Name::new(stream)?;
+        let consumer = LocalName::new(consumer)?;
         self.engine().get_offset(stream, consumer).await
     }
 
@@ -149,7 +154,8 @@ impl Effects<'_> {
         consumer: &str,
         limit: i64,
     ) -> Result<Vec<StreamEvent>> {
-        let (stream, consumer) = (Name::new(stream)?, LocalName::new(consumer)?);
+        let stream = Name::new(stream)?;
+        let consumer = LocalName::new(consumer)?;
         self.read(stream, ReadFrom::Saved(consumer), limit).await
     }
 
@@ -163,6 +169,7 @@ impl Effects<'_> {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
+
         self.engine().enqueue_full(queue.clone(), jobs).await
     }
 

@@ -116,6 +116,7 @@ impl ClaimRequest {
                 is_claimed: self.admission == Admission::UpToSuspect,
                 visibility_timeout_s: job.options.visibility_timeout_s,
             };
+
             let ends_claim = match self.admission {
                 Admission::All => false,
                 Admission::UpToSuspect | Admission::NoSuspects => risky.is_suspect,
@@ -189,6 +190,7 @@ impl Exchange {
                 Err(error) => return Err(Error::database(error, Outcome::Unknown)),
             }
         }
+
         let mut has_suspect = false;
         for ClaimRequest {
             queue,
@@ -213,6 +215,7 @@ impl Exchange {
                 // The earlier parts are committed, so their answers must not be lost.
                 claimed => claimed.unwrap_or_default(),
             };
+
             has_suspect |= ends_with_suspect;
             let risky = jobs.last().filter(|_| ends_with_suspect).map(|last| RiskyJob {
                 is_suspect: true,
@@ -221,6 +224,7 @@ impl Exchange {
             });
             reply.claims.push(ClaimReply { jobs, risky });
         }
+
         Ok(reply)
     }
 }

@@ -177,6 +177,7 @@ impl NewJob {
         if let Some(traceparent) = &self.trace_context {
             Name::new(traceparent)?;
         }
+
         let job = CheckedJob {
             payload: self.payload,
             priority: self.priority,

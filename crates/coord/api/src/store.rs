@@ -162,8 +162,10 @@ impl Store {
 
     /// Takes a lock, or returns the time at which another owner loses it.
     async fn lock_or_expiry(&self, name: &str, owner: &str, ttl: i64) -> Result<Result<Lock, NextTime>> {
-        let (name, owner) = (Name::new(name)?, LocalName::new(owner)?);
+        let name = Name::new(name)?;
+        let owner = LocalName::new(owner)?;
         positive("ttl", ttl)?;
+
         let asked = Instant::now();
         Ok(match self.0.try_lock(name.clone(), owner, ttl).await? {
             LockAttempt::Held { fence, until } => {
@@ -181,6 +183,7 @@ impl Store {
                 Ok(lock) => return Ok(lock),
                 Err(expiry) if expiry.wait.is_zero() => sleep(EXPIRY_PAUSE).await,
                 Err(expiry) => {
+                    // The holder may release the lock before it expires, so the wait has a limit.
                     select(self.0.sleep_until(expiry), pin!(sleep(LOCK_PAUSE))).await;
                 }
             }

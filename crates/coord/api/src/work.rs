@@ -136,6 +136,7 @@ impl WorkReport {
             RunOutcome::Released | RunOutcome::Snoozed => (&mut self.released, false),
             RunOutcome::Lost => (&mut self.lost, false),
         };
+
         *counter += 1;
         self.claimed += 1;
         self.panicked += u64::from(panicked);
@@ -180,6 +181,7 @@ impl Store {
         for name in queues {
             served.push((self.inspected_queue(name.as_ref())?, options.prefetch));
         }
+
         dispatch(served, options, Execution::default(), handler, stop).await
     }
 }

@@ -23,11 +23,13 @@ impl Batch {
     pub(super) async fn enqueue(&self, store: &Store) -> anyhow::Result<Vec<i64>> {
         let name = Name::new(&self.queue)?;
         let all_options = self.parse_options().context("the options are malformed")?;
+
         let mut jobs = Vec::with_capacity(self.payloads.len());
         for (payload, options) in self.payloads.iter().zip(all_options.iter().cycle()) {
             let of_queue = options.queue(store, &self.queue)?.options();
             jobs.extend(FullJob::batch([options.job(payload)?], of_queue)?);
         }
+
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
@@ -39,6 +41,7 @@ impl Batch {
         if !text.starts_with('[') {
             return Ok(vec![serde_json::from_str(text)?]);
         }
+
         let list: Vec<JobOptions> = serde_json::from_str(text)?;
         anyhow::ensure!(
             list.len() == self.payloads.len(),

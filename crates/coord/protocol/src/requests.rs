@@ -72,7 +72,8 @@ impl Session<'_> {
         mut greeted: Option<oneshot::Sender<Parsed<Hello>>>,
     ) -> impl Future<Output = ()> {
         let (sender, mut requests) = mpsc::channel(64);
-        let (mut open, mut closers) = (FuturesUnordered::new(), HashMap::<u64, CancellationToken>::new());
+        let mut open = FuturesUnordered::new();
+        let mut closers = HashMap::<u64, CancellationToken>::new();
         let mut lines = pin!(async {
             tokio::select! {
                 () = self.link.read(input, sender) => {}
@@ -80,6 +81,7 @@ impl Session<'_> {
             }
         });
         let mut is_reading = true;
+
         loop {
             let (tag, request) = tokio::select! {
                 () = &mut lines, if is_reading => {
@@ -96,6 +98,7 @@ impl Session<'_> {
                     None => break,
                 },
             };
+
             if let Some(greeted) = greeted.take() {
                 let _stopped = greeted.send(request.and_then(|request| match request {
                     Request::Hello(body) => Hello::parse(tag, &body),
@@ -103,6 +106,7 @@ impl Session<'_> {
                 }));
                 continue;
             }
+
             match request {
                 Ok(Request::Close {}) => closers.get(&tag).map_or((), CancellationToken::cancel),
                 Ok(_) if closers.contains_key(&tag) => {
@@ -121,6 +125,7 @@ impl Session<'_> {
                 Err(reason) => self.reply(tag, Err(anyhow::anyhow!(reason))),
             }
         }
+
         closers.values().for_each(CancellationToken::cancel);
         async move { drop(timeout(LAST_REQUESTS, open.count()).await) }
     }
@@ -235,6 +240,7 @@ impl Session<'_> {
                 }
             }
         }
+
         clear(&self.queue(queue)?).await
     }
 
@@ -242,6 +248,7 @@ impl Session<'_> {
     async fn listen(&self, tag: u64, channel: &str, closed: &CancellationToken) -> anyhow::Result<Json> {
         let mut wakes = self.store.listen(channel).await?;
         self.reply(tag, Ok(to_json(&true)));
+
         while let Some(wake) = closed.run_until_cancelled(wakes.recv()).await {
             wake.context("the store was closed")?;
             self.reply(tag, Ok(to_json(&true)));
@@ -271,6 +278,7 @@ impl Session<'_> {
                 .transpose()?;
         }
         let Some(lock) = lock else { return Ok(to_json(&())) };
+
         self.reply(tag, Ok(to_json(&lock.fence())));
         let is_lost = closed.run_until_cancelled(lock.keep_alive()).await.is_some();
         Ok(to_json(&(!is_lost && lock.release().await?)))
@@ -290,6 +298,7 @@ impl Session<'_> {
             reports: reports_failures.then_some(&report),
             on_hang: OnHang::Wait,
         };
+
         let mut runs = 0;
         fire_due_schedules(self.store).await?;
         loop {
@@ -324,6 +333,7 @@ async fn read(
             .await;
         events = stream.read_since(after, limit).await?;
     }
+
     Ok(to_json(&events.iter().map(Event::of).collect::<Vec<_>>()))
 }
 
@@ -332,12 +342,14 @@ async fn clear(queue: &Queue) -> anyhow::Result<u64> {
     let (engine, name) = esker_coord_api::internal::engine_of(queue);
     engine.forget_idempotency_keys(name).await?;
 
-    let (mut page, mut deleted) = (JobPage::default(), 0);
+    let mut page = JobPage::default();
+    let mut deleted = 0;
     loop {
         let jobs = queue.jobs(page).await?;
         let Some(last) = jobs.last() else {
             return Ok(deleted + queue.purge_dead().await?);
         };
+
         page = page.after(last.id);
         for job in &jobs {
             deleted += u64::from(queue.cancel(job.id).await?);

@@ -65,7 +65,7 @@ impl Supervisor<'_> {
     }
 
     async fn keep_working(&self) -> anyhow::Result<()> {
-        // Cancelled when the jobs have ended, and the processes are to exit.
+        // This token tells the processes to exit, once the jobs have ended.
         let over = CancellationToken::new();
         let starting = Process::start(self.launch, self.store, &over);
         let Some((first, hello)) = self.stop.run_until_cancelled(starting).await.transpose()? else {
@@ -103,6 +103,7 @@ impl Supervisor<'_> {
                 () = async { has_worked.cancelled().await; sleep(LAST_REPORTS).await } => {}
             }
         };
+
         let (kept, worked, (), ()) = tokio::join!(keeping, working, retiring, reporting);
         kept.into_iter().chain([worked]).collect()
     }
@@ -118,6 +119,7 @@ impl Supervisor<'_> {
                 printable(&spec.name)
             );
         }
+
         let kinds = [
             (QueueKind::Shared, 1, hello.capacity),
             (QueueKind::Blocking, BLOCKING_PROCESSES, 1),
@@ -161,6 +163,7 @@ impl Supervisor<'_> {
             .map(|(spec, _)| format!("`{}`", printable(&spec.name)))
             .collect();
         eprintln!("working on {}", names.join(", "));
+
         let workers = pools
             .iter()
             .map(|pool| self.dispatch(pool, queues, hello.failures.then_some(&reports)));
@@ -177,6 +180,7 @@ impl Supervisor<'_> {
             (self.on_working)();
             Ok(())
         };
+
         tokio::try_join!(announcing, try_join_all(workers), scheduling)?;
         Ok(())
     }
@@ -235,8 +239,9 @@ impl Supervisor<'_> {
             handler,
             self.stop.clone(),
         );
-        // All runs share this task. Each time its cooperative budget ran out, every ready run would be polled in vain.
-        // The task still yields, because each run waits for its process.
+
+        // All runs share this task. Each time its cooperative budget ran out, every ready run would be polled
+        // in vain. The task still yields, because each run waits for its process.
         unconstrained(dispatching).await.map(drop)
     }
 
@@ -282,12 +287,14 @@ impl Supervisor<'_> {
                     self.note(&process.ended().await, over);
                 }
             }
+
             if self.is_in_parent() {
                 self.stop.cancel();
             }
             if self.stop.is_cancelled() || over.is_cancelled() {
                 return Ok(());
             }
+
             match Process::start(self.launch, self.store, over).await {
                 Ok((process, _)) => next = Some(process),
                 Err(error) if failures + 1 == STARTS => {

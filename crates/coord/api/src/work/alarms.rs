@@ -29,6 +29,7 @@ pub(super) async fn listen(engine: &dyn Engine, channels: Vec<Channel>) -> Resul
         };
         stream::unfold(receiver, next).boxed()
     };
+
     Ok(try_join_all(listening)
         .await?
         .into_iter()
@@ -91,10 +92,12 @@ impl Alarms {
                 return Poll::Ready(Ok(Alarm::Timer(queue)));
             }
         }
+
         if self.safety.poll_unpin(cx).is_ready() {
             self.safety = wait::safety_interval(&*self.engine);
             return Poll::Ready(Ok(Alarm::Safety));
         }
+
         self.wakes
             .poll_next_unpin(cx)
             .map(|queue| queue.map(Alarm::Wake).ok_or(Error::Closed))

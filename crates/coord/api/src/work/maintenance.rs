@@ -87,6 +87,7 @@ pub(super) async fn run(dispatcher: &Dispatcher) {
             store_activity(dispatcher).await;
         }
     };
+
     join5(
         watch_taken(dispatcher),
         follow_settings(dispatcher),
@@ -127,6 +128,7 @@ pub(super) async fn read_settings(
             lock(&maintenance.configured).insert(queue.name.clone());
             maintenance.has_configured.notify_one();
         }
+
         let _changed_again = queue.unread_changes.compare_exchange(changes, 0, SeqCst, SeqCst);
         if queue.prefetch() > prefetch {
             engine.wake_here(&channels::queue(&queue.name));
@@ -157,12 +159,14 @@ async fn watch_taken(
             _ => return,
         }
     };
+
     let mark_stale = |queue: usize| {
         queues[queue].unread_changes.fetch_add(1, SeqCst);
         queues[queue].taken.send_replace(());
         maintenance.settings_are_stale.notify_one();
     };
-    // A job may have been cancelled before.
+
+    // A job may have been cancelled before the listeners were ready.
     (0..queues.len()).for_each(mark_stale);
     while let Some(queue) = wakes.next().await {
         mark_stale(queue);
@@ -205,6 +209,7 @@ async fn prune(
                 has_retention = true;
             }
         }
+
         let pause = match prune_queues(&**engine, Vec::from_iter(due)).await {
             Ok(Some(next)) if has_retention => engine.sleep_until(next),
             Err(error) if error.is_transient() && has_retention => {

@@ -53,6 +53,7 @@ impl Attempt {
         let call = self.sequencer.enter();
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
+
         let body = async {
             let value = match self.find(&call, &name).await? {
                 Some(step) if step.value.is_none() || step.children.is_some() => {
@@ -66,10 +67,12 @@ impl Attempt {
                     if self.stopping.is_cancelled() {
                         return Err(JobError::release());
                     }
+
                     let value = encode(&call.work(Box::pin(work())).await?).map_err(lasting)?;
                     self.save(&call, &name, value).await?
                 }
             };
+
             reserved.keep();
             self.decode(&name, &value)
         };
@@ -80,7 +83,9 @@ impl Attempt {
     async fn save(&self, call: &Call<'_>, name: &Name, value: Payload) -> Result<Payload, JobError> {
         let order = self.replay().next_order();
         let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
-        (save.order, save.is_answer) = (Some(order), true);
+        save.order = Some(order);
+        save.is_answer = true;
+
         let mut step = Step {
             name: name.to_string(),
             ..Step::default()
@@ -89,14 +94,17 @@ impl Attempt {
         let has_retried = self.replay().has_retried;
         match reply {
             Ok(StepReply::Stored(_)) => {
-                (step.value, step.begin_order, step.answer_order) = (Some(value), Some(order), Some(order));
+                step.value = Some(value);
+                step.begin_order = Some(order);
+                step.answer_order = Some(order);
                 self.replay().remember(name, step.clone());
             }
-            // The work has saved it with `save_in`.
+            // The step's own work has saved the value with `save_in`.
             Ok(StepReply::Value(earlier)) if earlier == value && !has_retried => {
-                (step.value, step.begin_order) = (Some(earlier), Some(order));
+                step.value = Some(earlier);
+                step.begin_order = Some(order);
             }
-            // It may also be from a signal, or from a try that has lost its answer.
+            // The stored value may also come from a signal, or from a write whose reply was lost.
             Ok(StepReply::Value(_)) => {
                 step = self.stored_step(name).await?.ok_or_else(lost_claim)?;
                 if step.is_signal() {
@@ -106,11 +114,12 @@ impl Attempt {
             }
             Ok(_) => return Err(other_use(name)),
             Err(error) => {
-                // It may be saved, and a replay would then return it before all later answers.
+                // The step may be saved, and a replay would then return it before all later answers.
                 call.turn_to_fail(Rank::Recorded(order)).await;
                 return Err(error.in_turn());
             }
         }
+
         self.answer(call, step, 0, None).await
     }
 
@@ -125,6 +134,7 @@ impl Attempt {
                 found => Ok(found),
             }
         };
+
         let value = call.run(body).await?;
         value.map_or(Ok(None), |value| self.decode_unless_empty(&name, &value))
     }
@@ -200,6 +210,7 @@ impl Attempt {
         if !self.replay().is_loaded() {
             call.turn(Rank::Load).await;
         }
+
         let (is_loaded, may_be_stale) = {
             let replay = self.replay();
             (replay.is_loaded(), replay.may_be_stale(name))
@@ -219,6 +230,7 @@ impl Attempt {
             }
             self.replay().load(steps, name);
         }
+
         self.sequencer.reach(name.as_str());
         Ok(self.replay().get(name))
     }
@@ -263,6 +275,7 @@ impl Attempt {
             let mut replay = self.replay();
             replay.is_loaded().then(|| replay.next_order())
         };
+
         self.note_write(&call);
         held(self.unless_locked(effects.engine().step(call)).await?)
     }
