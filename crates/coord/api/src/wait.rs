@@ -44,7 +44,7 @@ pub(crate) struct Waiting {
     engine: Arc<dyn Engine>,
     wakes: WakeReceiver,
     /// `true` if the safety interval ended the last wait. Work that is found now had no wake.
-    unasked: bool,
+    lacks_wake: bool,
 }
 
 impl Waiting {
@@ -52,7 +52,7 @@ impl Waiting {
         Self {
             engine,
             wakes,
-            unasked: false,
+            lacks_wake: false,
         }
     }
 
@@ -61,7 +61,7 @@ impl Waiting {
         let due = until(&*self.engine, time);
         let safety = safety_interval(&*self.engine);
 
-        self.unasked = false;
+        self.lacks_wake = false;
         select_biased! {
             wake = self.wakes.recv().fuse() => match wake {
                 Some(_) => Woken::Look,
@@ -69,7 +69,7 @@ impl Waiting {
             },
             () = due.fuse() => Woken::Look,
             () = safety.fuse() => {
-                self.unasked = true;
+                self.lacks_wake = true;
                 Woken::Look
             }
         }
@@ -77,7 +77,7 @@ impl Waiting {
 
     /// Records that there was work after the last wait.
     pub(crate) fn found(&mut self) {
-        if std::mem::take(&mut self.unasked) {
+        if std::mem::take(&mut self.lacks_wake) {
             self.engine.note_lost_wake();
         }
     }

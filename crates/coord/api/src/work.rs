@@ -45,7 +45,7 @@ use run::{RunContext, RunOutcome, run};
 use crate::{Error, LocalName, Queue, Result, Store};
 
 /// The most handlers that one worker runs at the same time.
-const MOST_CONCURRENT: usize = 65_536;
+const MAX_CONCURRENCY: usize = 65_536;
 
 /// Options for a worker. [`Queue::work`] and [`Store::work`] reject invalid values (CX-05).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,8 +85,8 @@ impl Default for WorkOptions {
 impl WorkOptions {
     fn check(&self) -> Result<()> {
         LocalName::new(&self.worker)?;
-        if !(1..=MOST_CONCURRENT).contains(&self.concurrency) {
-            let reason = format!("it must be from 1 to {MOST_CONCURRENT}, not {}", self.concurrency);
+        if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
+            let reason = format!("it must be from 1 to {MAX_CONCURRENCY}, not {}", self.concurrency);
             return Err(Error::option("concurrency", reason));
         }
         if self.heartbeats < 2 {
@@ -98,8 +98,8 @@ impl WorkOptions {
 }
 
 fn check_prefetch(prefetch: usize) -> Result<()> {
-    if prefetch > MOST_CONCURRENT {
-        let reason = format!("it must be from 0 to {MOST_CONCURRENT}, not {prefetch}");
+    if prefetch > MAX_CONCURRENCY {
+        let reason = format!("it must be from 0 to {MAX_CONCURRENCY}, not {prefetch}");
         return Err(Error::option("prefetch", reason));
     }
     Ok(())
@@ -128,8 +128,8 @@ pub struct WorkReport {
 }
 
 impl WorkReport {
-    fn count(&mut self, ending: RunOutcome) {
-        let (counter, panicked) = match ending {
+    fn count(&mut self, outcome: RunOutcome) {
+        let (counter, panicked) = match outcome {
             RunOutcome::Acked => (&mut self.acked, false),
             RunOutcome::Retried { panicked } => (&mut self.retried, panicked),
             RunOutcome::Failed { panicked } => (&mut self.failed, panicked),
@@ -259,9 +259,9 @@ impl Queue {
     ) -> Result<WorkReport> {
         let worker = WorkOptions::default().worker;
         let mut report = WorkReport::default();
-        while let Some(ending) = self.work_one(&worker, &handler).await? {
-            report.count(ending);
-            if ending == RunOutcome::Released {
+        while let Some(outcome) = self.work_one(&worker, &handler).await? {
+            report.count(outcome);
+            if outcome == RunOutcome::Released {
                 break;
             }
         }

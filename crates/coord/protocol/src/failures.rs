@@ -63,15 +63,15 @@ pub(super) struct RunObserver {
 }
 
 impl RunObserver {
-    pub(super) fn attach(job: &Attempt, line: &RunChannel, reports: &ReportSender) -> Arc<Self> {
+    pub(super) fn attach(job: &Attempt, channel: &RunChannel, reports: &ReportSender) -> Arc<Self> {
         let observer = Arc::new(Self {
             id: job.id,
             queue: job.queue.clone(),
             attempt: job.attempts,
             max_attempts: job.options.max_attempts,
             trace_context: job.trace_context.clone(),
-            process: line.link.keep_in_use(),
-            run: line.run,
+            process: channel.link.keep_in_use(),
+            run: channel.run,
             reports: reports.clone(),
             seen: OnceLock::new(),
             stack: OnceLock::new(),

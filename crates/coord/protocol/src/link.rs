@@ -178,7 +178,7 @@ impl Link {
                     }
                     parsed => drop(requests.send((request, parsed)).await),
                 },
-                _ => self.blame(&line),
+                _ => self.report_untagged(&line),
             }
 
             line.clear();
@@ -218,7 +218,7 @@ impl Link {
     }
 
     /// A line without a tag fails a job only if no other can be meant.
-    fn blame(&self, line: &[u8]) {
+    fn report_untagged(&self, line: &[u8]) {
         let start = printable(String::from_utf8_lossy(&line[..line.len().min(80)]).trim_end());
         let only = Some(self.runs.lock())
             .filter(|runs| runs.open.len() == 1)
@@ -301,11 +301,11 @@ async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) 
             return Ok(false);
         }
 
-        let is_whole = line.pop_if(|last| *last == b'\n').is_some();
+        let is_complete = line.pop_if(|last| *last == b'\n').is_some();
         if kept > MAX_LINE {
             line.truncate(kept);
         }
-        if is_whole {
+        if is_complete {
             return Ok(true);
         }
     }

@@ -45,17 +45,17 @@ impl Forwarder<'_> {
         job: &Attempt,
         program: &Arc<Link>,
     ) -> Result<(), JobError> {
-        let (line, mut inbox) = program.open((Remote::slot(job), program.keep_in_use()), self.on_hang);
+        let (channel, mut inbox) = program.open((Remote::slot(job), program.keep_in_use()), self.on_hang);
         let observer = self
             .reports
-            .map(|reports| RunObserver::attach(job, &line, reports));
+            .map(|reports| RunObserver::attach(job, &channel, reports));
         let Some(payload) = json_of(&job.payload) else {
-            line.discard();
+            channel.discard();
             return Err(JobError::fail("the payload is not JSON"));
         };
 
         let mut remote = Remote::new(job);
-        line.send(&Outgoing::Job {
+        channel.send(&Outgoing::Job {
             id: job.id,
             queue: job.queue.as_str(),
             token: remote.token().to_string(),
@@ -73,7 +73,7 @@ impl Forwarder<'_> {
         let run = Run {
             store: self.store,
             job,
-            line,
+            channel,
             observer,
             workflow: queue.workflow.then(WorkflowRun::default),
             answers: Cell::new(0),
@@ -85,7 +85,7 @@ impl Forwarder<'_> {
             let mut events = Box::pin(async {
                 let stopping = async {
                     job.stopping().cancelled().await;
-                    run.line.send(&Outgoing::Stopping {});
+                    run.channel.send(&Outgoing::Stopping {});
                     pending::<()>().await;
                 };
                 job.cancellation().run_until_cancelled(stopping).await;
@@ -135,7 +135,7 @@ type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
 struct Run<'a> {
     store: &'a Store,
     job: &'a Attempt,
-    line: RunChannel,
+    channel: RunChannel,
     observer: Option<Arc<RunObserver>>,
     workflow: Option<WorkflowRun>,
     /// The number of answers that were sent.
@@ -174,7 +174,7 @@ impl Run<'_> {
     }
 
     fn lost_process(&self) -> JobError {
-        let link = &self.line.link;
+        let link = &self.channel.link;
         // Esker has killed the process because another job was stuck, so this attempt does not count.
         if link.is_stuck.is_cancelled() {
             return JobError::release();
@@ -236,14 +236,14 @@ impl Run<'_> {
     /// Tells the program that the run has not failed, so that it does not keep its error for a report.
     fn cancel_report(&self) {
         if self.observer.is_some() {
-            self.line.send(&Outgoing::Cancel {
+            self.channel.send(&Outgoing::Cancel {
                 reason: CancelReason::Ended,
             });
         }
     }
 
     fn cancel(&self) {
-        self.line.cancel(|| {
+        self.channel.cancel(|| {
             if Remote::is_asleep(self.job) {
                 CancelReason::Sleep
             } else if Remote::has_timed_out(self.job) {
@@ -466,7 +466,7 @@ impl Run<'_> {
     fn answer(&self, message: &Outgoing<'_>) {
         self.answers.update(|answers| answers + 1);
         self.is_busy.set(true);
-        self.line.send(message);
+        self.channel.send(message);
     }
 }
 

@@ -66,8 +66,8 @@ impl Supervisor<'_> {
 
     async fn keep_working(&self) -> anyhow::Result<()> {
         // This token tells the processes to exit, once the jobs have ended.
-        let over = CancellationToken::new();
-        let starting = Process::start(self.launch, self.store, &over);
+        let shutdown = CancellationToken::new();
+        let starting = Process::start(self.launch, self.store, &shutdown);
         let Some((first, hello)) = self.stop.run_until_cancelled(starting).await.transpose()? else {
             return Ok(());
         };
@@ -80,7 +80,7 @@ impl Supervisor<'_> {
         let keepers = pools
             .iter()
             .flat_map(|pool| std::iter::repeat_n(pool, pool.processes))
-            .map(|pool| self.keep(pool, first.take(), retire.clone(), &over));
+            .map(|pool| self.keep(pool, first.take(), retire.clone(), &shutdown));
         let keeping = join_all(keepers);
         drop(retire);
         let retiring = for_each_received(retiring, async |process: Process<'_>| drop(process.ended().await));
@@ -97,7 +97,7 @@ impl Supervisor<'_> {
             self.work_on(&hello, &queues, &pools, report).await
         };
         let reporting = async {
-            let _over = over.drop_guard_ref();
+            let _shutdown = shutdown.drop_guard_ref();
             tokio::select! {
                 () = for_each_received(reports, async |report: Report| report.deliver(self.any_process(&pools)).await) => {}
                 () = async { has_worked.cancelled().await; sleep(LAST_REPORTS).await } => {}
@@ -250,11 +250,11 @@ impl Supervisor<'_> {
         &self,
         run: impl AsyncFnOnce(&Arc<Link>) -> Result<(), JobError>,
     ) -> Result<(), JobError> {
-        let over = CancellationToken::new();
-        let mut process = match Process::start(self.launch, self.store, &over).await {
+        let shutdown = CancellationToken::new();
+        let mut process = match Process::start(self.launch, self.store, &shutdown).await {
             Ok((process, _)) => process,
             Err(error) => {
-                self.note(&format!("{error:#}"), &over);
+                self.note(&format!("{error:#}"), &shutdown);
                 sleep(Duration::from_secs(1)).await;
                 return Err(JobError::release());
             }
@@ -262,7 +262,7 @@ impl Supervisor<'_> {
 
         let link = Arc::clone(&process.link);
         let result = process.during(run(&link)).await;
-        over.cancel();
+        shutdown.cancel();
         process.ended().await;
         result
     }
@@ -273,7 +273,7 @@ impl Supervisor<'_> {
         pool: &ProcessPool,
         mut next: Option<Process<'s>>,
         retire: mpsc::UnboundedSender<Process<'s>>,
-        over: &'s CancellationToken,
+        shutdown: &'s CancellationToken,
     ) -> anyhow::Result<()> {
         let mut failures = 0;
         loop {
@@ -284,18 +284,18 @@ impl Supervisor<'_> {
                 if link.is_retiring.is_cancelled() {
                     let _stopped = retire.send(process);
                 } else {
-                    self.note(&process.ended().await, over);
+                    self.note(&process.ended().await, shutdown);
                 }
             }
 
             if self.is_in_parent() {
                 self.stop.cancel();
             }
-            if self.stop.is_cancelled() || over.is_cancelled() {
+            if self.stop.is_cancelled() || shutdown.is_cancelled() {
                 return Ok(());
             }
 
-            match Process::start(self.launch, self.store, over).await {
+            match Process::start(self.launch, self.store, shutdown).await {
                 Ok((process, _)) => next = Some(process),
                 Err(error) if failures + 1 == STARTS => {
                     self.stop.cancel();
@@ -303,8 +303,9 @@ impl Supervisor<'_> {
                 }
                 Err(error) => {
                     failures += 1;
-                    self.note(&format!("{error:#}"), over);
-                    over.run_until_cancelled(sleep(Duration::from_millis(200) * failures * failures))
+                    self.note(&format!("{error:#}"), shutdown);
+                    shutdown
+                        .run_until_cancelled(sleep(Duration::from_millis(200) * failures * failures))
                         .await;
                 }
             }
@@ -324,8 +325,8 @@ impl Supervisor<'_> {
         matches!(self.launch, Launch::Parent)
     }
 
-    fn note(&self, how: &str, over: &CancellationToken) {
-        if !over.is_cancelled() {
+    fn note(&self, how: &str, shutdown: &CancellationToken) {
+        if !shutdown.is_cancelled() {
             tracing::warn!(program = %self.launch, how, "a process has ended");
         }
     }

@@ -1,4 +1,4 @@
-//! How long a turn waits for the branches of a replay that are still on their way to saved steps (CP-17).
+//! How long a permit waits for the branches of a replay that are still on their way to saved steps (CP-17).
 //!
 //! The sequencer says whether the handler has work outside of its calls. Without any, nothing waits. The
 //! limits exist because that work may never end, as with a heartbeat.
@@ -20,7 +20,7 @@ pub(super) enum OtherWork {
     Seen,
 }
 
-/// The reason why a turn waits.
+/// The reason why a permit waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hold {
     /// A saved error may drop a branch whose step had been running then.
@@ -46,7 +46,7 @@ pub(super) struct ReplayProgress {
 }
 
 impl ReplayProgress {
-    /// Returns the time after which to ask again, or `None` if the turn need not wait.
+    /// Returns the time after which to ask again, or `None` if the permit need not wait.
     pub(super) fn delay(&mut self, rank: Rank, work: OtherWork) -> Option<Duration> {
         let hold = self.hold(rank).filter(|hold| !self.expired.contains(hold))?;
         let mut limit = self.limit(hold, work)?;
@@ -64,8 +64,8 @@ impl ReplayProgress {
         left.map(|left| waited.min(left).max(Duration::from_millis(1)))
     }
 
-    /// Notes that a call gets its turn.
-    pub(super) fn note_turn(&mut self, rank: Rank, work: OtherWork) {
+    /// Notes that a call gets its permit.
+    pub(super) fn note_permit(&mut self, rank: Rank, work: OtherWork) {
         self.waiting_since = None;
         if work == OtherWork::Seen && matches!(rank, Rank::Recorded(_)) {
             self.unreached.needs_all_results = false;

@@ -54,7 +54,7 @@ impl Attempt {
         let body = async {
             let is_saved = self.find(&call, &note).await?.is_some();
             let rank = if is_saved { Rank::Recorded(0) } else { Rank::Patch };
-            call.turn(rank).await;
+            call.wait_for_permit(rank).await;
 
             // A parallel branch may have saved it in the meantime.
             let step = match self.find(&call, &note).await? {
@@ -90,13 +90,13 @@ impl Attempt {
             return Ok(());
         }
 
-        call.turn(Rank::NewStep).await;
+        call.wait_for_permit(Rank::NewStep).await;
         if let Some(missed) = self.missed_step()
             && let Err(error) = Box::pin(self.report_change(name, &missed)).await
         {
-            call.turn_to_fail(Rank::Recorded(0)).await;
+            call.wait_to_fail(Rank::Recorded(0)).await;
             self.abort(error);
-            // The call stays busy, so no other gets a turn.
+            // The call stays busy, so no other gets a permit.
             pending::<()>().await;
         }
         Ok(())
@@ -114,7 +114,7 @@ impl Attempt {
     pub(super) async fn admit_saved_error(&self) {
         if self.missed_step().is_some() {
             let call = self.sequencer.enter();
-            call.run(call.turn(Rank::SavedError)).await;
+            call.run(call.wait_for_permit(Rank::SavedError)).await;
         }
     }
 

@@ -29,10 +29,13 @@ impl Attempt {
         let body = async {
             match self.find(&call, &name).await? {
                 Some(step) if step.children.is_none() => return Err(other_use(&name)),
-                Some(step) => call.turn(Rank::Recorded(step.begin_order.unwrap_or(0))).await,
+                Some(step) => {
+                    call.wait_for_permit(Rank::Recorded(step.begin_order.unwrap_or(0)))
+                        .await;
+                }
                 None => {
                     self.admit_new_step(&call, &name).await?;
-                    call.turn(Rank::Start).await;
+                    call.wait_for_permit(Rank::Start).await;
                     let live = jobs.len() as u64;
                     let mut transaction =
                         Transaction::new(self.retrying(|| self.handle.engine.begin()).await?);

@@ -285,7 +285,7 @@ impl Dispatcher {
                         running.push(self.run_job(job, handler));
                     }
                 }
-                ending = running.select_next_some() => report.count(ending),
+                outcome = running.select_next_some() => report.count(outcome),
                 complete => return report,
             }
         }
@@ -306,7 +306,7 @@ impl Dispatcher {
         let queue = job.handle.queue();
         let waited_s = maintenance::waited(job.handle.job());
 
-        let ending = run(job.handle, handler, context).await.unwrap_or_else(|error| {
+        let outcome = run(job.handle, handler, context).await.unwrap_or_else(|error| {
             tracing::error!(
                 queue = queue.as_str(),
                 job = id,
@@ -317,7 +317,7 @@ impl Dispatcher {
         });
 
         drop(job.last_attempt);
-        self.maintenance.count(queue, ending, waited_s);
-        ending
+        self.maintenance.count(queue, outcome, waited_s);
+        outcome
     }
 }

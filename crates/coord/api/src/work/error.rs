@@ -20,8 +20,8 @@ pub struct JobError {
     pub(super) action: FailureAction,
     /// The step that has failed, or whose value could not be decoded.
     pub(super) step: Option<Name>,
-    /// True while a step returns it that has waited for its turn already.
-    pub(super) has_had_turn: bool,
+    /// True while this error is returned by a step that has waited for its permit already.
+    pub(super) has_had_permit: bool,
 }
 
 /// The next state of a job that was not done.
@@ -94,7 +94,7 @@ impl JobError {
             text,
             action,
             step: None,
-            has_had_turn: false,
+            has_had_permit: false,
         }
     }
 
@@ -120,9 +120,9 @@ impl JobError {
         }
     }
 
-    pub(super) fn in_turn(self) -> Self {
+    pub(super) fn after_permit(self) -> Self {
         Self {
-            has_had_turn: true,
+            has_had_permit: true,
             ..self
         }
     }

@@ -62,9 +62,9 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     /// Counts a job. `waited_s` is the result of [`waited`].
-    pub(super) fn count(&self, queue: Name, ending: RunOutcome, waited_s: i64) {
-        let has_failed = matches!(ending, RunOutcome::Retried { .. } | RunOutcome::Failed { .. });
-        let added = Activity::new((ending == RunOutcome::Acked).into(), has_failed.into(), waited_s);
+    pub(super) fn count(&self, queue: Name, outcome: RunOutcome, waited_s: i64) {
+        let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. });
+        let added = Activity::new((outcome == RunOutcome::Acked).into(), has_failed.into(), waited_s);
         if added != Activity::default() {
             lock(&self.activity).entry(queue).or_default().add(added);
             self.has_activity.notify_one();

@@ -12,8 +12,8 @@ pub(super) async fn measured(
     queue: String,
     job: impl Future<Output = Result<RunOutcome>>,
 ) -> Result<RunOutcome> {
-    let ending = job.await;
-    let result = match ending {
+    let outcome = job.await;
+    let result = match outcome {
         Ok(RunOutcome::Acked) => "done",
         Ok(RunOutcome::Retried { .. }) => "retried",
         Ok(RunOutcome::Failed { .. }) => "dead",
@@ -21,7 +21,7 @@ pub(super) async fn measured(
         Ok(RunOutcome::Lost) | Err(_) => "lost",
     };
     counter!("esker_jobs_total", "queue" => queue, "result" => result).increment(1);
-    ending
+    outcome
 }
 
 /// Records the duration of a handler when it is dropped.

@@ -1,7 +1,7 @@
 //! Decides in which order the concurrent steps of a handler go on, and when its job falls asleep (CP-07).
 //!
-//! A handler may combine steps with `select!` and `join!`. Each step is a [`Call`], which takes a [turn](Call::turn) before it returns an
-//! answer or starts work. The [`Driver`] polls the handler until it is idle, and then gives one turn, by [`Rank`]. Answers are numbered
+//! A handler may combine steps with `select!` and `join!`. Each step is a [`Call`], which takes a [permit](Call::wait_for_permit) before it returns an
+//! answer or starts work. The [`Driver`] polls the handler until it is idle, and then gives one permit, by [`Rank`]. Answers are numbered
 //! when the handler first gets them, so a replay gets them in the same order, and takes the same branches.
 
 use std::{
@@ -35,12 +35,12 @@ const POLLS_IN_A_ROW: usize = 64;
 /// The polls of a call, within one poll of its handler, which show that the handler blocks on it with an executor of its own.
 const POLLS_WHEN_BLOCKING: u32 = 100;
 
-/// What a call wants its turn for. The lowest goes first.
+/// What a call wants its permit for. The lowest goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     /// Reading the job's steps, which only the first call has to do.
     Load,
-    /// Passing on the saved error of a workflow's step, whose answer has just had its turn.
+    /// Passing on the saved error of a workflow's step, whose answer has just had its permit.
     SavedError,
     /// Returning the answer with this number.
     Recorded(i64),
@@ -52,12 +52,12 @@ pub(super) enum Rank {
     Arrived(i64, i64),
     /// Returning an error, which would make `try_join!` drop the other steps.
     Failure,
-    /// Starting work. A step that has lost a `select!` is dropped before it gets this turn again.
+    /// Starting work. A step that has lost a `select!` is dropped before it gets this permit again.
     Start,
 }
 
 impl Rank {
-    /// True if the turn has no place in the order of the answers.
+    /// True if the permit has no place in the order of the answers.
     fn is_decision(self) -> bool {
         matches!(self, Self::Patch | Self::NewStep)
     }
@@ -69,7 +69,7 @@ enum State {
     Busy,
     /// Its work runs.
     Running,
-    /// It wants a turn. If it then `fails`, the turn comes only when no work runs.
+    /// It wants a permit. If it then `fails`, the permit comes only when no work runs.
     Ready { rank: Rank, fails: bool },
     /// The step with this name has no answer.
     Waiting(Name),
@@ -113,7 +113,7 @@ struct Calls {
 }
 
 impl Calls {
-    /// The calls that want a turn: the rank and id of each, and whether it then fails.
+    /// The calls that want a permit: the rank and id of each, and whether it then fails.
     fn ready(&self) -> impl Iterator<Item = (Rank, u64, bool)> {
         self.entries.iter().filter_map(|(id, entry)| match entry.state {
             State::Ready { rank, fails } => Some((rank, *id, fails)),
@@ -121,7 +121,7 @@ impl Calls {
         })
     }
 
-    /// The call whose turn is next. A patch goes first if an earlier step may lie behind it.
+    /// The call whose permit is next. A patch goes first if an earlier step may lie behind it.
     fn next(&self) -> Option<(Rank, u64, bool)> {
         let lowest = self.ready().min()?;
         let unreached = self.catch_up.unreached.first_order();
@@ -134,9 +134,9 @@ impl Calls {
         Some(lowest)
     }
 
-    /// Gives a call its turn. All calls that start work share one.
-    fn give_turn(&mut self, rank: Rank, id: u64, work: OtherWork) {
-        self.catch_up.note_turn(rank, work);
+    /// Gives a call its permit. All calls that start work share one.
+    fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
+        self.catch_up.note_permit(rank, work);
         while !rank.is_decision()
             && self
                 .expected
@@ -209,7 +209,7 @@ impl Sequencer {
         let mut calls = self.calls();
         calls.catch_up.unreached.pass(answer_order);
 
-        // A new step that wants its turn may stand in the place of a skipped result.
+        // A new step that wants its permit may stand in the place of a skipped result.
         let has_new_step = calls.ready().any(|(rank, ..)| rank == Rank::NewStep);
         if let Some(order) = begin_order
             && begin_order <= calls.last_saved_order
@@ -300,13 +300,13 @@ impl Call<'_> {
         result
     }
 
-    /// Waits until all calls with a lower rank have had their turns.
-    pub(super) async fn turn(&self, rank: Rank) {
+    /// Waits until all calls with a lower rank have had their permits.
+    pub(super) async fn wait_for_permit(&self, rank: Rank) {
         self.park(State::Ready { rank, fails: false }).await;
     }
 
     /// The same, and until no other step runs.
-    pub(super) async fn turn_to_fail(&self, rank: Rank) {
+    pub(super) async fn wait_to_fail(&self, rank: Rank) {
         self.park(State::Ready { rank, fails: true }).await;
     }
 
@@ -316,7 +316,7 @@ impl Call<'_> {
     }
 
     async fn park(&self, state: State) {
-        let needs_turn = matches!(state, State::Ready { .. });
+        let needs_permit = matches!(state, State::Ready { .. });
         let (parked_in, mut polls) = (self.set(state), 0);
         poll_fn(|cx| {
             let calls = self.sequencer.calls();
@@ -327,7 +327,7 @@ impl Call<'_> {
             if is_busy || polls == POLLS_WHEN_BLOCKING {
                 return Poll::Ready(());
             }
-            if needs_turn && calls.polls == parked_in {
+            if needs_permit && calls.polls == parked_in {
                 polls += 1;
                 cx.waker().wake_by_ref();
             }
@@ -405,7 +405,7 @@ enum Decision {
     Sleep(Vec<Name>),
 }
 
-/// Polls a handler, and gives its calls their turns.
+/// Polls a handler, and gives its calls their permits.
 pub(super) struct Driver<'s> {
     sequencer: &'s Sequencer,
     /// Made at the first call, so that a handler without steps pays nothing.
@@ -568,7 +568,7 @@ impl<'s> Driver<'s> {
             return Decision::Sleep(steps.collect());
         };
         self.stalled_since = None;
-        calls.give_turn(rank, id, work);
+        calls.give_permit(rank, id, work);
         Decision::PollAgain
     }
 

@@ -51,7 +51,7 @@ pub(super) struct Slot {
     began: Instant,
     messages: mpsc::UnboundedSender<Message>,
     /// True once the acknowledgement was offered to the dispatcher. A retry does not depend on the dispatcher's claims.
-    was_offered: AtomicBool,
+    is_ack_sent: AtomicBool,
     /// True once the dispatcher has acknowledged the job, and so has freed the slot.
     is_freed: AtomicBool,
 }
@@ -59,7 +59,7 @@ pub(super) struct Slot {
 impl Slot {
     /// Acknowledges the job, if possible in the commit that claims the next one.
     pub(super) async fn ack(&self, handle: &JobHandle) -> Result<bool> {
-        if !self.was_offered.swap(true, Relaxed) {
+        if !self.is_ack_sent.swap(true, Relaxed) {
             let (reply, answer) = oneshot::channel();
             let ack = PendingAck {
                 queue: handle.queue(),
@@ -151,7 +151,7 @@ impl Slots {
             position,
             began: self.latest.began,
             messages: self.sender.clone(),
-            was_offered: AtomicBool::new(false),
+            is_ack_sent: AtomicBool::new(false),
             is_freed: AtomicBool::new(false),
         }
     }

@@ -63,7 +63,7 @@ impl Attempt {
                 Some(step) => self.answer(&call, step, 0, None).await?,
                 None => {
                     self.admit_new_step(&call, &name).await?;
-                    call.turn(Rank::Start).await;
+                    call.wait_for_permit(Rank::Start).await;
                     if self.stopping.is_cancelled() {
                         return Err(JobError::release());
                     }
@@ -115,8 +115,8 @@ impl Attempt {
             Ok(_) => return Err(other_use(name)),
             Err(error) => {
                 // The step may be saved, and a replay would then return it before all later answers.
-                call.turn_to_fail(Rank::Recorded(order)).await;
-                return Err(error.in_turn());
+                call.wait_to_fail(Rank::Recorded(order)).await;
+                return Err(error.after_permit());
             }
         }
 
@@ -208,7 +208,7 @@ impl Attempt {
     /// Returns a step as this run knows it. The first call reads all steps.
     pub(super) async fn find(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
         if !self.replay().is_loaded() {
-            call.turn(Rank::Load).await;
+            call.wait_for_permit(Rank::Load).await;
         }
 
         let (is_loaded, may_be_stale) = {
@@ -367,9 +367,9 @@ pub(super) fn finish<T>(
     call.run(async move {
         let mut result = body.await;
         if let Err(error) = &mut result
-            && !std::mem::take(&mut error.has_had_turn)
+            && !std::mem::take(&mut error.has_had_permit)
         {
-            call.turn_to_fail(Rank::Failure).await;
+            call.wait_to_fail(Rank::Failure).await;
         }
         result
     })

@@ -71,11 +71,11 @@ impl Verdict {
             Self::InTransaction => {
                 // The claim is gone if the transaction was committed.
                 let error = JobError::retry("the handler's transaction was not committed");
-                let ending = Box::pin(writer.end_claim(error, FailureCause::Error)).await?;
-                Ok(if ending == RunOutcome::Lost {
+                let outcome = Box::pin(writer.end_claim(error, FailureCause::Error)).await?;
+                Ok(if outcome == RunOutcome::Lost {
                     RunOutcome::Acked
                 } else {
-                    ending
+                    outcome
                 })
             }
         }
@@ -140,13 +140,13 @@ impl VerdictWriter<'_> {
         };
 
         let panicked = cause == FailureCause::Panic;
-        let ending = match end {
+        let outcome = match end {
             ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => RunOutcome::Retried { panicked },
             ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => RunOutcome::Failed { panicked },
             ClaimEnd::Release if action == FailureAction::Release => RunOutcome::Released,
             ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => RunOutcome::Snoozed,
         };
-        let is_dead = matches!(ending, RunOutcome::Failed { .. });
+        let is_dead = matches!(outcome, RunOutcome::Failed { .. });
         if is_dead && let Some(step) = &error.step {
             self.mark_unreadable(step).await;
         }
@@ -157,9 +157,9 @@ impl VerdictWriter<'_> {
                 .engine
                 .end_claim(handle.queue(), handle.claim.clone(), end.clone(), crash)
         };
-        let ending = self.store(ending, write).await?;
+        let outcome = self.store(outcome, write).await?;
 
-        if matches!(ending, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
+        if matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
             && let Some(observer) = job.observer.get()
         {
             let failure = JobFailure {
@@ -170,7 +170,7 @@ impl VerdictWriter<'_> {
             };
             observer.on_stored(job, failure);
         }
-        Ok(ending)
+        Ok(outcome)
     }
 
     /// Makes the writes that an isolated run owes before its claim ends. A stop does not wait long for them.
@@ -202,8 +202,8 @@ impl VerdictWriter<'_> {
         }
     }
 
-    /// Returns `ending` if `write` finds the claim valid. Repeats a failed write while the claim may be.
-    async fn store<F>(&self, ending: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
+    /// Returns `outcome` if `write` finds the claim valid. Repeats a failed write while the claim may be.
+    async fn store<F>(&self, outcome: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
     where
         F: Future<Output = Result<bool>>,
     {
@@ -213,7 +213,7 @@ impl VerdictWriter<'_> {
         loop {
             let error = match write().await {
                 // If an earlier call lost its answer and the claim is gone now, that call did the work.
-                Ok(was_valid) if was_valid || may_be_stored => return Ok(ending),
+                Ok(was_valid) if was_valid || may_be_stored => return Ok(outcome),
                 Ok(_) => return Ok(RunOutcome::Lost),
                 Err(error) => error,
             };

@@ -129,7 +129,7 @@ impl Attempt {
         finish(&call, body).await
     }
 
-    /// Returns the value of a step in its turn. The job sleeps until there is one.
+    /// Returns the value of a step once it has its permit. The job sleeps until there is one.
     pub(super) async fn answer(
         &self,
         call: &Call<'_>,
@@ -139,14 +139,14 @@ impl Attempt {
     ) -> Result<Payload, JobError> {
         let name = Name::trusted(step.name.as_str());
         if let (Some(order), Some(value), false) = (step.recorded_as(), &step.value, step.is_unreadable) {
-            call.turn(Rank::Recorded(order)).await;
+            call.wait_for_permit(Rank::Recorded(order)).await;
             self.sequencer.note_answer(step.begin_order, order);
             return Ok(value.clone());
         }
         loop {
             let rank = self.rank_of_answer(&step);
             match rank {
-                Some(rank) => call.turn(rank).await,
+                Some(rank) => call.wait_for_permit(rank).await,
                 None if step.deadline.is_some() => call.wait_for(name.clone()).await,
                 None => {}
             }

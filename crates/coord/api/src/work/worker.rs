@@ -306,14 +306,14 @@ impl<S: Send + Sync + 'static> Worker<S> {
         loop {
             let claimed_before = report.claimed;
             for queue in std::mem::take(&mut queues) {
-                let ending = self.run_one(&queue, &failures).await?;
-                if let Some(ending) = ending {
-                    report.count(ending);
+                let outcome = self.run_one(&queue, &failures).await?;
+                if let Some(outcome) = outcome {
+                    report.count(outcome);
                 }
                 failures.wait_for_hooks().await;
 
                 // A job that its handler has released would be ready again forever.
-                if ending != Some(RunOutcome::Released) {
+                if outcome != Some(RunOutcome::Released) {
                     queues.push(queue);
                 }
             }

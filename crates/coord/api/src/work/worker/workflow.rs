@@ -216,7 +216,7 @@ impl<S> WorkflowContext<S> {
     /// The handler gets no other answer meanwhile, so a replay sees the same order.
     async fn wait_for_running_steps(&self) {
         let call = self.sequencer.enter();
-        call.run(call.turn_to_fail(Rank::Recorded(0))).await;
+        call.run(call.wait_to_fail(Rank::Recorded(0))).await;
     }
 
     /// Ends the run with this error. It never returns.
