@@ -1,8 +1,9 @@
-//! The statements for a batch of one job or event. They do without arrays, which cost the server more than one row does.
+//! The statements for a batch of one job or event. They avoid arrays, which cost the server more than a row.
 //!
 //! Each covers the usual case only. Otherwise it changes nothing, and the statement for batches follows.
 //!
-//! The server may read all names of queues or streams while it believes that they are few. Its next `ANALYZE` corrects that.
+//! The server may scan all names of queues or streams while it believes that they are few. Its next `ANALYZE`
+//! corrects that.
 
 use esker_coord_api::{
     Claim, Claimed, LocalName, Name, NewEvent, Start,
@@ -34,7 +35,8 @@ macro_rules! insert_job {
 
 const ENQUEUE: &str = insert_job!("$8", "{schema}.changed(j)");
 
-/// The same in a joined transaction. `$10` says whether its commit wakes the workers. The id of the transaction follows that of the job.
+/// Like [`ENQUEUE`], in a joined transaction. `$10` says whether its commit wakes the workers. The result is
+/// a JSON array of the job's id and the transaction's.
 pub(crate) const ENQUEUE_JOINED: &str = insert_job!(
     "decode($8, 'hex')",
     "concat('[', {schema}.changed(j), ',', pg_current_xact_id(), ']', CASE WHEN $10::boolean THEN {schema}.wake_own('queue:' || $2) END)"

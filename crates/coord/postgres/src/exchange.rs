@@ -18,7 +18,13 @@ use crate::{
     text::escape,
 };
 
-/// The acknowledgements run first, so that the claims find their places free. Each valid one has a row for request -1.
+/// Acknowledges before it claims, so that the claims can use the slots of the finished jobs.
+///
+/// The column [`REQUEST`] says what a row means:
+/// - -1: a valid acknowledgement, whose position is in [`RANK`].
+/// - 0: a count of further dead rows for the vacuum, in [`RANK`].
+/// - 1 or more: a job for the claim request with that number.
+/// - [`BOOKMARK_ROW`]: a queue's new bookmark.
 ///
 /// The subquery hides an empty list from the planner. Otherwise a plan without that branch looks cheaper than
 /// the generic one, and the server plans each claim of an idle worker again.
@@ -26,7 +32,7 @@ const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, 
     FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
     UNION ALL SELECT * FROM {schema}.claim($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
 
-/// The columns of its rows that precede a job's, and two of those.
+// The positions of columns in the rows of `EXCHANGE`. The job's own columns follow `RANK`.
 const REQUEST: usize = 0;
 const RANK: usize = 1;
 const STATE: usize = 3;
@@ -38,7 +44,7 @@ const BOOKMARK_ROW: i32 = -2;
 /// One caller's exchange.
 pub(crate) struct ExchangeCall {
     pub(crate) exchange: Exchange,
-    /// The same for all calls of a store.
+    /// All calls of a store share this watch, so a batch uses that of its first call.
     pub(crate) snapshots: Arc<SnapshotWatch>,
 }
 
@@ -60,6 +66,7 @@ impl Call for ExchangeCall {
             .map(|call| call.weight())
             .fold(0, usize::saturating_add);
         let bookmarks = calls[0].snapshots.bookmarks(database, wanted).await;
+
         if let [call] = calls
             && bookmarks.is_none()
             && let Some(claimed) = call.claim_alone(database).await?
@@ -68,6 +75,7 @@ impl Call for ExchangeCall {
             replies[0].claims[0].jobs.push(claimed);
             return Ok(replies);
         }
+
         let requests = Requests::new(calls);
         let acks = calls
             .iter()
@@ -76,6 +84,7 @@ impl Call for ExchangeCall {
         let acks = Claims::new(database.now(), acks);
         let mut rows = requests.send(database, &acks, bookmarks.as_deref()).await?;
         rows.sort_by_cached_key(|row| row.get::<_, i64>(RANK));
+
         let mut acked = vec![false; calls.iter().map(|call| call.exchange.acks.len()).sum()];
         let mut dead_rows = rows.len() as u64;
         for row in &rows {
@@ -96,6 +105,7 @@ impl Call for ExchangeCall {
             }
         }
         database.note_dead_rows("jobs", dead_rows);
+
         let mut acked = acked.into_iter();
         for (call, reply) in calls.iter().zip(&mut replies) {
             reply.acked.extend(acked.by_ref().take(call.exchange.acks.len()));
@@ -105,7 +115,8 @@ impl Call for ExchangeCall {
 }
 
 impl ExchangeCall {
-    /// Tries the cheaper statement for one job. That never takes a suspect, but knows no other limit.
+    /// Tries the cheaper statement for one job. That statement never takes a job that is suspected of a
+    /// crash, but it cannot apply a request's other restrictions.
     async fn claim_alone(&self, database: &Database) -> Result<Option<Claimed>, DatabaseError> {
         let Exchange {
             acks,
@@ -139,6 +150,7 @@ fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
             token,
         });
     }
+
     if !is_claimed || state == "alone" {
         reply.risky = Some(RiskyJob {
             is_suspect: state != "last_attempt",
@@ -148,7 +160,8 @@ fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
     }
 }
 
-/// The claim requests of a batch as parameters. They are sorted by queue, so that the requests for one queue share its search.
+/// The claim requests of a batch as parameters. They are sorted by queue, so that the requests for one queue
+/// share an index search.
 #[derive(Default)]
 struct Requests<'a> {
     /// The position of each request's call, and its position in that call.
@@ -171,6 +184,7 @@ impl<'a> Requests<'a> {
         }
         all.origins
             .sort_by_key(|&(call, claim)| &calls[call].exchange.claims[claim].queue);
+
         for &(call, claim) in &all.origins {
             let exchange = &calls[call].exchange;
             let request = &exchange.claims[claim];

@@ -1,4 +1,4 @@
-//! Locks with a ttl and a fence (CL-*).
+//! Locks, which expire and have fencing tokens (CL-*).
 
 use esker_coord_api::{LocalName, LockAttempt, Name, channels};
 use esker_db_postgres::{Database, Error as DatabaseError};
@@ -26,6 +26,7 @@ pub(crate) async fn take(
             ],
         )
         .await?;
+
     let row = rows.first().ok_or(DatabaseError::Lost)?;
     let until = next_time(row.get(1), row.get(2)).ok_or(DatabaseError::Lost)?;
     Ok(match row.get(0) {
@@ -57,7 +58,7 @@ pub(crate) async fn renew(database: &Database, name: &Name, fence: i64, ttl: i64
 const RELEASE: &str = "UPDATE {schema}.locks SET owner = NULL \
     WHERE name = $2 AND fence = $3 AND owner IS NOT NULL AND expires_at > {schema}.clock($1) RETURNING 1";
 
-/// Releases a lock. Its row stays, because it has the fence.
+/// Releases a lock. Its row stays, so that the next holder gets a greater fence.
 pub(crate) async fn release(database: &Database, name: &Name, fence: i64) -> Result<bool, Error> {
     let rows = database
         .write(
@@ -69,6 +70,7 @@ pub(crate) async fn release(database: &Database, name: &Name, fence: i64) -> Res
             ],
         )
         .await?;
+
     let released = !rows.is_empty();
     database.wake(channels::released(name).filter(|_| released));
     Ok(released)

@@ -1,4 +1,8 @@
-//! Queues: enqueues and acks in shared commits, and operations on single jobs (CQ-*).
+//! Queues: enqueues and acknowledgements, and operations on single jobs (CQ-*).
+//!
+//! [`Enqueue`] and [`Ack`] use group commit: the database handle collects concurrent calls, and runs them as
+//! one statement. A call that an open transaction blocks moves to a separate queue, its lane, so that it does
+//! not delay the others. Claims are in `exchange.rs`.
 
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
@@ -54,6 +58,7 @@ impl Call for Enqueue {
             database.wake([channels::queue(&call.queue)]);
             return Ok(vec![Some(vec![id])]);
         }
+
         let jobs = Self::jobs(database, calls);
         let statement = if calls.iter().any(|call| call.idempotency_key().is_some()) {
             NewJobs::ONCE_UNLESS_HELD
@@ -67,6 +72,8 @@ impl Call for Enqueue {
                 .map(Some)
                 .collect());
         }
+
+        // A transaction holds one of the keys. The calls without keys cannot be blocked, so they run now.
         let is_free = |call: &&Self| call.lane().is_none();
         let free: Vec<&Self> = calls.iter().copied().filter(is_free).collect();
         let mut answers = match &free[..] {
@@ -78,7 +85,7 @@ impl Call for Enqueue {
         Ok(calls.iter().map(answer).collect())
     }
 
-    /// Each queue has keys of its own.
+    /// The lane's name includes the queue, because the same key in two queues does not conflict.
     fn lane(&self) -> Option<Cow<'_, str>> {
         let unique_key = self.jobs.iter().find_map(|job| job.keys.unique_key.as_deref());
         let key = unique_key.or_else(|| self.idempotency_key())?;
@@ -136,12 +143,14 @@ impl Call for Ack {
             database.note_dead_rows("jobs", u64::from(is_acked));
             return Ok(vec![vec![is_acked]]);
         }
+
         let all = calls
             .iter()
             .flat_map(|call| call.claims.iter().map(|claim| (&call.queue, claim)));
         let claims = Claims::new(database.now(), all);
         let rows = database.write(Claims::ACK, &claims.parameters()).await?;
         database.note_dead_rows("jobs", rows.len() as u64);
+
         let mut acked = claims.acked(&rows).into_iter();
         Ok(calls
             .iter()
@@ -216,6 +225,7 @@ pub(crate) async fn end(
         ClaimEnd::Snooze(delay) => ("snooze", None, Some(delay)),
         ClaimEnd::Decline { reason, delay } => ("snooze", Some(reason), Some(delay)),
     };
+
     let error = error.as_deref().map(escape);
     let more = [
         (&verb as _, Type::TEXT),
@@ -224,6 +234,7 @@ pub(crate) async fn end(
         (&crash.map(Crash::as_str) as _, Type::TEXT),
     ];
     let rows = with_claim(database, END, queue, claim, &more).await?;
+
     let pending: Option<bool> = one(&rows)?;
     if pending.is_some() {
         database.note_dead_rows("jobs", 1);
@@ -274,6 +285,7 @@ pub(crate) async fn heartbeat(
     let Some(is_earlier) = one(&rows)? else {
         return Ok(false);
     };
+
     database.note_dead_rows("jobs", 1);
     // Listeners that wait for the old deadline would wait too long.
     if is_earlier {
@@ -289,6 +301,7 @@ pub(crate) async fn cancel(database: &Database, queue: &Name, id: i64) -> Result
     let rows = database
         .write(CANCEL, &[(&queue.as_str(), Type::TEXT), (&id, Type::INT8)])
         .await?;
+
     let was_claimed: Option<bool> = one(&rows)?;
     database.note_dead_rows("jobs", u64::from(was_claimed.is_some()));
     if was_claimed == Some(true) {
@@ -429,7 +442,7 @@ pub(crate) async fn redrive_all(database: &Database, queue: &Name) -> Result<u64
         (&database.now() as _, Type::INT8),
         (&queue.as_str() as _, Type::TEXT),
     ];
-    // It waits for a transaction that has enqueued a job with the same unique key.
+    // The statement waits for a transaction that has enqueued a job with the same unique key.
     let moved = one::<i64>(&database.write_waiting(REDRIVE, &parameters).await?)?.unsigned_abs();
     if moved > 0 {
         database.wake([channels::queue(queue)]);
@@ -450,13 +463,13 @@ const DELETE_DEAD: &str = "WITH deleted AS (DELETE FROM {schema}.dead_jobs WHERE
 
 /// Deletes one dead job, and returns whether the queue had it.
 pub(crate) async fn delete_dead(database: &Database, queue: &Name, id: i64) -> Result<bool, Error> {
-    Ok(count(
+    let deleted = count(
         database,
         DELETE_DEAD,
         &[(&queue.as_str(), Type::TEXT), (&id, Type::INT8)],
     )
-    .await?
-        > 0)
+    .await?;
+    Ok(deleted > 0)
 }
 
 /// Runs a statement that gives the number of rows that it changed.

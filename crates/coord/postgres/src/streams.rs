@@ -1,4 +1,8 @@
-//! Streams: appends in shared commits, reads, and saved offsets (CS-*).
+//! Streams: appends with group commit, reads, and saved offsets (CS-*).
+//!
+//! An append locks its stream's counter until the commit, so offsets grow in commit order (CS-04). A batch
+//! skips the streams that an open transaction holds. Their calls then wait in a separate queue for each
+//! stream, its lane. `streams.sql` explains the locks.
 
 use std::{
     borrow::Cow,
@@ -66,6 +70,7 @@ impl Call for Publish {
         {
             return Ok(answers(database, calls, vec![Some(offset)]));
         }
+
         let append = append(database, calls, Mode::Skip);
         let rows = database.write(Append::SQL, &append.parameters()).await?;
         Ok(answers(database, calls, append.offsets(&rows)?))
@@ -90,6 +95,7 @@ fn answers(database: &Database, calls: &[&Publish], offsets: Vec<Option<i64>>) -
         .iter()
         .map(|call| offsets.by_ref().take(call.events.len()).collect())
         .collect();
+
     let appended = calls.iter().zip(&answers).filter(|(_, answer)| answer.is_some());
     let streams: BTreeSet<&Name> = appended.map(|(call, _)| &call.stream).collect();
     database.wake(streams.into_iter().map(channels::stream));
@@ -137,12 +143,14 @@ pub(crate) enum Mode {
 pub(crate) struct Append<'a> {
     now: Option<i64>,
     mode: &'static str,
-    /// Sorted, so that appends to the same streams lock them in the same order.
+    /// The streams are sorted, so that concurrent appends lock them in the same order and cannot deadlock.
     names: Vec<&'a str>,
     counts: Vec<i64>,
     /// The number of each event's stream, counted from 1.
     numbers: Vec<i32>,
+    /// The position of each event among the new events of its stream, counted from 1.
     ranks: Vec<i64>,
+    /// The microseconds since each event was published.
     ages: Vec<i64>,
     keys: Vec<Option<String>>,
     payloads: Vec<&'a [u8]>,
@@ -162,8 +170,12 @@ impl<'a> Append<'a> {
         for ((number, _), next) in counts.values_mut().zip(1..) {
             *number = next;
         }
-        let (mut numbers, mut ranks, mut ages) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut keys, mut payloads) = (Vec::new(), Vec::new());
+
+        let mut numbers = Vec::new();
+        let mut ranks = Vec::new();
+        let mut ages = Vec::new();
+        let mut keys = Vec::new();
+        let mut payloads = Vec::new();
         for (stream, event, age) in events {
             let (number, count) = counts.get_mut(stream).expect("every stream was counted");
             *count += 1;
@@ -173,6 +185,7 @@ impl<'a> Append<'a> {
             keys.push(event.key().map(|key| escape(key).into_owned()));
             payloads.push(event.payload().as_bytes());
         }
+
         let (names, counts) = counts
             .into_iter()
             .map(|(stream, (_, count))| (stream.as_str(), count))
@@ -182,6 +195,7 @@ impl<'a> Append<'a> {
             Mode::Wait => "wait",
             Mode::Hold => "hold",
         };
+
         Self {
             now,
             mode,
@@ -332,8 +346,8 @@ impl Consumer {
         [(&self.stream, Type::TEXT), (&self.key, Type::TEXT)]
     }
 
-    /// The parameters of [`SAVE_OFFSET`], which saves an offset if the one that was saved before is in `from`, or if there is
-    /// none (CS-06).
+    /// The parameters of [`SAVE_OFFSET`], which saves an offset if the one that was saved before is in
+    /// `from`, or if there is none (CS-06).
     pub(crate) fn saving<'p>(&'p self, offset: &'p i64, from: &'p RangeInclusive<i64>) -> [Parameter<'p>; 6] {
         [
             (&self.stream, Type::TEXT),

@@ -1,4 +1,10 @@
-//! Claims: first the jobs whose time has run out, then the claimable ones in the contract's order (CQ-02, CQ-08).
+//! Claiming jobs, and finding out when a claim will next succeed (CQ-02, CQ-08).
+//!
+//! A claim runs inside one write, and SQLite has one writer at a time, so no two workers get the same job.
+//! It first handles expired claims and jobs. Then it asks the queue's gate (its settings and the state of its
+//! limits) how many jobs may start, reads that many due jobs, and marks them with a token and a deadline.
+//!
+//! The other entry points only read, so that an idle worker never takes the write lock.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -61,8 +67,8 @@ pub(crate) const NEXT_PRIORITY: &str = concat!(
     claimable!(),
     " AND priority < ?2 ORDER BY priority DESC LIMIT 1"
 );
-/// The jobs of one priority that are due. A claim that had expired is valid again after the clock was set back, so its
-/// job is left out.
+/// The jobs of one priority that are due. A claim that had expired is valid again after the clock was set
+/// back, so its job is left out. The column `turn` is the job's round in a fair queue (CQ-14).
 pub(crate) const DUE: &str = live_jobs!(
     "INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -74,8 +80,8 @@ pub(crate) const CLAIM: &str = "UPDATE esker_jobs SET state = ?2, attempts = ?3,
 const FREE_KEY: &str = "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL \
      WHERE job_id = ?1 AND unique_key IS NOT NULL AND NOT key_until_done";
 
-/// The time at which the first job of one priority is ready, without those that have expired by then. A job with a serial key
-/// counts although it has expired, because its end lets the next one go (CJ-12).
+/// The time at which the first job of one priority is ready, without those that have expired by then. A job
+/// with a serial key counts although it has expired, because its end unblocks the next one (CJ-12).
 pub(crate) const FIRST_READY: &str = concat!(
     "SELECT max(run_at, ifnull(claim_expires_at + 1, run_at)) FROM esker_jobs INDEXED BY esker_jobs_claimable \
      WHERE queue_id = ?1 AND ",
@@ -149,6 +155,7 @@ pub(crate) fn claim(
         return Ok(ClaimReply::default());
     };
     expire(conn, id, queue, request.count, now)?;
+
     let mut gate = settings::gate(conn, id)?;
     if is_ahead(&gate, now) {
         rewind::rewind_gate(conn, id, &mut gate, now)?;
@@ -157,19 +164,24 @@ pub(crate) fn claim(
     if n > 0 && gate.settings.fair {
         settings::give_turns(conn, id, &gate, now)?;
     }
+
     let (mut claimed, crashes) = due(conn, id, queue, n, now)?;
     let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
     claimed.truncate(count);
+
     if !claimed.is_empty() && gate.counts_claims() {
         gate.spend(claimed.len(), now);
         settings::store(conn, id, &gate)?;
     }
+
+    // A unique key deduplicates only until its job starts, unless the job keeps it until it is done.
     if !claimed.is_empty() && jobs::has_more(conn)?.keys {
         let mut free = conn.prepare_cached(FREE_KEY)?;
         for job in &claimed {
             free.execute([job.id])?;
         }
     }
+
     let mut mark = conn.prepare_cached(CLAIM)?;
     for job in &mut claimed {
         job.state = JobState::Processing;
@@ -188,14 +200,15 @@ pub(crate) fn claim(
             worker.as_str()
         ])?;
     }
+
     Ok(ClaimReply {
         jobs: claimed.into_iter().map(|job| Claimed { job, token }).collect(),
         risky,
     })
 }
 
-/// Handles expired claims and expired jobs. A job with an expired claim becomes claimable, and keeps that claim until
-/// the next. If it has no attempt left or has expired, it is moved to the dead ones.
+/// Handles expired claims and expired jobs. A job with an expired claim becomes claimable, and keeps that
+/// claim until the next. If it has no attempt left or has expired, it is moved to the dead ones.
 ///
 /// One call handles a bounded number. The first `n` claimable jobs, in the order of claims, are among them.
 fn expire(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Result<(), Error> {
@@ -213,12 +226,15 @@ fn expire(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Res
                 mark.execute([job.id, now])?;
             }
         }
+
+        // The batch was chosen by deadline, so it may have missed the jobs that must be claimed first.
         if may_be_more && state == State::Processing {
             for (_, _, id) in first_expired(conn, queue, n, now)? {
                 mark.execute([id, now])?;
             }
         }
     }
+
     for job in select(conn, EXPIRED_JOBS, params![queue, now, most_expired()], name)? {
         jobs::move_if_dead(conn, queue, &job, now, false)?;
     }
@@ -228,12 +244,14 @@ fn expire(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Res
 /// The place of a job in the order of claims: its priority, start and id.
 type Place = (Reverse<i64>, i64, i64);
 
-/// The first `n` jobs with an expired claim. Each second in which claims expired costs one search, however many they are.
+/// The first `n` jobs with an expired claim. Each second in which claims expired costs one index search,
+/// however many they are.
 fn first_expired(conn: &Connection, queue: i64, n: usize, now: i64) -> rusqlite::Result<BinaryHeap<Place>> {
-    // The last of them is on top.
+    // The top of the heap is the job that would be claimed last, which a better one evicts.
     let mut first: BinaryHeap<Place> = BinaryHeap::new();
     let mut next = conn.prepare_cached(NEXT_EXPIRY)?;
     let mut in_second = conn.prepare_cached(EXPIRED_IN_SECOND)?;
+
     let mut second = i64::MIN;
     while let Some(expiry) = next
         .query_one([queue, second, now], |row| row.get(0))
@@ -255,9 +273,10 @@ fn first_expired(conn: &Connection, queue: i64, n: usize, now: i64) -> rusqlite:
     Ok(first)
 }
 
-/// The first `n` jobs that are due, or fewer if they are large. The index has the due jobs of a priority before the others,
-/// so this reads only jobs that it returns. Each further priority costs one search.
-/// The second list has their stored crashes.
+/// The first `n` jobs that are due, or fewer if they are large, and the stored crash of each.
+///
+/// The index has the due jobs of a priority before the others, so this reads only jobs that it returns. Each
+/// further priority costs one index search.
 fn due(
     conn: &Connection,
     queue: i64,
@@ -266,8 +285,10 @@ fn due(
     now: i64,
 ) -> Result<(Vec<Job>, Vec<Option<Crash>>), Error> {
     let mut crashes = Vec::new();
-    let (mut found, mut budget) = (Vec::new(), Budget::new(n));
+    let mut found = Vec::new();
+    let mut budget = Budget::new(n);
     let mut due = conn.prepare_cached(DUE)?;
+
     let mut next = first_priority(conn, queue)?;
     while let Some(priority) = next {
         let jobs = due.query_map([queue, priority, now], |row| {
@@ -301,6 +322,7 @@ fn urgency(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<Option<i
     {
         return Ok(Some(i64::MAX));
     }
+
     let (ready, priority) = first_ready(conn, queue, now)?;
     let is_allowed = allowed(conn, queue, ready, now)?.is_some_and(|at| at <= now);
     Ok(is_allowed.then(|| priority.unwrap_or(i64::MAX)))
@@ -336,17 +358,19 @@ fn next_claim(conn: &Connection, id: i64, now: i64) -> Result<Option<i64>, Error
     } else {
         None
     };
+
     let deadlines = deadline.into_iter().chain(last_deadline);
     let expired = deadlines.map(|deadline| deadline.saturating_add(1));
     let (ready, _) = first_ready(conn, id, now)?;
     Ok(allowed(conn, id, expired.chain(ready).min(), now)?)
 }
 
-/// The same, but no later than the time at which a claim marks a job as dead.
+/// Like [`next_ready`], but no later than the time at which a claim would mark a job as dead.
 fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(None);
     };
+
     let after = |deadline: Option<i64>| deadline.map(|deadline| deadline.saturating_add(1));
     let last = conn
         .prepare_cached(FIRST_FINAL)?
@@ -356,17 +380,20 @@ fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, E
     let expiries = expiries.query_map([id], |row| {
         Ok(row.get::<_, Option<i64>>(0)?.max(after(row.get(1)?)))
     })?;
+
     let mut times: Vec<Option<i64>> = expiries.collect::<Result<_, _>>()?;
     times.extend([after(last), next_claim(conn, id, now)?]);
     Ok(times.into_iter().flatten().min().map(|at| at.max(now)))
 }
 
-/// The time from which the queue's settings let a job be claimed that is ready at a time.
+/// The time from which the queue's settings allow the claim of a job that is ready at `ready`.
 fn allowed(conn: &Connection, queue: i64, ready: Option<i64>, now: i64) -> rusqlite::Result<Option<i64>> {
     let gate = settings::gate(conn, queue)?;
     if is_ahead(&gate, now) {
+        // The clock was set back, and a claim must run to correct the gate.
         return Ok(Some(now));
     }
+
     let Some(ready) = ready else { return Ok(None) };
     let (held, deadline) = settings::held(conn, queue, &gate, now)?;
     Ok(gate.allows_from(ready.max(now), held, deadline))

@@ -15,13 +15,13 @@ use crate::{Error, Savepoint, SqliteEngine, claims, queues};
 
 pub(crate) async fn run(engine: &SqliteEngine, exchange: Exchange) -> Result<ExchangeReply> {
     let requests = &exchange.claims;
-    // An idle worker never takes the write lock (CQ-08). The write reads the clock again, because the wait for
-    // the lock can be long: with the earlier time, a claim could have expired before the worker gets it.
-    if exchange.acks.is_empty()
+    let is_idle = exchange.acks.is_empty()
         && !requests
             .iter()
-            .any(|request| engine.busy.contains(&request.queue))
-    {
+            .any(|request| engine.busy.contains(&request.queue));
+
+    // An idle worker checks with a read first, so that it never takes the write lock (CQ-08).
+    if is_idle {
         let queues: Vec<Name> = requests.iter().map(|request| request.queue.clone()).collect();
         if !engine
             .read_at(move |snapshot, now| any_has_work(snapshot.connection(), &queues, now))
@@ -30,6 +30,9 @@ pub(crate) async fn run(engine: &SqliteEngine, exchange: Exchange) -> Result<Exc
             return Ok(exchange.empty_reply());
         }
     }
+
+    // The write reads the clock again, because the wait for the lock can be long. With the earlier time, a
+    // claim could have expired before the worker gets it.
     let busy = engine.busy.clone();
     engine
         .write_at(move |tx, now| write(tx, &exchange, &busy, now))
@@ -45,6 +48,7 @@ fn any_has_work(conn: &Connection, queues: &[Name], now: i64) -> Result<bool, Er
     Ok(false)
 }
 
+/// Acknowledges before it claims, so that the claims can use the slots of the finished jobs.
 fn write(
     tx: &mut Savepoint<'_>,
     exchange: &Exchange,
@@ -55,6 +59,7 @@ fn write(
     for (queue, claims) in exchange.acks_by_queue() {
         reply.acked.extend(queues::ack(tx, queue, &claims, now)?);
     }
+
     for request in &exchange.claims {
         let claimed = claims::claim(tx.connection(), request, &exchange.worker, exchange.token, now)?;
         busy.note(&request.queue, claimed.jobs.len() >= request.count);
@@ -63,8 +68,8 @@ fn write(
     Ok(reply)
 }
 
-/// The queues whose last claim got as many jobs as it asked for. The next claim then takes the write lock without
-/// checking for work first. This is a hint: a wrong one costs one needless check or one empty commit.
+/// The queues whose last claim got as many jobs as it asked for. The next claim then takes the write lock
+/// without checking for work first. This is a hint: a wrong one costs one needless check or one empty commit.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BusyQueues(Arc<Mutex<HashSet<Name>>>);
 

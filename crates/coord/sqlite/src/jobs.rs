@@ -147,8 +147,8 @@ pub(crate) fn find_or_add_queue(conn: &Connection, queue: &Name) -> rusqlite::Re
     Ok(conn.last_insert_rowid())
 }
 
-/// Stores jobs with new ids. Returns the ids in order. For a job whose unique key is taken, it is that of the job that has the
-/// key (CJ-12).
+/// Stores jobs, and returns their ids in order. A job whose unique key or idempotency key is taken gets the
+/// id of the job that has the key (CJ-12).
 pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64) -> Result<Vec<i64>, Error> {
     let count = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
     let found = conn
@@ -158,10 +158,12 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
         Some(found) => found,
         None => (find_or_add_queue(conn, queue)?, None),
     };
+
     let last: i64 = conn
         .prepare_cached(NEXT_IDS)?
         .query_one([count], |row| row.get(0))?;
     let mut ids: Vec<i64> = (last - count + 1..=last).collect();
+
     let mut insert = conn.prepare_cached(INSERT)?;
     for (job, id) in jobs.iter().zip(&mut ids) {
         if let Some(key) = job.extras.idempotency()
@@ -170,6 +172,7 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
             *id = first;
             continue;
         }
+
         let unique = job.keys.unique();
         if let Some((key, _)) = unique
             && let Some(standing) = take_key(conn, queue, key, Some(&job.job), now)?
@@ -177,7 +180,9 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
             *id = standing;
             continue;
         }
-        let (serial, tenant) = (job.keys.serial(), &job.extras.tenant);
+
+        let serial = job.keys.serial();
+        let tenant = &job.extras.tenant;
         insert.execute(params![
             *id,
             queue,
@@ -196,6 +201,7 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
             job.trace_context,
             job.extras.to_json(),
         ])?;
+
         if unique.is_some() || serial.is_some() || tenant.is_some() {
             conn.prepare_cached(INSERT_KEYS)?.execute(params![
                 *id,
@@ -210,6 +216,9 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
             ])?;
         }
     }
+
+    // Jobs with a serial key or a tenant were stored as waiting. Which of them can be claimed is decided once
+    // for each key and tenant, not once for each job.
     let serials: BTreeSet<(&str, i64)> = jobs.iter().filter_map(|job| job.keys.serial()).collect();
     for (key, limit) in serials {
         settle(conn, queue, key, limit)?;
@@ -222,7 +231,7 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
     Ok(ids)
 }
 
-/// The rare things for which a job costs more.
+/// Which optional features the store uses at present. Each costs a job further statements.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct HasMore {
     /// Some job has a large payload.
@@ -246,8 +255,8 @@ pub(crate) fn has_more(conn: &Connection) -> rusqlite::Result<HasMore> {
     })
 }
 
-/// Forgets the keys of a job that has ended, and lets the next one with its serial key or its tenant go. Returns whether it
-/// had either.
+/// Deletes the keys of a job that has ended, and unblocks the next job with its serial key or its tenant.
+/// Returns whether it had either.
 pub(crate) fn leave_keys(conn: &Connection, queue: i64, id: i64) -> rusqlite::Result<bool> {
     let keys: Option<(Option<String>, Option<i64>, bool)> = conn
         .prepare_cached(SERIAL)?
@@ -256,6 +265,7 @@ pub(crate) fn leave_keys(conn: &Connection, queue: i64, id: i64) -> rusqlite::Re
     let Some((key, limit, has_tenant)) = keys else {
         return Ok(false);
     };
+
     conn.prepare_cached(DELETE_KEYS)?.execute([id])?;
     if let (Some(key), Some(limit)) = (&key, limit) {
         settle(conn, queue, key, limit)?;
@@ -280,7 +290,8 @@ pub(crate) fn settle(conn: &Connection, queue: i64, key: &str, limit: i64) -> ru
         .map(drop)
 }
 
-/// Takes a unique key for a new job, or for a dead one that is given as `None`. Otherwise returns the id of the job that keeps it.
+/// Takes a unique key for a new job, or for a dead one that is given as `None`. If another job keeps the key,
+/// this returns that job's id.
 pub(crate) fn take_key(
     conn: &Connection,
     queue: i64,
@@ -289,10 +300,10 @@ pub(crate) fn take_key(
     now: i64,
 ) -> rusqlite::Result<Option<i64>> {
     let repeat = job.map_or("skip", |job| job.keys.on_repeat.as_str());
-    let (run_at, expires_at) = (
-        job.map(|job| job.run_at(now)),
-        job.and_then(|job| job.expires_at(now)),
-    );
+    let run_at = job.map(|job| job.run_at(now));
+    let expires_at = job.and_then(|job| job.expires_at(now));
+
+    // A trigger makes the decision. It cannot return a value, so it leaves the id in a table.
     conn.prepare_cached(TAKE_KEY)?
         .execute(params![queue, key, repeat, run_at, expires_at, now])?;
     conn.prepare_cached(STANDING)?.query_one([], |row| row.get(0))
@@ -350,6 +361,7 @@ pub(crate) fn move_if_dead(
         Some(last_error::MAX_ATTEMPTS) => last_attempt_error(None, job.last_error.clone()),
         Some(error) => error.to_owned(),
     };
+
     move_to_dead(conn, queue, job, &error, now)?;
     Ok(true)
 }
@@ -434,6 +446,7 @@ pub(crate) fn payload_bytes(job: &rusqlite::Result<Job>) -> usize {
     job.as_ref().map_or(0, |job| job.payload.as_bytes().len())
 }
 
+/// Reads the columns that live and dead jobs share. The caller fills in the others.
 fn common(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
     Ok(Job {
         id: row.get(0)?,

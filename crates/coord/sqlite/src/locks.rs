@@ -1,4 +1,6 @@
-//! Locks, which expire and have fences (CL-*).
+//! Locks, which expire and have fencing tokens (CL-*).
+//!
+//! A release only clears the owner. The row stays, so that the next holder gets a greater fence.
 
 use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, channels, internal::cut_lease};
 use rusqlite::{Connection, OptionalExtension, params};
@@ -19,7 +21,9 @@ pub(crate) const RELEASE: &str = "UPDATE esker_locks SET owner = NULL \
 const TICK: &str = "UPDATE esker_history SET ticks = ticks + 1";
 const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
 
-/// The answer to an attempt on a held lock, and the end to which that must be cut first (CX-14).
+/// The answer to an attempt on a held lock, or `None` if the lock is free.
+///
+/// If the clock was set back, the second value is the earlier expiry that the caller must store (CX-14).
 fn find(
     conn: &Connection,
     name: &Name,
@@ -30,6 +34,7 @@ fn find(
         .prepare_cached(FIND)?
         .query_one(params![name.as_str(), now], |row| row.try_into())
         .optional()?;
+
     Ok(held.map(|(fence, by, end, ttl)| {
         let cut = ttl.and_then(|ttl| cut_lease(end, ttl, now));
         let until = NextTime::new(cut.unwrap_or(end), now);
@@ -71,10 +76,12 @@ pub(crate) fn try_lock(
         }
         return Ok(held);
     }
+
     let until = now.saturating_add(ttl);
     let taken = params![name.as_str(), owner.as_str(), until, ttl];
     let fence = conn.prepare_cached(TAKE)?.query_one(taken, |row| row.get(0))?;
     conn.prepare_cached(TICK)?.execute([])?;
+
     let until = NextTime::new(until, now);
     Ok(LockAttempt::Held { fence, until })
 }
@@ -94,6 +101,7 @@ pub(crate) fn release(tx: &mut Savepoint<'_>, name: &Name, fence: i64, now: i64)
         .connection()
         .prepare_cached(RELEASE)?
         .execute(params![name.as_str(), fence, now])?;
+
     if let Some(channel) = channels::released(name).filter(|_| released > 0) {
         tx.wake(&channel);
     }

@@ -19,7 +19,8 @@ use crate::{
     steps,
 };
 
-/// Leaves a job with an idempotency key to [`idempotency::ack`], so that the others need only this statement.
+/// Deletes the job of a valid claim. It leaves a job with an idempotency key to [`idempotency::ack`], so that
+/// the others need only this statement.
 pub(crate) const ACK: &str = "DELETE FROM esker_jobs \
      WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5 \
      AND (options IS NULL OR NOT instr(options, '\"idempotency_key\"'))";
@@ -45,7 +46,7 @@ const COUNT_ATTEMPTS_PER_STEP: &str = "UPDATE esker_jobs \
 pub(crate) const HAS_BEGUN: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = ?1 AND (begin_order IS NOT NULL OR signal_order IS NULL))";
 const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jobs \
      WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5";
-/// A job that is given back before it has done anything has its unique key again, unless another has taken it.
+/// A job that is given back before it has done anything regains its unique key, unless another has taken it.
 const RESTORE_KEY: &str = "UPDATE OR IGNORE esker_job_keys SET unique_key = former_key \
      WHERE job_id = ?1 AND unique_key IS NULL AND NOT key_until_done AND (SELECT sleeps_on IS NULL FROM esker_jobs WHERE id = ?1)";
 const LIST: &str = live_jobs!(
@@ -64,12 +65,13 @@ pub(crate) fn enqueue(
     if jobs.is_empty() {
         return Ok(Vec::new());
     }
+
     let ids = insert(tx.connection(), queue, jobs, now)?;
     tx.wake(&channels::queue(queue));
     Ok(ids)
 }
 
-/// Deletes the jobs of claims that have not expired. Returns for each claim whether its job was deleted (CQ-03).
+/// Deletes the jobs of valid claims. Returns for each claim whether its job was deleted (CQ-03).
 pub(crate) fn ack(
     tx: &mut Savepoint<'_>,
     queue: &Name,
@@ -83,8 +85,8 @@ pub(crate) fn ack(
     Ok(acked)
 }
 
-/// Deletes the jobs of claims. Returns for each claim whether its job was deleted, and whether that lets others go which have the
-/// same serial key or wait for a place.
+/// Deletes the jobs of claims. Returns for each claim whether its job was deleted, and whether that may
+/// unblock jobs that wait for a serial key, a tenant's limit or the queue's concurrency limit.
 pub(crate) fn delete_claimed(
     conn: &Connection,
     queue: &Name,
@@ -94,6 +96,8 @@ pub(crate) fn delete_claimed(
     let Some(id) = find_queue(conn, queue)? else {
         return Ok((vec![false; claims.len()], false));
     };
+
+    // One check for the whole batch saves each job the statements for features that nobody uses.
     let HasMore {
         payloads,
         keys,
@@ -105,6 +109,7 @@ pub(crate) fn delete_claimed(
         .transpose()?
         .unwrap_or_default()
         .settings;
+
     let mut lets_go = false;
     let mut ack = conn.prepare_cached(ACK)?;
     let mut delete_payload = conn.prepare_cached(DELETE_PAYLOAD)?;
@@ -115,6 +120,7 @@ pub(crate) fn delete_claimed(
             conn.prepare_cached(KEEP_DONE)?.execute(values)?;
         }
         let deleted = ack.execute(values)? > 0 || idempotency::ack(conn, values)?;
+
         if deleted && payloads {
             delete_payload.execute([claim.id])?;
         }
@@ -219,6 +225,7 @@ pub(crate) fn heartbeat(
             deadline,
             claimed_state(&job).text()
         ])?;
+
         // Workers may wait for the old deadline, which is now too late.
         if before.is_some_and(|before| deadline < before) {
             tx.wake(&channels::queue(queue));
@@ -233,10 +240,13 @@ pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) ->
     let Some(of) = find_queue(conn, queue)? else {
         return Ok(false);
     };
+
     let claimed: Option<bool> = conn
         .prepare_cached(IS_CLAIMED)?
         .query_one([id, of], |row| row.get(0))
         .optional()?;
+
+    // The claim outlives its job, so that the worker can tell a cancellation from an expired claim.
     if claimed == Some(true) {
         conn.prepare_cached(FORGET_CANCELLED)?.execute([now])?;
         conn.prepare_cached(REMEMBER_CANCELLED)?.execute([id])?;
@@ -259,7 +269,7 @@ pub(crate) fn was_cancelled(conn: &Connection, claim: &Claim) -> Result<bool, Er
         .exists([claim.id, claim.token])?)
 }
 
-/// Wakes the workers after the end of a job, if jobs may have waited for others with their serial key, or for a place.
+/// Wakes the workers after the end of a job, if others may have waited for its serial key or for a free slot.
 pub(crate) fn wake_next_of_key(tx: &mut Savepoint<'_>, queue: &Name) -> Result<(), Error> {
     let more = has_more(tx.connection())?;
     if more.keys || more.settings {
@@ -318,6 +328,7 @@ fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool, crash: Option<
         || conn
             .prepare_cached(HAS_BEGUN)?
             .query_one([job.id], |row| row.get(0))?;
+
     conn.prepare_cached(MAKE_PENDING)?.execute(params![
         job.id,
         job.run_at,
@@ -326,11 +337,13 @@ fn make_pending(tx: &mut Savepoint<'_>, job: &Job, snoozes: bool, crash: Option<
         has_begun,
         crash.map(Crash::as_str)
     ])?;
+
     rejoin_tenant(conn, job.id)?;
     if job.attempts == 0 {
         conn.prepare_cached(RESTORE_KEY)?.execute([job.id])?;
         settle_job(conn, job.id)?;
     }
+
     tx.wake(&channels::queue(&job.queue));
     Ok(())
 }

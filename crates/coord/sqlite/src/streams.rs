@@ -9,8 +9,8 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{Error, Savepoint};
 
-/// The number of bits for the offset in an event's key. They allow 10^12 events in each of 8 million streams. One
-/// integer key keeps the events in reading order and makes appends cheap.
+/// The number of bits for the offset in an event's key. They allow 10^12 events in each of 8 million streams.
+/// One integer key keeps the events in reading order and makes appends cheap.
 const OFFSET_BITS: u32 = 40;
 pub(crate) const MOST_OFFSET: i64 = (1 << OFFSET_BITS) - 1;
 const MOST_STREAM: i64 = i64::MAX >> OFFSET_BITS;
@@ -31,8 +31,8 @@ pub(crate) const SAVE: &str = "INSERT INTO esker_consumers (stream_id, consumer,
 pub(crate) const TRIM: &str =
     "DELETE FROM esker_stream_events WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2";
 
-/// Appends events and returns their offsets. There is only one write transaction at a time, so offsets grow in commit
-/// order (CS-04). A rollback also resets the counter (CS-03).
+/// Appends events and returns their offsets. There is only one write transaction at a time, so offsets grow
+/// in commit order (CS-04). A rollback also resets the counter (CS-03).
 pub(crate) fn publish(
     tx: &mut Savepoint<'_>,
     stream: &Name,
@@ -43,10 +43,12 @@ pub(crate) fn publish(
     if count == 0 {
         return Ok(Vec::new());
     }
+
     let (id, last) = advance(tx.connection(), stream, count)?;
     if last > MOST_OFFSET || id > MOST_STREAM {
         return Err(Error::Exhausted("offsets of the stream, or streams"));
     }
+
     let offsets: Vec<i64> = (last - count + 1..=last).collect();
     let mut insert = tx.connection().prepare_cached(INSERT)?;
     for (event, offset) in events.iter().zip(&offsets) {
@@ -58,10 +60,12 @@ pub(crate) fn publish(
         ])?;
     }
     drop(insert);
+
     tx.wake(&channels::stream(stream));
     Ok(offsets)
 }
 
+/// Reserves `count` offsets, and creates the stream if needed. Returns the stream's id and its last offset.
 fn advance(conn: &Connection, stream: &Name, count: i64) -> rusqlite::Result<(i64, i64)> {
     let mut advance = conn.prepare_cached(ADVANCE)?;
     let mut once = || {
@@ -69,6 +73,7 @@ fn advance(conn: &Connection, stream: &Name, count: i64) -> rusqlite::Result<(i6
             Ok((row.get(0)?, row.get(1)?))
         })
     };
+
     if let Some(advanced) = once().optional()? {
         return Ok(advanced);
     }
@@ -90,6 +95,7 @@ pub(crate) fn read(
         ReadFrom::After(offset) => *offset,
         ReadFrom::Saved(consumer) => saved_offset(conn, id, consumer)?,
     };
+
     let event = |row: &Row<'_>| {
         Ok(StreamEvent {
             offset: row.get::<_, i64>(0)? & MOST_OFFSET,
@@ -103,6 +109,7 @@ pub(crate) fn read(
             payload: Payload::new(row.get::<_, Vec<u8>>(3)?),
         })
     };
+
     let mut read = conn.prepare_cached(READ)?;
     let events = read.query_map([event_key(id, after), event_key(id, i64::MAX)], event)?;
     let bytes = |event: &rusqlite::Result<StreamEvent>| {
@@ -129,11 +136,13 @@ pub(crate) fn save_offset(
     if offset > newest {
         return Ok(SavedOffset::BeyondNewest(newest));
     }
+
     // A consumer can begin before the first event.
     let id = match id {
         Some(id) => id,
         None => advance(conn, stream, 0)?.0,
     };
+
     let offset = offset.max(0);
     let changed = conn.prepare_cached(SAVE)?.execute(params![
         id,
@@ -142,6 +151,7 @@ pub(crate) fn save_offset(
         from.start(),
         from.end()
     ])?;
+
     let saved = if changed > 0 {
         offset
     } else {
