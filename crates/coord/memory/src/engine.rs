@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 
 use crate::{
     Options,
-    holds::{Part, Then},
     inspect::inspect,
     jobs::Jobs,
+    lock_manager::{AfterWork, Resource},
     state::{Shared, State},
     steps,
     transaction::{MemoryTransaction, keys},
@@ -77,11 +77,11 @@ impl MemoryEngine {
         Box::pin(ready(answer))
     }
 
-    /// Runs an operation when no transaction holds these parts, also if the future is dropped (CX-10). Then it wakes the
-    /// listeners of a channel.
+    /// Runs an operation when no transaction holds these resources, also if the future is dropped (CX-10).
+    /// Then it wakes the listeners of a channel.
     fn write_holding<T: Send + 'static>(
         &self,
-        parts: Vec<Part>,
+        resources: Vec<Resource>,
         wake: Option<Channel>,
         work: impl FnOnce(&mut State, i64) -> T + Send + 'static,
     ) -> BoxFuture<'static, Result<T>> {
@@ -90,8 +90,8 @@ impl MemoryEngine {
         }
         let (answer, done) = oneshot::channel();
         let shared = self.shared.clone();
-        let by = shared.holds.holder(self.number);
-        self.shared.holds.with(by, parts, move |free| {
+        let by = shared.lock_manager.holder(self.number);
+        self.shared.lock_manager.with(by, resources, move |free| {
             let value = free.map(|()| {
                 let (now, mut wakes) = (shared.clock.now(), Vec::from_iter(wake));
                 let value = shared.state().change(now, &mut wakes, |state| work(state, now));
@@ -99,7 +99,7 @@ impl MemoryEngine {
                 value
             });
             let _gone = answer.send(value);
-            Then::Release
+            AfterWork::Release
         });
         Box::pin(async move { done.await.unwrap_or(Err(Error::Closed)) })
     }
@@ -195,11 +195,15 @@ impl Engine for MemoryEngine {
     }
 
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        let part = Part::Stream(stream.clone());
-        self.write_holding(vec![part], Some(channels::stream(&stream)), move |state, now| {
-            let publish = |event| state.streams.publish(&stream, event, now);
-            events.into_iter().map(publish).collect()
-        })
+        let resource = Resource::Stream(stream.clone());
+        self.write_holding(
+            vec![resource],
+            Some(channels::stream(&stream)),
+            move |state, now| {
+                let publish = |event| state.streams.publish(&stream, event, now);
+                events.into_iter().map(publish).collect()
+            },
+        )
     }
 
     fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
@@ -369,8 +373,8 @@ impl Engine for MemoryEngine {
     }
 
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
-        let parts = steps::parts(&call);
-        let reply = self.write_holding(parts, None, move |state, now| {
+        let resources = steps::resources(&call);
+        let reply = self.write_holding(resources, None, move |state, now| {
             state.jobs.step(&call, now).ok_or_else(|| call.unknown())
         });
         Box::pin(async move { reply.await? })

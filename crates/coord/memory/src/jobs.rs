@@ -70,7 +70,7 @@ pub(crate) struct Row {
     extras: JobExtras,
     in_journal: bool,
     /// The claim that put it in line in a fair queue, or 0.
-    turn: i64,
+    fair_round: i64,
     /// The steps that it sleeps on, one in each line. Empty if it sleeps on none, but has snoozed or written a step before.
     sleeps_on: Option<String>,
     /// Its latest report, as JSON.
@@ -80,7 +80,7 @@ pub(crate) struct Row {
 }
 
 /// The fate of a new job with a unique key.
-pub(crate) enum Place {
+pub(crate) enum Placement {
     /// It is stored, in place of the job with this id if there is one.
     New(Option<i64>),
     /// The job with this id stands. It gets the new start and expiry if it is to be postponed.
@@ -107,30 +107,30 @@ impl Jobs {
             return first;
         }
 
-        let place = self.place(queue, &job, now);
-        let id = match place {
-            Place::New(_) => self.next_id(),
-            Place::Taken(id, _) => id,
+        let placement = self.placement(queue, &job, now);
+        let id = match placement {
+            Placement::New(_) => self.next_id(),
+            Placement::Taken(id, _) => id,
         };
-        self.put(&place, Row::new(id, queue.clone(), job, now));
+        self.put(&placement, Row::new(id, queue.clone(), job, now));
         id
     }
 
-    /// The place of a new job.
-    pub(crate) fn place(&self, queue: &Name, job: &FullJob, now: i64) -> Place {
+    /// Decides whether a new job is stored, or yields to the job that has its unique key.
+    pub(crate) fn placement(&self, queue: &Name, job: &FullJob, now: i64) -> Placement {
         let Some((key, _)) = job.keys.unique() else {
-            return Place::New(None);
+            return Placement::New(None);
         };
         let Some(other) = self.holder(queue, key).filter(|other| !other.is_over(now)) else {
-            return Place::New(None);
+            return Placement::New(None);
         };
         let waits = other.job.state == JobState::Pending && other.sleeps_on.is_none();
         match job.keys.on_repeat {
-            Repeat::Replace if waits => Place::New(Some(other.job.id)),
+            Repeat::Replace if waits => Placement::New(Some(other.job.id)),
             Repeat::Postpone if waits => {
-                Place::Taken(other.job.id, Some((job.run_at(now), job.expires_at(now))))
+                Placement::Taken(other.job.id, Some((job.run_at(now), job.expires_at(now))))
             }
-            _ => Place::Taken(other.job.id, None),
+            _ => Placement::Taken(other.job.id, None),
         }
     }
 
@@ -151,10 +151,10 @@ impl Jobs {
         }
     }
 
-    /// Changes the stored jobs as the place of a new one says.
-    pub(crate) fn put(&mut self, place: &Place, new: Row) {
-        match place {
-            Place::New(replaced) => {
+    /// Changes the stored jobs as the placement of a new one says.
+    pub(crate) fn put(&mut self, placement: &Placement, new: Row) {
+        match placement {
+            Placement::New(replaced) => {
                 self.cancelled.extend(replaced);
                 let old = replaced.and_then(|id| self.rows.remove(&id));
                 self.replaced.extend(
@@ -166,11 +166,11 @@ impl Jobs {
                 }
                 self.insert(new);
             }
-            Place::Taken(id, postponed) => {
+            Placement::Taken(id, postponed) => {
                 if let (Some((run_at, expires_at)), Some(row)) = (postponed, self.rows.get_mut(id)) {
                     row.job.run_at = *run_at;
                     row.job.expires_at = *expires_at;
-                    row.turn = 0;
+                    row.fair_round = 0;
                 }
             }
         }
@@ -297,20 +297,20 @@ impl Jobs {
     }
 
     pub(crate) fn ack(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
-        let holds = self.held(queue, claim, now).is_some();
-        if holds {
+        let is_valid = self.held(queue, claim, now).is_some();
+        if is_valid {
             self.finish(claim.id, now);
         }
-        holds
+        is_valid
     }
 
     /// Keeps the job of a valid claim from others while a transaction is open that acknowledges it.
     pub(crate) fn ack_in_transaction(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
-        let holds = self.held(queue, claim, now).is_some();
-        if holds {
+        let is_valid = self.held(queue, claim, now).is_some();
+        if is_valid {
             self.set_held(claim.id, true);
         }
-        holds
+        is_valid
     }
 
     /// Keeps a job that nobody has claimed or holds from all workers. Returns whether it did.
@@ -463,7 +463,7 @@ impl Jobs {
     /// Returns `true` if other jobs may wait for the end of this one.
     pub(crate) fn is_awaited(&self, id: i64) -> bool {
         let is_limited =
-            |row: &Row| row.has_place() || self.gate(&row.job.queue).settings.concurrency.is_some();
+            |row: &Row| row.needs_slot() || self.gate(&row.job.queue).settings.concurrency.is_some();
         self.rows.get(&id).is_some_and(is_limited)
     }
 
@@ -499,7 +499,7 @@ impl Jobs {
                 self.free_key(queue, key);
             }
             let row = self.rows.get_mut(&id).expect("it was just found");
-            (row.unique, row.former, row.turn, row.sleeps_on) = (unique, None, 0, None);
+            (row.unique, row.former, row.fair_round, row.sleeps_on) = (unique, None, 0, None);
             row.crash = None;
             let job = &mut row.job;
             job.state = JobState::Pending;
@@ -526,7 +526,7 @@ impl Jobs {
             .filter(|row| has_begun && row.unique.is_some())
         {
             row.former = row.unique.take_if(|(_, keeps)| !*keeps);
-            // With a serial key, this would also say that the job has its place.
+            // With a serial key, this would also say that the job has its slot.
             row.sleeps_on = row.serial.is_none().then(String::new);
         }
     }
@@ -569,12 +569,12 @@ impl Jobs {
     /// The job of a claim, if the claim is valid (CQ-03).
     pub(crate) fn held(&mut self, queue: &Name, claim: &Claim, now: i64) -> Option<&mut Job> {
         let row = self.rows.get_mut(&claim.id)?;
-        let holds = row.job.queue == *queue
+        let is_valid = row.job.queue == *queue
             && row.job.state == JobState::Processing
             && row.job.worker.as_ref() == Some(&claim.worker)
             && row.token == claim.token
             && !is_claim_expired(&row.job, now);
-        holds.then_some(&mut row.job)
+        is_valid.then_some(&mut row.job)
     }
 
     /// Moves jobs to dead that have a reason for it, at most `limit` for each reason, and returns their number.
@@ -650,7 +650,7 @@ impl Row {
             serial,
             extras,
             in_journal: false,
-            turn: 0,
+            fair_round: 0,
             sleeps_on: None,
             progress: None,
             crash: None,
@@ -667,18 +667,18 @@ impl Row {
         }
     }
 
-    /// Makes the job pending. It gives up the place of its tenant.
+    /// Makes the job pending. It gives up a slot of its tenant.
     fn end_claim(&mut self, has_begun: bool) {
         pend(&mut self.job);
         self.crash = None;
         self.sleeps_on = (has_begun || self.sleeps_on.is_some()).then(String::new);
         if self.extras.tenant.is_some() {
-            self.turn = 0;
+            self.fair_round = 0;
         }
     }
 
-    /// True if it needs the place of a serial key or a tenant.
-    fn has_place(&self) -> bool {
+    /// True if it needs a slot of a serial key or a tenant.
+    fn needs_slot(&self) -> bool {
         self.serial.is_some() || self.extras.tenant.is_some()
     }
 

@@ -26,9 +26,9 @@
 //! ```
 
 mod engine;
-mod holds;
 mod inspect;
 mod jobs;
+mod lock_manager;
 mod locks;
 mod presence;
 mod schedules;

@@ -71,7 +71,7 @@ impl Schedules {
     }
 
     /// Enqueues a job for each boundary that fires, and returns the queue of each job. The schedules that have waited
-    /// longest come first, and those for which there is no room fire later.
+    /// longest come first, and those that do not fit fire later.
     pub(crate) fn fire(&mut self, jobs: &mut Jobs, now: i64) -> Vec<Name> {
         let (mut fired, mut budget) = (Vec::new(), Budget::new(MAX_FIRED));
         let mut due: Vec<&mut Scheduled> = self

@@ -8,7 +8,8 @@ use std::{
 use esker_coord_api::{Channel, Clock, JobChange, Name, NewEvent, Payload, WakeHub, channels};
 
 use crate::{
-    holds::Holds, jobs::Jobs, locks::Locks, presence::Workers, schedules::Schedules, streams::Streams,
+    jobs::Jobs, lock_manager::LockManager, locks::Locks, presence::Workers, schedules::Schedules,
+    streams::Streams,
 };
 
 /// All committed data. A clone is a snapshot.
@@ -54,7 +55,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     state: Mutex<State>,
     hubs: Mutex<Hubs>,
-    pub(crate) holds: Holds,
+    pub(crate) lock_manager: LockManager,
 }
 
 /// The listeners of each handle.
@@ -70,7 +71,7 @@ impl Shared {
             clock,
             state: Mutex::default(),
             hubs: Mutex::default(),
-            holds: Holds::default(),
+            lock_manager: LockManager::default(),
         }
     }
 
@@ -93,7 +94,7 @@ impl Shared {
         let hub = lock(&self.hubs).open.remove(&number);
         if let Some(hub) = hub {
             hub.close();
-            self.holds.close(number);
+            self.lock_manager.close(number);
         }
     }
 

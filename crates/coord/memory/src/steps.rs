@@ -7,7 +7,7 @@ use esker_coord_api::{
     internal::{StepReset, Timer, numbered, redrive_note},
 };
 
-use crate::{holds::Part, jobs::Jobs};
+use crate::{jobs::Jobs, lock_manager::Resource};
 
 #[derive(Clone, Default)]
 pub(crate) struct Steps {
@@ -150,10 +150,10 @@ fn reopen(step: &mut Step) {
 }
 
 /// The part of the store that a call writes.
-pub(crate) fn parts(call: &StepCall) -> Vec<Part> {
+pub(crate) fn resources(call: &StepCall) -> Vec<Resource> {
     // No unique key has a control character.
-    let part = Part::Key(call.queue.clone(), format!("{}\n{}", call.job, call.name));
-    Vec::from_iter((call.action != StepAction::Read).then_some(part))
+    let resource = Resource::Key(call.queue.clone(), format!("{}\n{}", call.job, call.name));
+    Vec::from_iter((call.action != StepAction::Read).then_some(resource))
 }
 
 impl Jobs {

@@ -19,8 +19,8 @@ use esker_coord_api::{
 use tokio::sync::oneshot;
 
 use crate::{
-    holds::{Holder, Holds, Part, Then, deadlock},
-    jobs::{Place, Row},
+    jobs::{Placement, Row},
+    lock_manager::{AfterWork, Holder, LockManager, Resource, deadlock},
     state::{Shared, State},
     steps,
 };
@@ -30,7 +30,7 @@ type Change = Box<dyn Fn(&mut State) + Send>;
 
 pub(crate) struct MemoryTransaction {
     shared: Arc<Shared>,
-    /// Holds the parts that the transaction has asked for, until its end.
+    /// Holds the resources that the transaction has asked for, until its end.
     holder: Holder,
     /// `true` if the transaction was rolled back because of a deadlock.
     rolled_back: bool,
@@ -48,7 +48,7 @@ pub(crate) struct MemoryTransaction {
 impl MemoryTransaction {
     pub(crate) fn new(shared: Arc<Shared>, handle: u64) -> Self {
         Self {
-            holder: shared.holds.holder(handle),
+            holder: shared.lock_manager.holder(handle),
             shared,
             rolled_back: false,
             committed: false,
@@ -86,18 +86,20 @@ impl MemoryTransaction {
     }
 
     /// Waits until no other holds this part of the store, then holds it until the end.
-    async fn hold(&mut self, part: Part) -> Result<()> {
+    async fn hold(&mut self, resource: Resource) -> Result<()> {
         self.check()?;
         let (answer, held) = oneshot::channel();
-        let waiting = Waiting(&self.shared.holds, self.holder);
-        self.shared.holds.with(self.holder, vec![part], move |free| {
-            let _gone = answer.send(free);
-            Then::Keep
-        });
+        let waiting = Waiting(&self.shared.lock_manager, self.holder);
+        self.shared
+            .lock_manager
+            .with(self.holder, vec![resource], move |free| {
+                let _gone = answer.send(free);
+                AfterWork::Keep
+            });
         let held = held.await.unwrap_or(Err(Error::Closed));
         drop(waiting);
         if matches!(held, Err(Error::Conflict(_))) {
-            self.shared.holds.release(self.holder);
+            self.shared.lock_manager.release(self.holder);
             self.rolled_back = true;
         }
         held.and_then(|()| self.check())
@@ -106,7 +108,7 @@ impl MemoryTransaction {
     /// Holds the stream if the transaction has published to it, because the offsets of its events count from now on.
     async fn hold_published(&mut self, stream: &Name) -> Result<()> {
         if self.published.contains_key(stream) {
-            self.hold(Part::Stream(stream.clone())).await?;
+            self.hold(Resource::Stream(stream.clone())).await?;
         }
         Ok(())
     }
@@ -136,28 +138,28 @@ impl MemoryTransaction {
         }
 
         let mut state = self.shared.state();
-        let place = match job.keys.unique() {
-            None => Place::New(None),
+        let placement = match job.keys.unique() {
+            None => Placement::New(None),
             Some(_) => {
                 let mut own = state.clone();
                 self.apply(&mut own);
-                own.jobs.place(queue, &job, now)
+                own.jobs.placement(queue, &job, now)
             }
         };
-        let met = match place {
-            Place::New(replaced) => replaced,
-            Place::Taken(id, _) => Some(id),
+        let met = match placement {
+            Placement::New(replaced) => replaced,
+            Placement::Taken(id, _) => Some(id),
         };
         self.met.extend(met.filter(|id| state.jobs.hold(*id)));
-        let id = match place {
+        let id = match placement {
             // The id is used up even if the transaction is rolled back.
-            Place::New(_) => state.jobs.next_id(),
-            Place::Taken(id, _) => id,
+            Placement::New(_) => state.jobs.next_id(),
+            Placement::Taken(id, _) => id,
         };
         drop(state);
         let row = Row::new(id, queue.clone(), job, now);
         self.record(Some(channels::queue(queue)), move |state| {
-            state.jobs.put(&place, row.clone());
+            state.jobs.put(&placement, row.clone());
         })?;
         Ok(id)
     }
@@ -175,20 +177,20 @@ impl MemoryTransaction {
 }
 
 /// The idempotency keys of new jobs in a fixed order (CJ-34), and their unique keys (CJ-12).
-pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Part> {
-    let key = |job: &FullJob| Some(Part::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
+pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Resource> {
+    let key = |job: &FullJob| Some(Resource::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
     let sorted: BTreeSet<_> = jobs
         .iter()
         .filter_map(|job| job.extras.idempotency_key.clone())
         .collect();
     let idempotency_keys = sorted
         .into_iter()
-        .map(|key| Part::IdempotencyKey(queue.clone(), key));
+        .map(|key| Resource::IdempotencyKey(queue.clone(), key));
     idempotency_keys.chain(jobs.iter().filter_map(key)).collect()
 }
 
 /// Forgets a wait when it ends, in whatever way.
-struct Waiting<'h>(&'h Holds, Holder);
+struct Waiting<'h>(&'h LockManager, Holder);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -203,8 +205,8 @@ impl EngineEffects for MemoryTransaction {
 
     fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
-            for part in keys(&queue, &jobs) {
-                self.hold(part).await?;
+            for resource in keys(&queue, &jobs) {
+                self.hold(resource).await?;
             }
             let enqueue = |job| self.enqueue_one(&queue, job);
             jobs.into_iter().map(enqueue).collect()
@@ -232,7 +234,7 @@ impl EngineEffects for MemoryTransaction {
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
-            self.hold(Part::Stream(stream.clone())).await?;
+            self.hold(Resource::Stream(stream.clone())).await?;
             // Nobody else publishes to the stream before the end.
             let last = self.shared.state().streams.last(&stream);
             let numbers = self.append(stream, events)?;
@@ -274,7 +276,7 @@ impl EngineEffects for MemoryTransaction {
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         Box::pin(async move {
-            self.hold(Part::Consumer(stream.clone(), consumer.clone()))
+            self.hold(Resource::Consumer(stream.clone(), consumer.clone()))
                 .await?;
             self.view(|state| state.streams.offset(&stream, &consumer))
         })
@@ -292,7 +294,7 @@ impl EngineEffects for MemoryTransaction {
     ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
         Box::pin(async move {
             if let ReadFrom::Saved(consumer) = &from {
-                self.hold(Part::Consumer(stream.clone(), consumer.clone()))
+                self.hold(Resource::Consumer(stream.clone(), consumer.clone()))
                     .await?;
             }
             self.hold_published(&stream).await?;
@@ -302,8 +304,8 @@ impl EngineEffects for MemoryTransaction {
 
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            for part in steps::parts(&call) {
-                self.hold(part).await?;
+            for resource in steps::resources(&call) {
+                self.hold(resource).await?;
             }
             let now = self.shared.clock.now();
             let reply = self
@@ -332,10 +334,10 @@ impl EngineTransaction for MemoryTransaction {
         }
         let (answer, committed) = oneshot::channel();
         let (shared, by) = (self.shared.clone(), self.holder);
-        let streams = mem::take(&mut self.published).into_keys().map(Part::Stream);
+        let streams = mem::take(&mut self.published).into_keys().map(Resource::Stream);
         // Another transaction may hold one of the streams. This one then follows its end, also if the future is dropped
         // (CX-10).
-        shared.holds.with(by, streams.collect(), move |free| {
+        shared.lock_manager.with(by, streams.collect(), move |free| {
             if free.is_ok() {
                 let mut state = self.shared.state();
                 let (now, mut noted) = (self.shared.clock.now(), Vec::new());
@@ -347,7 +349,7 @@ impl EngineTransaction for MemoryTransaction {
                 self.committed = true;
             }
             let _gone = answer.send(free);
-            Then::Release
+            AfterWork::Release
         });
         Box::pin(async move { committed.await.unwrap_or(Err(Error::Closed)) })
     }
@@ -365,7 +367,7 @@ impl Drop for MemoryTransaction {
             self.acked.iter().for_each(|id| state.jobs.set_held(*id, false));
             self.leave(&mut state);
             drop(state);
-            self.shared.holds.release(self.holder);
+            self.shared.lock_manager.release(self.holder);
         }
     }
 }

@@ -29,7 +29,7 @@ use crate::{
     rewind, schedules, secrets, settings, snapshots,
     step_batches::{Load, Save},
     steps::{self, Act},
-    streams::{self, Consumer, GET_OFFSET, Publish, Reading, SAVE_OFFSET, save_answer, saved},
+    streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
     transaction::PostgresTransaction,
     upkeep,
 };
@@ -136,8 +136,8 @@ impl Engine for PostgresEngine {
 
     fn read(&self, stream: Name, from: ReadFrom, limit: usize) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
         self.run(move |database| async move {
-            let reading = Reading::new(stream, from, limit);
-            let rows = database.read(Reading::SQL, &reading.parameters()).await?;
+            let reading = StreamRead::new(stream, from, limit);
+            let rows = database.read(StreamRead::SQL, &reading.parameters()).await?;
             Ok(reading.events(&rows))
         })
     }

@@ -10,10 +10,11 @@ use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
-    Error, alone,
+    Error,
     bookmarks::{Bookmarks, SnapshotWatch},
     job,
     queues::{Claims, next_time},
+    single_row,
     streams::MAX_BYTES,
     text::escape,
 };
@@ -69,7 +70,7 @@ impl Call for ExchangeCall {
 
         if let [call] = calls
             && bookmarks.is_none()
-            && let Some(claimed) = call.claim_alone(database).await?
+            && let Some(claimed) = call.claim_single(database).await?
         {
             database.note_dead_rows("jobs", 1);
             replies[0].claims[0].jobs.push(claimed);
@@ -117,7 +118,7 @@ impl Call for ExchangeCall {
 impl ExchangeCall {
     /// Tries the cheaper statement for one job. That statement never takes a job that is suspected of a
     /// crash, but it cannot apply a request's other restrictions.
-    async fn claim_alone(&self, database: &Database) -> Result<Option<Claimed>, DatabaseError> {
+    async fn claim_single(&self, database: &Database) -> Result<Option<Claimed>, DatabaseError> {
         let Exchange {
             acks,
             claims,
@@ -133,7 +134,7 @@ impl ExchangeCall {
                     admission,
                 },
             ] if acks.is_empty() && *admission != Admission::NoLastAttempts => {
-                alone::claim(database, queue, worker, *token).await
+                single_row::claim(database, queue, worker, *token).await
             }
             _ => Ok(None),
         }

@@ -17,7 +17,7 @@ use esker_db_postgres::Database;
 use tokio_postgres::{Transaction, types::Type};
 
 use crate::{
-    Error as EngineError, alone, job, queues,
+    Error as EngineError, job, queues, single_row,
     steps::Act,
     streams::MAX_BYTES,
     text::{escape, key, unescape},
@@ -121,7 +121,7 @@ impl<'t> Joined<'t> {
             Some(notifies.to_string()),
         ];
         self.ask(
-            alone::ENQUEUE_JOINED,
+            single_row::ENQUEUE_JOINED,
             &parameters.each_ref().map(Option::as_deref),
         )
         .await
@@ -148,7 +148,7 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             let notifies = self.database.should_notify();
             let mut stored = match &jobs[..] {
-                [job] if alone::is_plain(job) => self.enqueue_plain(&queue, job, notifies).await?,
+                [job] if single_row::is_plain(job) => self.enqueue_plain(&queue, job, notifies).await?,
                 _ => None,
             };
             if stored.is_none() {

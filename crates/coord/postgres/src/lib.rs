@@ -27,14 +27,13 @@
 //! - `tables.sql`: the tables. `schema.rs` lists their upgrades and the functions.
 //! - `queues.rs`, `settings.rs`, `steps.rs`, `streams.rs`, `locks.rs` and `schedules.rs`: the statements of
 //!   each mechanism. The functions that they call are in the `.sql` files, such as `claims.sql`.
-//! - `alone.rs`: shorter statements for a batch of one.
+//! - `single_row.rs`: shorter statements for a batch of one.
 //! - `bookmarks.sql` and `bookmarks.rs`: claims and polls while an old snapshot blocks the vacuum.
 //! - `joined.rs`: effects in a transaction of the application.
 //! - `plain.sql`, `bulk.sql` and `workers.sql`: the SQL interface for other programs.
 //! - `keys.sql` and `journal.sql`: unique and serial keys, and journals. The statements that change a job
 //!   maintain them, where SQLite uses triggers.
 
-mod alone;
 mod bookmarks;
 mod deprecated;
 mod details;
@@ -53,6 +52,7 @@ mod schedules;
 mod schema;
 mod secrets;
 mod settings;
+mod single_row;
 mod slices;
 mod snapshots;
 mod step_batches;

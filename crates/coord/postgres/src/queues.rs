@@ -14,8 +14,9 @@ use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
-    Error, alone,
+    Error,
     job::{self, NewJobs, dead_columns, live_columns, one, with_claim},
+    single_row,
     streams::{BYTES_PER_ITEM, MAX_BYTES},
     text::escape,
 };
@@ -53,7 +54,7 @@ impl Call for Enqueue {
     ) -> Result<Vec<Option<Vec<i64>>>, DatabaseError> {
         if let [call] = calls
             && let [job] = &call.jobs[..]
-            && let Some(id) = alone::enqueue(database, &call.queue, job).await?
+            && let Some(id) = single_row::enqueue(database, &call.queue, job).await?
         {
             database.wake([channels::queue(&call.queue)]);
             return Ok(vec![Some(vec![id])]);
@@ -139,7 +140,7 @@ impl Call for Ack {
         if let [call] = calls
             && let [claim] = &call.claims[..]
         {
-            let is_acked = alone::ack(database, &call.queue, claim).await?;
+            let is_acked = single_row::ack(database, &call.queue, claim).await?;
             database.note_dead_rows("jobs", u64::from(is_acked));
             return Ok(vec![vec![is_acked]]);
         }

@@ -18,8 +18,9 @@ use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
-    Error, alone,
+    Error,
     job::one,
+    single_row,
     text::{escape, key, unescape},
 };
 
@@ -66,7 +67,7 @@ impl Call for Publish {
     ) -> Result<Vec<Option<Vec<i64>>>, DatabaseError> {
         if let [call] = calls
             && let [event] = &call.events[..]
-            && let Some(offset) = alone::publish(database, &call.stream, event).await?
+            && let Some(offset) = single_row::publish(database, &call.stream, event).await?
         {
             return Ok(answers(database, calls, vec![Some(offset)]));
         }
@@ -265,11 +266,11 @@ pub(crate) async fn job_changes(
         (&after as _, Type::INT8),
     ];
     let rows = database.read(JOB_CHANGES, &parameters).await?;
-    Ok(Reading::new(journal.clone(), ReadFrom::After(after), rows.len()).events(&rows))
+    Ok(StreamRead::new(journal.clone(), ReadFrom::After(after), rows.len()).events(&rows))
 }
 
 /// A read of a stream, for [`Database::read`] or a transaction.
-pub(crate) struct Reading {
+pub(crate) struct StreamRead {
     stream: Name,
     name: String,
     after: i64,
@@ -277,7 +278,7 @@ pub(crate) struct Reading {
     limit: i64,
 }
 
-impl Reading {
+impl StreamRead {
     pub(crate) const SQL: &'static str = "SELECT * FROM {schema}.read_events($1, $2, $3, $4, $5)";
 
     pub(crate) fn new(stream: Name, from: ReadFrom, limit: usize) -> Self {

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 /// Marks a replaced letter.
 const ESCAPE: char = '\u{1}';
 
-/// The longest key in an index, in bytes. An index entry has room for it beside the other columns.
+/// The longest key in an index, in bytes. An index entry has space for it beside the other columns.
 const LONGEST_KEY: usize = 512;
 
 /// Replaces NUL by the escape and `0`, and the escape itself by the escape and `1`.

@@ -14,7 +14,7 @@ use crate::{
     job::{self, NewJobs, one},
     queues::{self, Claims},
     steps::Act,
-    streams::{Append, Consumer, GET_OFFSET, LateEvent, Mode, Reading, SAVE_OFFSET, save_answer, saved},
+    streams::{Append, Consumer, GET_OFFSET, LateEvent, Mode, SAVE_OFFSET, StreamRead, save_answer, saved},
     text::escape,
 };
 
@@ -213,8 +213,8 @@ impl EngineEffects for PostgresTransaction {
             }
             let now = this.held.now();
             this.append(&stream, now).await?;
-            let reading = Reading::new(stream, from, limit);
-            let rows = this.held.query(Reading::SQL, &reading.parameters()).await?;
+            let reading = StreamRead::new(stream, from, limit);
+            let rows = this.held.query(StreamRead::SQL, &reading.parameters()).await?;
             Ok(reading.events(&rows))
         })
     }

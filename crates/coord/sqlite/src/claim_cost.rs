@@ -156,7 +156,7 @@ fn cq_08_a_job_with_a_key_ends_at_the_same_cost_however_many_wait_for_it() {
                 let claim = esker_coord_api::Claim { id, worker, token };
                 queues::delete_claimed(&backlog.conn, &backlog.queue, &[claim], NOW).unwrap();
             }
-            backlog.steps(&[jobs::SETTLE, jobs::HAS_MORE, queues::ACK, claims::DUE])
+            backlog.steps(&[jobs::SETTLE, jobs::FEATURES_IN_USE, queues::ACK, claims::DUE])
         };
         // The first use prepares the statements.
         end();
@@ -207,7 +207,7 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
         claims::NEXT_PRIORITY,
         claims::DUE,
         claims::CLAIM,
-        jobs::HAS_MORE,
+        jobs::FEATURES_IN_USE,
         queues::ACK,
         jobs::DELETE_PAYLOAD,
     ];

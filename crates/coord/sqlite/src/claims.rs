@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The condition for jobs with a serial key or a tenant.
-macro_rules! has_place {
+macro_rules! needs_slot {
     () => {
         "EXISTS (SELECT 1 FROM esker_job_keys WHERE job_id = esker_jobs.id AND ifnull(serial_key, tenant) IS NOT NULL)"
     };
@@ -87,7 +87,7 @@ pub(crate) const FIRST_READY: &str = concat!(
      WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND priority = ?2 AND (expires_at IS NULL OR expires_at > max(run_at, ?3) OR ",
-    has_place!(),
+    needs_slot!(),
     ") \
      ORDER BY run_at LIMIT 1"
 );
@@ -97,7 +97,7 @@ pub(crate) const FIRST_DEADLINE: &str = concat!(
     state!(Processing),
     " AND claim_expires_at IS NOT NULL AND (expires_at IS NULL OR expires_at > max(claim_expires_at + 1, ?2) \
      OR ",
-    has_place!(),
+    needs_slot!(),
     ") ORDER BY claim_expires_at LIMIT 1"
 );
 /// The first deadline after which a job with a serial key is dead, so that the next one can be claimed.
@@ -105,7 +105,7 @@ pub(crate) const FIRST_LAST_DEADLINE: &str = concat!(
     "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
     state!(FinalAttempt),
     " AND claim_expires_at IS NOT NULL AND ",
-    has_place!(),
+    needs_slot!(),
     " ORDER BY claim_expires_at LIMIT 1"
 );
 /// True if the queue has expired jobs or claims that [`expire`] has not handled.
@@ -162,7 +162,7 @@ pub(crate) fn claim(
     }
     let n = gate.room(request.count, settings::held(conn, id, &gate, now)?.0, now);
     if n > 0 && gate.settings.fair {
-        settings::give_turns(conn, id, &gate, now)?;
+        settings::assign_round(conn, id, &gate, now)?;
     }
 
     let (mut claimed, crashes) = due(conn, id, queue, n, now)?;
@@ -175,7 +175,7 @@ pub(crate) fn claim(
     }
 
     // A unique key deduplicates only until its job starts, unless the job keeps it until it is done.
-    if !claimed.is_empty() && jobs::has_more(conn)?.keys {
+    if !claimed.is_empty() && jobs::features_in_use(conn)?.keys {
         let mut free = conn.prepare_cached(FREE_KEY)?;
         for job in &claimed {
             free.execute([job.id])?;
@@ -241,14 +241,19 @@ fn expire(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Res
     Ok(())
 }
 
-/// The place of a job in the order of claims: its priority, start and id.
-type Place = (Reverse<i64>, i64, i64);
+/// The position of a job in the order of claims: its priority, start and id.
+type ClaimOrder = (Reverse<i64>, i64, i64);
 
 /// The first `n` jobs with an expired claim. Each second in which claims expired costs one index search,
 /// however many they are.
-fn first_expired(conn: &Connection, queue: i64, n: usize, now: i64) -> rusqlite::Result<BinaryHeap<Place>> {
+fn first_expired(
+    conn: &Connection,
+    queue: i64,
+    n: usize,
+    now: i64,
+) -> rusqlite::Result<BinaryHeap<ClaimOrder>> {
     // The top of the heap is the job that would be claimed last, which a better one evicts.
-    let mut first: BinaryHeap<Place> = BinaryHeap::new();
+    let mut first: BinaryHeap<ClaimOrder> = BinaryHeap::new();
     let mut next = conn.prepare_cached(NEXT_EXPIRY)?;
     let mut in_second = conn.prepare_cached(EXPIRED_IN_SECOND)?;
 
@@ -260,14 +265,14 @@ fn first_expired(conn: &Connection, queue: i64, n: usize, now: i64) -> rusqlite:
         second = expiry;
         let mut rows = in_second.query([queue, second, now])?;
         while let Some(row) = rows.next()? {
-            let place = (Reverse(row.get(0)?), row.get(1)?, row.get(2)?);
+            let position = (Reverse(row.get(0)?), row.get(1)?, row.get(2)?);
             if first.len() >= n {
-                if first.peek().is_none_or(|last| *last < place) {
+                if first.peek().is_none_or(|last| *last < position) {
                     break;
                 }
                 first.pop();
             }
-            first.push(place);
+            first.push(position);
         }
     }
     Ok(first)
@@ -351,7 +356,7 @@ fn next_claim(conn: &Connection, id: i64, now: i64) -> Result<Option<i64>, Error
         .prepare_cached(FIRST_DEADLINE)?
         .query_one([id, now], |row| row.get(0))
         .optional()?;
-    let last_deadline: Option<i64> = if jobs::has_more(conn)?.keys {
+    let last_deadline: Option<i64> = if jobs::features_in_use(conn)?.keys {
         conn.prepare_cached(FIRST_LAST_DEADLINE)?
             .query_one([id], |row| row.get(0))
             .optional()?

@@ -3,7 +3,7 @@
 use esker_coord_api::internal::LaggingCounter;
 use rusqlite::Connection;
 
-use crate::{Error, streams::MOST_OFFSET};
+use crate::{Error, streams::MAX_OFFSET};
 
 const LAGGING: &str = "SELECT * FROM (\
     SELECT 'job ids', NULL, last_id AS value, (SELECT max(id) FROM (\
@@ -21,7 +21,7 @@ const SET_JOB_ID: &str = "UPDATE esker_job_ids SET last_id = ?1";
 
 pub(crate) fn lagging(connection: &Connection) -> Result<Vec<LaggingCounter>, Error> {
     let mut statement = connection.prepare(LAGGING)?;
-    let counters = statement.query_map([MOST_OFFSET], |row| {
+    let counters = statement.query_map([MAX_OFFSET], |row| {
         Ok(LaggingCounter {
             name: row.get(0)?,
             stream: row.get(1)?,

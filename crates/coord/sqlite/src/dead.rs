@@ -8,7 +8,7 @@ use rusqlite::{Connection, OptionalExtension, Params, params};
 use crate::{
     Error, Savepoint,
     jobs::{
-        MOST_INLINE, dead_jobs, find_queue, live_jobs_without_payload, move_if_dead, payload_bytes,
+        MAX_INLINE_BYTES, dead_jobs, find_queue, live_jobs_without_payload, move_if_dead, payload_bytes,
         read_dead, read_live, take_key,
     },
     queues::HAS_BEGUN,
@@ -55,7 +55,7 @@ pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_
      SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_dead_jobs \
      WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND serial_key IS NOT NULL";
 /// A redriven job with steps treats its unique key as a running job does. With a serial key, `sleeps_on` would also say
-/// that the job has its place, so it stays null there.
+/// that the job has its slot, so it stays null there.
 const MARK_BEGUN: [&str; 2] = [
     "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL WHERE job_id = ?1 AND key_until_done IS NOT 1",
     "UPDATE esker_jobs SET sleeps_on = '' WHERE id = ?1 AND (SELECT serial_key IS NULL FROM esker_job_keys WHERE job_id = ?1)",
@@ -166,10 +166,10 @@ fn revive(
 ) -> rusqlite::Result<u64> {
     let (first, last) = (ids.start(), ids.end());
     conn.prepare_cached(REDRIVE_PAYLOADS)?
-        .execute(params![id, first, last, MOST_INLINE])?;
+        .execute(params![id, first, last, MAX_INLINE_BYTES])?;
     let revived = conn
         .prepare_cached(REDRIVE)?
-        .execute(params![id, first, last, now, MOST_INLINE])?;
+        .execute(params![id, first, last, now, MAX_INLINE_BYTES])?;
     conn.prepare_cached(REDRIVE_KEYS)?
         .execute([id, *first, *last, now])?;
     for settle in [SETTLE, SETTLE_TENANTS] {

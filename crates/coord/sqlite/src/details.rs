@@ -115,7 +115,7 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
         return Ok(JobScan::default());
     };
     let mut entries: Vec<(i64, i64)> = Vec::new();
-    // Returns `true` if there is room for more.
+    // Returns `true` if more fit.
     let mut read = |sql: &str, values: &[i64]| {
         let mut select = conn.prepare_cached(sql)?;
         let found = select.query_map(rusqlite::params_from_iter(values), |row| row.try_into())?;

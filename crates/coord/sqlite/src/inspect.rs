@@ -33,7 +33,7 @@ pub(crate) const OLDEST: &str = concat!(
 pub(crate) const WAITING: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
      min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_serial \
      WHERE queue_id = ?1 AND serial_key IS NOT NULL AND waits = 1";
-/// The same for a place of their tenant.
+/// The same for a slot of their tenant.
 pub(crate) const BEHIND_TENANT: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
      min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_tenant WHERE queue_id = ?1 AND tenant_waits = 1";
 pub(crate) const RUNNING: &str = "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimed \

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The size in bytes up to which a payload is kept in its job's row.
-pub(crate) const MOST_INLINE: usize = 1024;
+pub(crate) const MAX_INLINE_BYTES: usize = 1024;
 
 /// The payload of a live job, wherever it is.
 macro_rules! live_payload {
@@ -110,8 +110,8 @@ const SETTLE_JOB: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, se
 pub(crate) const SETTLE: &str =
     "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) VALUES (?1, ?2, ?3)";
 pub(crate) const INSERT_PAYLOAD: &str = "INSERT INTO esker_job_payloads (job_id, payload) VALUES (?1, ?2)";
-/// For [`has_more`].
-pub(crate) const HAS_MORE: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_payloads), EXISTS (SELECT 1 FROM esker_job_keys), \
+/// For [`features_in_use`].
+pub(crate) const FEATURES_IN_USE: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_payloads), EXISTS (SELECT 1 FROM esker_job_keys), \
      EXISTS (SELECT 1 FROM esker_job_steps NOT INDEXED), EXISTS (SELECT 1 FROM esker_queue_settings)";
 pub(crate) const DELETE: &str = "DELETE FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
 pub(crate) const DELETE_PAYLOAD: &str = "DELETE FROM esker_job_payloads WHERE job_id = ?1";
@@ -233,7 +233,7 @@ pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64
 
 /// Which optional features the store uses at present. Each costs a job further statements.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(crate) struct HasMore {
+pub(crate) struct FeaturesInUse {
     /// Some job has a large payload.
     pub(crate) payloads: bool,
     /// Some job has a key.
@@ -244,9 +244,9 @@ pub(crate) struct HasMore {
     pub(crate) settings: bool,
 }
 
-pub(crate) fn has_more(conn: &Connection) -> rusqlite::Result<HasMore> {
-    conn.prepare_cached(HAS_MORE)?.query_one([], |row| {
-        Ok(HasMore {
+pub(crate) fn features_in_use(conn: &Connection) -> rusqlite::Result<FeaturesInUse> {
+    conn.prepare_cached(FEATURES_IN_USE)?.query_one([], |row| {
+        Ok(FeaturesInUse {
             payloads: row.get(0)?,
             keys: row.get(1)?,
             steps: row.get(2)?,
@@ -312,7 +312,7 @@ pub(crate) fn take_key(
 /// The payload for the job's row, or `None` for a large one, which this stores in its own table.
 fn inline<'p>(conn: &Connection, id: i64, payload: &'p Payload) -> rusqlite::Result<Option<&'p [u8]>> {
     let bytes = payload.as_bytes();
-    if bytes.len() <= MOST_INLINE {
+    if bytes.len() <= MAX_INLINE_BYTES {
         return Ok(Some(bytes));
     }
     conn.prepare_cached(INSERT_PAYLOAD)?.execute(params![id, bytes])?;

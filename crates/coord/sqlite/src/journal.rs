@@ -3,7 +3,7 @@
 use esker_coord_api::{Budget, Claim, Name, Payload, StreamEvent};
 use rusqlite::{Connection, params};
 
-use crate::{Error, Savepoint, jobs::find_or_add_queue, queues::with_claimed, streams::MOST_OFFSET};
+use crate::{Error, Savepoint, jobs::find_or_add_queue, queues::with_claimed, streams::MAX_OFFSET};
 
 const TRIGGERS: &str = include_str!("journal.sql");
 const HAS_TRIGGERS: &str =
@@ -52,7 +52,7 @@ pub(crate) fn changes(
     let mut find = conn.prepare_cached(CHANGES)?;
     let events = find.query_map([job, after], |row| {
         Ok(StreamEvent {
-            offset: row.get::<_, i64>(0)? & MOST_OFFSET,
+            offset: row.get::<_, i64>(0)? & MAX_OFFSET,
             stream: journal.clone(),
             key: None,
             payload: Payload::new(row.get::<_, Vec<u8>>(2)?),

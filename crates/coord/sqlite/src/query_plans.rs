@@ -105,7 +105,7 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
         (jobs::NEXT_IDS, "SCAN esker_job_ids".into()),
         // The scan ends at the first row.
         (
-            jobs::HAS_MORE,
+            jobs::FEATURES_IN_USE,
             "SCAN CONSTANT ROW; SCALAR SUBQUERY 1; SCAN esker_job_payloads; SCALAR SUBQUERY 2; \
              SCAN esker_job_keys; SCALAR SUBQUERY 3; SCAN esker_job_steps; SCALAR SUBQUERY 4; SCAN esker_queue_settings"
                 .into(),
@@ -204,7 +204,7 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         schedules::NEXT,
         settings::FIND,
         settings::VALID_CLAIMS,
-        settings::WITHOUT_TURN,
+        settings::WITHOUT_ROUND,
         slices::EXPIRED,
         slices::OUT_OF_ATTEMPTS,
         slices::LIVE,

@@ -10,9 +10,9 @@ use rusqlite::{Connection, OptionalExtension, params};
 use crate::{
     Error, Savepoint, idempotency,
     jobs::{
-        DELETE_PAYLOAD, HasMore, claimed_state, delete, find_claimed, find_dead, find_live, find_queue,
-        has_more, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live, rejoin_tenant,
-        settle_job,
+        DELETE_PAYLOAD, FeaturesInUse, claimed_state, delete, features_in_use, find_claimed, find_dead,
+        find_live, find_queue, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live,
+        rejoin_tenant, settle_job,
     },
     settings,
     state::state,
@@ -78,8 +78,8 @@ pub(crate) fn ack(
     claims: &[Claim],
     now: i64,
 ) -> Result<Vec<bool>, Error> {
-    let (acked, lets_go) = delete_claimed(tx.connection(), queue, claims, now)?;
-    if lets_go {
+    let (acked, unblocks_others) = delete_claimed(tx.connection(), queue, claims, now)?;
+    if unblocks_others {
         tx.wake(&channels::queue(queue));
     }
     Ok(acked)
@@ -98,19 +98,19 @@ pub(crate) fn delete_claimed(
     };
 
     // One check for the whole batch saves each job the statements for features that nobody uses.
-    let HasMore {
+    let FeaturesInUse {
         payloads,
         keys,
         steps,
         settings,
-    } = has_more(conn)?;
+    } = features_in_use(conn)?;
     let settings = settings
         .then(|| settings::gate(conn, id))
         .transpose()?
         .unwrap_or_default()
         .settings;
 
-    let mut lets_go = false;
+    let mut unblocks_others = false;
     let mut ack = conn.prepare_cached(ACK)?;
     let mut delete_payload = conn.prepare_cached(DELETE_PAYLOAD)?;
     let mut acked = Vec::with_capacity(claims.len());
@@ -125,15 +125,15 @@ pub(crate) fn delete_claimed(
             delete_payload.execute([claim.id])?;
         }
         if deleted && keys {
-            lets_go |= leave_keys(conn, id, claim.id)?;
+            unblocks_others |= leave_keys(conn, id, claim.id)?;
         }
         if deleted && steps {
             steps::end(conn, claim.id, "done", now)?;
         }
-        lets_go |= deleted && settings.concurrency.is_some();
+        unblocks_others |= deleted && settings.concurrency.is_some();
         acked.push(deleted);
     }
-    Ok((acked, lets_go))
+    Ok((acked, unblocks_others))
 }
 
 /// Makes a claimed job pending again, or moves it to the dead ones (CQ-03, CQ-15).
@@ -237,13 +237,13 @@ pub(crate) fn heartbeat(
 /// Deletes a live job, also a claimed one (CQ-06).
 pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -> Result<bool, Error> {
     let conn = tx.connection();
-    let Some(of) = find_queue(conn, queue)? else {
+    let Some(queue_id) = find_queue(conn, queue)? else {
         return Ok(false);
     };
 
     let claimed: Option<bool> = conn
         .prepare_cached(IS_CLAIMED)?
-        .query_one([id, of], |row| row.get(0))
+        .query_one([id, queue_id], |row| row.get(0))
         .optional()?;
 
     // The claim outlives its job, so that the worker can tell a cancellation from an expired claim.
@@ -253,7 +253,7 @@ pub(crate) fn cancel(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) ->
     }
     if claimed.is_some() {
         conn.prepare_cached(MARK_CANCELLED)?.execute([id])?;
-        delete(conn, of, id, "cancelled", now)?;
+        delete(conn, queue_id, id, "cancelled", now)?;
         wake_next_of_key(tx, queue)?;
     }
     if claimed == Some(true) {
@@ -271,8 +271,8 @@ pub(crate) fn was_cancelled(conn: &Connection, claim: &Claim) -> Result<bool, Er
 
 /// Wakes the workers after the end of a job, if others may have waited for its serial key or for a free slot.
 pub(crate) fn wake_next_of_key(tx: &mut Savepoint<'_>, queue: &Name) -> Result<(), Error> {
-    let more = has_more(tx.connection())?;
-    if more.keys || more.settings {
+    let features = features_in_use(tx.connection())?;
+    if features.keys || features.settings {
         tx.wake(&channels::queue(queue));
     }
     Ok(())
@@ -280,12 +280,12 @@ pub(crate) fn wake_next_of_key(tx: &mut Savepoint<'_>, queue: &Name) -> Result<(
 
 /// A live or dead job of the queue (CQ-05).
 pub(crate) fn get_job(conn: &Connection, queue: &Name, id: i64) -> Result<Option<Job>, Error> {
-    let Some(of) = find_queue(conn, queue)? else {
+    let Some(queue_id) = find_queue(conn, queue)? else {
         return Ok(None);
     };
-    match find_live(conn, of, queue, id)? {
+    match find_live(conn, queue_id, queue, id)? {
         Some(job) => Ok(Some(job)),
-        None => Ok(find_dead(conn, of, queue, id)?),
+        None => Ok(find_dead(conn, queue_id, queue, id)?),
     }
 }
 

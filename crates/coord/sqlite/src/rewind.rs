@@ -23,7 +23,7 @@ const CUT_CLAIMS: &str = concat!(
      SET claimed_at = ?2, claim_expires_at = min(claim_expires_at, ?2 + visibility_timeout_s) WHERE ",
     future_claims!()
 );
-/// Any other job with a turn may have got its start from a retry or a sleep since.
+/// Any other job with a round (`turn`) may have got its start from a retry or a sleep since.
 const REWIND_TURNS: &str = concat!(
     "UPDATE esker_jobs SET run_at = ?2 WHERE queue_id = ?1 AND ",
     claimable!(),

@@ -30,12 +30,12 @@ pub(crate) const VALID_CLAIMS: &str = concat!(
     state!(ExpiredClaim),
     ") AND claim_expires_at >= ?2"
 );
-/// Due jobs that have the places of their serial key and tenant, but no turn.
-pub(crate) const WITHOUT_TURN: &str = "SELECT id FROM esker_job_keys k INDEXED BY esker_job_keys_without_turn \
+/// Due jobs that have the slots of their serial key and tenant, but no round (the column `turn`).
+pub(crate) const WITHOUT_ROUND: &str = "SELECT id FROM esker_job_keys k INDEXED BY esker_job_keys_without_turn \
      CROSS JOIN esker_jobs j ON id = job_id WHERE k.queue_id = ?1 AND ifnull(serial_key, tenant) IS NOT NULL AND waits = 0 \
      AND has_turn = 0 AND tenant_waits IS NOT 1 AND k.run_at <= ?2 AND j.run_at <= ?2 AND token IS NULL ORDER BY k.run_at, job_id";
-const GIVE_TURN: &str = "UPDATE esker_jobs SET run_at = ?2, turn = ?3 WHERE id = ?1";
-const NOTE_TURN: &str = "UPDATE esker_job_keys SET has_turn = 1 WHERE job_id = ?1";
+const GIVE_ROUND: &str = "UPDATE esker_jobs SET run_at = ?2, turn = ?3 WHERE id = ?1";
+const NOTE_ROUND: &str = "UPDATE esker_job_keys SET has_turn = 1 WHERE job_id = ?1";
 
 pub(crate) fn gate(conn: &Connection, queue: i64) -> rusqlite::Result<Gate> {
     Ok(conn
@@ -113,16 +113,16 @@ pub(crate) fn held(
         .query_one([queue, now], |row| Ok((row.get(0)?, row.get(1)?)))
 }
 
-/// Puts the jobs that have gained the place of their serial key behind those that had theirs before (CQ-14).
-pub(crate) fn give_turns(conn: &Connection, queue: i64, gate: &Gate, now: i64) -> rusqlite::Result<()> {
-    let mut find = conn.prepare_cached(WITHOUT_TURN)?;
+/// Puts the jobs that have gained the slot of their serial key behind those that had theirs before (CQ-14).
+pub(crate) fn assign_round(conn: &Connection, queue: i64, gate: &Gate, now: i64) -> rusqlite::Result<()> {
+    let mut find = conn.prepare_cached(WITHOUT_ROUND)?;
     let jobs = find
         .query_map([queue, now], |row| row.get(0))?
         .take(MAX_TURNS_PER_CLAIM);
     for job in jobs.collect::<Result<Vec<i64>, _>>()? {
-        conn.prepare_cached(GIVE_TURN)?
+        conn.prepare_cached(GIVE_ROUND)?
             .execute([job, now, gate.round + 1])?;
-        conn.prepare_cached(NOTE_TURN)?.execute([job])?;
+        conn.prepare_cached(NOTE_ROUND)?.execute([job])?;
     }
     Ok(())
 }

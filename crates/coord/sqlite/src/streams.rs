@@ -12,8 +12,8 @@ use crate::{Error, Savepoint};
 /// The number of bits for the offset in an event's key. They allow 10^12 events in each of 8 million streams.
 /// One integer key keeps the events in reading order and makes appends cheap.
 const OFFSET_BITS: u32 = 40;
-pub(crate) const MOST_OFFSET: i64 = (1 << OFFSET_BITS) - 1;
-const MOST_STREAM: i64 = i64::MAX >> OFFSET_BITS;
+pub(crate) const MAX_OFFSET: i64 = (1 << OFFSET_BITS) - 1;
+const MAX_STREAM_ID: i64 = i64::MAX >> OFFSET_BITS;
 
 pub(crate) const ADVANCE: &str =
     "UPDATE esker_streams SET last_offset = last_offset + ?2 WHERE name = ?1 RETURNING id, last_offset";
@@ -45,7 +45,7 @@ pub(crate) fn publish(
     }
 
     let (id, last) = advance(tx.connection(), stream, count)?;
-    if last > MOST_OFFSET || id > MOST_STREAM {
+    if last > MAX_OFFSET || id > MAX_STREAM_ID {
         return Err(Error::Exhausted("offsets of the stream, or streams"));
     }
 
@@ -98,7 +98,7 @@ pub(crate) fn read(
 
     let event = |row: &Row<'_>| {
         Ok(StreamEvent {
-            offset: row.get::<_, i64>(0)? & MOST_OFFSET,
+            offset: row.get::<_, i64>(0)? & MAX_OFFSET,
             stream: stream.clone(),
             created_at: row.get(1)?,
             // One damaged key must not make the whole stream unreadable.
@@ -195,7 +195,7 @@ fn saved_offset(conn: &Connection, stream: i64, consumer: &LocalName) -> rusqlit
 
 /// The key of the event with this offset. Every offset, even an impossible one, gives a key within the stream.
 pub(crate) fn event_key(stream: i64, offset: i64) -> i64 {
-    stream << OFFSET_BITS | offset.clamp(0, MOST_OFFSET)
+    stream << OFFSET_BITS | offset.clamp(0, MAX_OFFSET)
 }
 
 #[cfg(test)]
@@ -204,11 +204,11 @@ mod tests {
 
     #[test]
     fn cx_05_the_key_of_any_offset_is_within_its_stream() {
-        for offset in [i64::MIN, -1, 0, 1, MOST_OFFSET, MOST_OFFSET + 1, i64::MAX] {
+        for offset in [i64::MIN, -1, 0, 1, MAX_OFFSET, MAX_OFFSET + 1, i64::MAX] {
             let key = event_key(7, offset);
             assert_eq!(key >> OFFSET_BITS, 7);
-            assert_eq!(key & MOST_OFFSET, offset.clamp(0, MOST_OFFSET));
+            assert_eq!(key & MAX_OFFSET, offset.clamp(0, MAX_OFFSET));
         }
-        assert!(event_key(MOST_STREAM, i64::MAX) > 0);
+        assert!(event_key(MAX_STREAM_ID, i64::MAX) > 0);
     }
 }

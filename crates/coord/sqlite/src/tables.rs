@@ -12,7 +12,7 @@ use rusqlite::{
     types::{Null, ValueRef},
 };
 
-use crate::{Error, SqliteEngine, counters, jobs::MOST_INLINE, journal, streams::MOST_OFFSET};
+use crate::{Error, SqliteEngine, counters, jobs::MAX_INLINE_BYTES, journal, streams::MAX_OFFSET};
 
 const QUEUE: &str = "(SELECT id FROM esker_queues WHERE name = :object)";
 const STREAM: &str = "(SELECT id FROM esker_streams WHERE name = :object)";
@@ -187,34 +187,34 @@ fn expand(template: &str, columns: &str) -> String {
         .replace("{:job}", &as_parameters(JOB))
         .replace("{columns}", columns)
         .replace("{:columns}", &as_parameters(columns))
-        .replace("{mask}", &MOST_OFFSET.to_string())
-        .replace("{inline}", &MOST_INLINE.to_string())
+        .replace("{mask}", &MAX_OFFSET.to_string())
+        .replace("{inline}", &MAX_INLINE_BYTES.to_string())
 }
 
-/// A statement, and the place of each of its parameters among some values.
+/// A statement, and the position of each of its parameters among some values.
 struct Prepared<'c> {
     statement: Statement<'c>,
-    places: Vec<usize>,
+    positions: Vec<usize>,
 }
 
 impl<'c> Prepared<'c> {
     /// `names` are those of the values, which follow the object's name.
     fn new(conn: &'c Connection, sql: &str, names: &[&str]) -> rusqlite::Result<Self> {
         let statement = conn.prepare(sql)?;
-        let place = |index| {
+        let position = |index| {
             let wanted = statement.parameter_name(index).and_then(|name| name.get(1..));
             names
                 .iter()
                 .position(|name| Some(*name) == wanted)
                 .unwrap_or(usize::MAX)
         };
-        let places = (1..=statement.parameter_count()).map(place).collect();
-        Ok(Self { statement, places })
+        let positions = (1..=statement.parameter_count()).map(position).collect();
+        Ok(Self { statement, positions })
     }
 
     fn bind(&mut self, object: &str, values: &[Cell]) -> rusqlite::Result<&mut Statement<'c>> {
-        for (index, place) in (1..).zip(&self.places) {
-            match values.get(*place) {
+        for (index, position) in (1..).zip(&self.positions) {
+            match values.get(*position) {
                 None => self.statement.raw_bind_parameter(index, object),
                 Some(Cell::Null) => self.statement.raw_bind_parameter(index, Null),
                 Some(Cell::Integer(number)) => self.statement.raw_bind_parameter(index, *number),
@@ -343,6 +343,6 @@ impl Tables for SqliteEngine {
     }
 
     fn max_offset(&self) -> i64 {
-        MOST_OFFSET
+        MAX_OFFSET
     }
 }

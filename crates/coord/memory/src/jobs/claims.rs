@@ -39,13 +39,13 @@ impl Jobs {
             claimable.sort_by_key(|row| row.job.run_at);
             let new = claimable
                 .iter_mut()
-                .filter(|row| row.has_place() && row.turn == 0 && row.job.state == JobState::Pending);
+                .filter(|row| row.needs_slot() && row.fair_round == 0 && row.job.state == JobState::Pending);
             new.take(MAX_TURNS_PER_CLAIM)
-                .for_each(|row| (row.job.run_at, row.turn) = (now, gate.round + 1));
+                .for_each(|row| (row.job.run_at, row.fair_round) = (now, gate.round + 1));
         }
         claimable.sort_by_key(|row| {
             let (priority, run_at, id) = claim_sort_key(&row.job);
-            (priority, run_at, row.turn, id)
+            (priority, run_at, row.fair_round, id)
         });
         let ready = Budget::new(n)
             .take(claimable.iter().map(|row| (&row.job, row.crash)), |(job, _)| {
@@ -105,7 +105,7 @@ impl Jobs {
         (gate.slot_second, gate.slot_part) = (0, 0);
         for row in self
             .of(queue)
-            .filter(|row| row.turn != 0 && row.job.state == JobState::Pending)
+            .filter(|row| row.fair_round != 0 && row.job.state == JobState::Pending)
         {
             if row.extras.tenant.is_some() || row.job.attempts == 0 && row.sleeps_on.is_none() {
                 row.job.run_at = row.job.run_at.min(now);
@@ -151,7 +151,7 @@ impl Jobs {
             };
             let time = time.max(now);
             // The claim that moves a job with a serial key or a tenant to dead finds the next one.
-            (is_claimable(job, time) || row.has_place()).then_some(time)
+            (is_claimable(job, time) || row.needs_slot()).then_some(time)
         };
         let rows = self.rows.values().filter(|row| row.job.queue == *queue);
         let ready = rows
@@ -181,15 +181,15 @@ impl Jobs {
             .min()
     }
 
-    /// The jobs that lack the place of their serial key or of their tenant.
+    /// The jobs that lack a slot of their serial key or of their tenant.
     fn waiting_for_others(&self, queue: &Name) -> BTreeSet<i64> {
         let behind_key = self.behind_serial_key(queue);
         &self.behind_tenant(queue, &behind_key) | &behind_key
     }
 
-    /// The other jobs that lack a place of their tenant (CQ-16).
+    /// The other jobs that lack a slot of their tenant (CQ-16).
     pub(super) fn behind_tenant(&self, queue: &Name, behind_key: &BTreeSet<i64>) -> BTreeSet<i64> {
-        let is_free = |row: &Row| row.job.state == JobState::Pending && row.turn == 0;
+        let is_free = |row: &Row| row.job.state == JobState::Pending && row.fair_round == 0;
         let mut tenants: BTreeMap<&String, Vec<&Row>> = BTreeMap::new();
         for row in self
             .rows
@@ -209,9 +209,9 @@ impl Jobs {
         for mut rows in tenants.into_values() {
             rows.sort_by_key(|row| (is_free(row), row.job.run_at, row.job.id));
             let mut most = i64::MAX;
-            for (place, row) in (1..).zip(rows) {
+            for (position, row) in (1..).zip(rows) {
                 most = most.min(row.extras.tenant_limit.unwrap_or(1));
-                waiting.extend((place > most && is_free(row)).then_some(row.job.id));
+                waiting.extend((position > most && is_free(row)).then_some(row.job.id));
             }
         }
         waiting
@@ -225,7 +225,9 @@ impl Jobs {
             let (started, open) = keys.entry(key).or_default();
             match row.job.state {
                 JobState::Dead => {}
-                JobState::Pending if row.job.attempts == 0 && row.turn == 0 && row.sleeps_on.is_none() => {
+                JobState::Pending
+                    if row.job.attempts == 0 && row.fair_round == 0 && row.sleeps_on.is_none() =>
+                {
                     open.push(&row.job);
                 }
                 _ => *started += 1,

@@ -9,7 +9,7 @@ use esker_coord_api::{Error, LocalName, Name, Result};
 
 /// A part of the store that one transaction can keep to itself until its end.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub(crate) enum Resource {
     /// The saved offset of a consumer.
     Consumer(Name, LocalName),
     /// The next offset of a stream.
@@ -27,34 +27,34 @@ pub(crate) struct Holder {
     number: u64,
 }
 
-/// Work that needs parts of the store. It is called once: with `Ok` when it holds them, or with the reason why it never
-/// will.
-type Work = Box<dyn FnOnce(Result<()>) -> Then + Send>;
+/// Work that needs resources of the store. It is called once: with `Ok` when it holds them, or with the
+/// reason why it never will.
+type Work = Box<dyn FnOnce(Result<()>) -> AfterWork + Send>;
 
-/// The fate of everything that a holder holds, after its work.
+/// Whether a holder keeps its resources after its work.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Then {
+pub(crate) enum AfterWork {
     Keep,
     Release,
 }
 
 #[derive(Default)]
-pub(crate) struct Holds(Mutex<Table>);
+pub(crate) struct LockManager(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
     last: u64,
-    held: BTreeMap<Part, Holder>,
+    held: BTreeMap<Resource, Holder>,
     waiting: Vec<Request>,
 }
 
 struct Request {
     by: Holder,
-    parts: Vec<Part>,
+    resources: Vec<Resource>,
     work: Work,
 }
 
-impl Holds {
+impl LockManager {
     /// A new holder of this handle. It holds nothing.
     pub(crate) fn holder(&self, handle: u64) -> Holder {
         let mut table = self.table();
@@ -65,23 +65,23 @@ impl Holds {
         }
     }
 
-    /// Calls `work` when no other holds these parts: now, or at the end of another holder. In a deadlock, the one who asks
-    /// last gets an error, as in a database.
+    /// Calls `work` when no other holds these resources: now, or at the end of another holder. In a
+    /// deadlock, the one who asks last gets an error, as in a database.
     pub(crate) fn with(
         &self,
         by: Holder,
-        parts: Vec<Part>,
-        work: impl FnOnce(Result<()>) -> Then + Send + 'static,
+        resources: Vec<Resource>,
+        work: impl FnOnce(Result<()>) -> AfterWork + Send + 'static,
     ) {
         let mut table = self.table();
-        if table.is_deadlock(by, &parts) {
+        if table.is_deadlock(by, &resources) {
             drop(table);
             work(Err(deadlock()));
             return;
         }
         table.waiting.push(Request {
             by,
-            parts,
+            resources,
             work: Box::new(work),
         });
         drop(table);
@@ -119,7 +119,7 @@ impl Holds {
             let Some(request) = self.table().next() else {
                 return;
             };
-            if (request.work)(Ok(())) == Then::Release {
+            if (request.work)(Ok(())) == AfterWork::Release {
                 self.table().held.retain(|_, by| *by != request.by);
             }
         }
@@ -132,26 +132,28 @@ impl Holds {
 }
 
 impl Table {
-    /// Takes the first request whose parts are free, and notes its holder.
+    /// Takes the first request whose resources are free, and notes its holder.
     fn next(&mut self) -> Option<Request> {
-        let is_free = |request: &Request| self.others(request.by, &request.parts).next().is_none();
+        let is_free = |request: &Request| self.others(request.by, &request.resources).next().is_none();
         let first = self.waiting.iter().position(is_free)?;
         let request = self.waiting.remove(first);
-        for part in &request.parts {
-            self.held.insert(part.clone(), request.by);
+        for resource in &request.resources {
+            self.held.insert(resource.clone(), request.by);
         }
         Some(request)
     }
 
-    /// The other holders of these parts.
-    fn others(&self, by: Holder, parts: &[Part]) -> impl Iterator<Item = Holder> {
-        let holders = parts.iter().filter_map(|part| self.held.get(part).copied());
+    /// The other holders of these resources.
+    fn others(&self, by: Holder, resources: &[Resource]) -> impl Iterator<Item = Holder> {
+        let holders = resources
+            .iter()
+            .filter_map(|resource| self.held.get(resource).copied());
         holders.filter(move |holder| *holder != by)
     }
 
-    /// Returns `true` if another holder of these parts waits, directly or not, for this one.
-    fn is_deadlock(&self, by: Holder, parts: &[Part]) -> bool {
-        let mut ahead: Vec<Holder> = self.others(by, parts).collect();
+    /// Returns `true` if another holder of these resources waits, directly or not, for this one.
+    fn is_deadlock(&self, by: Holder, resources: &[Resource]) -> bool {
+        let mut ahead: Vec<Holder> = self.others(by, resources).collect();
         let mut seen = BTreeSet::new();
         while let Some(holder) = ahead.pop() {
             if holder == by {
@@ -159,7 +161,7 @@ impl Table {
             }
             if seen.insert(holder) {
                 let waits = self.waiting.iter().filter(|request| request.by == holder);
-                ahead.extend(waits.flat_map(|request| self.others(holder, &request.parts)));
+                ahead.extend(waits.flat_map(|request| self.others(holder, &request.resources)));
             }
         }
         false
@@ -180,35 +182,39 @@ mod tests {
 
     use super::*;
 
-    fn stream(name: &str) -> Part {
-        Part::Stream(Name::new(name).unwrap())
+    fn stream(name: &str) -> Resource {
+        Resource::Stream(Name::new(name).unwrap())
     }
 
     #[test]
-    fn cs_04_work_begins_when_all_its_parts_are_free_and_a_circle_is_refused() {
-        let holds = Holds::default();
-        let [one, other, last] = [(); 3].map(|()| holds.holder(1));
+    fn cs_04_work_begins_when_all_its_resources_are_free_and_a_circle_is_refused() {
+        let lock_manager = LockManager::default();
+        let [one, other, last] = [(); 3].map(|()| lock_manager.holder(1));
         let (done, refused) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let ask = |by, parts: &[&str], then| {
+        let ask = |by, resources: &[&str], then| {
             let (done, refused) = (done.clone(), refused.clone());
-            holds.with(by, parts.iter().map(|name| stream(name)).collect(), move |free| {
-                if free.is_ok() { done } else { refused }.fetch_add(1, SeqCst);
-                then
-            });
+            lock_manager.with(
+                by,
+                resources.iter().map(|name| stream(name)).collect(),
+                move |free| {
+                    if free.is_ok() { done } else { refused }.fetch_add(1, SeqCst);
+                    then
+                },
+            );
         };
-        ask(one, &["a"], Then::Keep);
-        ask(other, &["b"], Then::Keep);
+        ask(one, &["a"], AfterWork::Keep);
+        ask(other, &["b"], AfterWork::Keep);
         assert_eq!(done.load(SeqCst), 2);
-        ask(last, &["a", "b"], Then::Release);
-        ask(one, &["b"], Then::Keep);
+        ask(last, &["a", "b"], AfterWork::Release);
+        ask(one, &["b"], AfterWork::Keep);
         assert_eq!((done.load(SeqCst), refused.load(SeqCst)), (2, 0));
-        ask(other, &["a"], Then::Keep);
+        ask(other, &["a"], AfterWork::Keep);
         assert_eq!((done.load(SeqCst), refused.load(SeqCst)), (2, 1));
-        holds.release(other);
+        lock_manager.release(other);
         // Now the first has both, and the last waits on.
         assert_eq!(done.load(SeqCst), 3);
-        holds.release(one);
+        lock_manager.release(one);
         assert_eq!(done.load(SeqCst), 4);
-        assert!(holds.table().held.is_empty());
+        assert!(lock_manager.table().held.is_empty());
     }
 }
