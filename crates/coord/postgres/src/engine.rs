@@ -1,4 +1,7 @@
 //! The engine: each operation of the contract as calls on the database handle.
+//!
+//! Frequent operations go through a [`Batcher`], which runs concurrent calls of one kind as one statement
+//! (group commit). The others run by themselves. Most of the logic is in SQL functions, to save round trips.
 
 use std::{any::Any, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -152,10 +155,8 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move {
             let consumer = Consumer::new(&stream, &consumer);
             let saving = consumer.saving(&offset, &from);
-            Ok(save_answer(
-                &database.write_waiting(SAVE_OFFSET, &saving).await?,
-                offset,
-            )?)
+            let rows = database.write_waiting(SAVE_OFFSET, &saving).await?;
+            Ok(save_answer(&rows, offset)?)
         })
     }
 
@@ -311,7 +312,8 @@ impl Engine for PostgresEngine {
             let reply = match Save::of(now, &call) {
                 Some(save) => share(&self.saves, save),
                 None => {
-                    let (act, reads) = (Act::new(now, &call)?, call.action == StepAction::Read);
+                    let act = Act::new(now, &call)?;
+                    let reads = call.action == StepAction::Read;
                     self.run(move |database| act.run(database, reads))
                 }
             };

@@ -89,6 +89,7 @@ pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
 pub(crate) struct NewJobs<'a> {
     now: Option<i64>,
     names: Vec<&'a str>,
+    /// The position of each job's queue in `names`, counted from 1.
     queues: Vec<i32>,
     delays: Vec<Option<i64>>,
     run_ats: Vec<Option<i64>>,
@@ -121,7 +122,7 @@ impl<'a> NewJobs<'a> {
     /// As [`UNLESS_HELD`](Self::UNLESS_HELD), for jobs of which some have idempotency keys.
     pub(crate) const ONCE_UNLESS_HELD: &'static str = concat!("SELECT ", enqueue!("try_enqueue_once"));
 
-    /// No jobs yet. `now` is the time of a test's clock, or of an earlier statement.
+    /// Starts an empty batch. `now` is the time of a test's clock, or of an earlier statement.
     pub(crate) fn new(now: Option<i64>) -> Self {
         Self {
             now,
@@ -139,6 +140,7 @@ impl<'a> NewJobs<'a> {
                 self.names.push(name);
                 self.names.len() - 1
             });
+
         let before = self.queues.len();
         let unique = job.keys.unique();
         let serial = job.keys.serial();
@@ -152,6 +154,7 @@ impl<'a> NewJobs<'a> {
         add_optional(&mut self.serial_limits, before, serial.map(|(_, limit)| limit));
         add_optional(&mut self.trace_contexts, before, job.trace_context.as_deref());
         add_optional(&mut self.options, before, job.extras.to_json());
+
         self.queues
             .push(i32::try_from(index + 1).expect("a batch is bounded"));
         let (delay, run_at) = match job.start {
@@ -203,7 +206,8 @@ fn add_optional<T: Clone>(column: &mut Option<Vec<Option<T>>>, before: usize, va
     }
 }
 
-/// Runs a statement about a claim. Its parameters are the time, the queue, the job, the token and the worker, and then `more`.
+/// Runs a statement about a claim. Its parameters are the time, the queue, the job, the token and the worker,
+/// and then `more`.
 pub(crate) async fn with_claim(
     database: &Database,
     template: &str,

@@ -1,6 +1,7 @@
-//! Coordination's side effects in a transaction that an application has opened with its own driver (CJ-01, CJ-02).
+//! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
 //!
-//! All of it happens in the functions of `plain.sql`, which assign offsets and wake listeners as part of the commit.
+//! They happen in the functions of `plain.sql`, which assign offsets and wake listeners at the commit.
+//! So that any driver can run them, all statements take text and return at most one text value.
 
 use std::{borrow::Cow, ops::RangeInclusive};
 
@@ -133,7 +134,8 @@ impl<'t> Joined<'t> {
         stream: &Name,
         events: &[NewEvent],
     ) -> Result<Option<String>> {
-        let (now, events) = (self.now(), events_to_json(events, escape));
+        let now = self.now();
+        let events = events_to_json(events, escape);
         let parameters = [now.as_deref(), Some(stream.as_str()), Some(&events)];
         self.ask(template, &parameters).await
     }
@@ -152,7 +154,9 @@ impl EngineEffects for Joined<'_> {
                 _ => None,
             };
             if stored.is_none() {
-                let (now, jobs, notifies) = (self.now(), full_jobs_to_json(&jobs), notifies.to_string());
+                let now = self.now();
+                let jobs = full_jobs_to_json(&jobs);
+                let notifies = notifies.to_string();
                 stored = self
                     .ask(
                         ENQUEUE,
@@ -160,6 +164,9 @@ impl EngineEffects for Joined<'_> {
                     )
                     .await?;
             }
+
+            // The last id is the transaction's. If its commit does not notify, the handle wakes the workers
+            // once the transaction has ended.
             let mut ids: Vec<i64> = from_json(stored)?;
             if let Some(transaction) = ids.pop().filter(|_| !notifies) {
                 self.database.wake_after(transaction, channels::queue(&queue));
@@ -170,8 +177,9 @@ impl EngineEffects for Joined<'_> {
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
-            let (now, of) = (self.now(), claims_to_json(&claims, escape));
-            let parameters = [now.as_deref(), Some(queue.as_str()), Some(&of)];
+            let now = self.now();
+            let json = claims_to_json(&claims, escape);
+            let parameters = [now.as_deref(), Some(queue.as_str()), Some(&json)];
             let ranks: Vec<usize> = from_json(self.ask(ACK, &parameters).await?)?;
             Ok((1..=claims.len()).map(|rank| ranks.contains(&rank)).collect())
         })
@@ -225,7 +233,8 @@ impl EngineEffects for Joined<'_> {
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         Box::pin(async move {
-            let (escaped, key) = (escape(consumer.as_str()), key(consumer.as_str()).0);
+            let escaped = escape(consumer.as_str());
+            let key = key(consumer.as_str()).0;
             let parameters = [Some(stream.as_str()), Some(&escaped), Some(&key)];
             from_json(self.ask(GET_OFFSET, &parameters).await?)
         })
@@ -237,6 +246,7 @@ impl EngineEffects for Joined<'_> {
                 .ask(&get_job(), &[Some(queue.as_str()), Some(&id.to_string())])
                 .await?;
             let Some(found) = found else { return Ok(None) };
+
             let mut stored: StoredJob = from_json(Some(found))?;
             stored.worker = stored.worker.map(unescape);
             stored.last_error = stored.last_error.map(unescape);
@@ -267,6 +277,7 @@ impl EngineEffects for Joined<'_> {
                 Some(&limit),
                 Some(&bytes),
             ];
+
             let events: Vec<StoredEvent> = from_json(self.ask(READ, &parameters).await?)?;
             let event = |event: StoredEvent| {
                 let key = event.key.map(unescape);

@@ -18,13 +18,14 @@ use crate::{
     text::escape,
 };
 
-/// Locks a name until the end of the transaction. Names with the same hash wait for each other, which is harmless.
+/// Locks a name until the transaction ends. Names with the same hash wait for each other, which is harmless.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))";
 
 /// Coordination's side effects in a transaction of the database handle. Dropping it rolls back.
 ///
-/// From the moment that an event has its offset, other publishers of its stream wait. Events that the commit appends are
-/// therefore kept back until then, or until the transaction itself publishes to their stream or reads it.
+/// From the moment that an event has its offset, other publishers of its stream wait. Events that the commit
+/// appends are therefore kept back until then, or until the transaction itself publishes to their stream or
+/// reads it.
 pub struct PostgresTransaction {
     held: HeldTransaction,
     late: BTreeMap<Name, Vec<LateEvent>>,
@@ -64,19 +65,20 @@ impl PostgresTransaction {
         self.late.entry(stream).or_default().extend(late);
     }
 
-    /// Appends the events of one stream that were kept back, and returns their offsets. Other publishers of the stream wait
-    /// from now on.
+    /// Appends the events of one stream that were kept back, and returns their offsets. Other publishers of
+    /// the stream wait from now on.
     async fn append(&mut self, stream: &Name, now: Option<i64>) -> Result<Vec<i64>, Error> {
         let Some(events) = self.late.remove(stream) else {
             return Ok(Vec::new());
         };
+
         let append = Append::late(now, Mode::Hold, [(stream, &events)].into_iter());
         let rows = self.held.query(Append::SQL, &append.parameters()).await?;
         Ok(append.offsets(&rows)?.into_iter().flatten().collect())
     }
 
-    /// Locks the consumer's offset until the end of the transaction. Another transaction that does the same consumer's work
-    /// waits, and continues after the offset that this one saves (CS-06).
+    /// Locks the consumer's offset until the end of the transaction. Another transaction that does the same
+    /// consumer's work waits, and continues after the offset that this one saves (CS-06).
     async fn lock_offset(&mut self, stream: &Name, consumer: &LocalName) -> Result<(), Error> {
         let consumer = escape(consumer.as_str());
         let name = format!("{}\n{stream}\n{consumer}", self.held.schema());
@@ -121,6 +123,7 @@ impl EngineEffects for PostgresTransaction {
             for job in &jobs {
                 all.push(&queue, job);
             }
+
             let rows = this.held.query(NewJobs::SQL, &all.parameters()).await?;
             this.held.wake(channels::queue(&queue));
             Ok(one(&rows)?)
@@ -137,7 +140,9 @@ impl EngineEffects for PostgresTransaction {
 
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.if_open(move |this| async move {
-            let (now, count) = (this.held.now(), events.len());
+            let now = this.held.now();
+            let count = events.len();
+
             this.keep_back(stream.clone(), events, now);
             let mut offsets = this.append(&stream, now).await?;
             // Events that were kept back before have the first offsets.
@@ -211,8 +216,11 @@ impl EngineEffects for PostgresTransaction {
             if let ReadFrom::Saved(consumer) = &from {
                 this.lock_offset(&stream, consumer).await?;
             }
+
+            // A transaction must see its own events, so those that were kept back are appended first.
             let now = this.held.now();
             this.append(&stream, now).await?;
+
             let reading = StreamRead::new(stream, from, limit);
             let rows = this.held.query(StreamRead::SQL, &reading.parameters()).await?;
             Ok(reading.events(&rows))

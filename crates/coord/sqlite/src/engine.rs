@@ -87,8 +87,9 @@ impl SqliteEngine {
         &self.database
     }
 
-    /// Runs `work` in the next group commit. Its jobs, events and wakes commit together with its own statements
-    /// (CT-02). Unlike a held transaction, this does not make other writes wait: see [`Database::write`].
+    /// Runs `work` in the next group commit. Its jobs, events and wakes commit together with its own
+    /// statements (CT-02). Unlike a held transaction, this does not make other writes wait: see
+    /// [`Database::write`].
     pub async fn write<T, E, F>(&self, work: F) -> Result<T, E>
     where
         F: FnOnce(&mut Effects<'_, '_>) -> Result<T, E> + Send + 'static,
@@ -102,9 +103,9 @@ impl SqliteEngine {
             .map_err(|CallerError(error)| error)
     }
 
-    /// Runs `work` in a transaction that the caller holds. Its jobs, events and wakes commit together with everything
-    /// that other components write in that transaction. An error of `work` undoes this call only: see
-    /// [`HeldTransaction::run`].
+    /// Runs `work` in a transaction that the caller holds. Its jobs, events and wakes commit together with
+    /// everything that other components write in that transaction. An error of `work` undoes this call only:
+    /// see [`HeldTransaction::run`].
     ///
     /// The transaction must be one of [this engine's handle](Self::database).
     pub async fn write_in<T, E, F>(&self, held: &mut HeldTransaction, work: F) -> Result<T, E>
@@ -125,6 +126,8 @@ impl SqliteEngine {
         with_caller_error(move |savepoint| work(&mut Effects::new(savepoint, clock.now())))
     }
 
+    /// Runs `work` in the next group commit, and passes it the time. The clock is read once the write has the
+    /// lock, so that the wait does not shorten a claim or a lease.
     pub(crate) fn write_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
     where
         F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
@@ -144,6 +147,7 @@ impl SqliteEngine {
         Box::pin(async move { Ok(write_alone(&self.database, move |tx| work(tx, clock.now())).await?) })
     }
 
+    /// Runs `work` on a snapshot, and passes it the time. This takes no write lock.
     pub(crate) fn read_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
     where
         F: FnOnce(&mut Snapshot<'_>, i64) -> Result<T, Error> + Send + 'static,
@@ -165,6 +169,7 @@ impl SqliteEngine {
                 let seen = (!events.is_empty()).then(|| SeenWake::of(snapshot));
                 Ok((events, seen.transpose()?))
             });
+
             let (events, seen) = read.await?;
             if let Some(seen) = seen {
                 seen.flushed(&self.database).await.map_err(Error::from)?;
@@ -508,12 +513,16 @@ impl Engine for SqliteEngine {
 
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
         Box::pin(async move {
-            // As for a claim: a lost race takes no write lock, and the ttl begins when the lock is taken.
-            let (of, by) = (name.clone(), owner.clone());
-            let held = self.read_at(move |snapshot, now| locks::holder(snapshot.connection(), &of, &by, now));
+            // A read comes first, so that those who wait for a held lock never take SQLite's write lock.
+            let held = self.read_at({
+                let name = name.clone();
+                let owner = owner.clone();
+                move |snapshot, now| locks::holder(snapshot.connection(), &name, &owner, now)
+            });
             if let Some(held) = held.await? {
                 return Ok(held);
             }
+
             self.write_at(move |tx, now| locks::try_lock(tx.connection(), &name, &owner, ttl, now))
                 .await
         })

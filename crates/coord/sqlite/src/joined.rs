@@ -1,6 +1,7 @@
-//! Coordination's side effects in a transaction that an application has opened with its own driver (CJ-01, CJ-02).
+//! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
 //!
-//! New jobs, events and wakes go through the views of `plain.sql`, and acknowledgements through that of `ack.sql`.
+//! New jobs, events and wakes go through the views of `plain.sql`, and acknowledgements through that of
+//! `ack.sql`. So that any driver can run them, all statements take text and return at most one text value.
 
 use std::ops::RangeInclusive;
 
@@ -20,8 +21,8 @@ use crate::{
     streams::{SAVE, event_key},
 };
 
-/// Takes the write lock. Transactions of other drivers often begin without it, and one that has read cannot wait for it any
-/// more.
+/// Takes the write lock. Transactions of other drivers often begin without it, and one that has read cannot
+/// wait for it any more.
 const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
 
 const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
@@ -114,6 +115,7 @@ impl<'t> Joined<'t> {
         Ok(self.transaction.run(sql, &parameters).await?)
     }
 
+    /// Runs a statement whose parameters are the name of a queue or stream, a value, and the current time.
     async fn ask_now(&mut self, sql: &str, of: &str, value: &str) -> Result<()> {
         let now = self.clock.now().to_string();
         self.ask(sql, &[of, value, &now]).await.map(drop)
@@ -134,7 +136,8 @@ impl<'t> Joined<'t> {
 
 /// The ids or offsets of the newest rows.
 async fn newest(count: usize, last: impl Future<Output = Result<i64>>) -> Result<Vec<i64>> {
-    let (count, last) = (i64::try_from(count).unwrap_or(i64::MAX), last.await?);
+    let count = i64::try_from(count).unwrap_or(i64::MAX);
+    let last = last.await?;
     Ok((last - count + 1..=last).collect())
 }
 
@@ -145,9 +148,10 @@ impl EngineEffects for Joined<'_> {
 
     fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
-            // A job whose key is taken gets the id of another, so each of them asks for its own.
+            // New jobs get consecutive ids. A job with a key may get another job's id, so it is sent alone.
             let is_new = |job: &FullJob| job.keys.unique().is_none() && job.extras.idempotency().is_none();
             let parts = jobs.chunk_by(|one, next| is_new(one) && is_new(next));
+
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
                 let json = full_jobs_to_json(part);
@@ -205,12 +209,14 @@ impl EngineEffects for Joined<'_> {
             if offset > newest {
                 return Ok(SavedOffset::BeyondNewest(newest));
             }
+
             let Some((id, _)) = found else {
                 // A consumer can begin before the first event.
                 self.ask(BEGIN_CONSUMER, &[stream.as_str(), consumer.as_str()])
                     .await?;
                 return Ok(SavedOffset::Now(0));
             };
+
             let [id, new, lowest, highest] =
                 [id, offset.max(0), *from.start(), *from.end()].map(|number| number.to_string());
             self.ask(SAVE, &[&id, consumer.as_str(), &new, &lowest, &highest])
@@ -256,10 +262,12 @@ impl EngineEffects for Joined<'_> {
             let Some((id, _)) = self.stream(&stream).await? else {
                 return Ok(Vec::new());
             };
+
             let [after, last] = [event_key(id, after), event_key(id, i64::MAX)].map(|key| key.to_string());
             let [limit, bytes] = [limit, Budget::BYTES].map(|number| number.to_string());
             let events: Vec<StoredEvent> =
                 from_json(self.ask(READ, &[&after, &last, &limit, &bytes]).await?)?;
+
             let event = |event: StoredEvent| {
                 let key = event.key.as_deref().map(text_from_hex).transpose()?;
                 StoredEvent { key, ..event }.into_event(&stream)
@@ -283,8 +291,8 @@ impl EngineEffects for Joined<'_> {
 
 /// Joins transactions of rusqlite (CJ-01).
 pub trait Join {
-    /// Lets `work` use a transaction that the application has opened on the store's file. Its jobs, events and offsets commit
-    /// with that transaction. This thread waits for `work`.
+    /// Lets `work` use a transaction that the application has opened on the store's file. Its jobs, events
+    /// and offsets commit with that transaction. This thread waits for `work`.
     fn join<T, E: From<Error>>(
         &self,
         transaction: &Connection,

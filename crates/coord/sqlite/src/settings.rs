@@ -9,7 +9,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params, types::Type};
 use crate::{Error, Savepoint, jobs::find_or_add_queue, state::state};
 
 pub(crate) const FIND: &str = "SELECT gate FROM esker_queue_settings WHERE queue_id = ?1";
-/// Settings that only a newer version knows stay.
+/// Patches the stored JSON, so that settings which only a newer version knows are kept.
 const STORE: &str = "INSERT INTO esker_queue_settings VALUES (?1, json_patch('{}', ?2)) ON CONFLICT DO UPDATE SET gate = json_patch(gate, ?2)";
 const ALL: &str = "SELECT gate, name FROM esker_queue_settings JOIN esker_queues ON id = queue_id";
 const PAUSED_SCHEDULES: &str = "SELECT name FROM esker_schedules WHERE paused";
@@ -37,6 +37,7 @@ pub(crate) const WITHOUT_ROUND: &str = "SELECT id FROM esker_job_keys k INDEXED 
 const GIVE_ROUND: &str = "UPDATE esker_jobs SET run_at = ?2, turn = ?3 WHERE id = ?1";
 const NOTE_ROUND: &str = "UPDATE esker_job_keys SET has_turn = 1 WHERE job_id = ?1";
 
+/// Reads a queue's gate: its settings, and the state of its rate limit and of its fair order.
 pub(crate) fn gate(conn: &Connection, queue: i64) -> rusqlite::Result<Gate> {
     Ok(conn
         .prepare_cached(FIND)?
@@ -62,9 +63,11 @@ pub(crate) fn edit(
         .query_one(FIND_WITH_OWNERS, [id], read_with_owners)
         .optional()?;
     let (mut gate, mut owners) = found.unwrap_or_default();
+
     owners.apply(&mut gate, edit);
     store(conn, id, &gate)?;
     conn.execute(STORE_OWNERS, params![id, owners.to_options(None)])?;
+
     tx.wake(&channels::queue(queue));
     tx.wake(&channels::taken(queue));
     Ok(gate.settings)
@@ -72,7 +75,9 @@ pub(crate) fn edit(
 
 pub(crate) fn controls(conn: &Connection) -> Result<Controls, Error> {
     let mut controls = Controls::default();
-    let (mut queues, mut schedules) = (conn.prepare_cached(ALL)?, conn.prepare_cached(PAUSED_SCHEDULES)?);
+    let mut queues = conn.prepare_cached(ALL)?;
+    let mut schedules = conn.prepare_cached(PAUSED_SCHEDULES)?;
+
     controls.queues = queues
         .query_map([], |row| Ok((row.get(1)?, read(row)?.settings)))?
         .collect::<Result<_, _>>()?;
@@ -90,6 +95,7 @@ pub(crate) fn owners(conn: &Connection) -> Result<Owners, Error> {
         let (gate, owners) = read_with_owners(row)?;
         all.queues.insert(row.get(2)?, (gate.settings, owners));
     }
+
     let mut schedules = conn.prepare(SCHEDULE_OPTIONS)?;
     let mut rows = schedules.query([])?;
     while let Some(row) = rows.next()? {
@@ -119,6 +125,7 @@ pub(crate) fn assign_round(conn: &Connection, queue: i64, gate: &Gate, now: i64)
     let jobs = find
         .query_map([queue, now], |row| row.get(0))?
         .take(MAX_TURNS_PER_CLAIM);
+
     for job in jobs.collect::<Result<Vec<i64>, _>>()? {
         conn.prepare_cached(GIVE_ROUND)?
             .execute([job, now, gate.round + 1])?;

@@ -15,8 +15,9 @@ use crate::{
     queues, steps, streams,
 };
 
-/// The transaction of a [`SqliteEngine`](crate::SqliteEngine). Every other write to the file waits until it ends, so
-/// keep it short (CT-05). [`SqliteEngine::write`](crate::SqliteEngine::write) does not make others wait.
+/// The transaction of a [`SqliteEngine`](crate::SqliteEngine). Every other write to the file waits until it
+/// ends, so keep it short (CT-05). [`SqliteEngine::write`](crate::SqliteEngine::write) does not make others
+/// wait.
 pub struct SqliteTransaction {
     held: HeldTransaction,
     clock: Clock,
