@@ -8,7 +8,7 @@ import statistics
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from itertools import accumulate, pairwise
 from pathlib import Path
@@ -69,11 +69,11 @@ def held_snapshot(store: Store) -> Iterator[None]:
         yield
 
 
-def seconds_per_part(bench: Bench, cell: Cell, holds_snapshot: bool) -> list[float]:
+def seconds_per_part(bench: Bench, cell: Cell) -> list[float]:
     """Runs the cell's jobs, and returns how long each tenth of them took to start."""
     with time_limit(cell), bench.filled_store(cell) as store:
         expect_jobs(cell, store, cell.jobs)
-        with held_snapshot(store) if holds_snapshot else nullcontext(), bench.start("work", cell, store) as worker:
+        with held_snapshot(store), bench.start("work", cell, store) as worker:
             times = [worker.read("first"), *(worker.read("progress") for _ in range(PARTS))]
             store.wait_until_empty(cell.contender.unfinished)
     return [end - start for start, end in pairwise(times)]
@@ -89,7 +89,9 @@ def main() -> None:
     parser = harness.options(__doc__)
     parser.add_argument("--jobs", type=int, default=JOBS, help="the size of the backlog [default: 100000]")
     parser.add_argument("--rounds", type=int, default=ROUNDS, help="the samples of each case [default: 3]")
-    parser.add_argument("--only", default="", metavar="TEXT", help="measure only the cases with this text in their name")
+    parser.add_argument(
+        "--only", default="", metavar="TEXT", help="measure only the cases with this text in their name"
+    )
     args = parser.parse_args()
     cases = [case for case in CASES if args.only in case.name]
     if not cases or args.rounds < 1 or args.jobs < PARTS:
@@ -106,15 +108,13 @@ def main() -> None:
         bench = Bench(args.folder, server, {})
         for case in cases * args.rounds:
             bench.variables[case.library] = variables | {"BENCHMARK_VARIANT": case.variant}
-            free = seconds_per_part(bench, case.cell(args.jobs), holds_snapshot=False)
-            held = seconds_per_part(bench, case.cell(args.jobs), holds_snapshot=True)
-            print(case.name, *(pages.number(jobs_per_part / seconds) for seconds in held), file=sys.stderr)
+            durations = seconds_per_part(bench, case.cell(args.jobs))
+            print(case.name, *(pages.number(jobs_per_part / seconds) for seconds in durations), file=sys.stderr)
 
-            samples[case.name].append(held)
-            table.add(case.name, "without a snapshot", args.jobs / sum(free))
-            table.add(case.name, "with one", args.jobs / sum(held))
-            table.add(case.name, "its first tenth", jobs_per_part / held[0])
-            table.add(case.name, "its last tenth", jobs_per_part / held[-1])
+            samples[case.name].append(durations)
+            table.add(case.name, "all jobs", args.jobs / sum(durations))
+            table.add(case.name, "the first tenth", jobs_per_part / durations[0])
+            table.add(case.name, "the last tenth", jobs_per_part / durations[-1])
 
     print(table.markdown())
     if not args.only and args.jobs == JOBS and args.rounds >= ROUNDS:
