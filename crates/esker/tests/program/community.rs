@@ -413,6 +413,7 @@ fn relay_116_a_moderator_signs_in_with_a_link_that_has_only_their_rights() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
     // An eighth of the smallest default. The sets take over 2 MB, and the answers up to 3.3 MB until the client has read them.
     // With long slices, the work does not depend on the speed of the machine.

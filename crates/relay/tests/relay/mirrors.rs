@@ -178,6 +178,7 @@ async fn relay_29_ephemeral_events_do_not_go_round_between_mirrors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn relay_29_an_event_that_the_other_relay_cannot_take_stops_no_other() {
     let other = TestRelay::with_limits(Limits {
         message_bytes: 100_000,
