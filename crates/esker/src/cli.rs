@@ -98,7 +98,7 @@ enum Command {
     Restore(restore::Restore),
     /// Replace the secret of the console's sessions, or the relay's key
     Rotate(rotate::Rotate),
-    /// Verify the store's indexes, and optionally repair them
+    /// Verify the store's indexes and counters, and optionally repair them
     Check(check::CheckArgs),
     /// Reclaim the disk space of deleted events
     Compact(compact::Compact),

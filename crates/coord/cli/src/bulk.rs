@@ -28,6 +28,7 @@ pub(crate) async fn run(
     prepare: impl Future<Output = esker_coord::Result<BulkOperation>>,
 ) -> anyhow::Result<BulkOutcome> {
     let Some(mut operation) = context.interrupt.race(prepare).await.transpose()? else {
+        eprintln!("interrupted before anything was {verb}; run the command again");
         return Ok(BulkOutcome {
             changed: 0,
             blocked: 0,

@@ -10,6 +10,15 @@ use crate::{
     tls,
 };
 
+/// Describes why an upgrade has failed, with advice if the role may not change the tables.
+fn migration_text(cause: &tokio_postgres::Error) -> String {
+    if cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+        format!("{}; {MIGRATE_ADVICE}", text(cause))
+    } else {
+        text(cause)
+    }
+}
+
 /// An operation on the database failed.
 ///
 /// It can be cloned, because the failure of a batch is the answer to every call in it. The text includes the driver's
@@ -66,7 +75,10 @@ pub enum Error {
         outcome: Outcome,
     },
     /// An upgrade failed. The schema is as it was.
-    #[error("upgrading the {component} tables in schema {schema} to version {version}: {}", text(.cause))]
+    #[error(
+        "upgrading the {component} tables in schema {schema} to version {version}: {}",
+        migration_text(.cause)
+    )]
     Migration {
         /// The schema.
         schema: String,

@@ -206,6 +206,9 @@ async fn copy(
     for omission in &omissions {
         eprintln!("{}", printable(omission));
     }
+    if args.with_apps && omissions.is_empty() {
+        eprintln!("the jobs, streams and schedules of apps were copied too");
+    }
     Ok(if omissions.is_empty() {
         Exit::Done
     } else {

@@ -325,7 +325,11 @@ async fn cx_15_an_app_moves_to_postgres_and_back_with_all_that_it_can_observe() 
     let middle = esker_coord::open(&url).await.unwrap();
     assert_eq!(middle.inspect().await.unwrap().queues, []);
     for _ in 0..2 {
-        folder.ok(&["copy", "--all", &url]);
+        let all = folder.run(&["copy", "--all", &url]);
+        assert!(
+            all.code == Some(0) && all.stderr.contains("apps were copied"),
+            "{all:?}"
+        );
         folder.ok(&["copy", "--all", "back.db", "--store", &url]);
         assert_eq!(describe(&middle).await, describe(&source).await);
         assert_eq!(describe(&open("back.db").await).await, describe(&source).await);

@@ -130,6 +130,12 @@ fn db_37_the_advice_for_a_setting_changes_it_where_it_was_set() {
     site.server.ask("ALTER ROLE app CONNECTION LIMIT 10");
     let remedy = site.remedy(&app, "connections");
     assert!(site.is_ok(&format!("{app}?{}", quoted(&remedy, "pool_size")), "connections"));
+
+    site.server.ask("ALTER ROLE app CONNECTION LIMIT 0");
+    let remedy = site.remedy(&app, "tables");
+    site.server
+        .ask(&format!("ALTER ROLE app {} 20", quoted(&remedy, "CONNECTION")));
+    assert!(site.is_ok(&app, "tables"));
 }
 
 #[test]

@@ -35,6 +35,7 @@ const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT nam
     THEN has_table_privilege(c.oid, 'MAINTAIN') ELSE false END)::text \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, pg_database d \
     WHERE n.nspname = $1 AND c.relname = 'jobs' AND d.datname = current_database() \
+    UNION ALL SELECT 'sees_sessions', pg_has_role('pg_read_all_stats', 'USAGE')::text \
     UNION ALL SELECT 'standbys', count(*)::text FROM pg_stat_replication \
     UNION ALL SELECT 'index_bytes', sum(pg_indexes_size(c.oid))::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relname IN ('events', 'event_tags') \
@@ -45,6 +46,9 @@ const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT nam
     FROM pg_roles, pg_database WHERE rolname = session_user AND NOT rolsuper \
     AND datname = current_database() \
     UNION ALL SELECT 'sessions', sum(numbackends)::text FROM pg_stat_database) AS found";
+
+const NO_CONNECTION_LEFT: &str = "no connection is free: lower `pool_size` in the URLs of the other \
+    processes, or raise the role's `CONNECTION LIMIT` or the server's `max_connections`";
 
 const GIB: u64 = 1 << 30;
 
@@ -84,6 +88,9 @@ pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<
                     let found = format!("there is no store in the schema {schema} of this database");
                     STORE.warning(found).remedy(remedy)
                 }
+                _ if error.to_string().contains(SqlState::TOO_MANY_CONNECTIONS.code()) => {
+                    STORE.problem(error.to_string()).remedy(NO_CONNECTION_LEFT)
+                }
                 _ => STORE.problem(error.to_string()).remedy(
                     "check `store` with `psql`, without Esker's own parameters such as `schema` and \
                      `pool_size`; if the service has variables such as PGPASSWORD in /etc/esker.env, set \
@@ -113,6 +120,9 @@ pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<
 
 /// Returns the remedy for a job database whose tables could not be read.
 pub(super) async fn remedy_for_unreadable(url: &str, error: &str) -> String {
+    if error.contains(SqlState::TOO_MANY_CONNECTIONS.code()) {
+        return NO_CONNECTION_LEFT.to_owned();
+    }
     if error.contains(SqlState::INSUFFICIENT_PRIVILEGE.code())
         && let Ok(server) = Server::ask(url).await
     {
@@ -267,6 +277,10 @@ impl Server {
 
     fn snapshots(&self) -> Finding {
         match &self.old_snapshot {
+            Ok(None) if self.text("sees_sessions") == "false" => SNAPSHOTS.ok(
+                "none is known to be old; without `pg_read_all_stats`, this role notices another role's \
+                 snapshot only after 10,000 transactions",
+            ),
             Ok(None) => SNAPSHOTS.ok("no old snapshot blocks vacuums"),
             Ok(Some(snapshot)) => SNAPSHOTS.warning(snapshot.to_string()).remedy(&snapshot.remedy),
             Err(error) => SNAPSHOTS.skipped(error.report()),
