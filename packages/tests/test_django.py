@@ -53,6 +53,21 @@ def test_work_26_a_task_derives_its_idempotency_key_from_its_arguments(on_sqlite
     assert ids == [1, 2, 1, 3, 4]
 
 
+def test_work_26_the_key_function_gets_default_arguments(on_sqlite):
+    on_sqlite.app.migrate()
+    calls = [([], {}), ([7, "en"], {}), ([7], {"language": "de"}), ([7, "de"], {}), ([], {"copy": True})]
+    ids = shell(on_sqlite, f"[int(invoice.enqueue(*args, **kwargs).id) for args, kwargs in {calls}]")
+    assert ids == [1, 1, 2, 2, 3]
+
+
+def test_work_26_django_refuses_a_constant_key(on_sqlite):
+    for code in (
+        "from esker.django import options; options(idempotency_key='a')",
+        "from esker.django.backend import Backend; Backend('b', {'OPTIONS': {'idempotency_key': 'a'}})",
+    ):
+        assert "first job would run; use `@options" in on_sqlite.run(*MANAGE, "shell", "--command", code).stderr
+
+
 def test_work_09_a_check_asks_for_immediate_transactions(on_sqlite):
     assert "esker.W001" not in on_sqlite.run(*MANAGE, "check", check=True).stderr
     on_sqlite.environment["DEFERRED"] = "1"

@@ -67,6 +67,12 @@ def test_work_26_clear_forgets_the_keys_of_its_queue(world):
     assert kept.enqueue().id in before
 
 
+def test_work_26_a_task_refuses_a_constant_key(on_sqlite):
+    for define in (on_sqlite.app.task, on_sqlite.app.workflow):
+        with pytest.raises(TypeError, match="constant idempotency_key.*`using`"):
+            define(idempotency_key=KEY)
+
+
 def test_cj_32_sql_refuses_an_idempotency_key_that_cannot_work(world):
     world.app.migrate()
     with world.connect() as connection:

@@ -278,6 +278,10 @@ export class App {
   #define<P, R>(name: string, handler: Definition['handler'], options: TaskOptions, kind: Fields = {}): Task<P, R> {
     if (typeof handler !== 'function') throw new TypeError(`the task ${name} needs a function as its second argument; options come third`);
     const { job, queue } = translate(options, true);
+    if ('idempotency_key' in job) {
+      const advice = 'pass the key to `enqueue`';
+      throw new TypeError(`the task ${name} has an idempotencyKey, so only its first job would run; ${advice}`);
+    }
     const { schedule: spec, latest_only, ...settings } = queue;
     if (spec === undefined && latest_only !== undefined) throw new TypeError(`the task ${name} has latestOnly, but no schedule`);
     if (settings.strict_replay && !kind.workflow) throw new TypeError(`the task ${name} has strictReplay, which needs \`app.workflow\``);

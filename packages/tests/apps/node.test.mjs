@@ -20,6 +20,9 @@ test('missing tables and wrong options get clear errors', async () => {
   await assert.rejects(app.queue('q').enqueue({}, { dealy: 1 }), /no option dealy/);
   await assert.rejects(app.queue('q').enqueue({}, { runAt: new Date('x') }), /not a number/);
   await assert.rejects(app.queue('q').enqueue({}, { uniqueKey: 7 }), /uniqueKey is not a string/);
+  for (const kind of ['task', 'workflow']) {
+    assert.throws(() => app[kind]('constant', String, { idempotencyKey: 'a' }), /only its first job/);
+  }
   assert.throws(() => new Snooze('5m'), /number of seconds/);
   await assert.rejects(app.queue('q').enqueue({}, { maxAttempts: 0 }), EskerError);
   assert.throws(() => app.queue('q').enqueueIn({}, {}), /Driver/);

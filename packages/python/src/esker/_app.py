@@ -16,7 +16,7 @@ from ._channel import Body, Channel, Connection, Message, Request, value_of
 from ._errors import Error
 from ._failures import Failure
 from ._middleware import JobInfo, Middleware, as_middleware
-from ._options import Duration, JobOptions, TaskOptions, plain, seconds
+from ._options import Duration, JobOptions, TaskOptions, plain, refuse_constant_key, seconds
 from ._run import current, refuse_if_interrupted
 from ._task import Task
 from ._write_lock import WriteLock
@@ -288,6 +288,8 @@ class App:
                 request.forget()
 
     def _register(self, function: Callable[..., Any] | None, options: TaskOptions, *, is_workflow: bool) -> Any:
+        refuse_constant_key(options, "pass the key to `using` for each job")
+
         def register(function: Callable[P, R]) -> Task[P, R]:
             task = Task(self, function, options, is_workflow=is_workflow)
             if self._tasks.setdefault(task.name, task) is not task:

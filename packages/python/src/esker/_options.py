@@ -112,6 +112,12 @@ def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
     return given
 
 
+def refuse_constant_key(options: Mapping[str, Any], advice: str) -> None:
+    """Checks options that apply to all jobs of a task."""
+    if options.get("idempotency_key") is not None:
+        raise TypeError(f"with a constant idempotency_key, only the task's first job would run; {advice}")
+
+
 def _exception_types(value: Any) -> RetryOn:
     types = tuple(value) if isinstance(value, list) else (value,)
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in types):

@@ -22,6 +22,12 @@ def receipt(order):
     return order
 
 
+@task(takes_context=True)
+@options(idempotency_key_from=lambda order, language, copy: f"invoice {order} {language} {copy}")
+def invoice(context, order=7, /, language="en", *, copy=False):
+    return order
+
+
 @task
 async def count():
     return await esker.async_job().step("count", Group.objects.acount)

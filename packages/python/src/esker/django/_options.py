@@ -1,18 +1,21 @@
 """Esker's options for one of Django's tasks."""
 
-from collections.abc import Callable
+import inspect
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar, Unpack
 
-from .._options import Duration, JobOptions, checked
+from .._options import Duration, JobOptions, checked, refuse_constant_key
 
 T = TypeVar("T")
+
+KEY_ADVICE = "use `@options(idempotency_key_from=...)`"
 
 
 class Options(JobOptions, total=False):
     timeout: Duration
     retry_on: tuple[type[BaseException], ...]
     idempotency_key_from: Callable[..., str | None]
-    """Gets the arguments of `enqueue`, and returns the job's idempotency key, or `None` for no key."""
+    """Gets the task's arguments, including defaults, and returns the job's idempotency key or `None`."""
 
 
 def options(**given: Unpack[Options]) -> Callable[[T], T]:
@@ -22,6 +25,7 @@ def options(**given: Unpack[Options]) -> Callable[[T], T]:
     """
     if "priority" in given:
         raise TypeError("pass `priority` to Django's `@task`")
+    refuse_constant_key(given, KEY_ADVICE)
 
     key_from = given.pop("idempotency_key_from", None)
     valid = checked(given, Options)
@@ -40,3 +44,20 @@ def options(**given: Unpack[Options]) -> Callable[[T], T]:
 
 def options_of(task: Any) -> dict[str, Any]:
     return getattr(task.func, "_esker_options", {})
+
+
+def with_defaults(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+    """Adds the task's defaults to the arguments of `enqueue`, by name where the signature allows that."""
+    positional = list(args)
+    named = dict(kwargs)
+    filled = len(args) + (1 if task.takes_context else 0)
+
+    for position, parameter in enumerate(inspect.signature(task.func).parameters.values()):
+        is_filled = position < filled and parameter.kind != parameter.KEYWORD_ONLY
+        if is_filled or parameter.default is parameter.empty:
+            continue
+        if parameter.kind == parameter.POSITIONAL_ONLY:
+            positional.append(parameter.default)
+        else:
+            named.setdefault(parameter.name, parameter.default)
+    return positional, named

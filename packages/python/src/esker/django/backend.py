@@ -15,12 +15,12 @@ from .._app import App
 from .._arguments import Arguments
 from .._channel import Body
 from .._errors import Error, Fail
-from .._options import JobOptions, TaskOptions, checked, to_json
+from .._options import JobOptions, TaskOptions, checked, refuse_constant_key, to_json
 from .._run import current
 from .._tracing import traced
 from ._database import store_url, unsupported
 from ._handler import Handler
-from ._options import options_of
+from ._options import KEY_ADVICE, options_of, with_defaults
 from ._results import new_result, read_job
 from ._tasks import PACKAGES, import_task, part, part_for
 
@@ -46,6 +46,7 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         self._schedules: dict[str, Any] = options.pop("schedules", {})
         self._app: App | None = None
         self._options: Any = checked(options, TaskOptions)
+        refuse_constant_key(options, KEY_ADVICE)
 
     @cached_property
     def task_class(self) -> Any:
@@ -73,6 +74,7 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         payload = _payload(task, result.args, result.kwargs)
         options = self._job_options(task)
         if key_from := options_of(task).get("idempotency_key_from"):
+            args, kwargs = with_defaults(task, args, kwargs)
             options |= checked({"idempotency_key": key_from(*args, **kwargs)}, JobOptions)
         # A test may have stopped the clock of the app. Each run has its own context, and so its own backends.
         app = run.app if (run := current.get(None)) else self._app
