@@ -1,4 +1,4 @@
-"""A worker inside a Node app, under a service manager that signals all processes."""
+"""Stopping a Node worker while a job runs."""
 
 import os
 import signal
@@ -30,3 +30,26 @@ def test_work_23_stop_lets_jobs_finish_after_the_program_has_had_its_own_signal(
     os.kill(program, signal.SIGTERM)
     assert app.wait(PATIENCE) == 0
     assert job.status().result == "finished"
+
+
+OUTLASTING_SCRIPT = """
+const { App } = require(process.argv[2]);
+const { appendFile } = require('node:fs/promises');
+const app = new App('app.db');
+app.task('endless', async (_, job) => {
+  process.once('beforeExit', () => appendFile('log', `flushed ${job.signal.aborted}\\n`));
+  await appendFile('log', 'started\\n');
+  await new Promise(() => setInterval(String, 1000));
+});
+app.listen('prices', String).then(() => app.work({ grace: 1 }));
+"""
+
+
+def test_work_17_exit_handlers_flush_although_a_job_outlasts_the_grace_period(on_sqlite):
+    on_sqlite.enqueue("endless")
+    (on_sqlite.folder / "jobs.cjs").write_text(OUTLASTING_SCRIPT)
+    worker = on_sqlite.start("node", "jobs.cjs", ROOT / "packages/node")
+    until(on_sqlite.read)
+
+    worker.terminate()
+    assert (worker.wait(PATIENCE), on_sqlite.read()) == (0, ["started", "flushed true"])

@@ -36,6 +36,8 @@ export function lineOf(tag: string, kind: string, body: Body): string {
 export class Channel {
   readonly receivers = new Map<string, Receiver>();
   hasEnded = false;
+  /** Set once Esker has told a run that the grace period has begun. */
+  isStopping = false;
   protected readonly listenerTags = new Set<string>();
   #requests = 0;
   #unsent = '';

@@ -142,8 +142,13 @@ export class Run {
 
   #receive(kind: string, body: Fields): void {
     if (kind === 'run' || kind === 'answer') this.calls.receive(kind, body);
-    else if (kind === 'stopping') this.stopping.abort();
+    else if (kind === 'stopping') this.#beginGracePeriod();
     else if (kind === 'cancel' || kind === 'error') this.#interrupt(body.reason === 'sleep' || body.reason === 'timeout' ? body.reason : 'ended');
+  }
+
+  #beginGracePeriod(): void {
+    this.channel.isStopping = true;
+    this.stopping.abort();
   }
 
   #interrupt(reason: Interrupted['reason']): void {

@@ -48,8 +48,9 @@ export function connectToWorker(app: AppParts, exitOnUnhandledRejection: boolean
   socket.on('close', () => {
     // If Esker was killed, nobody else would end this process and its children.
     process.on('exit', () => process.kill(-process.pid, 'SIGKILL'));
-    // A job that is still running has lost its claim, and must not go on.
-    if (channel.hasRuns) process.exit(0);
+    // A job that is still running has lost its claim, so only the exit handlers of a clean stop may delay its end.
+    const mustFlush = channel.isStopping && process.listenerCount('beforeExit') > 0;
+    if (channel.hasRuns && !mustFlush) process.exit(0);
     channel.end();
     void Promise.race([flush(observers), delay(FLUSH_MILLISECONDS, { ref: false })]).then(() => process.exit(0));
   });
