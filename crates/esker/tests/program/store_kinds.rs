@@ -94,7 +94,7 @@ fn db_29_the_error_for_a_missing_store_names_migrate_on_postgres() {
     folder.write("esker.toml", format!("store = '{}'", database.url()));
     let failed = folder.run(&["queue", "list"]);
     assert!(
-        failed.code == Some(1) && failed.stderr.contains("`esker migrate`"),
+        failed.code == Some(1) && failed.stderr.contains("`esker migrate --store OWNER_URL`"),
         "{failed:?}"
     );
     folder.ok(&["migrate"]);

@@ -12,7 +12,8 @@ const MANUAL: &str = include_str!("../../../../docs/reference/sql.md");
 
 /// The functions that the schema may call. Before you add one, check that SQLite 3.37 has it.
 const FUNCTIONS: &str = "cast char coalesce count ifnull iif instr json_array_length json_each json_extract \
-    json_object json_type json_valid length max min nullif raise replace row_number strftime substr trim typeof";
+    json_object json_type json_valid length max min nullif raise replace row_number rtrim strftime substr \
+    trim typeof";
 
 /// Creates or upgrades all tables. The queue uses the optional triggers.
 async fn open(path: &Path) -> Queue {
