@@ -127,9 +127,9 @@ async fn cq_21_a_worker_does_not_reread_finished_jobs_behind_a_locked_one() {
         .unwrap();
     let jobs = (0..=JOBS).map(|number| NewJob::new("x").priority(-(number % 2)));
     let locked = scene.queue.enqueue_batch(jobs).await.unwrap()[0];
-    let locker = scene.database.client().await;
+    let session = scene.database.client().await;
     let lock = format!("BEGIN; SELECT FROM esker.jobs WHERE id = {locked} FOR UPDATE");
-    locker.batch_execute(&lock).await.unwrap();
+    session.batch_execute(&lock).await.unwrap();
 
     let stop = CancellationToken::new();
     let started = Cell::new(0);
@@ -150,7 +150,7 @@ async fn cq_21_a_worker_does_not_reread_finished_jobs_behind_a_locked_one() {
         .await
         .unwrap();
 
-    drop(locker);
+    drop(session);
     scene.assert_few_reads(JOBS).await;
 }
 

@@ -170,7 +170,7 @@ async fn cw_11_an_announcer_repeats_a_wake_that_it_has_no_slot_for() {
     let wake_worker = || {
         producer
             .database()
-            .wake_others(Channel::new("__alkstore_queue:q"))
+            .wake_others(Channel::new("__alkstore_queue:q"));
     };
     poll_while!(
         announcements.recv_timeout(PAUSE).await.unwrap().is_none(),
