@@ -52,6 +52,10 @@ async fn ci_20_doctor_the_dashboard_and_a_metric_name_the_session_of_another_rol
     let site = Site::with_store(SETTINGS);
     let app = site.url("app");
     let store = open(&app, None).await;
+    // `doctor` commits transactions of its own, so it runs before the test counts them.
+    let unsure = site.finding(&app, "snapshots").to_string();
+    assert!(unsure.contains("pg_read_all_stats"), "{unsure}");
+
     let elsewhere = connect(&format!("{app}?dbname=template1")).await.unwrap();
     elsewhere.batch_execute(HOLD).await.unwrap();
     commit_transactions(&site, 1);
@@ -67,8 +71,6 @@ async fn ci_20_doctor_the_dashboard_and_a_metric_name_the_session_of_another_rol
 
     commit_transactions(&site, 9_999);
     assert!(found(&store).await.is_none());
-    let unsure = site.finding(&app, "snapshots").to_string();
-    assert!(unsure.contains("pg_read_all_stats"), "{unsure}");
     commit_transactions(&site, 1);
     let sample = format!("{METRIC}{{kind=\"session\",holder=\"{pid}\"}} 10000\n");
     assert!(metrics(&store).await.contains(&sample));
