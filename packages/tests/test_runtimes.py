@@ -207,6 +207,21 @@ def test_cp_16_a_step_that_crashes_alone_fails_and_a_neighbours_step_does_not(se
     assert (service.count("begin")["culprit"], service.count("compensate")) == (2, {"culprit": 1})
 
 
+@matrix(ASYNC_SUPERVISORS, plain=["node_work"])
+def test_cp_16_a_step_in_a_process_of_its_own_outlives_a_crash_of_the_whole_worker(world, service):
+    service.configure("saga", "--keep-done=1h")
+    job = service.enqueue("saga", name="bystander", action="hold", fail_on_crash=True)
+    service.start()
+    os.kill(service.wait_for_beginnings(1)[0], signal.SIGKILL)
+    service.wait_for_beginnings(2)
+
+    service.restart()
+    world.touch("go")
+
+    assert job.result(PATIENCE) == "bystander"
+    assert (service.count("begin"), service.count("compensate")) == ({"bystander": 3}, {})
+
+
 @matrix(plain=["rust_worker", "python_threads", "node_work"])
 def test_cp_16_without_the_option_a_step_that_crashes_makes_its_job_dead(service):
     culprit = service.enqueue("saga", name="culprit", action="kill_process", fail_on_crash=False)

@@ -80,7 +80,9 @@ impl StepReset {
                 Some((Note::Fatal, attempt)) if self.forget.contains(&step.name) => {
                     Note::Redriven.name(attempt)
                 }
-                Some((Note::Alone(_) | Note::Survived(_), _)) => step.name.clone(),
+                Some((Note::Alone(_) | Note::Survived(_) | Note::OwnProcess(_) | Note::Crashed, _)) => {
+                    step.name.clone()
+                }
                 _ => continue,
             };
             if !self.forget.contains(&outdated) {

@@ -43,10 +43,14 @@ pub(crate) enum Note {
     Fatal,
     /// The job was redriven after that. The engines write this note as part of the redrive.
     Redriven,
-    /// The attempt's work has begun in a job that ran alone, for the n-th time.
+    /// The attempt's work has begun in a job that ran alone in its worker, for the n-th time.
     Alone(u32),
     /// That run has ended without a crash, although the work had not finished.
     Survived(u32),
+    /// The attempt's work has begun in a process of its own, beside other processes, for the n-th time.
+    OwnProcess(u32),
+    /// The worker has seen that process die before the work had finished.
+    Crashed,
 }
 
 impl Note {
@@ -57,6 +61,8 @@ impl Note {
             Self::Redriven => format!("{attempt} (redriven)"),
             Self::Alone(number) => format!("{attempt} (alone {number})"),
             Self::Survived(number) => format!("{attempt} (survived {number})"),
+            Self::OwnProcess(number) => format!("{attempt} (process {number})"),
+            Self::Crashed => format!("{attempt} (crashed)"),
         }
     }
 
@@ -72,6 +78,8 @@ impl Note {
             None if suffix == "redriven" => Self::Redriven,
             Some(("alone", number)) => Self::Alone(number.parse().ok()?),
             Some(("survived", number)) => Self::Survived(number.parse().ok()?),
+            Some(("process", number)) => Self::OwnProcess(number.parse().ok()?),
+            None if suffix == "crashed" => Self::Crashed,
             _ => return None,
         };
         Some((note, attempt))

@@ -71,7 +71,7 @@ pub struct Attempt {
     pub(super) slot: OnceLock<Weak<ExecutorSlot>>,
     /// The crash because of which this attempt is isolated (CJ-21).
     pub(super) previous_crash: OnceLock<Crash>,
-    /// True if that has succeeded, so that another crash would be this job's own.
+    /// True if that has succeeded, so that another crash of that extent would be this job's own.
     pub(super) runs_alone: AtomicBool,
     /// True while the attempt waits for its isolation, and the store does not count it.
     pub(super) is_deferred: AtomicBool,

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use super::JobError;
-use crate::{Name, Step, signals::numbered_name};
+use crate::{Name, Step, signals::numbered_name, step_attempts::Note};
 
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
@@ -36,8 +36,8 @@ pub(super) struct Replay {
     used: BTreeMap<Name, ReservedBy>,
     /// For each numbered name, a number up to which all are reserved. It keeps a replay linear.
     reserved_up_to: BTreeMap<String, u64>,
-    /// The step attempts that this run has begun alone, each with the note that shows its survival (CP-16).
-    pub(super) survival_notes: BTreeMap<String, String>,
+    /// The step attempts that this run has begun in isolation, each with the note that its end may need (CP-16).
+    pub(super) closing_notes: BTreeMap<String, Note>,
 }
 
 /// The call that has reserved a name.

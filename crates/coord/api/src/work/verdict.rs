@@ -10,7 +10,7 @@ use super::{
     attempt::Interruption,
     error::FailureAction,
     run::{RunContext, RunOutcome},
-    workflow::note_survival,
+    workflow::note_end_of_run,
 };
 use crate::{
     FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff,
@@ -102,7 +102,7 @@ impl VerdictWriter<'_> {
     }
 
     async fn sleep(&self, call: &StepCall) -> Result<RunOutcome> {
-        self.prepare().await;
+        self.prepare(false).await;
 
         let engine = &self.job.handle.engine;
         let sleep = || async move { Ok(engine.step(call.clone()).await? != StepReply::Refused) };
@@ -112,9 +112,7 @@ impl VerdictWriter<'_> {
     async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
         let job = self.job;
         let action = error.action;
-        if action != FailureAction::Crash {
-            self.prepare().await;
-        }
+        self.prepare(action == FailureAction::Crash).await;
 
         let attempt = job.counted_attempts().await;
         let retry = |delay: Option<i64>| ClaimEnd::Retry {
@@ -174,11 +172,11 @@ impl VerdictWriter<'_> {
     }
 
     /// Makes the writes that an isolated run owes before its claim ends. A stop does not wait long for them.
-    async fn prepare(&self) {
+    async fn prepare(&self, has_crashed: bool) {
         let writing = async {
             // If this fails, the job only gains an attempt.
             let _not_counted = self.job.count_deferred_attempt().await;
-            note_survival(self.job).await;
+            note_end_of_run(self.job, has_crashed).await;
         };
         let time_is_over = async {
             self.context.grace_expired.cancelled().await;

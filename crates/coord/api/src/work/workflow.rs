@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 use super::{Attempt, JobError, error::FailureAction};
 use crate::{
     backoff,
+    claim_end::Crash,
     step_attempts::{ErrorRecord, FailedAttempt, MAX_NAME_BYTES, Note, attempt_name, backoff_name},
 };
 
@@ -289,47 +290,59 @@ where
     }
 }
 
-/// Returns the number of runs that have begun this attempt alone.
-fn runs_alone(job: &Attempt, attempt: &str) -> u32 {
+/// Returns the number of runs that have saved this numbered note about an attempt.
+fn count_notes(job: &Attempt, attempt: &str, note: fn(u32) -> Note) -> u32 {
     let mut runs = 0;
-    while job.saved_order(&Note::Alone(runs + 1).name(attempt)).is_some() {
+    while job.saved_order(&note(runs + 1).name(attempt)).is_some() {
         runs += 1;
     }
     runs
 }
 
 fn has_crashed_alone(job: &Attempt, attempt: &str) -> bool {
-    let runs = runs_alone(job, attempt);
-    let is_this_run = job.replay().survival_notes.contains_key(attempt);
-    runs > 0 && !is_this_run && job.saved_order(&Note::Survived(runs).name(attempt)).is_none()
+    let has_note = |note: Note| job.saved_order(&note.name(attempt)).is_some();
+    let runs = count_notes(job, attempt, Note::Alone);
+    let is_this_run = job.replay().closing_notes.contains_key(attempt);
+
+    has_note(Note::Crashed) || (runs > 0 && !is_this_run && !has_note(Note::Survived(runs)))
 }
 
-/// Notes that an attempt begins in a job that runs alone. A crash can write nothing, so it shows as the
-/// lack of the note that ends every other run.
+/// Notes that an attempt begins in an isolated job.
+///
+/// If the job is alone in its worker, any crash is its own. A dead worker can write nothing, so the crash
+/// shows as the lack of the note that ends every other run. If the job only has a process of its own, another
+/// job may still kill the whole worker. Then only a crash that the worker has seen and noted counts.
 async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
-    let run = runs_alone(job, attempt) + 1;
-    let survival_note = Note::Survived(run).name(attempt);
+    let (opening_note, closing_note) = if job.previous_crash.get() == Some(&Crash::Process) {
+        let run = count_notes(job, attempt, Note::OwnProcess) + 1;
+        (Note::OwnProcess(run), Note::Crashed)
+    } else {
+        let run = count_notes(job, attempt, Note::Alone) + 1;
+        (Note::Alone(run), Note::Survived(run))
+    };
     job.replay()
-        .survival_notes
-        .insert(attempt.to_owned(), survival_note);
+        .closing_notes
+        .insert(attempt.to_owned(), closing_note);
 
     // This is the job's last attempt. Saving the note gives it new ones, so that it outlives the crash.
     job.count_attempts_per_step().await?;
-    job.save_note(&Note::Alone(run).name(attempt), None).await
+    job.save_note(&opening_note.name(attempt), None).await
 }
 
-/// Notes that a run has not crashed, for each attempt that it has begun alone and not finished.
-pub(super) async fn note_survival(job: &Attempt) {
-    let notes = take(&mut job.replay().survival_notes);
+/// Notes how a run has ended, for each attempt that it has begun in isolation and not finished.
+pub(super) async fn note_end_of_run(job: &Attempt, has_crashed: bool) {
+    let notes = take(&mut job.replay().closing_notes);
     for (attempt, note) in notes {
-        if job.saved_order(&attempt).is_none()
-            && let Err(error) = Box::pin(job.save_note(&note, None)).await
+        let is_true = has_crashed == (note == Note::Crashed);
+        if is_true
+            && job.saved_order(&attempt).is_none()
+            && let Err(error) = Box::pin(job.save_note(&note.name(&attempt), None)).await
         {
             tracing::warn!(
                 job = job.id,
                 step = attempt,
                 error = error.text(),
-                "could not note that a step was interrupted; its outcome will count as unknown"
+                "could not note whether an interrupted step has crashed"
             );
         }
     }
