@@ -55,7 +55,8 @@ AS $$
 BEGIN
     PERFORM {schema}.lock_key_rows(numbers);
     RETURN true;
-EXCEPTION WHEN lock_not_available THEN
+-- The server can report a timeout as a cancellation if it grants the lock at the same moment.
+EXCEPTION WHEN lock_not_available OR query_canceled THEN
     RETURN false;
 END $$;
 

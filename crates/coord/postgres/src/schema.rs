@@ -113,7 +113,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (17, 8_976_070_359_758_233_489),
+            (17, 10_939_604_021_615_742_197),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }
