@@ -2,9 +2,10 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 
+use esker_coord::sqlite::rusqlite::Connection;
 use esker_testing::postgres::Database;
 
-use crate::support::{Folder, Relay, Running, note, with_store};
+use crate::support::{Folder, Relay, Running, lines, note, with_store};
 
 #[test]
 fn jobs_are_enqueued_shown_and_cancelled() {
@@ -496,14 +497,38 @@ fn the_relay_and_its_queues_share_a_file() {
     let relay = Relay::start(&folder, &[]);
     folder.ok(&["queue", "enqueue", "q", "x"]);
     folder.ok(&["stream", "publish", "s", "x"]);
-    folder.write(
-        "in.jsonl",
-        crate::support::lines(&[note(1, 1_700_000_000, "hello")]),
-    );
+    folder.write("in.jsonl", lines(&[note(1, 1_700_000_000, "hello")]));
     folder.ok(&["import", "in.jsonl"]);
     assert!(relay.stop().success());
     assert_eq!(folder.ok(&["count", "{\"kinds\":[1]}"]).trim(), "1");
     assert_eq!(folder.json(&["queue", "list"])[0]["ready"], 1);
+}
+
+#[test]
+fn db_33_check_finds_and_repairs_a_lagging_counter_with_and_without_events() {
+    for has_events in [false, true] {
+        let folder = Folder::new();
+        if has_events {
+            folder.write("in.jsonl", lines(&[note(1, 1_700_000_000, "hello")]));
+            folder.ok(&["import", "in.jsonl"]);
+        }
+        for _ in 0..2 {
+            folder.ok(&["queue", "enqueue", "q", "x"]);
+        }
+        folder.ok(&["check"]);
+
+        let file = Connection::open(folder.path("esker.db")).unwrap();
+        file.execute("UPDATE esker_job_ids SET last_id = 1", []).unwrap();
+        drop(file);
+        let checked = folder.run(&["check"]);
+        let report = format!("{checked:?}");
+        assert_ne!(checked.code, Some(0), "{report}");
+        assert!(report.contains("job ids is at 1, but 2 is in use"), "{report}");
+
+        folder.ok(&["check", "--repair"]);
+        folder.ok(&["check"]);
+        assert_eq!(folder.ok(&["queue", "enqueue", "q", "x"]).trim(), "3");
+    }
 }
 
 #[test]

@@ -402,3 +402,32 @@ async fn cx_15_an_app_moves_to_postgres_and_back_with_all_that_it_can_observe() 
         0
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_35_idempotency_keys_survive_a_copy_to_postgres_and_back() {
+    let (database, folder) = (Database::new(), Folder::new());
+    let url = database.url();
+    let file = |name| folder.path(name).to_str().unwrap().to_owned();
+    let mails = async |location: &str| {
+        let store = esker_coord::open(location).await.unwrap();
+        store.queue("mails", QueueOptions::default()).unwrap()
+    };
+    let request = |key: &str| NewJob::new("receipt").idempotency_key(key);
+
+    let source = mails(&file("esker.db")).await;
+    let done = source.enqueue(request("done")).await.unwrap();
+    assert!(source.claim_one("w").await.unwrap().unwrap().ack().await.unwrap());
+    let pending = source.enqueue(request("pending")).await.unwrap();
+
+    folder.ok(&["copy", "--all", &url]);
+    folder.ok(&["copy", "--all", "back.db", "--store", &url]);
+
+    for location in [url, file("back.db")] {
+        let copy = mails(&location).await;
+        assert_eq!(copy.enqueue(request("done")).await.unwrap(), done);
+        assert_eq!(copy.enqueue(request("pending")).await.unwrap(), pending);
+        assert_eq!(copy.claim_batch("w", 9).await.unwrap().len(), 1);
+        assert!(copy.enqueue(request("new")).await.unwrap() > pending);
+    }
+}

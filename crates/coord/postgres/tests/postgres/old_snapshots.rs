@@ -6,7 +6,7 @@ use esker_coord_api::{
     Attempt, CancellationToken, Clock, Engine as _, JobHandle, Name, NewJob, Queue, QueueOptions,
     SettingsChange, Start, Store, WorkOptions, internal::QueuePoll,
 };
-use esker_testing::poll_while;
+use esker_testing::{poll_while, postgres::Server};
 use tokio_postgres::Client;
 
 use crate::{
@@ -28,7 +28,10 @@ struct Scene {
 
 impl Scene {
     async fn new() -> Self {
-        let database = Database::with_tables();
+        Self::in_database(Database::with_tables()).await
+    }
+
+    async fn in_database(database: Database) -> Self {
         let clock = Clock::manual(NOW);
         let store = database.open_ready(options(&clock)).await;
         let scene = Self {
@@ -319,7 +322,9 @@ async fn cq_23_limits_and_times_follow_the_changes_of_other_programs() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn cq_24_bookmarks_end_with_the_listening_connection_and_with_the_snapshot() {
-    let scene = Scene::new().await;
+    // On the shared server, another test's transaction could keep the snapshot old.
+    let server = Server::start();
+    let scene = Scene::in_database(Database::on(&server.admin())).await;
     let _wakes = scene.queue.listen().await.unwrap();
     let hidden = scene.insert("NULL").await;
     assert!(scene.claim_ids(1).await.is_empty());

@@ -124,6 +124,24 @@ async fn cw_10_a_job_costs_fewer_statements_than_there_are_idle_workers() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; slow"]
+async fn cw_10_ten_times_the_idle_workers_cost_at_most_three_times_the_statements() {
+    let mut medians = Vec::new();
+    for workers in [3, 30] {
+        let mut hosts = Hosts::start(workers).await;
+        let mut costs = Vec::new();
+        for _ in 0..21 {
+            costs.push(hosts.cost_of_a_job().await);
+        }
+        println!("statements for each job with {workers} workers: {costs:?}");
+
+        costs.sort_unstable();
+        medians.push(costs[costs.len() / 2]);
+    }
+    assert!(medians[1] <= 3 * medians[0], "{medians:?}");
+}
+
+#[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn cw_11_workers_that_stand_by_replace_a_dead_or_busy_one_and_share_a_burst() {
     let mut hosts = Hosts::start(5).await;
