@@ -1,4 +1,5 @@
 // The job as its task sees it: steps, sleeps, signals and children.
+import { Fail } from './errors.js';
 import type { JsonifiedOrMissing } from './json.js';
 import { type Fields, type JobOptions, finite, translateForStep } from './options.js';
 import type { Run } from './run.js';
@@ -69,7 +70,11 @@ export class Job {
   step<T>(name: string, work: () => T | Promise<T>): Promise<T>;
   step(name: string, work: () => unknown, options?: StepOptions): Promise<unknown> {
     if (typeof work !== 'function') throw new TypeError(`the work of the step "${name}" is not a function`);
-    return this.#run.calls.make('step', { name, ...(options && translateForStep(options)) }, work);
+    const fields = options ? translateForStep(options) : {};
+    if (!this.#run.isWorkflow && Object.values(fields).some((value) => value !== undefined)) {
+      throw new Fail('only the steps of a workflow have options; use `app.workflow`');
+    }
+    return this.#run.calls.make('step', { name, ...fields }, work);
   }
 
   /**

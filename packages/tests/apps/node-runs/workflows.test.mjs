@@ -38,6 +38,16 @@ test('WORK-13 a step has its own attempts, and each replay gets its last error',
   assert.deepEqual([logged.map(({ level }) => level), failures], [['warn', 'warn'], []]);
 });
 
+test("WORK-13 a task's step with options makes its job dead, and the error names `app.workflow`", async (context) => {
+  const { app, jobs } = await testApp(context);
+  const task = app.task('plain', (options, job) => job.step('render', () => 'rendered', options), KEPT);
+  const withOptions = await task.enqueue({ failOnCrash: true });
+  const withoutOptions = await task.enqueue({ failOnCrash: false });
+  await jobs.runReady();
+  await assert.rejects(withOptions.result(), /use `app.workflow`/);
+  assert.equal(await outcome(withoutOptions), 'rendered');
+});
+
 test('WORK-14 a workflow that forgets to await a step is not done', async (context) => {
   const { app, jobs, failures } = await testApp(context);
   assert.throws(() => app.workflow('swapped', {}, () => undefined), /options come third/);
