@@ -71,7 +71,7 @@ BULLMQ = (
 )
 
 # These workloads have the same size for all contenders.
-PINGS = {LATENCY: 40}
+PINGS = {LATENCY: 100}
 BATCH = {BULK: BULK_JOBS}
 BURST = {IDLE: 200}
 ESKER_SHARED = PINGS | BATCH | BURST | {BULK_IN: BULK_JOBS, MEMORY: 100_000}
@@ -83,8 +83,8 @@ PLAN: dict[Contender, dict[Workload, int]] = {
     ),
     Contender(ESKER, "with_esker.py", SQLITE, ESKER_SQLITE): {DEFAULTS: 9000, MANY_TASKS: 9000, TUNED: 20_000} | BATCH,
     Contender("huey", "with_huey.py", SQLITE, "SELECT 1 FROM task"): {DEFAULTS: 9000},
-    Contender("Celery", "with_celery.py", REDIS, CELERY): {DEFAULTS: 700, TUNED: 700},
-    Contender("DBOS", "with_dbos.py", POSTGRES, DBOS): {DEFAULTS: 1000, TUNED: 1000, STEPS: 100} | PINGS,
+    Contender("Celery", "with_celery.py", REDIS, CELERY): {DEFAULTS: 700},
+    Contender("DBOS", "with_dbos.py", POSTGRES, DBOS): {DEFAULTS: 1000, STEPS: 100} | PINGS,
     Contender("procrastinate", "with_procrastinate.py", POSTGRES, PROCRASTINATE): (
         {DEFAULTS: 500, TUNED: 800, STEPS: 300} | PINGS | BATCH | BURST
     ),
@@ -108,7 +108,7 @@ def cells(scale: float, has_baseline: bool) -> list[Cell]:
     for contender, workloads in PLAN.items():
         for workload, jobs in workloads.items():
             cell = Cell(contender, workload, max(workload.tasks, round(jobs * scale)))
-            if has_baseline and contender.library == ESKER and workload in (DEFAULTS, TUNED, STEPS):
+            if has_baseline and contender.library == ESKER and workload in (DEFAULTS, TUNED, STEPS, LATENCY):
                 result.append(replace(cell, contender=replace(contender, library=BASELINE)))
             result.append(cell)
     return result

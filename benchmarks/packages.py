@@ -31,7 +31,7 @@ IDLE_SECONDS = 20
 TIMEOUT_SECONDS = 120
 CORNERS = {
     "speed": "jobs/s",
-    "latency": "p50, ms",
+    "latency": "p50 / p95, ms",
     "bulk": "ms",
     "idle": "",
     "memory": "Esker / interpreters, MB",
@@ -125,16 +125,17 @@ def drain(cell: Cell, store: Store, worker: Script) -> None:
     store.wait_until_empty(cell.contender.unfinished)
 
 
-def jobs_per_second(bench: Bench, cell: Cell) -> float:
+def jobs_per_second(bench: Bench, cell: Cell) -> list[float]:
     with bench.filled_store(cell) as store:
         expect_jobs(cell, store, cell.jobs)
         with bench.start("work", cell, store) as worker:
             first = worker.read("first")
             drain(cell, store, worker)
-            return cell.jobs / (time.monotonic() - first)
+            return [cell.jobs / (time.monotonic() - first)]
 
 
-def milliseconds_to_start(bench: Bench, cell: Cell) -> float:
+def milliseconds_to_start(bench: Bench, cell: Cell) -> list[float]:
+    """Returns the median and the 95th percentile."""
     delays = []
     with (
         bench.filled_store(cell) as store,
@@ -148,15 +149,16 @@ def milliseconds_to_start(bench: Bench, cell: Cell) -> float:
             print("ping", file=pinger.process.stdin, flush=True)
             committed = pinger.read("at")
             delays.append(worker.read("at") - committed)
-    return statistics.median(delays) * 1000
+    delays.sort()
+    return [statistics.median(delays) * 1000, delays[len(delays) * 95 // 100] * 1000]
 
 
-def milliseconds_to_enqueue(bench: Bench, cell: Cell) -> float:
+def milliseconds_to_enqueue(bench: Bench, cell: Cell) -> list[float]:
     command = "bulk-in" if cell.workload == BULK_IN else "bulk"
     with bench.new_store(cell) as store, bench.start(command, cell, store) as producer:
         seconds = producer.read("took")
         expect_jobs(cell, store, 2 * cell.jobs)
-        return seconds * 1000
+        return [seconds * 1000]
 
 
 def measure_rounds(bench: Bench, cells: list[Cell], rounds: int, results: Results) -> None:
@@ -165,7 +167,7 @@ def measure_rounds(bench: Bench, cells: list[Cell], rounds: int, results: Result
         for cell in reversed(cells) if number % 2 else cells:
             if measure := measures.get(cell.workload.table):
                 with time_limit(cell):
-                    results.add(cell, measure(bench, cell))
+                    results.add(cell, *measure(bench, cell))
 
 
 def measure_idle(bench: Bench, cells: list[Cell], seconds: float, results: Results) -> None:
@@ -228,7 +230,7 @@ def parse_arguments() -> tuple[argparse.Namespace, list[Cell]]:
         help="how long idle workers settle, and how long they are then watched [default: 20]",
     )
     parser.add_argument(
-        "--baseline", nargs=2, type=Path, metavar=("PROGRAM", "CHECKOUT"), help="another Esker for the one-task rates"
+        "--baseline", nargs=2, type=Path, metavar=("PROGRAM", "CHECKOUT"), help="another Esker for rates and latency"
     )
     args = parser.parse_args()
     if min(args.rounds, args.scale, args.idle_seconds) <= 0:
