@@ -406,7 +406,8 @@ async fn cx_15_an_app_moves_to_postgres_and_back_with_all_that_it_can_observe() 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn cj_35_idempotency_keys_survive_a_copy_to_postgres_and_back() {
-    let (database, folder) = (Database::new(), Folder::new());
+    let database = Database::new();
+    let folder = Folder::new();
     let url = database.url();
     let file = |name| folder.path(name).to_str().unwrap().to_owned();
     let mails = async |location: &str| {
