@@ -101,7 +101,9 @@ impl SnapshotWatch {
         let mut state = lock(&self.0);
         state.calls_since_check += (1 + jobs / JOBS_PER_CALL).min(MAX_WEIGHT);
 
-        let is_due = state.calls_since_check >= CALLS_PER_CHECK;
+        // A call that asks for no job checks early, so that an idle worker's next job does not wait for that.
+        let early_by = if jobs == 0 { MAX_WEIGHT } else { 0 };
+        let is_due = state.calls_since_check + early_by >= CALLS_PER_CHECK;
         if is_due {
             state.calls_since_check = 0;
         }
@@ -125,4 +127,25 @@ impl SnapshotWatch {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SnapshotWatch;
+
+    #[test]
+    fn cq_21_an_idle_worker_checks_in_its_polls_and_a_busy_one_in_its_claims() {
+        for free_slots in [1, 10, 50, 100, 1000] {
+            let idle = SnapshotWatch::default();
+            let mut checks = 0;
+            for _ in 0..100 {
+                assert!(!idle.count_call(free_slots), "a claim of {free_slots} has waited");
+                checks += usize::from(idle.count_call(0));
+            }
+            assert!(checks >= 2, "{checks} checks with {free_slots} free slots");
+
+            let busy = SnapshotWatch::default();
+            assert!((0..100).any(|_| busy.count_call(free_slots)));
+        }
+    }
 }
