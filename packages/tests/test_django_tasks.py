@@ -76,6 +76,62 @@ def test_work_22_schedules_share_a_queue_and_can_be_removed(on_sqlite):
     assert "often" in removed
 
 
+def run_version(world, version, hours_later):
+    """Runs the ready jobs with one version of the workflows, and returns all effects so far."""
+    world.environment["VERSION"] = version
+    code = f"""
+from django_tasks import default_task_backend
+from esker.testing import Jobs
+with Jobs(default_task_backend.app()) as jobs:
+    jobs.advance({hours_later * 3600})
+    jobs.run_ready()
+"""
+    shell(world, code)
+    return [json.loads(line) for line in world.read()]
+
+
+def outcomes(world):
+    return [(name, result["status"]) for name, result, _ in map(json.loads, world.read("finished"))]
+
+
+def test_work_25_a_django_workflow_with_strict_replay_stops_until_its_change_is_patched(world):
+    world.app.migrate()
+    shell(world, "checkout.enqueue()")
+    assert run_version(world, "old", 0) == ["charge"]
+    assert run_version(world, "renamed", 2) == ["charge"]
+    assert outcomes(world) == [("checkout", "FAILED")]
+    assert 'the new step "pay"' in world.esker("queue", "show", "default", 1)
+
+    world.esker("queue", "redrive", "default", 1)
+    assert run_version(world, "patched", 4) == ["charge", "ship"]
+    assert outcomes(world)[1:] == [("checkout", "SUCCESSFUL")]
+
+
+def test_work_25_a_django_workflow_warns_of_a_change_by_default(on_sqlite):
+    on_sqlite.app.migrate()
+    shell(on_sqlite, "lenient_checkout.enqueue()")
+    assert run_version(on_sqlite, "old", 0) == ["charge"]
+    assert run_version(on_sqlite, "renamed", 2) == ["charge", "charge", "ship"]
+    [warning] = json.loads(on_sqlite.esker("queue", "show", "default", 1, "--json"))["replay_warnings"]
+    assert '"pay"' in warning and '"charge"' in warning
+
+
+def test_work_13_a_django_workflow_retries_a_step_and_saves_its_error(on_sqlite):
+    on_sqlite.app.migrate()
+    shell(on_sqlite, "checkout.enqueue()\ndivide.enqueue()")
+    assert run_version(on_sqlite, "declined", 0) == ["charge", "charge", "remind"]
+    assert run_version(on_sqlite, "old", 2) == ["charge", "charge", "remind", "ship"]
+    # The plain task in the same queue is still retried as a whole.
+    assert sorted(outcomes(on_sqlite)) == [("checkout", "SUCCESSFUL"), ("divide", "FAILED")]
+
+
+def test_work_25_a_django_task_that_is_no_workflow_refuses_strict_replay(on_sqlite):
+    done = on_sqlite.run(
+        *MANAGE, "shell", "--command", "import esker.django as e; e.options(strict_replay=True)", SETTINGS
+    )
+    assert done.returncode == 1 and "needs `workflow=True`" in done.stderr
+
+
 def test_work_22_a_check_finds_each_invalid_schedule(on_sqlite):
     valid = {"task": "studio.tasks.echo", "schedule": "@every 1h", "args": [1]}
     mistakes = [{"task": "studio.tasks.gone"}, {"task": "os.getcwd"}, {"args": []}, {"shedule": "@every 1h"}]

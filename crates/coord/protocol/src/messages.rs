@@ -113,6 +113,10 @@ pub(super) enum RunMessage {
     Timeout {
         seconds: f64,
     },
+    Workflow {
+        #[serde(default)]
+        strict_replay: bool,
+    },
     AckInSql {},
     SaveInSql {},
     Done {

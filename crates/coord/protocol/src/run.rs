@@ -1,7 +1,7 @@
 //! The handler that forwards a job to a program, and makes the program's calls for it (WORK-03).
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::{BTreeMap, HashMap},
     future::{pending, poll_fn},
     sync::Arc,
@@ -66,20 +66,21 @@ impl Forwarder<'_> {
             trace_context: job.trace_context.as_deref(),
             payload,
         });
-        if queue.workflow {
-            Remote::detect_changes(job, queue.strict_replay);
-        }
 
         let run = Run {
             store: self.store,
             job,
             channel,
             observer,
-            workflow: queue.workflow.then(WorkflowRun::default),
+            workflow: OnceCell::new(),
             answers: Cell::new(0),
             is_busy: Cell::new(false),
             works: RefCell::default(),
         };
+        if queue.workflow {
+            run.begin_workflow(queue.strict_replay);
+        }
+
         let ended = {
             let mut calls = Calls::new();
             let mut events = Box::pin(async {
@@ -137,7 +138,8 @@ struct Run<'a> {
     job: &'a Attempt,
     channel: RunChannel,
     observer: Option<Arc<RunObserver>>,
-    workflow: Option<WorkflowRun>,
+    /// Set if the queue or the run itself says that the job is a workflow.
+    workflow: OnceCell<WorkflowRun>,
     /// The number of answers that were sent.
     answers: Cell<u64>,
     /// True from a call or an answer until the program has dealt with it.
@@ -147,6 +149,13 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    /// The first call decides whether the replay is strict.
+    fn begin_workflow(&self, is_strict: bool) {
+        if self.workflow.set(WorkflowRun::default()).is_ok() {
+            Remote::detect_changes(self.job, is_strict);
+        }
+    }
+
     /// Resolves to the message that ends the run.
     fn poll<'r>(
         &'r self,
@@ -218,7 +227,7 @@ impl Run<'_> {
         if let Some(step) = step {
             error = Remote::about(error, &step);
         }
-        if let Some(workflow) = &self.workflow {
+        if let Some(workflow) = self.workflow.get() {
             let has_failed = error.text().is_some();
             error = workflow.conclude(self.job, error).await;
 
@@ -276,10 +285,11 @@ impl Run<'_> {
             RunMessage::Idle { seen, awake, blocked } => {
                 self.is_busy.set(seen != self.answers.get());
                 Remote::keep_awake(self.job, awake);
-                Remote::expect_hidden_work(self.job, self.workflow.is_some() && !blocked);
+                Remote::expect_hidden_work(self.job, self.workflow.get().is_some() && !blocked);
             }
             RunMessage::Stuck { stack } => self.note_stack(&stack),
             RunMessage::Timeout { seconds } => self.job.set_timeout(duration(seconds)),
+            RunMessage::Workflow { strict_replay } => self.begin_workflow(strict_replay),
             RunMessage::AckInSql {} => Remote::leave_ack_to_process(self.job),
             RunMessage::SaveInSql {} => Remote::note_save_in(self.job),
             RunMessage::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
@@ -340,7 +350,7 @@ impl Run<'_> {
     }
 
     async fn answer_to(&self, call: u64, message: RunMessage) -> Result<Outgoing<'static>, JobError> {
-        let value = match (&self.workflow, message) {
+        let value = match (self.workflow.get(), message) {
             (
                 Some(workflow),
                 RunMessage::Step {

@@ -274,7 +274,7 @@ class App:
         request = self._channel().open("lock", {"name": name, "ttl": plain(ttl), "seconds": plain(timeout)}, receive)
         request.answers = answers
         run = current.get(None)
-        locks = run.locks if run and run.task._is_workflow else set()
+        locks = run.locks if run and run.is_workflow else set()
         locks.add(request)
         try:
             yield request

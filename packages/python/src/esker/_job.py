@@ -90,8 +90,8 @@ class _Base:
 
     def using(self, **options: Unpack[StepOptions]) -> Self:
         """The same job of a workflow, whose steps have these options instead of the workflow's."""
-        if not self._run.task._is_workflow:
-            raise Fail("only the steps of a workflow have options; use `@app.workflow`")
+        if not self._run.is_workflow:
+            raise Fail("only the steps of a workflow have options; use `@app.workflow`, or `workflow=True` in Django")
         job = copy.copy(self)
         job._step_options = self._step_options | checked(options, StepOptions)
         return job
@@ -258,7 +258,7 @@ class Job(_Base):
                     error = raised
                 finally:
                     _outer_step.reset(outer)
-                if self._run.task._is_workflow:
+                if self._run.is_workflow:
                     outcome = self._attempt_outcome(name, answer, value, error, is_alone=True)
                     if isinstance(outcome, Exception):
                         self._run.abort(outcome)
@@ -387,7 +387,7 @@ class AsyncJob(_Base):
             kind, answer = await self._begin(call, self._beginning(call, name))
             while kind == "run":
                 bound = functools.partial(work, *args, **kwargs)
-                if self._run.task._is_workflow:
+                if self._run.is_workflow:
                     kind, answer = await self._attempt(name, answer, bound)
                 else:
                     outcome, failure = self._outcome(call, name, *await _work(name, answer, bound))

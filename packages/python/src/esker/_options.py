@@ -104,7 +104,7 @@ def checked(options: Mapping[str, Any], known: Any) -> dict[str, Any]:
             given[name] = _exception_types(value)
         elif name == "pool" and value not in ("processes", "threads"):
             raise ValueError(f"the option pool must be 'processes' or 'threads', not {value!r}")
-        elif name in ("fail_on_crash", "strict_replay") and not isinstance(value, bool):
+        elif name in ("fail_on_crash", "strict_replay", "workflow") and not isinstance(value, bool):
             raise TypeError(f"the option {name} must be True or False, not {options[name]!r}")
         elif not isinstance(value, str if name in TEXTS else list if name == "rate" else int | float):
             expected = "a text" if name in TEXTS else "(starts, seconds)" if name == "rate" else "a number"

@@ -65,6 +65,7 @@ class Run:
         self.runner = runner
         self.task = task
         self.retry_on = task._retry_on
+        self.is_workflow = task._is_workflow
         self.calls: dict[int, Receiver] = {}
         self.numbers = itertools.count(1)
         self.locks: set[Request] = set()
@@ -78,12 +79,17 @@ class Run:
     def send(self, *messages: Outgoing) -> None:
         self.channel.send(self.tag, *messages)
 
+    def begin_workflow(self, *, strict_replay: bool) -> None:
+        """Makes this run a workflow, for a queue whose jobs name different functions."""
+        self.is_workflow = True
+        self.send(("workflow", {"strict_replay": strict_replay}))
+
     def idle(self, awake: bool = False) -> Outgoing:
         return ("idle", f'{{"seen":{self.seen},"awake":true}}' if awake else f'{{"seen":{self.seen}}}')
 
     def blocked(self) -> Outgoing:
         """The `idle` of a synchronous call. Unless an event loop makes calls too, no other can follow it."""
-        if self.task._is_workflow and not self.async_job:
+        if self.is_workflow and not self.async_job:
             return ("idle", f'{{"seen":{self.seen},"blocked":true}}')
         return self.idle()
 
@@ -94,7 +100,7 @@ class Run:
 
     def refuse_if_interrupted(self) -> None:
         """Stops the writes of a workflow or a thread. Other tasks may still write while they clean up."""
-        if self.interruption and not self.has_ended and (self.task._is_workflow or self.task._is_threaded):
+        if self.interruption and not self.has_ended and (self.is_workflow or self.task._is_threaded):
             raise asyncio.CancelledError if self.async_task else Interrupted
 
     def before_write(self) -> None:
@@ -224,7 +230,7 @@ class Run:
         if task and task.get_loop() is asyncio._get_running_loop():
             task.cancel()
             # A workflow's cancellation spreads from its handler, and a second one would cut `finally` off.
-            if self.task._is_workflow:
+            if self.is_workflow:
                 # The handler may await a branch while it cleans up.
                 task.get_loop().call_later(SPREAD_TIMEOUT, self._cancel_calls)
                 return

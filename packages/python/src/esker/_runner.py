@@ -255,7 +255,7 @@ def _call_async(run: Run) -> Awaitable[Any]:
 
 
 def _supervised(run: Run, handler: Awaitable[Any]) -> Awaitable[Any]:
-    return _run_workflow(run, handler) if run.task._is_workflow else handler
+    return _run_workflow(run, handler) if run.is_workflow else handler
 
 
 async def _run_workflow(run: Run, handler: Awaitable[Any]) -> Any:

@@ -101,3 +101,35 @@ def rolled_back():
 @task(priority=3, queue_name="mails")
 def echo(value):
     return value
+
+
+def charge():
+    log("log", "charge")
+    if os.environ["VERSION"] == "declined":
+        raise OSError("declined")
+
+
+def first_step(job):
+    version = os.environ["VERSION"]
+    return "pay" if version == "renamed" or (version == "patched" and job.patched("v2")) else "charge"
+
+
+@task
+@options(workflow=True, strict_replay=True)
+def checkout():
+    job = esker.job()
+    try:
+        job.using(max_attempts=2, backoff_base_s=0).step(first_step(job), charge)
+    except esker.StepError:
+        job.step("remind", log, "log", "remind")
+    job.sleep("rest", 3600)
+    job.step("ship", log, "log", "ship")
+
+
+@task
+@options(workflow=True)
+async def lenient_checkout():
+    job = esker.async_job()
+    await job.step(first_step(job), charge)
+    await job.sleep("rest", 3600)
+    await job.step("ship", log, "log", "ship")

@@ -50,6 +50,9 @@ class Handler:
             raise
 
         options = options_of(found)
+        if options.get("workflow"):
+            run.begin_workflow(strict_replay=options.get("strict_replay", False))
+
         with _fresh_connections():
             if _arguments_of(found.func).may_fit([None, *args] if found.takes_context else args, kwargs):
                 result = self._start(run, found, args, kwargs)

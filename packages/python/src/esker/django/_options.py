@@ -14,6 +14,10 @@ KEY_ADVICE = "use `@options(idempotency_key_from=...)`"
 class Options(JobOptions, total=False):
     timeout: Duration
     retry_on: tuple[type[BaseException], ...]
+    workflow: bool
+    """Retries each step on its own, and notices changed steps, as `App.workflow` does."""
+    strict_replay: bool
+    """A workflow's job becomes dead before a new step runs, if the code no longer matches its saved steps."""
     idempotency_key_from: Callable[..., str | None]
     """Gets the task's arguments, including defaults, and returns the job's idempotency key or `None`."""
 
@@ -21,7 +25,7 @@ class Options(JobOptions, total=False):
 def options(**given: Unpack[Options]) -> Callable[[T], T]:
     """A decorator that overrides the backend's `OPTIONS` for one task. Other backends ignore it.
 
-    It goes above or below `@task`, and takes `timeout`, `retry_on` and the options of a job, such as `max_attempts`.
+    It goes above or below `@task`, and takes the keys of `Options`, such as `timeout`, `workflow` and `max_attempts`.
     """
     if "priority" in given:
         raise TypeError("pass `priority` to Django's `@task`")
@@ -29,6 +33,8 @@ def options(**given: Unpack[Options]) -> Callable[[T], T]:
 
     key_from = given.pop("idempotency_key_from", None)
     valid = checked(given, Options)
+    if valid.get("strict_replay") and not valid.get("workflow"):
+        raise TypeError("the option strict_replay needs `workflow=True`")
     if key_from is not None:
         if not callable(key_from):
             raise TypeError(f"the option idempotency_key_from must be a function, not {key_from!r}")

@@ -123,6 +123,8 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         merged = self._options | options_of(task)
         options = {name: value for name, value in merged.items() if name in JobOptions.__optional_keys__}
         options["priority"] = task.priority
+        if merged.get("workflow"):
+            options.setdefault("attempts_per_step", True)
         if task.run_after:
             options.pop("delay", None)
             options["run_at"] = task.run_after.timestamp()
