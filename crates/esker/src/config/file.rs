@@ -27,11 +27,30 @@ pub(super) fn read(text: &str, path: &Path, values: &mut Values, problems: &mut 
         }
         Err(error) => {
             let line = line_at(text, error.span().map_or(0, |span| span.start));
-            problems
-                .0
-                .push(format!("{}:{line}: {}", path.display(), error.message()));
+            let reason = describe(&error, text);
+            problems.0.push(format!("{}:{line}: {reason}", path.display()));
         }
     }
+}
+
+/// Describes a syntax error. The parser does not name a duplicate key, which is common when examples are pasted together.
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    let message = error.message();
+    let Some(span) = error.span().filter(|_| message == "duplicate key") else {
+        return message.to_owned();
+    };
+
+    let before_key = text[..span.start].rsplit('\n').next().unwrap_or_default();
+    let is_heading = before_key.trim_start().starts_with('[');
+    let name = &text[span];
+    let remedy = if is_heading && TABLES.iter().any(|table| table.name == name) {
+        format!("write `[[{name}]]` above each of these tables")
+    } else if is_heading {
+        "add the keys below this heading to the existing section, and remove the heading".to_owned()
+    } else {
+        "set it only once".to_owned()
+    };
+    format!("{message} `{name}`; {remedy}")
 }
 
 /// The number of the line that has this byte of a text.

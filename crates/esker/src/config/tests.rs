@@ -211,6 +211,22 @@ fn a_syntax_error_names_its_line() {
 }
 
 #[test]
+fn the_error_for_a_duplicate_key_names_it_and_the_remedy() {
+    assert_eq!(
+        problem("[policy]\npow_bits = 1\n[policy]\nauth_to_read = true\n"),
+        "esker.toml:3: duplicate key `policy`; add the keys below this heading to the existing section, and remove the heading"
+    );
+    assert_eq!(
+        problem("[policy]\npow_bits = 1\npow_bits = 2\n"),
+        "esker.toml:3: duplicate key `pow_bits`; set it only once"
+    );
+    assert_eq!(
+        problem("[mirror]\nurl = 'ws://a'\n[mirror]\nurl = 'ws://b'\n"),
+        "esker.toml:3: duplicate key `mirror`; write `[[mirror]]` above each of these tables"
+    );
+}
+
+#[test]
 fn all_errors_are_reported_together_in_the_order_of_the_file() {
     let (_, problems) = read("zebra = 1\nlisten = 3\n[relay]\napple = 2\n");
     let lines: Vec<_> = problems
