@@ -87,6 +87,9 @@ fn describe(error: &FilterError) -> String {
         FilterError::Syntax { field, .. } if field == "filter" => {
             "it must be a JSON object, such as '{\"kinds\":[1]}'".to_owned()
         }
+        FilterError::Unknown(name) if matches!(name.as_bytes(), [letter] if letter.is_ascii_alphabetic()) => {
+            format!("{error}; did you mean the tag filter `#{name}`?")
+        }
         FilterError::Unknown(name) => {
             let near = nearest(name, Filter::FIELDS.map(str::to_owned).into_iter());
             format!("{error}{}", did_you_mean(near))
@@ -124,6 +127,7 @@ mod tests {
             ("kinds=1", "it must be a JSON object, such as '{\"kinds\":[1]}'"),
             ("[1]", "it must be a JSON object"),
             ("{\"kind\":[1]}", "did you mean `kinds`?"),
+            ("{\"t\":[\"nostr\"]}", "did you mean the tag filter `#t`?"),
             ("{\"kinds\":1}", "kinds"),
         ] {
             let refused = parse(&[text]).unwrap_err().to_string();

@@ -40,6 +40,12 @@ fn hint(command: Option<&str>, word: &str, has_relay: bool) -> Option<&'static s
         (None, "start" | "run") if has_relay => "`esker serve` runs the relay, and `esker worker` runs jobs",
         (None, "start" | "run") => "`esker worker` runs jobs",
         (None, "status") => "`esker doctor` checks the set-up, and `esker queue list` shows the queues",
+        (None, "version") => "`--version` prints the version",
+        (None, "-v") => "`--version` prints the version, and `ESKER_LOG_LEVEL=debug` logs more",
+        (None, "jobs") => {
+            "`esker queue list` shows the queues, and `esker queue jobs QUEUE` lists the jobs of one"
+        }
+        (None, "search") if has_relay => r#"`esker query '{"search":"WORD"}'` searches the stored events"#,
         (None, "unban") if has_relay => "`esker ban --lift KEY` lifts a ban",
         (None, "serve" | "backup" | "restore" | "check" | "compact" | "stats" | "copy") => {
             "only the full program, `esker`, has this command"
@@ -52,7 +58,11 @@ fn hint(command: Option<&str>, word: &str, has_relay: bool) -> Option<&'static s
             "use `--listen ADDRESS:PORT`, such as `--listen 127.0.0.1:8080`"
         }
         (_, "-c") if has_relay => "name a configuration file with `--config FILE`",
+        (_, "--db" | "--database") => "name the database with `--store FILE` or `--store URL`",
         _ if word.starts_with('-') => return None,
+        (Some("stats" | "check" | "compact"), _) => {
+            "to choose the store, use `--store FILE` or `--store URL`"
+        }
         (Some("worker"), _) => match Path::new(word).extension().and_then(|end| end.to_str()) {
             Some("js" | "mjs" | "cjs" | "ts") => {
                 "in Node, call `app.work()` in a script, and run that script with `node`"

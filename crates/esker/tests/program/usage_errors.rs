@@ -57,6 +57,13 @@ fn ci_11_a_habit_from_another_tool_gets_a_hint() {
     for (line, hint) in [
         ("start", "`esker serve`"),
         ("--store app.db status", "`esker doctor`"),
+        ("version", "`--version`"),
+        ("-v", "`--version`"),
+        ("jobs", "`esker queue jobs QUEUE`"),
+        ("search harbour", r#"esker query '{"search":"WORD"}'"#),
+        ("--db app.db stats", "`--store FILE`"),
+        ("queue list --db app.db", "`--store FILE`"),
+        ("stats app.db", "`--store FILE`"),
         ("unban someone", "ban --lift"),
         ("queue retry mails 1", "queue redrive"),
         ("serve --port 8080", "--listen ADDRESS:PORT"),
