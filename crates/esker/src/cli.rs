@@ -100,7 +100,7 @@ enum Command {
     Rotate(rotate::Rotate),
     /// Verify the store's indexes and counters, and optionally repair them
     Check(check::CheckArgs),
-    /// Reclaim the disk space of deleted events
+    /// Reclaim the disk space of deleted events, or of removed jobs in a job database
     Compact(compact::Compact),
     /// Copy all events to another store, even while both are in use
     Copy(copy::Copy),
@@ -114,7 +114,7 @@ enum Command {
     Delete(delete::Delete),
     /// Remove old events according to the retention rules
     Prune(prune::Prune),
-    /// Show the number and size of the stored events
+    /// Show the number and size of the stored events, or the totals of a job database
     #[command(after_help = "Examples:\n  esker stats\n  esker stats --json | jq '.kinds[0]'")]
     Stats,
     /// Rebuild the search index
