@@ -86,7 +86,7 @@ async function signIn() {
 }
 
 async function removeAWaveAndUndoIt() {
-  await comesToShow('Review 154 new keys');
+  await comesToShow('Review 153 new keys');
   await see(page, 'overview');
   assert.match(await page.locator('section', { hasText: 'Busy addresses' }).innerText(), /203\.0\.113\.7\s+150 events by 150 keys/);
   // The operator is faster than the page's script.

@@ -101,6 +101,30 @@ fn key(person: u64) -> String {
 }
 
 #[tokio::test]
+async fn relay_62_an_operator_is_not_among_the_new_keys() {
+    let folder = Folder::new();
+    folder.write("esker.toml", format!("relay.pubkey = '{}'", key(1)));
+    let relay = Relay::start(&folder, &[]);
+    let mut client = Client::connect(&relay).await;
+    for author in [1, 2] {
+        client.offer(&note(author, 1_700_000_000, "hello")).await.unwrap();
+    }
+
+    let cookie = relay.sign_in(&folder, &[]);
+    let page = |path: &str| relay.request(&format!("GET {path} HTTP/1.1\r\nCookie: {cookie}"), "");
+    until(async || {
+        let overview = page("/admin");
+        overview.contains("2 events arrived") && !overview.contains("Still looking up")
+    })
+    .await;
+
+    let overview = page("/admin");
+    assert!(overview.contains("Review 1 new key<"), "{overview}");
+    let review = page("/admin/arrivals?keys=new");
+    assert!(review.contains(&key(2)) && !review.contains(&key(1)), "{review}");
+}
+
+#[tokio::test]
 async fn relay_41_no_secret_in_the_url_of_a_mirror_a_hook_or_a_sync_is_shown() {
     // A server that hangs up on everybody.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,7 +1,9 @@
 //! The page on which an operator reviews a wave: the new keys, or the arrivals with one text, word or address (RELAY-62).
 
+use std::collections::HashSet;
+
 use esker_events_api::Error;
-use esker_nostr::Event;
+use esker_nostr::{Event, PublicKey};
 use hyper::StatusCode;
 use ipnet::IpNet;
 use maud::{Markup, html};
@@ -17,7 +19,7 @@ use crate::{
         queries::Recent,
     },
     node::{Arrival, TOGETHER},
-    settings::{Subject, Value},
+    settings::{Operator, Subject, Value},
     text::has_word,
 };
 
@@ -72,6 +74,13 @@ pub(super) fn coverage(console: &Console, recent: &Recent<'_>) -> Markup {
             @if let Some(at) = recent.cut_at { " The oldest that this node remembers arrived " (ago(console.now - at)) "." }
         }
     }
+}
+
+/// As [`Recent::new_keys`], but without the operators, who need no review.
+pub(super) fn new_keys(console: &Console, recent: &Recent<'_>) -> (HashSet<PublicKey>, usize) {
+    let (mut keys, unknown_authors) = recent.new_keys();
+    keys.retain(|key| !console.settings.is_operator(Operator::Key(*key)));
+    (keys, unknown_authors)
 }
 
 pub(super) fn unknown(authors: usize) -> Markup {
@@ -154,7 +163,7 @@ pub(super) async fn page(console: Console) -> Page {
                 by_author(&|arrival| sender(arrival).is_some_and(|own| network.contains(&own))),
             )
         } else {
-            let (new, authors) = recent.new_keys();
+            let (new, authors) = new_keys(&console, &recent);
             (
                 "New keys".to_owned(),
                 unknown(authors),

@@ -100,7 +100,7 @@ pub(super) async fn page(console: Console) -> Page {
     let private = private_reports(&console).await?;
     let findings = health::report(&console.site).await;
     let recent = period.recent(&console);
-    let (new_keys, unknown) = recent.new_keys();
+    let (new_keys, unknown) = arrivals::new_keys(&console, &recent);
     let mut authors = recent.by(|arrival| Some(arrival.author));
     let mut newest: Vec<_> = authors
         .iter()
