@@ -41,16 +41,16 @@ class Comparison:
             self.bench(relay, *command, "--fresh=1")
             compressed = self.bench(relay, *command, "--fresh=2", "--browser")["shapes"]
             plain = self.bench(relay, *command, "--fresh=3")["shapes"]
-        table = Table("p50 with / without compression, ms")
-        for runs in zip(compressed, plain, strict=True):
-            for index, column in enumerate(["Esker", *self.peers]):
-                for run in runs:
-                    own, other = run["relays"][0]["events"], run["relays"][index]["events"]
+        table = Table("p50, ms")
+        for mode, runs in {"compressed": compressed, "plain": plain}.items():
+            for run in runs:
+                title = TITLES.get(run["shape"], run["shape"])
+                own = run["relays"][0]["events"]
+                for name, figures in zip(["Esker", *self.peers], run["relays"], strict=True):
                     # Relays differ in whether hidden events use up the limit.
-                    if abs(own - other) > 0.15 * own:
-                        sys.exit(f"{run['shape']}: {column} returned {other} events, and Esker {own}")
-                title = TITLES.get(runs[0]["shape"], runs[0]["shape"])
-                table.add(title, column, *(run["relays"][index]["p50_ms"] for run in runs))
+                    if abs(own - figures["events"]) > 0.15 * own:
+                        sys.exit(f"{run['shape']}: {name} returned {figures['events']} events, and Esker {own}")
+                    table.add(title, f"{name}, {mode}", figures["p50_ms"])
         return table
 
     def add_screens(self, table: Table, seconds: float) -> None:

@@ -59,7 +59,8 @@ def compare_screens(table: Table, engine: str, stores: dict[int, Store], seconds
 
     def add(row: str, store: Store) -> None:
         figures = store.run("bench", "app", "--corpus", NEWEST, f"--seconds={seconds}", *NO_SEARCH)["together"]
-        table.add(row, engine, figures["screens_per_second"], figures["relay_cpu_ms"])
+        table.add(row, "first screens/s", figures["screens_per_second"])
+        table.add(row, "the relay's CPU time per screen, ms", figures["relay_cpu_ms"])
 
     with harness.cached(*(store.folder for store in stores.values())):
         for _ in range(3):
@@ -72,12 +73,13 @@ def compare_screens(table: Table, engine: str, stores: dict[int, Store], seconds
         add("the same, starting with an empty system cache", largest)
 
 
-def measure(table: Table, engine: str, store: Store, events: int) -> None:
+def measure(table: Table, latencies: Table, engine: str, store: Store, events: int) -> None:
     table.add("building the search index, s", engine, store.seconds("reindex"))
     table.add("size without that index, GB", engine, store.run("stats")["disk_bytes"] / 1e9)
     shapes = store.run("bench", "query", "--corpus", NEWEST, "--seconds=0.4", "--search")["shapes"]
-    for row, latencies in queries.latencies(shapes, queries.TITLES | queries.SEARCH_TITLES).items():
-        table.add(f"{row}, ms", engine, *latencies)
+    for row, (first, again) in queries.latencies(shapes, queries.TITLES | queries.SEARCH_TITLES).items():
+        latencies.add(row, "first", first)
+        latencies.add(row, "again", again)
     ingest = store.run("bench", "ingest", f"--events={max(1000, events // 100)}", "--seed=2", "--end=now")
     table.add("ingest, events/s", engine, ingest["ok_per_second"])
 
@@ -94,7 +96,8 @@ def main() -> None:
     engines = [ENGINES[args.engine]] if args.engine else list(ENGINES.values())
     for engine in engines:
         table = Table()
-        growth = Table("first screens/s / the relay's CPU time for each, ms")
+        latencies = Table("p50, ms")
+        growth = Table()
         with (
             harness.postgres(args.folder, *SERVER_SETTINGS) if engine == POSTGRES else nullcontext() as server,
             harness.new_store(program, args.folder, server) as store,
@@ -102,15 +105,17 @@ def main() -> None:
         ):
             fill(small, args.events // 10)
             rates = fill(store, args.events)
-            table.add("import, the first / the last tenth, events/s", engine, rates[0], rates[-1])
+            table.add("import, first tenth, events/s", engine, rates[0])
+            table.add("import, last tenth, events/s", engine, rates[-1])
             compare_screens(growth, engine, {args.events // 10: small, args.events: store}, args.seconds)
-            measure(table, engine, store, args.events)
+            measure(table, latencies, engine, store, args.events)
         versions = f"Esker {harness.run(program, '--version').split()[-1]}"
         if engine == POSTGRES:
             versions += f" and PostgreSQL {harness.postgres_version()}"
         machine = harness.describe_machine(args.folder)
+        tables = f"{table.markdown()}\n\n{latencies.markdown()}"
         blocks = {
-            "large": f"{versions} ran on {machine}, with {args.events:,} events.\n\n{table.markdown()}",
+            "large": f"{versions} ran on {machine}, with {args.events:,} events.\n\n{tables}",
             "growth": f"{growth.markdown()}\n\nMeasured on {machine}.",
         }
         pages.write_blocks(args.root, blocks, PAGES[engine])

@@ -52,7 +52,7 @@ class Run:
     folder: Path
     is_trial: bool
     relay: Table = field(default_factory=Table)
-    queries: Table = field(default_factory=lambda: Table("p50, first time / again, ms"))
+    queries: Table = field(default_factory=lambda: Table("p50, ms"))
     coordination: Table = field(default_factory=Table)
     libraries: Table = field(default_factory=lambda: Table("jobs/s"))
 
@@ -108,8 +108,9 @@ class Run:
         return ["query", "--corpus", self.corpus, "--seconds", self.sized(0.25)]
 
     def add_queries(self, column: str, shapes: list[Any], titles: dict[str, str]) -> None:
-        for row, latencies in queries.latencies(shapes, titles).items():
-            self.queries.add(row, column, *latencies)
+        for row, (first, again) in queries.latencies(shapes, titles).items():
+            self.queries.add(row, f"{column}, first", first)
+            self.queries.add(row, f"{column}, again", again)
 
     def screens(self, column: str, bench: Bench) -> None:
         figures = bench("app", "--corpus", self.corpus, "--seconds", self.sized(3))
@@ -125,8 +126,8 @@ class Run:
         broadcast = bench("broadcast", "--connections", self.sized(10_000))
         self.relay.add(BROADCAST, column, broadcast["deliveries_per_second"])
         if fanout["bytes_per_connection"] is not None:
-            sizes = (fanout[name] / 1000 for name in ("bytes_per_connection", "bytes_per_subscription"))
-            self.relay.add("memory per connection / per subscription, KB", column, *sizes)
+            for unit in ("connection", "subscription"):
+                self.relay.add(f"memory per {unit}, KB", column, fanout[f"bytes_per_{unit}"] / 1000)
 
     def attacks(self, column: str, bench: Bench) -> None:
         attacks = bench("hostile", "--seconds", self.sized(1), "--events", self.sized(30_000))["attacks"]
