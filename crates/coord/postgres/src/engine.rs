@@ -27,14 +27,13 @@ use crate::{
     exchange::{self, ExchangeCall},
     inspect, job,
     joined::Joined,
-    locks, presence,
+    locks, maintenance, presence,
     queues::{self, Ack, Enqueue},
-    rewind, schedules, secrets, settings, snapshots,
+    repair, rewind, schedules, secrets, settings, snapshots,
     step_batches::{Load, Save},
     steps::{self, Act},
     streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
     transaction::PostgresTransaction,
-    upkeep,
 };
 
 /// A coordination store on one Postgres schema, for many hosts. Consumers use it through [`esker_coord_api::Store`].
@@ -359,19 +358,19 @@ impl Engine for PostgresEngine {
     }
 
     fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { upkeep::redrive_from(&database, &queue, id, &reset).await })
+        self.run(move |database| async move { repair::redrive_from(&database, &queue, id, &reset).await })
     }
 
     fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { upkeep::run_now(&database, &queue, id).await })
+        self.run(move |database| async move { repair::run_now(&database, &queue, id).await })
     }
 
     fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        self.run(move |database| async move { upkeep::cancel_with_children(&database, &queue, id).await })
+        self.run(move |database| async move { repair::cancel_with_children(&database, &queue, id).await })
     }
 
     fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { upkeep::forget_idempotency_keys(&database, &queue).await })
+        self.run(move |database| async move { maintenance::forget_idempotency_keys(&database, &queue).await })
     }
 
     fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
@@ -379,15 +378,17 @@ impl Engine for PostgresEngine {
     }
 
     fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>> {
-        self.run(move |database| async move { upkeep::prune(&database, &queues).await })
+        self.run(move |database| async move { maintenance::prune(&database, &queues).await })
     }
 
     fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { upkeep::add_activity(&database, &queue, activity).await })
+        self.run(move |database| async move { maintenance::add_activity(&database, &queue, activity).await })
     }
 
     fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
-        self.run(move |database| async move { upkeep::recent_activity(&database, &queues, minutes).await })
+        self.run(
+            move |database| async move { maintenance::recent_activity(&database, &queues, minutes).await },
+        )
     }
 
     fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {

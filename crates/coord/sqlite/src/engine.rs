@@ -23,7 +23,8 @@ use crate::{
     exchange::BusyQueues,
     inspect,
     joined::Joined,
-    journal, locks, presence, queues, repair, rewind, schedules, secrets, settings, steps, streams, upkeep,
+    journal, locks, maintenance, presence, queues, repair, rewind, schedules, secrets, settings, steps,
+    streams,
 };
 
 /// The settings of a store that has a file of its own.
@@ -448,12 +449,12 @@ impl Engine for SqliteEngine {
         Box::pin(async move {
             let of = queue.clone();
             match self
-                .read_at(move |snapshot, now| upkeep::next_if_tidy(snapshot.connection(), &of, now))
+                .read_at(move |snapshot, now| maintenance::next_if_tidy(snapshot.connection(), &of, now))
                 .await?
             {
                 Some(next) => Ok(next),
                 None => {
-                    self.write_at(move |tx, now| upkeep::prune(tx.connection(), &queue, now))
+                    self.write_at(move |tx, now| maintenance::prune(tx.connection(), &queue, now))
                         .await
                 }
             }
@@ -461,12 +462,12 @@ impl Engine for SqliteEngine {
     }
 
     fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| upkeep::add_activity(tx.connection(), &queue, activity, now))
+        self.write_at(move |tx, now| maintenance::add_activity(tx.connection(), &queue, activity, now))
     }
 
     fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
         self.read_at(move |snapshot, now| {
-            upkeep::recent_activity(snapshot.connection(), &queues, minutes, now)
+            maintenance::recent_activity(snapshot.connection(), &queues, minutes, now)
         })
     }
 

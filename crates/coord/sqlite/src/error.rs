@@ -15,7 +15,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The fate of the failed work: certainly undone, or possibly done.
+    /// The outcome of the failed work: certainly undone, or possibly done.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Database(error) => error.outcome(),

@@ -58,6 +58,7 @@ mod jobs;
 mod joined;
 mod journal;
 mod locks;
+mod maintenance;
 mod presence;
 #[cfg(test)]
 mod query_plans;
@@ -74,7 +75,6 @@ mod steps;
 mod streams;
 mod tables;
 mod transaction;
-mod upkeep;
 
 #[expect(deprecated, reason = "older programs import it")]
 pub use deprecated::Transaction;

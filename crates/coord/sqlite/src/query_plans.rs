@@ -3,8 +3,8 @@
 use rusqlite::{Connection, params_from_iter};
 
 use crate::{
-    claims, dead, details, inspect, jobs, locks, queues, schedules, schema::in_memory, settings, slices,
-    streams, upkeep,
+    claims, dead, details, inspect, jobs, locks, maintenance, queues, schedules, schema::in_memory, settings,
+    slices, streams,
 };
 
 fn database() -> Connection {
@@ -175,10 +175,10 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         crate::idempotency::FIRST_JOB,
         crate::idempotency::END,
         crate::idempotency::DUE,
-        upkeep::OLD_DONE,
-        upkeep::OLD_DEAD,
-        upkeep::PAST_OWN_RETENTION,
-        upkeep::OLD_CHANGES,
+        maintenance::OLD_DONE,
+        maintenance::OLD_DEAD,
+        maintenance::PAST_OWN_RETENTION,
+        maintenance::OLD_CHANGES,
         inspect::BEHIND_TENANT,
         inspect::QUEUES,
         inspect::READY,

@@ -24,7 +24,7 @@ const CUT_CLAIMS: &str = concat!(
     future_claims!()
 );
 /// Any other job with a round (`turn`) may have got its start from a retry or a sleep since.
-const REWIND_TURNS: &str = concat!(
+const REWIND_ROUNDS: &str = concat!(
     "UPDATE esker_jobs SET run_at = ?2 WHERE queue_id = ?1 AND ",
     claimable!(),
     " AND run_at > ?2 AND turn <> 0 AND token IS NULL \
@@ -51,10 +51,10 @@ pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Resu
     Ok(())
 }
 
-/// Undoes what a claim in the future has done to the rate and the turns.
+/// Undoes what a claim in the future has done to the rate limit and to the rounds of a fair queue.
 pub(crate) fn rewind_gate(conn: &Connection, queue: i64, gate: &mut Gate, now: i64) -> rusqlite::Result<()> {
     (gate.slot_second, gate.slot_part) = (0, 0);
-    conn.execute(REWIND_TURNS, [queue, now])?;
+    conn.execute(REWIND_ROUNDS, [queue, now])?;
     settings::store(conn, queue, gate)
 }
 

@@ -12,9 +12,9 @@ use crate::{
     Error, Savepoint, SqliteEngine, dead,
     details::ALL_DEAD,
     jobs::{find_queue, live_jobs_without_payload, move_if_dead, read_live},
+    maintenance::PAST_OWN_RETENTION,
     state::{State, state},
     streams::{self, event_key},
-    upkeep::PAST_OWN_RETENTION,
 };
 
 pub(crate) const EXPIRED: &str = "SELECT id FROM esker_jobs INDEXED BY esker_jobs_expiring \
