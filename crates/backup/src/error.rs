@@ -13,7 +13,7 @@ pub enum BackupError {
     Folder(PathBuf, #[source] io::Error),
     #[error("cannot open {}", .0.display())]
     Open(PathBuf, #[source] esker_db_sqlite::Error),
-    #[error("it would take {} of the {} that are free, which leaves the store little room to grow", bytes(*.size), bytes(*.free))]
+    #[error("it would take {} of the {} that are free, which leaves the store little space to grow", bytes(*.size), bytes(*.free))]
     NoRoom { size: u64, free: u64 },
     #[error("cannot copy the uploaded files to {}", .0.display())]
     Uploads(PathBuf, #[source] ServiceError),

@@ -98,7 +98,7 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn has_room(free: u64, size: u64) -> bool {
+fn has_free_space(free: u64, size: u64) -> bool {
     free.saturating_sub(size) >= MIN_FREE_BYTES.max(size / 2)
 }
 
@@ -195,7 +195,7 @@ impl BackupService {
         flush_name(&self.schedule.folder)?;
         let free = disk(&self.schedule.folder)?.free;
         let size = database.disk_bytes();
-        if !has_room(free, size) {
+        if !has_free_space(free, size) {
             return Err(BackupError::NoRoom { size, free });
         }
         let number = self.list()?.first().map_or(1, |newest| newest.number + 1);
@@ -216,7 +216,7 @@ impl BackupService {
         } else {
             DAMAGED
         });
-        // On another disk, the files that the last backup has need no room again.
+        // On another disk, the files that the last backup has need no further space.
         let earlier = newest
             .filter(|_| self.schedule.media.is_some())
             .map(|newest| media_folder(&newest.path));
@@ -278,7 +278,7 @@ impl BackupService {
         let finding = match (self.failure.lock().as_ref(), &newest) {
             (Some(failure), _) => Level::Problem
                 .of(CHECK, format!("none was made: {}", failure.replace('\n', " ")))
-                .remedy("see that `backup.folder` has room and belongs to the relay's user, or run `esker check` for damage; the relay tries again within an hour"),
+                .remedy("see that `backup.folder` has free space and belongs to the relay's user, or run `esker check` for damage; the relay tries again within an hour"),
             (None, Some(newest)) if newest.end == DAMAGED && newest.number != self.repaired_after.load(Relaxed) => {
                 Level::Problem.of(CHECK, "the last one has damaged events, so the older ones are kept").remedy("run `esker check`")
             }
@@ -304,15 +304,15 @@ impl BackupService {
 
 #[cfg(test)]
 mod tests {
-    use super::{MIN_FREE_BYTES, has_room};
+    use super::{MIN_FREE_BYTES, has_free_space};
 
     #[test]
-    fn relay_106_a_backup_leaves_the_store_room_to_grow() {
-        assert!(has_room(MIN_FREE_BYTES + 10, 10) && !has_room(MIN_FREE_BYTES + 9, 10));
+    fn relay_106_a_backup_leaves_the_store_space_to_grow() {
+        assert!(has_free_space(MIN_FREE_BYTES + 10, 10) && !has_free_space(MIN_FREE_BYTES + 9, 10));
         assert!(
-            has_room(6 * MIN_FREE_BYTES, 4 * MIN_FREE_BYTES)
-                && !has_room(6 * MIN_FREE_BYTES - 1, 4 * MIN_FREE_BYTES)
+            has_free_space(6 * MIN_FREE_BYTES, 4 * MIN_FREE_BYTES)
+                && !has_free_space(6 * MIN_FREE_BYTES - 1, 4 * MIN_FREE_BYTES)
         );
-        assert!(!has_room(5, 10));
+        assert!(!has_free_space(5, 10));
     }
 }

@@ -14,7 +14,7 @@ pub enum Transfer {
     Copy,
     /// Compares hashes too.
     Restore,
-    /// Also leaves room for the events of the running relay.
+    /// Also leaves disk space for the events of the running relay.
     Merge,
     /// Counts what a restore or a merge would do.
     DryRun,

@@ -73,7 +73,7 @@ pub(crate) struct AppArgs {
     peer_pid: Option<u32>,
 }
 
-/// The number of different users. They take turns.
+/// The number of different users. They are used round-robin.
 const USERS: usize = 1_500;
 /// The seed of the first author of new notes, far from those of a corpus.
 const WRITERS: u64 = u64::MAX / 2;

@@ -1,7 +1,7 @@
 //! `esker bench query`: the time from REQ to EOSE for typical queries, sent by one connection and by several.
 
-mod asking;
 mod fresh;
+mod interleaved;
 
 use std::{sync::Arc, time::Duration};
 
@@ -144,7 +144,10 @@ async fn measure_repeatedly(
         // Few relays have a change log.
         let peer = args.peer.iter().filter(|_| shape.request != Request::Changes);
         let urls: Vec<_> = [&relay.url].into_iter().chain(peer).collect();
-        for (url, result) in urls.iter().zip(asking::measure(&urls, &shape, args, time).await) {
+        for (url, result) in urls
+            .iter()
+            .zip(interleaved::measure(&urls, &shape, args, time).await)
+        {
             match result {
                 Ok(figures) => measured.push(figures),
                 // Many relays do not count, and a large store may take too long.

@@ -24,7 +24,7 @@ use crate::{
 
 /// The first seed of the members' keys, which no corpus uses.
 const MEMBERS: u64 = 1 << 61;
-/// The rounds in which notes and messages take turns, so that both meet a store of the same size.
+/// The rounds in which notes and messages alternate, so that both meet a store of the same size.
 const ROUNDS: usize = 10;
 /// The events whose way to all members of a room is timed, of each sort.
 const TIMED: usize = 300;

@@ -28,7 +28,7 @@ impl Zlib {
             .compress_vec(message, &mut deflated, FlushCompress::Full);
         assert!(
             done.is_ok() && deflated.ends_with(&TAIL),
-            "there is room for any message"
+            "there is space for any message"
         );
         deflated.truncate(deflated.len() - TAIL.len());
         deflated

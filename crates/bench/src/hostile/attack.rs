@@ -77,13 +77,13 @@ impl Attack {
                 write_frame(&mut bytes, 0x83, &[]);
                 bytes
             }
-            Self::Duplicates => messages([offer(note(author, now, 0).json())]),
-            Self::Signatures => {
-                messages((0..100).map(|number| offer(&forged(&note(author, now, usize::MAX - number)))))
-            }
+            Self::Duplicates => messages([event_message(note(author, now, 0).json())]),
+            Self::Signatures => messages(
+                (0..100).map(|number| event_message(&forged(&note(author, now, usize::MAX - number)))),
+            ),
             Self::Ephemeral => messages((0..100).map(|number| {
                 let event = author.sign(20_001, now, &[] as &[Vec<&str>], &format!("number {number}"));
-                offer(event.json())
+                event_message(event.json())
             })),
             Self::Deflate => {
                 let close = r#"["CLOSE","a"]"#;
@@ -107,7 +107,7 @@ impl Attack {
             })),
             Self::Vanish => {
                 let request = author.sign(62, now, &[vec!["relay", "ALL_RELAYS"]], "");
-                messages([offer(request.json())])
+                messages([event_message(request.json())])
             }
         }
     }
@@ -214,7 +214,7 @@ fn forged(event: &Event) -> Vec<u8> {
     json
 }
 
-fn offer(event: &[u8]) -> Vec<u8> {
+fn event_message(event: &[u8]) -> Vec<u8> {
     [b"[\"EVENT\",", event, b"]"].concat()
 }
 
@@ -231,7 +231,7 @@ fn deflate(message: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(message.len());
     Compress::new(Compression::best(), false)
         .compress_vec(message, &mut bytes, FlushCompress::Sync)
-        .expect("the output has room");
+        .expect("the output has space");
     // The end of each flush is left out.
     bytes.truncate(bytes.len() - 4);
     bytes

@@ -1,4 +1,4 @@
-//! The well-behaved client: it publishes, queries and connects at an ordinary pace, and times each operation.
+//! The well-behaved client: it publishes, queries and connects at an ordinary rate, and times each operation.
 
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ pub(super) async fn visit(url: &str, has_health_page: bool, goes_on: &dyn Fn() -
     talk
 }
 
-/// Publishes and queries in turns on one connection, and connects again after a failure.
+/// Alternately publishes and queries on one connection, and connects again after a failure.
 async fn talk(url: &str, goes_on: &dyn Fn() -> bool) -> Experience {
     let mut experience = Experience::default();
     let author = Keys::from_seed(fastrand::u64(..));

@@ -7,7 +7,7 @@ use comfy_table::Table;
 use esker_support::{output, table};
 use serde_json::{Value, json};
 
-use super::asking::{Tally, connect};
+use super::interleaved::{Tally, connect};
 use crate::{
     measure,
     shapes::{Request, Shape},
@@ -31,7 +31,7 @@ pub(super) async fn compare(
         "p50 / first relay's",
     ]);
     for shape in shapes {
-        let mut tallies = match ask_in_turns(urls, shape, is_browser).await {
+        let mut tallies = match ask_round_robin(urls, shape, is_browser).await {
             Ok(tallies) => tallies,
             // Many relays support only subscriptions.
             Err(error) if shape.request != Request::Events => {
@@ -60,8 +60,8 @@ pub(super) async fn compare(
     Ok((figures, skipped, rows))
 }
 
-/// Sends each distinct filter to every relay. The relays take turns at being first.
-async fn ask_in_turns(urls: &[&String], shape: &Shape, is_browser: bool) -> anyhow::Result<Vec<Tally>> {
+/// Sends each distinct filter to every relay. The relay that goes first rotates.
+async fn ask_round_robin(urls: &[&String], shape: &Shape, is_browser: bool) -> anyhow::Result<Vec<Tally>> {
     let mut relays = Vec::new();
     for url in urls {
         relays.push((url, connect(url, is_browser).await?, Tally::default()));
@@ -71,8 +71,8 @@ async fn ask_in_turns(urls: &[&String], shape: &Shape, is_browser: bool) -> anyh
         if !asked.insert(filter) {
             continue;
         }
-        for turn in 0..urls.len() {
-            let (url, socket, tally) = &mut relays[(asked.len() + turn) % urls.len()];
+        for position in 0..urls.len() {
+            let (url, socket, tally) = &mut relays[(asked.len() + position) % urls.len()];
             let answered = tally.ask(socket, shape, filter).await;
             answered.with_context(|| format!("cannot measure {url}: {}", shape.name))?;
         }

@@ -1,4 +1,4 @@
-//! The fate of a write whose call failed (CX-07).
+//! The outcome of a write whose call failed (CX-07).
 
 /// The state of the work after a failed call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

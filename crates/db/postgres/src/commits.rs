@@ -20,15 +20,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{connections::Connections, wakes::Wakes};
 
-/// More transactions than this in a [`WINDOW`] are many.
-const FEW: u32 = 25;
+/// The most transactions in a [`WINDOW`] that notify by themselves.
+const MAX_NOTIFYING: u32 = 25;
 const WINDOW: Duration = Duration::from_millis(100);
 
-/// The pause between two looks. It is a tenth of the age of the newest transaction, if that is longer.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The shortest time between two polls. Polls get rarer as the newest transaction ages.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A transaction is watched for this long. Listeners find a later commit at their safety poll.
-const PATIENCE: Duration = Duration::from_mins(1);
+const WATCH_TIMEOUT: Duration = Duration::from_mins(1);
 
 const ENDED: &str = "SELECT id FROM unnest($1) id WHERE pg_visible_in_snapshot(id::text::xid8, (SELECT pg_current_snapshot()))";
 
@@ -41,27 +41,28 @@ pub(crate) struct Commits {
 
 #[derive(Default)]
 struct State {
-    pace: Pace,
+    rate: TransactionRate,
     /// The transactions with their channels, and since when they are watched.
     open: BTreeMap<(i64, Channel), Instant>,
 }
 
 /// Counts the transactions of this window and of the one before.
 #[derive(Default)]
-struct Pace {
+struct TransactionRate {
     began: Option<Instant>,
     counts: [u32; 2],
 }
 
-impl Pace {
-    fn is_slow(&mut self, now: Instant) -> bool {
+impl TransactionRate {
+    /// Counts a transaction, and returns whether the rate is still low enough for it to notify.
+    fn count_and_check(&mut self, now: Instant) -> bool {
         let age = now - *self.began.get_or_insert(now);
         if age >= WINDOW {
             self.counts = [0, if age < WINDOW * 2 { self.counts[0] } else { 0 }];
             self.began = Some(now);
         }
         self.counts[0] = self.counts[0].saturating_add(1);
-        self.counts.iter().all(|count| *count <= FEW)
+        self.counts.iter().all(|count| *count <= MAX_NOTIFYING)
     }
 }
 
@@ -76,7 +77,7 @@ impl Commits {
     }
 
     pub(crate) fn should_notify(&self) -> bool {
-        self.state().pace.is_slow(Instant::now())
+        self.state().rate.count_and_check(Instant::now())
     }
 
     pub(crate) fn wake_after(&self, transaction: i64, channel: Channel) {
@@ -90,11 +91,11 @@ impl Commits {
             loop {
                 self.ready.notified().await;
                 while let Some(age) = self.newest_age() {
-                    if age / 10 > PAUSE {
+                    if age / 10 > POLL_INTERVAL {
                         let _sooner = tokio::time::timeout(age / 10, self.ready.notified()).await;
                     }
-                    sleep(PAUSE).await;
-                    self.look().await;
+                    sleep(POLL_INTERVAL).await;
+                    self.poll().await;
                 }
             }
         };
@@ -106,13 +107,13 @@ impl Commits {
     }
 
     /// Wakes the channels of the transactions that have ended. After a rollback, that wake finds nothing.
-    async fn look(&self) {
+    async fn poll(&self) {
         let ids: Vec<i64> = self.state().open.keys().map(|(id, _)| *id).collect();
         let rows = self.connections.read(ENDED, &[(&ids, Type::INT8_ARRAY)]).await;
         let ended: Vec<i64> = rows.map_or(ids, |rows| rows.iter().map(|row| row.get(0)).collect());
         let mut state = self.state();
         let over = state.open.extract_if(.., |(id, _), since| {
-            ended.binary_search(id).is_ok() || since.elapsed() > PATIENCE
+            ended.binary_search(id).is_ok() || since.elapsed() > WATCH_TIMEOUT
         });
         let channels: Vec<Channel> = over.map(|((_, channel), _)| channel).collect();
         drop(state);
@@ -139,10 +140,11 @@ mod tests {
 
     #[test]
     fn cw_05_joined_transactions_notify_unless_they_are_many() {
-        let (mut pace, began) = (Pace::default(), Instant::now());
+        let mut rate = TransactionRate::default();
+        let began = Instant::now();
         let mut notified = |window, count| {
             (0..count)
-                .filter(|_| pace.is_slow(began + WINDOW * window))
+                .filter(|_| rate.count_and_check(began + WINDOW * window))
                 .count()
         };
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Keeps the pool small while it has little to do (DB-34).
 //!
 //! Closing unused connections is not enough. Background calls often poll at the same moment, and would use or
-//! reopen a connection each. So calls on an idle pool take turns on the connections that it has kept.
+//! reopen a connection each. So calls on an idle pool queue for the connections that it has kept.
 
 use std::{
     sync::{
@@ -28,7 +28,7 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(10);
 
 const KEPT_CONNECTIONS: usize = 2;
 
-/// A call waits for its turn as long as a new connection would take, within these limits.
+/// A call waits for a permit as long as a new connection would take, within these limits.
 const MIN_WAIT: Duration = Duration::from_millis(10);
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
@@ -39,7 +39,8 @@ pub(crate) struct PoolLoad {
     busy_micros: AtomicU64,
     /// The time that it took to open the newest connection.
     connect_micros: AtomicU64,
-    turns: Arc<Semaphore>,
+    /// One permit for each kept connection.
+    permits: Arc<Semaphore>,
 }
 
 impl PoolLoad {
@@ -48,7 +49,7 @@ impl PoolLoad {
             is_idle: AtomicBool::new(false),
             busy_micros: AtomicU64::new(0),
             connect_micros: AtomicU64::new(0),
-            turns: Arc::new(Semaphore::new(KEPT_CONNECTIONS)),
+            permits: Arc::new(Semaphore::new(KEPT_CONNECTIONS)),
         })
     }
 
@@ -57,33 +58,33 @@ impl PoolLoad {
     }
 
     /// Waits briefly for a kept connection if the pool is idle. If none becomes free, the pool may grow.
-    pub(crate) async fn wait_for_turn(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         if !self.is_idle.load(Relaxed) {
             return None;
         }
 
         let limit = Duration::from_micros(self.connect_micros.load(Relaxed)).clamp(MIN_WAIT, MAX_WAIT);
-        let turn = timeout(limit, self.turns.clone().acquire_owned()).await;
-        if turn.is_err() {
+        let permit = timeout(limit, self.permits.clone().acquire_owned()).await;
+        if permit.is_err() {
             self.is_idle.store(false, Relaxed);
         }
-        turn.ok()?.ok()
+        permit.ok()?.ok()
     }
 }
 
-/// One use of a connection. Dropping it adds its duration to the pool's load, and ends its turn.
+/// One use of a connection. Dropping it adds its duration to the pool's load, and releases its permit.
 pub(crate) struct UseGuard {
     load: Arc<PoolLoad>,
     began: Instant,
-    _turn: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl UseGuard {
-    pub(crate) fn new(load: Arc<PoolLoad>, turn: Option<OwnedSemaphorePermit>) -> Self {
+    pub(crate) fn new(load: Arc<PoolLoad>, permit: Option<OwnedSemaphorePermit>) -> Self {
         Self {
             load,
             began: Instant::now(),
-            _turn: turn,
+            _permit: permit,
         }
     }
 }

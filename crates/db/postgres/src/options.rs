@@ -42,7 +42,7 @@ pub struct Options {
     pub probe_timeout: Duration,
     /// The clock of a test. Default `None`: the database's clock, so that all hosts agree (CX-04).
     pub clock: Option<Clock>,
-    /// The most calls of one kind that wait for a batch; further callers wait until there is room. Default 1,024.
+    /// The most calls of one kind that wait for a batch; further callers wait until there is space. Default 1,024.
     pub waiting: usize,
     /// The most calls in one batch, which is one statement and one commit. Default 256.
     pub max_batch: usize,

@@ -29,7 +29,7 @@ pub(crate) type Pool = managed::Pool<Manager>;
 /// A connection that returns to the pool when it is dropped.
 pub(crate) struct Object {
     connection: managed::Object<Manager>,
-    /// This is dropped last, so that the next call in turn finds the connection in the pool.
+    /// This is dropped last, so that the call that gets its permit finds the connection in the pool.
     _in_use: UseGuard,
 }
 
@@ -37,10 +37,10 @@ impl Object {
     /// Borrows a free connection, or opens one.
     pub(crate) async fn get(pool: &Pool) -> Result<Self, PoolError<Error>> {
         let load = &pool.manager().load;
-        let turn = load.wait_for_turn().await;
+        let permit = load.acquire_permit().await;
         Ok(Self {
             connection: pool.get().await?,
-            _in_use: UseGuard::new(load.clone(), turn),
+            _in_use: UseGuard::new(load.clone(), permit),
         })
     }
 

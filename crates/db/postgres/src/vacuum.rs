@@ -1,6 +1,6 @@
 //! Vacuums tables that have lost many row versions.
 //!
-//! A queue's claims start at the head of an index, where the entries of finished jobs gather: each claim walks over them
+//! A queue's claims start at the head of an index, where the entries of finished jobs gather: each claim scans them
 //! until a vacuum has removed them. The server's own vacuum runs once a minute at best, and a minute is a million jobs.
 //!
 //! Only the table's owner may vacuum it (from Postgres 17 also a role with MAINTAIN). Other roles depend on the server's own
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, connections::Connections, error::Phase, stats::Counters};
 
-/// The number of dead row versions that starts a vacuum. Walking over their index entries takes some 0.1 ms.
+/// The number of dead row versions that starts a vacuum. Scanning their index entries takes some 0.1 ms.
 const ENOUGH: u64 = 40_000;
 
 /// The pause after a vacuum, as a multiple of its duration. A vacuum of a large table reads its indexes completely, and

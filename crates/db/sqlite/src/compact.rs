@@ -29,7 +29,7 @@ const SCRUBBED: usize = 1024;
 const PAUSE: Duration = Duration::from_millis(3);
 
 /// The time for which scrubbing waits for a long read.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LONG_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for reading the numbers of pages.
 const READ: Duration = Duration::from_secs(10);
@@ -145,7 +145,7 @@ fn erase(shared: &Shared) -> Result<bool, Error> {
     );
     let mut next = Some(0);
     let mut progress_at = Instant::now();
-    while progress_at.elapsed() < PATIENCE {
+    while progress_at.elapsed() < LONG_READ_TIMEOUT {
         sleep(PAUSE);
         let Some(first) = next else {
             match shared.checkpoint(&copier, CheckpointMode::TRUNCATE) {

@@ -281,7 +281,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The fate of the failed work: certainly undone, or possibly done.
+    /// The outcome of the failed work: certainly undone, or possibly done.
     pub fn outcome(&self) -> Outcome {
         match self {
             // The log may hold the whole commit although the flush failed. SQLite would find it there after a crash.

@@ -74,7 +74,7 @@ impl Cache {
     /// key only the second time.
     pub fn offer(&self, key: i64, parts: &[&[u8]]) {
         let mut shard = lock(self.shard(key));
-        if !shard.is_full() || shard.places.contains_key(&key) || shard.admission.admits(key) {
+        if !shard.is_full() || shard.locations.contains_key(&key) || shard.admission.admits(key) {
             shard.keep(key, parts);
         }
     }
@@ -98,12 +98,12 @@ impl Cache {
 
     /// Drops a value.
     pub fn forget(&self, key: i64) {
-        lock(self.shard(key)).places.remove(&key);
+        lock(self.shard(key)).locations.remove(&key);
     }
 
     /// Drops all values.
     pub fn clear(&self) {
-        self.shards.iter().for_each(|shard| lock(shard).places.clear());
+        self.shards.iter().for_each(|shard| lock(shard).locations.clear());
     }
 
     fn shard(&self, key: i64) -> &RwLock<Shard> {
@@ -122,13 +122,14 @@ fn lock(shard: &RwLock<Shard>) -> RwLockWriteGuard<'_, Shard> {
     shard.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-struct Place {
+/// The position of a value in its shard, and the number of reuses of its segment that it will survive.
+struct Location {
     segment: u16,
     start: u32,
     uses: AtomicU8,
 }
 
-impl Place {
+impl Location {
     fn new(segment: u16, start: usize, uses: u8) -> Self {
         let start = u32::try_from(start).expect("a segment is small");
         Self {
@@ -142,7 +143,7 @@ impl Place {
 /// The alignment keeps its fields out of the cache line of its lock, to which each reader writes.
 #[repr(align(64))]
 struct Shard {
-    places: HashMap<i64, Place, DefaultHashBuilder>,
+    locations: HashMap<i64, Location, DefaultHashBuilder>,
     /// The newest is the first, and gets new values.
     segments: VecDeque<Vec<u8>>,
     /// The number of the newest segment. It wraps around.
@@ -158,7 +159,7 @@ impl Shard {
         let bytes = bytes.min(SEGMENT.saturating_mul(u16::MAX.into()));
         let offers = bytes.min(4 * SHARD) / BYTES_PER_OFFER;
         Self {
-            places: HashMap::default(),
+            locations: HashMap::default(),
             segments: VecDeque::new(),
             newest: 0,
             segment_bytes: SEGMENT.min(bytes / 8),
@@ -169,15 +170,15 @@ impl Shard {
     }
 
     fn get(&self, key: i64) -> Option<&[u8]> {
-        let place = self.places.get(&key)?;
+        let location = self.locations.get(&key)?;
         self.admission.hit();
-        let uses = place.uses.load(Relaxed);
+        let uses = location.uses.load(Relaxed);
         if uses < MOST_USES {
-            place.uses.store(uses + 1, Relaxed);
+            location.uses.store(uses + 1, Relaxed);
         }
 
-        let segment = &self.segments[self.newest.wrapping_sub(place.segment).into()];
-        Some(entry(&segment[place.start as usize..]).1)
+        let segment = &self.segments[self.newest.wrapping_sub(location.segment).into()];
+        Some(entry(&segment[location.start as usize..]).1)
     }
 
     /// Looks for free space in two segments only, which bounds the work.
@@ -189,18 +190,19 @@ impl Shard {
             self.begin_segment();
         }
         let Some(segment) = self.segments.front_mut().filter(|newest| fits(newest.len())) else {
-            self.places.remove(&key);
+            self.locations.remove(&key);
             return;
         };
 
-        self.places.insert(key, Place::new(self.newest, segment.len(), 0));
+        self.locations
+            .insert(key, Location::new(self.newest, segment.len(), 0));
         segment.extend(key.to_ne_bytes());
         segment.extend(length.to_ne_bytes());
         for part in parts {
             segment.extend_from_slice(part);
         }
 
-        // The table of places may have grown.
+        // The hash table may have grown.
         self.shrink();
     }
 
@@ -209,7 +211,7 @@ impl Shard {
     }
 
     fn bytes(&self) -> usize {
-        let table = self.places.capacity().next_power_of_two() * (size_of::<(i64, Place)>() + 1);
+        let table = self.locations.capacity().next_power_of_two() * (size_of::<(i64, Location)>() + 1);
         self.aside.load(Relaxed).min(self.budget / 2) + table + self.segments.len() * self.segment_bytes
     }
 
@@ -218,7 +220,7 @@ impl Shard {
     }
 
     fn begin_segment(&mut self) {
-        self.places.shrink_to(4 * self.places.len());
+        self.locations.shrink_to(4 * self.locations.len());
         let oldest = if self.is_full() {
             self.take_oldest(true)
         } else {
@@ -239,16 +241,16 @@ impl Shard {
             let (key, value) = entry(&segment[start..]);
             let end = start + HEADER + value.len();
             // The value may have been forgotten or replaced.
-            if let Some(place) = self.places.get_mut(&key)
-                && usize::from(self.newest.wrapping_sub(place.segment)) == self.segments.len()
-                && place.start as usize == start
+            if let Some(location) = self.locations.get_mut(&key)
+                && usize::from(self.newest.wrapping_sub(location.segment)) == self.segments.len()
+                && location.start as usize == start
             {
-                if is_reused && let Some(uses) = place.uses.get_mut().checked_sub(1) {
-                    *place = Place::new(self.newest.wrapping_add(1), kept, uses);
+                if is_reused && let Some(uses) = location.uses.get_mut().checked_sub(1) {
+                    *location = Location::new(self.newest.wrapping_add(1), kept, uses);
                     segment.copy_within(start..end, kept);
                     kept += end - start;
                 } else {
-                    self.places.remove(&key);
+                    self.locations.remove(&key);
                 }
             }
             start = end;
@@ -326,8 +328,8 @@ mod tests {
     #[test]
     fn store_f17_the_cache_leaves_up_to_half_of_its_bytes_to_others() {
         let cache = Cache::new(BYTES);
-        for (turn, aside, thousands) in [(0, 0, 3), (1, BYTES / 4, 2), (2, BYTES, 1), (3, 0, 3)] {
-            let keys = turn * 20_000..(turn + 1) * 20_000;
+        for (round, aside, thousands) in [(0, 0, 3), (1, BYTES / 4, 2), (2, BYTES, 1), (3, 0, 3)] {
+            let keys = round * 20_000..(round + 1) * 20_000;
             cache.set_aside(aside);
             misses(&cache, keys.clone(), 1_000);
             assert_eq!(
@@ -354,8 +356,8 @@ mod tests {
             for (round, length) in (0..).zip([350, 5_000, 16, 20_000, SEGMENT, 350]) {
                 misses(&cache, round * 40_000..(round + 1) * 40_000, length);
                 let shard = lock(cache.shard(0));
-                let places = shard.places.capacity() * size_of::<(i64, Place)>();
-                let taken = places + shard.segments.iter().map(Vec::capacity).sum::<usize>();
+                let locations = shard.locations.capacity() * size_of::<(i64, Location)>();
+                let taken = locations + shard.segments.iter().map(Vec::capacity).sum::<usize>();
                 assert!(
                     taken as u64 <= bytes,
                     "{taken} of {bytes}, with values of {length}"

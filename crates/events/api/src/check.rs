@@ -206,14 +206,14 @@ pub trait Tables: Send + Sync {
     ) -> impl Future<Output = Result<(Vec<String>, Option<RunStart>), Error>> + Send;
 }
 
-/// The place in the index tables up to which they were read, one after the other.
+/// Reads the index tables one after the other, a page at a time.
 #[derive(Default)]
-struct Place {
+struct IndexCursor {
     table: usize,
     after: Option<IndexRow>,
 }
 
-impl Place {
+impl IndexCursor {
     /// The next rows, or `None` at the end.
     async fn next<T: Tables>(&mut self, tables: &T) -> Result<Option<Vec<IndexRow>>, Error> {
         while self.table < T::NAMES.len() {
@@ -304,8 +304,8 @@ async fn read_index<T: Tables>(
     report: Reporter<'_>,
 ) -> Result<(), Error> {
     let (mut done, total) = (0, balance.rows());
-    let mut place = Place::default();
-    while let Some(mut rows) = place.next(tables).await? {
+    let mut cursor = IndexCursor::default();
+    while let Some(mut rows) = cursor.next(tables).await? {
         done += rows.len() as u64;
         rows.retain(|row| tables.compares(row));
         balance.has_all(&rows);
@@ -328,8 +328,8 @@ async fn find_extra<T: Tables>(
     balance: &RowBalance,
     report: Reporter<'_>,
 ) -> Result<(), Error> {
-    let mut place = Place::default();
-    while let Some(mut rows) = place.next(tables).await? {
+    let mut cursor = IndexCursor::default();
+    while let Some(mut rows) = cursor.next(tables).await? {
         rows.retain(|row| balance.differs(row.seq) && tables.compares(row));
         name_extra(tables, repair, rows, report).await?;
     }

@@ -42,7 +42,7 @@ pub struct PageLimits {
     pub events: usize,
     /// Bytes of JSON; a page holds at least one event if there is one.
     pub bytes: usize,
-    /// Working time, so that queries of many connections take turns.
+    /// Working time, so that a long query does not hold up those of other connections.
     pub time: Duration,
 }
 

@@ -1,7 +1,7 @@
 //! Lets a reader that wants few of the log's events skip the others (STORE-L07).
 //!
 //! An index has no order by offset, so all matches must be outlined before the next one is known. Nobody knows beforehand whether that
-//! is faster than the log. So both take turns, a page each, and the reader never needs more than twice the pages of the better way.
+//! is faster than the log. So the reader alternates between both, a page each, and never needs more than twice the pages of the better way.
 
 use std::mem;
 
@@ -9,7 +9,7 @@ use esker_nostr::Filter;
 
 use crate::{Change, Detail, Error, EventStore, Filters, LogPosition, Outline, PageLimits, Query};
 
-/// The index takes a turn after a page of the log of which less than this share matched.
+/// The index is read next if fewer than one in this many events of a page of the log matched.
 const SPARSE: usize = 8;
 
 /// The events that a reader wants, and what the index has told of their offsets.
@@ -72,7 +72,7 @@ impl SkipScan {
         self.is_due = !is_end && !self.is_too_slow && changes.len() * SPARSE < read;
     }
 
-    /// The next wanted events, and the offset up to which they are all. `None` if it is the log's turn.
+    /// The next wanted events, and the offset up to which they are all. `None` if the log is to be read next.
     pub(crate) async fn next(
         &mut self,
         store: &dyn EventStore,

@@ -4,7 +4,7 @@
 //! made by `esker_events_api`.
 //!
 //! Relays race: two versions of one address, a deletion against its event, a request to vanish against
-//! everything. So writes take turns. A write holds the lock of one row, the log's counter, from its first
+//! everything. So writes are serialised. A write holds the lock of one row, the log's counter, from its first
 //! look at the stored events to its commit. Every decision therefore sees all that is committed, and offsets
 //! follow the order of commits.
 //!

@@ -50,7 +50,7 @@ const FIND: &str = "SELECT DISTINCT ON (cursor) cursor, id, json FROM (\
 const HAS_EVENTS: &str = "SELECT FROM {schema}.event_quarantine WHERE owner = $1 AND time <= $2 LIMIT 1";
 
 impl PostgresStore {
-    async fn look(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
+    async fn read_by_index(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let rows = self
             .database()
             .read_planned(Planner::ByIndex, Duration::MAX, sql, parameters);
@@ -73,12 +73,12 @@ impl Quarantine for PostgresStore {
 
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
         let case = |row: &Row| Case::new(row.get(0), row.get::<_, i64>(1).unsigned_abs());
-        Box::pin(async move { Ok(self.look(CASES, &[]).await?.iter().map(case).collect()) })
+        Box::pin(async move { Ok(self.read_by_index(CASES, &[]).await?.iter().map(case).collect()) })
     }
 
     fn size(&self, case: i64) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
-            let rows = self.look(SIZE, &[(&case, Type::INT8)]).await?;
+            let rows = self.read_by_index(SIZE, &[(&case, Type::INT8)]).await?;
             Ok(rows.first().map_or(0, |row| row.get::<_, i64>(0).unsigned_abs()))
         })
     }
@@ -87,7 +87,7 @@ impl Quarantine for PostgresStore {
         Box::pin(async move {
             let limit = i64::from(limit);
             let rows = self
-                .look(EXPIRED, &[(&until, Type::INT8), (&limit, Type::INT8)])
+                .read_by_index(EXPIRED, &[(&until, Type::INT8), (&limit, Type::INT8)])
                 .await?;
             let intact = rows
                 .iter()
@@ -101,7 +101,8 @@ impl Quarantine for PostgresStore {
             let [events, bytes] =
                 [limits.events, limits.bytes].map(|limit| i64::try_from(limit.max(1)).unwrap_or(i64::MAX));
             let parameters = [&case, &after, &events, &bytes].map(|number| (number as _, Type::INT8));
-            Ok(self.look(READ, &parameters).await?.iter().map(of_row).collect())
+            let rows = self.read_by_index(READ, &parameters).await?;
+            Ok(rows.iter().map(of_row).collect())
         })
     }
 
@@ -109,7 +110,7 @@ impl Quarantine for PostgresStore {
         Box::pin(async move {
             let keys = ids.iter().map(|id| id.0).chain(addresses.iter().map(address_key));
             let keys: Vec<Vec<u8>> = keys.map(Vec::from).collect();
-            let rows = self.look(FIND, &[(&keys, Type::BYTEA_ARRAY)]).await?;
+            let rows = self.read_by_index(FIND, &[(&keys, Type::BYTEA_ARRAY)]).await?;
             Ok(rows.iter().map(of_row).collect())
         })
     }
@@ -118,7 +119,7 @@ impl Quarantine for PostgresStore {
         Box::pin(async move {
             let owner = &owner.0[..];
             let rows = self
-                .look(HAS_EVENTS, &[(&owner, Type::BYTEA), (&until, Type::INT8)])
+                .read_by_index(HAS_EVENTS, &[(&owner, Type::BYTEA), (&until, Type::INT8)])
                 .await?;
             Ok(!rows.is_empty())
         })
@@ -129,7 +130,7 @@ impl Quarantine for PostgresStore {
             let damage = &self.writer.damage;
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
             if !offsets.is_empty() {
-                let aside = self.look(ASIDE, &[(&offsets, Type::INT8_ARRAY)]).await?;
+                let aside = self.read_by_index(ASIDE, &[(&offsets, Type::INT8_ARRAY)]).await?;
                 damage.forget(&aside.iter().map(|row| row.get(0)).collect::<Vec<_>>());
             }
             Ok(damage.list())
@@ -138,7 +139,7 @@ impl Quarantine for PostgresStore {
 
     fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         Box::pin(async move {
-            let rows = self.look(HONOURED, &[(&EVERYTHING, Type::INT8)]).await?;
+            let rows = self.read_by_index(HONOURED, &[(&EVERYTHING, Type::INT8)]).await?;
             Ok(rows.iter().map(|row| row.get(0)).collect())
         })
     }

@@ -315,7 +315,10 @@ impl<'w> QueryExecutor<'w> {
                      FROM ({newest}) w"
                 )
             });
-            scans.push(format!("SELECT {} AS walk, k.* FROM ({keys}) k", scans.len()));
+            scans.push(format!(
+                "SELECT {} AS scan_number, k.* FROM ({keys}) k",
+                scans.len()
+            ));
         }
 
         let scans = scans.join(" UNION ALL ");

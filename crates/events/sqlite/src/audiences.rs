@@ -113,15 +113,15 @@ impl Audiences for SqliteStore {
     }
 
     fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>> {
-        self.look(are_assigned)
+        self.read_snapshot(are_assigned)
     }
 
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>> {
-        self.look(move |sql| of_removed(sql, &ids))
+        self.read_snapshot(move |sql| of_removed(sql, &ids))
     }
 
     fn removed_in_public(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
-        self.look(move |sql| removed_in_public(sql, &ids))
+        self.read_snapshot(move |sql| removed_in_public(sql, &ids))
     }
 
     fn page_within(&self, query: Query, reach: Reaches) -> BoxFuture<'_, Result<Page, Error>> {

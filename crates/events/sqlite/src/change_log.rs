@@ -29,7 +29,7 @@ impl ChangeLog for SqliteStore {
             let epoch = self.database.epoch().await.map_err(error)?;
             let memtable = Arc::clone(&self.writer.memtable);
             let page = self
-                .look(move |sql| log::page(sql, memtable.damage(), epoch, after, limits))
+                .read_snapshot(move |sql| log::page(sql, memtable.damage(), epoch, after, limits))
                 .await?;
             if let LogPage::Changes { next, .. } = &page {
                 self.flushed(next.removals_after()).await?;
@@ -41,7 +41,7 @@ impl ChangeLog for SqliteStore {
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
             let found = self
-                .look(move |sql| log::accepted_at(sql, &offsets, bytes))
+                .read_snapshot(move |sql| log::accepted_at(sql, &offsets, bytes))
                 .await?;
             self.flushed(found.last().and_then(Change::offset).unwrap_or(0))
                 .await?;
@@ -52,7 +52,7 @@ impl ChangeLog for SqliteStore {
     fn end(&self) -> BoxFuture<'_, Result<LogPosition, Error>> {
         Box::pin(async move {
             let epoch = self.database.epoch().await.map_err(error)?;
-            let newest = self.look(newest_offset).await?;
+            let newest = self.read_snapshot(newest_offset).await?;
             self.flushed(newest).await?;
             Ok(LogPosition::new(epoch, newest))
         })
@@ -88,7 +88,7 @@ impl ChangeLog for SqliteStore {
                 return Ok(None);
             }
             let last = self
-                .look(move |sql| log::fork(sql, position.removals_after()))
+                .read_snapshot(move |sql| log::fork(sql, position.removals_after()))
                 .await?;
             Ok(last.map(|last| position.before_fork(last)))
         })

@@ -69,7 +69,8 @@ impl From<DatabaseError> for Undone {
 }
 
 impl SqliteStore {
-    pub(crate) fn look<T: Send + 'static>(
+    /// Runs `work` on a snapshot, without a time limit.
+    pub(crate) fn read_snapshot<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, DatabaseError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, Error>> {
@@ -158,7 +159,7 @@ impl Quarantine for SqliteStore {
     }
 
     fn cases(&self) -> BoxFuture<'_, Result<Vec<Case>, Error>> {
-        self.look(|sql| {
+        self.read_snapshot(|sql| {
             let mut statement = sql.prepare_cached(CASES)?;
             let cases = statement.query_map([], |row| Ok(Case::new(row.get(0)?, row.get(1)?)))?;
             Ok(cases.collect::<Result<_, _>>()?)
@@ -166,12 +167,12 @@ impl Quarantine for SqliteStore {
     }
 
     fn size(&self, case: i64) -> BoxFuture<'_, Result<u64, Error>> {
-        self.look(move |sql| Ok(sql.prepare_cached(SIZE)?.query_one([case], |row| row.get(0))?))
+        self.read_snapshot(move |sql| Ok(sql.prepare_cached(SIZE)?.query_one([case], |row| row.get(0))?))
     }
 
     fn expired(&self, until: i64, limit: u16) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         let memtable = Arc::clone(&self.writer.memtable);
-        self.look(move |sql| {
+        self.read_snapshot(move |sql| {
             let mut statement = sql.prepare_cached(EXPIRED)?;
             let mut rows = statement.query([until])?;
             let mut ids = Vec::new();
@@ -186,7 +187,7 @@ impl Quarantine for SqliteStore {
     }
 
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
-        self.look(move |sql| {
+        self.read_snapshot(move |sql| {
             let mut statement = sql.prepare_cached(READ)?;
             let (mut rows, mut page, mut bytes) = (statement.query([case, after])?, Vec::new(), 0);
             while let Some(row) = rows.next()? {
@@ -207,11 +208,11 @@ impl Quarantine for SqliteStore {
             .map(|id| id.0)
             .chain(addresses.iter().map(address_key))
             .collect();
-        self.look(move |sql| each(sql, FIND, &keys))
+        self.read_snapshot(move |sql| each(sql, FIND, &keys))
     }
 
     fn has_events_of(&self, owner: PublicKey, until: i64) -> BoxFuture<'_, Result<bool, Error>> {
-        self.look(move |sql| {
+        self.read_snapshot(move |sql| {
             let mut statement = sql.prepare_cached(HAS_EVENTS)?;
             Ok(statement.query_one(params![owner.0, until], |row| row.get(0))?)
         })
@@ -222,14 +223,14 @@ impl Quarantine for SqliteStore {
             let damage = self.writer.memtable.damage();
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
             if !offsets.is_empty() {
-                damage.forget(&self.look(|sql| damage::aside(sql, offsets)).await?);
+                damage.forget(&self.read_snapshot(|sql| damage::aside(sql, offsets)).await?);
             }
             Ok(damage.list())
         })
     }
 
     fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
-        self.look(|sql| {
+        self.read_snapshot(|sql| {
             let mut statement = sql.prepare(HONOURED)?;
             Ok(statement
                 .query_map([], |row| row.get(0))?

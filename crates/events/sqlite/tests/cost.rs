@@ -38,7 +38,7 @@ async fn add(store: &SqliteStore, events: &mut Vec<Event>, new: Vec<Event>) {
     events.extend(new);
 }
 
-/// A store of `count` events: 20 authors take turns at notes, reactions, messages and reposts, each about one of
+/// A store of `count` events: 20 authors, round-robin, write notes, reactions, messages and reposts, each about one of
 /// 40 threads, each to the next author, one in ten with a topic; times go up by one.
 async fn store(count: i64, waiting_tag_rows: usize) -> (SqliteStore, Vec<Event>, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();

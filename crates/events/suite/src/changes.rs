@@ -503,7 +503,7 @@ pub async fn live_14_a_handle_that_closes_tells_of_an_ephemeral_event_once(world
             return;
         };
         let ephemeral = untagged(ALICE, 20_001, at, "");
-        world.offer(&ephemeral).await;
+        world.submit(&ephemeral).await;
         // The end of a handle and the thread that follows for it both look for what its observers do not know.
         second.close().await;
         assert_eq!(log.wait(1), [Seen::Accepted(ephemeral.id(), None)], "round {at}");

@@ -53,7 +53,7 @@ pub async fn store_d01_a_deletion_takes_versions_and_wraps_by_id(world: World) {
     let request = deletion(ALICE, 2, &[&targets[0], &targets[1], &targets[2]]);
     world.put([&request]).await;
     world.holds([&request]).await;
-    assert_eq!(world.offer(&targets[0]).await, DELETED);
+    assert_eq!(world.submit(&targets[0]).await, DELETED);
     world.put([&untagged(ALICE, 0, 1, "another version")]).await;
     world
         .put([&version(
@@ -120,7 +120,7 @@ pub async fn store_d02_a_replaceable_address_needs_no_last_colon(world: World) {
             .put([&target, &address_deletion(ALICE, 20, &[&address])])
             .await;
         assert_eq!(!world.contains(&target).await, deletes, "{address}");
-        let again = world.offer(&target).await;
+        let again = world.submit(&target).await;
         assert_eq!(
             again,
             if deletes { DELETED } else { Outcome::Duplicate },
@@ -163,7 +163,7 @@ pub async fn store_d03_anothers_request_is_stored_and_does_nothing(world: World)
         .holds([&by_id, &by_address, &unknown, &nothing].into_iter().chain(&all))
         .await;
     for event in &all {
-        assert_eq!(world.offer(event).await, Outcome::Duplicate);
+        assert_eq!(world.submit(event).await, Outcome::Duplicate);
     }
     let new = version(ALICE, 30_000, "d", 5, "not blocked either");
     world.put([&new, &deletion(ALICE, 9, &[&all[0]])]).await;
@@ -177,7 +177,7 @@ pub async fn store_d04_a_stored_request_blocks_by_id(world: World) {
         let request = deletion(ALICE, 10, &[&target]);
         world.put([&request]).await;
         let expected = if blocked { DELETED } else { Outcome::Stored };
-        assert_eq!(world.offer(&target).await, expected, "at {event_at}");
+        assert_eq!(world.submit(&target).await, expected, "at {event_at}");
         assert_eq!(world.contains(&target).await, !blocked);
         // A request of another author does not block, at any time.
         let other = note(BOB, event_at, "");
@@ -195,7 +195,7 @@ pub async fn store_d04_a_stored_request_blocks_by_address(world: World) {
             .await;
         for blocked in [9, 10] {
             assert_eq!(
-                world.offer(&version(ALICE, kind, d, blocked, "")).await,
+                world.submit(&version(ALICE, kind, d, blocked, "")).await,
                 DELETED,
                 "at {blocked}"
             );
@@ -216,7 +216,7 @@ pub async fn store_d04_a_stored_request_blocks_by_address(world: World) {
             .put([&address_deletion(ALICE, 5, &[&format!("{kind}:{author}:{d}")])])
             .await;
         assert!(!world.contains(&newer).await);
-        assert_eq!(world.offer(&version(ALICE, kind, d, 20, "")).await, DELETED);
+        assert_eq!(world.submit(&version(ALICE, kind, d, 20, "")).await, DELETED);
         world.put([&version(ALICE, kind, d, 21, "")]).await;
     }
 }
@@ -229,14 +229,14 @@ pub async fn store_d04_a_backdated_request_deletes_and_does_not_block(world: Wor
     assert!(world.contains(&target).await);
     // The newest of two requests decides.
     world.put([&deletion(ALICE, 50, &[&target])]).await;
-    assert_eq!(world.offer(&target).await, DELETED);
+    assert_eq!(world.submit(&target).await, DELETED);
 }
 
 pub async fn store_d04_a_request_blocks_as_long_as_it_is_stored(world: World) {
     let target = note(ALICE, 5, "");
     let request = deletion(ALICE, 10, &[&target]);
     world.put([&request]).await;
-    assert_eq!(world.offer(&target).await, DELETED);
+    assert_eq!(world.submit(&target).await, DELETED);
     assert_eq!(
         world.store.delete(by_id(request.id())).await.expect("an answer"),
         1
@@ -245,7 +245,7 @@ pub async fn store_d04_a_request_blocks_as_long_as_it_is_stored(world: World) {
     // A blocked version does not remove the stored older one.
     let [old, new] = [1, 2].map(|at| version(ALICE, 30_000, "d", at, ""));
     world.put([&old, &deletion(ALICE, 10, &[&new])]).await;
-    assert_eq!(world.offer(&new).await, DELETED);
+    assert_eq!(world.submit(&new).await, DELETED);
     assert!(world.contains(&old).await);
 }
 
@@ -256,7 +256,7 @@ pub async fn store_d05_a_deletion_reaches_neither_deletions_nor_vanish_requests(
     let second = deletion(ALICE, 20, &[&first, &elsewhere]);
     world.put([&target, &first, &elsewhere, &second]).await;
     world.holds([&second, &elsewhere, &first]).await;
-    assert_eq!(world.offer(&target).await, DELETED);
+    assert_eq!(world.submit(&target).await, DELETED);
     // It does not block them either.
     let (later_deletion, later_vanish) = (
         untagged(ALICE, 5, 12, "later"),
@@ -281,7 +281,7 @@ pub async fn store_d05_revocable_deletions_can_be_deleted(world: World) {
     assert!(world.contains(&first).await, "a stranger's does nothing");
     world.put([&deletion(ALICE, 20, &[&first])]).await;
     assert!(!world.contains(&first).await);
-    assert_eq!(world.offer(&first).await, DELETED);
+    assert_eq!(world.submit(&first).await, DELETED);
     world.put([&target]).await;
     let gone = vanish(ALICE, 30, ALL);
     world.put([&gone, &deletion(ALICE, 40, &[&gone])]).await;
@@ -315,7 +315,7 @@ pub async fn store_d06_a_request_acts_for_this_relay_or_all(world: World) {
         assert!(world.contains(&request).await, "it is stored either way");
         let late = note(ALICE, 5, "late");
         assert_eq!(
-            world.offer(&late).await,
+            world.submit(&late).await,
             if acts { VANISHED } else { Outcome::Stored }
         );
     }
@@ -342,13 +342,13 @@ pub async fn store_d07_a_request_deletes_and_blocks_everything_up_to_its_own_sec
     left.sort_by_key(|event| esker_events_api::admission::position(&***event));
     world.holds(left).await;
     for event in &gone {
-        assert_eq!(world.offer(event).await, VANISHED, "{}", event.kind());
+        assert_eq!(world.submit(event).await, VANISHED, "{}", event.kind());
     }
     assert_eq!(
-        world.offer(&note(ALICE, 10, "same second, but late")).await,
+        world.submit(&note(ALICE, 10, "same second, but late")).await,
         VANISHED
     );
-    assert_eq!(world.offer(&request).await, Outcome::Duplicate);
+    assert_eq!(world.submit(&request).await, Outcome::Duplicate);
     world
         .put([&note(ALICE, 12, "new"), &note(BOB, 2, "another's")])
         .await;
@@ -358,19 +358,19 @@ pub async fn store_d07_the_newest_request_counts(world: World) {
     let (first, second) = (vanish(ALICE, 10, ALL), vanish(ALICE, 20, ALL));
     world.put([&first, &note(ALICE, 15, ""), &second]).await;
     world.holds([&second]).await;
-    assert_eq!(world.offer(&first).await, VANISHED, "an older one is no news");
-    assert_eq!(world.offer(&vanish(ALICE, 20, &[RELAY])).await, VANISHED);
-    assert_eq!(world.offer(&note(ALICE, 20, "")).await, VANISHED);
+    assert_eq!(world.submit(&first).await, VANISHED, "an older one is no news");
+    assert_eq!(world.submit(&vanish(ALICE, 20, &[RELAY])).await, VANISHED);
+    assert_eq!(world.submit(&note(ALICE, 20, "")).await, VANISHED);
     // A request for another relay is a plain event: it can be blocked, and it raises no bound.
     assert_eq!(
-        world.offer(&vanish(ALICE, 15, &["wss://other.example"])).await,
+        world.submit(&vanish(ALICE, 15, &["wss://other.example"])).await,
         VANISHED
     );
     world
         .put([&vanish(ALICE, 40, &["wss://other.example"]), &note(ALICE, 30, "")])
         .await;
     let world = world.reopen().await;
-    assert_eq!(world.offer(&note(ALICE, 19, "")).await, VANISHED);
+    assert_eq!(world.submit(&note(ALICE, 19, "")).await, VANISHED);
 }
 
 pub async fn store_d07_a_request_blocks_as_long_as_it_is_stored(world: World) {
@@ -383,9 +383,9 @@ pub async fn store_d07_a_request_blocks_as_long_as_it_is_stored(world: World) {
     );
     world.put([&request]).await;
     let note = note(CAROL, 5, "");
-    assert_eq!(world.offer(&note).await, VANISHED);
+    assert_eq!(world.submit(&note).await, VANISHED);
     world.clock.set(NOW + 10);
-    assert_eq!(world.offer(&note).await, VANISHED, "until the sweep");
+    assert_eq!(world.submit(&note).await, VANISHED, "until the sweep");
     assert_eq!(world.store.delete_expired().await.expect("a sweep"), 1);
     world.put([&note]).await;
 }
@@ -435,7 +435,7 @@ pub async fn store_d07_vanished_events_are_in_no_answer(world: World) {
         let without_outbox = world.store.authors_missing_outbox().await;
         assert_eq!(without_outbox.expect("authors"), missing);
         for event in &gone {
-            assert_eq!(world.offer(event).await, VANISHED);
+            assert_eq!(world.submit(event).await, VANISHED);
         }
     };
     check(&world).await;
@@ -472,7 +472,7 @@ pub async fn store_d07_a_vanished_event_gives_its_id_and_its_address_free(world:
     world.holds([&new, &note]).await;
     world.finish_removals().await;
     world.holds([&new, &note]).await;
-    assert_eq!(world.offer(&old).await, Outcome::Replaced);
+    assert_eq!(world.submit(&old).await, Outcome::Replaced);
     // An observer never has two versions of one address, nor loses an event that came back.
     let seen = world.log.wait(10);
     let of = |event: &Event| {

@@ -13,7 +13,7 @@ const EXPIRED: Outcome = Outcome::Rejected(Rejection::Expired);
 pub async fn store_w04_an_event_that_has_expired_on_arrival_is_rejected(world: World) {
     for late in [NOW, NOW - 1, 1] {
         let event = expiring(ALICE, NOW, &late.to_string());
-        assert_eq!(world.offer(&event).await, EXPIRED, "{late}");
+        assert_eq!(world.submit(&event).await, EXPIRED, "{late}");
         assert!(!world.contains(&event).await);
     }
     let kept = [
@@ -34,11 +34,11 @@ pub async fn store_w04_an_event_that_has_expired_on_arrival_is_rejected(world: W
     world.holds(&kept).await;
     world.clock.set(NOW + 1);
     assert_eq!(
-        world.offer(&kept[0]).await,
+        world.submit(&kept[0]).await,
         EXPIRED,
         "expired comes before duplicate"
     );
-    assert_eq!(world.offer(&kept[1]).await, Outcome::Duplicate);
+    assert_eq!(world.submit(&kept[1]).await, Outcome::Duplicate);
     assert_eq!(world.store.delete_expired().await.expect("a sweep"), 1);
     world.holds(&kept[1..]).await;
 }
@@ -126,7 +126,7 @@ pub async fn store_w05_an_expired_version_holds_its_address_until_the_sweep(worl
     world.put([&expiring]).await;
     world.clock.set(NOW + 10);
     world.holds([]).await;
-    assert_eq!(world.offer(&older).await, Outcome::Replaced);
+    assert_eq!(world.submit(&older).await, Outcome::Replaced);
     world.put([&newer]).await;
     world.holds([&newer]).await;
     assert_eq!(

@@ -473,7 +473,7 @@ pub async fn store_f06_ids_with_the_same_first_half_are_told_apart(world: World)
         assert!(!world.contains(both[order[1]]).await);
         world.put([both[order[1]]]).await;
         for event in both {
-            assert_eq!(world.offer(event).await, Outcome::Duplicate);
+            assert_eq!(world.submit(event).await, Outcome::Duplicate);
             world.finds(&[&by_id(event)], [event]).await;
         }
         for filter in ["{}", r#"{"kinds":[1]}"#, r##"{"#t":["x"]}"##] {
@@ -482,7 +482,7 @@ pub async fn store_f06_ids_with_the_same_first_half_are_told_apart(world: World)
         world.finds(&[r#"{"limit":1}"#], [both[0]]).await;
         world.put([&deletion(ALICE, 9, &[both[0]])]).await;
         world.finds(&[r#"{"kinds":[1]}"#], [both[1]]).await;
-        assert_eq!(world.offer(both[0]).await, Outcome::Rejected(Rejection::Deleted));
+        assert_eq!(world.submit(both[0]).await, Outcome::Rejected(Rejection::Deleted));
         assert_eq!(world.delete(&[&by_id(both[0])]).await, 0);
         assert_eq!(world.delete(&[&by_id(both[1])]).await, 1);
     }
@@ -497,7 +497,7 @@ pub async fn store_f06_ids_with_the_same_first_half_are_told_apart(world: World)
         (version, lower)
     };
     world.put([&high, &low]).await;
-    assert_eq!(world.offer(&high).await, Outcome::Replaced);
+    assert_eq!(world.submit(&high).await, Outcome::Replaced);
     world.holds([&low]).await;
 }
 
@@ -551,7 +551,10 @@ pub async fn store_f06_authors_with_the_same_first_half_are_told_apart(world: Wo
     world.put([&request]).await;
     world.finish_removals().await;
     world.holds([&request].into_iter().chain(&twins)).await;
-    assert_eq!(world.offer(&own[0]).await, Outcome::Rejected(Rejection::Vanished));
-    assert_eq!(world.offer(&twins[0]).await, Outcome::Duplicate);
+    assert_eq!(
+        world.submit(&own[0]).await,
+        Outcome::Rejected(Rejection::Vanished)
+    );
+    assert_eq!(world.submit(&twins[0]).await, Outcome::Duplicate);
     world.put([&twin_of(&note(ALICE, 3, "late"))]).await;
 }

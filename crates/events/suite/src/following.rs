@@ -203,8 +203,8 @@ pub async fn store_w11_observers_see_every_change_in_commit_order(world: World) 
     let delete = deletion(ALICE, 10, &[&a, &new]);
     let gone = vanish(ALICE, 9, &["ALL_RELAYS"]);
     world.put([&old, &new, &a, &b]).await;
-    world.offer(&ephemeral).await;
-    world.offer(&old).await;
+    world.submit(&ephemeral).await;
+    world.submit(&old).await;
     world.put([&delete]).await;
     world.put([&gone]).await;
     world.finish_removals().await;

@@ -82,7 +82,7 @@ pub async fn store_q01_held_events_are_in_no_result_and_survive_a_restart(world:
     has(&world, 7, &notes[..2]).await;
     assert_eq!(world.check(false).await, []);
     // They block nothing, and an event is in one case at most.
-    assert_eq!(world.offer(&notes[0]).await, Outcome::Stored);
+    assert_eq!(world.submit(&notes[0]).await, Outcome::Stored);
     assert_eq!(hold(&world, 5, [&notes[0]]).await, 1);
     assert_eq!(cases(&world).await, [(5, 2), (7, 1)]);
 }

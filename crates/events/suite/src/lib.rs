@@ -42,7 +42,6 @@ pub mod filters;
 pub mod following;
 pub mod guarding;
 pub mod holding;
-pub mod keeping;
 pub mod model;
 mod naive;
 pub mod reconciling;
@@ -50,6 +49,7 @@ pub mod replies;
 pub mod results;
 pub mod searching;
 pub mod selecting;
+pub mod stats_and_budgets;
 pub mod turns;
 pub mod versions;
 pub mod world;
@@ -114,7 +114,7 @@ macro_rules! all_rules {
                 store_w08_an_event_that_the_database_refuses_does_not_affect_the_others,
                 store_w08_batches_take_effect_in_the_order_of_their_calls,
                 store_w09_the_same_event_again_is_a_duplicate,
-                store_w09_concurrent_offers_of_one_event_store_it_once,
+                store_w09_concurrent_inserts_of_one_event_store_it_once,
                 store_w09_a_closed_store_fails_and_does_not_reject,
                 store_w10_reading_gives_the_canonical_bytes,
                 store_w10_every_layout_is_stored_as_canonical_json,
@@ -215,7 +215,7 @@ macro_rules! all_rules {
                 store_n02_events_that_queries_hide_are_absent,
                 store_n02_a_broken_message_is_an_error,
             ],
-            keeping: [
+            stats_and_budgets: [
                 store_k01_stats_cover_the_stored_events,
                 store_k03_authors_missing_outbox,
                 store_k05_a_query_past_its_budget_ends_with_its_filter,

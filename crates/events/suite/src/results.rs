@@ -229,7 +229,7 @@ pub async fn store_f09_a_feed_is_complete_while_others_write(world: World) {
             .filter(|event| (10..=40).contains(&event.created_at()));
         world.finds(&[&older], between.take(12)).await;
     }
-    world.offer(&deletion(9, 5_000, &[&late[2]])).await;
+    world.submit(&deletion(9, 5_000, &[&late[2]])).await;
     feed.retain(|event| event.id() != late[2].id());
     let filter = format!(r#"{{"authors":[{keys}],"kinds":[1,6],"limit":5}}"#);
     world.finds(&[&filter], feed.iter().take(5)).await;
@@ -402,8 +402,8 @@ pub async fn store_f13_store_and_matcher_agree(world: World) {
     for _ in 0..scaled(2, 4) {
         let world = world.open_with(|_| {}).await;
         let mut scene = crate::model::Scene::new(crate::model::Profile::Wide, &mut random);
-        let offered: Vec<_> = (0..120).map(|_| scene.event(&mut random)).collect();
-        world.store.insert_batch(offered).await;
+        let submitted: Vec<_> = (0..120).map(|_| scene.event(&mut random)).collect();
+        world.store.insert_batch(submitted).await;
         let ids = world.store.query(parse(&["{}"])).await.expect("query");
         let stored: Vec<_> = ids
             .into_iter()

@@ -163,8 +163,8 @@ pub async fn store_s03_a_search_and_the_other_conditions_must_match(world: World
         let mut random = Random::new(seed);
         let world = world.open_with(|_| {}).await;
         let mut scene = Scene::new(random.pick(&[Profile::Narrow, Profile::Wide]), &mut random);
-        let offered: Vec<_> = (0..60).map(|_| scene.event(&mut random)).collect();
-        world.store.insert_batch(offered).await;
+        let submitted: Vec<_> = (0..60).map(|_| scene.event(&mut random)).collect();
+        world.store.insert_batch(submitted).await;
         let stored = world.store.query(parse(&["{}"])).await.expect("query");
         let stored: Vec<_> = stored
             .into_iter()
@@ -298,7 +298,7 @@ pub async fn store_s06_removed_events_are_in_no_result(world: World) {
         1
     );
     world.ranks(&search, []).await;
-    assert_eq!(world.offer(&kept).await, Outcome::Stored);
+    assert_eq!(world.submit(&kept).await, Outcome::Stored);
     world.ranks(&search, [&kept]).await;
 }
 

@@ -167,8 +167,8 @@ pub async fn store_f15_clients_that_continue_with_until_get_everything(world: Wo
         let mut random = Random::new(seed);
         let world = world.open_with(|_| {}).await;
         let mut scene = Scene::new(random.pick(&[Profile::Narrow, Profile::Wide]), &mut random);
-        let offered: Vec<_> = (0..random.below(90)).map(|_| scene.event(&mut random)).collect();
-        world.store.insert_batch(offered.clone()).await;
+        let submitted: Vec<_> = (0..random.below(90)).map(|_| scene.event(&mut random)).collect();
+        world.store.insert_batch(submitted.clone()).await;
         let stored = world.store.query(parse(&["{}"])).await.expect("query");
         let stored: HashSet<_> = stored.iter().map(|json| naive::id(json)).collect();
         for _ in 0..6 {
@@ -178,7 +178,7 @@ pub async fn store_f15_clients_that_continue_with_until_get_everything(world: Wo
                 search: None,
                 ..scene.filter(&mut random)
             };
-            let mut matching: Vec<_> = offered
+            let mut matching: Vec<_> = submitted
                 .iter()
                 .filter(|event| stored.contains(&event.id()) && naive::matches(&filter, event))
                 .collect();
@@ -200,7 +200,7 @@ pub async fn store_f15_clients_that_continue_with_until_get_everything(world: Wo
                     let expected =
                         first_page(&rest, limit, filter.until, usize::try_from(extra).expect("small"));
                     assert_eq!((ids, completeness), expected, "seed {seed}: {filter}");
-                    // The client itself reads with room for every second.
+                    // The client itself reads with a limit that fits every second.
                     let (ids, completeness) = select(&world, vec![filter.clone()], page, 100).await;
                     let oldest = ids
                         .last()

@@ -17,7 +17,7 @@ pub async fn store_w01_a_newer_version_replaces_and_an_older_one_loses(world: Wo
         let others = [untagged(BOB, kind, 2, ""), untagged(ALICE, 10_001, 2, "")];
         world.put(&others).await;
         world.put([&middle]).await;
-        assert_eq!(world.offer(&old).await, Outcome::Replaced);
+        assert_eq!(world.submit(&old).await, Outcome::Replaced);
         world
             .finds(
                 &[&format!(r#"{{"kinds":[{kind}],"authors":["{}"]}}"#, key(ALICE))],
@@ -26,7 +26,7 @@ pub async fn store_w01_a_newer_version_replaces_and_an_older_one_loses(world: Wo
             .await;
         world.put([&new]).await;
         for loser in [&middle, &old] {
-            assert_eq!(world.offer(loser).await, Outcome::Replaced);
+            assert_eq!(world.submit(loser).await, Outcome::Replaced);
             assert!(!world.contains(loser).await);
         }
         world
@@ -51,7 +51,7 @@ pub async fn store_w01_at_the_same_time_the_lower_id_wins_in_any_order(world: Wo
                 } else {
                     Outcome::Replaced
                 };
-                assert_eq!(world.offer(&versions[n]).await, expected);
+                assert_eq!(world.submit(&versions[n]).await, expected);
                 lowest = lowest.min(n);
                 world.holds([&versions[lowest]]).await;
             }
@@ -73,7 +73,7 @@ pub async fn store_w01_other_kinds_have_no_versions(world: World) {
 
 pub async fn store_w01_concurrent_writers_leave_one_version(world: World) {
     const WRITERS: usize = 16;
-    // Pairs with the same time test both comparisons. Every writer offers all of them, in its own order.
+    // Pairs with the same time test both comparisons. Every writer submits all of them, in its own order.
     let versions: Vec<_> = (0..WRITERS)
         .map(|n| {
             version(
@@ -162,7 +162,7 @@ pub async fn store_w02_versions_share_kind_author_and_d(world: World) {
     for (n, d) in ds.iter().enumerate() {
         let newer = version(ALICE, 30_023, d, 11, "newer");
         assert_eq!(
-            world.offer(&version(ALICE, 30_023, d, 9, "older")).await,
+            world.submit(&version(ALICE, 30_023, d, 9, "older")).await,
             Outcome::Replaced,
             "{d:?}"
         );

@@ -130,15 +130,20 @@ impl World {
         self.runtime.block_on(future)
     }
 
-    /// Offers an event.
-    pub async fn offer(&self, event: &Arc<Event>) -> Outcome {
+    /// Submits an event.
+    pub async fn submit(&self, event: &Arc<Event>) -> Outcome {
         self.store.insert(event.clone()).await
     }
 
-    /// Offers events one after the other; each must be stored.
+    /// Submits events one after the other; each must be stored.
     pub async fn put<'a>(&self, events: impl IntoIterator<Item = &'a Arc<Event>>) {
         for event in events {
-            assert_eq!(self.offer(event).await, Outcome::Stored, "{}", text(event.json()));
+            assert_eq!(
+                self.submit(event).await,
+                Outcome::Stored,
+                "{}",
+                text(event.json())
+            );
         }
     }
 
@@ -197,18 +202,18 @@ impl World {
         );
     }
 
-    /// Asserts that exactly these of the offered events are found by a filter, and that the live matcher and the
+    /// Asserts that exactly these of the submitted events are found by a filter, and that the live matcher and the
     /// suite's own agree (STORE-F13). The order is checked too; the expected need not be sorted.
     pub async fn matches<'a>(
         &self,
         filter: &str,
-        offered: &[Arc<Event>],
+        submitted: &[Arc<Event>],
         expected: impl IntoIterator<Item = &'a Arc<Event>>,
     ) {
         let filters = parse(&[filter]);
         let mut expected: Vec<_> = expected.into_iter().cloned().collect();
         expected.sort_by_key(|event| position(&**event));
-        for event in offered {
+        for event in submitted {
             let wanted = expected.iter().any(|expected| expected.id() == event.id());
             let shown = || format!("{filter} on {}", text(event.json()));
             assert_eq!(

@@ -1,4 +1,4 @@
-//! Rules for the outcomes of offered events and for their stored form: STORE-W03, W06, W08 to W12.
+//! Rules for the outcomes of submitted events and for their stored form: STORE-W03, W06, W08 to W12.
 
 use std::{
     sync::{Arc, Barrier},
@@ -26,9 +26,9 @@ pub async fn store_w03_ephemeral_events_are_observed_and_never_stored(world: Wor
     let ephemeral = [untagged(ALICE, 20_000, 1, ""), untagged(ALICE, 29_999, 2, "")];
     let regular = [untagged(ALICE, 30_000, 2, ""), untagged(ALICE, 19_999, 1, "")];
     for event in &ephemeral {
-        assert_eq!(world.offer(event).await, Outcome::Ephemeral);
+        assert_eq!(world.submit(event).await, Outcome::Ephemeral);
         assert_eq!(
-            world.offer(event).await,
+            world.submit(event).await,
             Outcome::Ephemeral,
             "the same again is no duplicate"
         );
@@ -60,9 +60,9 @@ pub async fn store_w03_ephemeral_events_obey_vanish_and_deletion(world: World) {
     world
         .put([&vanish(ALICE, 10, &["ALL_RELAYS"]), &deletion(BOB, 10, &[&named])])
         .await;
-    assert_eq!(world.offer(&old).await, VANISHED);
-    assert_eq!(world.offer(&named).await, DELETED);
-    assert_eq!(world.offer(&free).await, Outcome::Ephemeral);
+    assert_eq!(world.submit(&old).await, VANISHED);
+    assert_eq!(world.submit(&named).await, DELETED);
+    assert_eq!(world.submit(&free).await, Outcome::Ephemeral);
 }
 
 pub async fn store_w06_gift_wraps_belong_to_their_recipient(world: World) {
@@ -80,7 +80,7 @@ pub async fn store_w06_gift_wraps_belong_to_their_recipient(world: World) {
     );
     world.put([&deletion(BOB, 20, &[&for_bob])]).await;
     assert!(!world.contains(&for_bob).await);
-    assert_eq!(world.offer(&for_bob).await, DELETED);
+    assert_eq!(world.submit(&for_bob).await, DELETED);
 }
 
 pub async fn store_w06_gift_wraps_vanish_with_their_recipient(world: World) {
@@ -94,8 +94,8 @@ pub async fn store_w06_gift_wraps_vanish_with_their_recipient(world: World) {
     world.put([&gone]).await;
     assert!(!world.contains(&wraps[0]).await);
     assert!(world.contains(&wraps[1]).await && world.contains(&wraps[2]).await);
-    assert_eq!(world.offer(&wraps[0]).await, VANISHED);
-    assert_eq!(world.offer(&wrap(CAROL, BOB, 20, "late")).await, VANISHED);
+    assert_eq!(world.submit(&wraps[0]).await, VANISHED);
+    assert_eq!(world.submit(&wrap(CAROL, BOB, 20, "late")).await, VANISHED);
     world
         .put([
             &wrap(CAROL, BOB, 21, "new"),
@@ -186,7 +186,7 @@ pub async fn store_w08_a_batch_does_what_single_inserts_do(world: World) {
     let (single, batched) = (world.open_with(|_| {}).await, world.open_with(|_| {}).await);
     let mut outcomes = Vec::new();
     for event in &events {
-        outcomes.push(single.offer(event).await);
+        outcomes.push(single.submit(event).await);
     }
     assert_eq!(batched.store.insert_batch(events).await, outcomes);
     let all = || parse(&["{}"]);
@@ -242,7 +242,7 @@ pub async fn store_w08_an_event_that_the_database_refuses_does_not_affect_the_ot
     world.holds(left).await;
     world.finds(&[r##"{"#t":["refused","x"]}"##], [&old]).await;
     assert_eq!(world.store.stats().await.expect("stats").events, 3);
-    assert_eq!(world.offer(&after).await, Outcome::Duplicate);
+    assert_eq!(world.submit(&after).await, Outcome::Duplicate);
 }
 
 pub async fn store_w08_batches_take_effect_in_the_order_of_their_calls(world: World) {
@@ -251,7 +251,7 @@ pub async fn store_w08_batches_take_effect_in_the_order_of_their_calls(world: Wo
     let mut tasks = Vec::new();
     for version in &versions {
         let (store, version) = (Arc::clone(&world.store), Arc::clone(version));
-        // Without a budget, or the task would make the later calls wait for its next turn.
+        // Without a budget, or the task would make the later calls wait for its next poll.
         let mut inserting = Box::pin(unconstrained(async move { store.insert(version).await }));
         let polled = inserting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         tasks.push(match polled {
@@ -274,9 +274,9 @@ pub async fn store_w09_the_same_event_again_is_a_duplicate(world: World) {
     world.put(&all).await;
     for event in &all {
         let parsed = Arc::new(Event::parse(event.json()).expect("an event"));
-        assert_eq!(world.offer(event).await, Outcome::Duplicate);
+        assert_eq!(world.submit(event).await, Outcome::Duplicate);
         assert_eq!(
-            world.offer(&parsed).await,
+            world.submit(&parsed).await,
             Outcome::Duplicate,
             "whoever parsed it"
         );
@@ -285,19 +285,19 @@ pub async fn store_w09_the_same_event_again_is_a_duplicate(world: World) {
     assert_eq!(world.log.wait(3).len(), 3, "a duplicate is told to nobody");
 }
 
-pub async fn store_w09_concurrent_offers_of_one_event_store_it_once(world: World) {
+pub async fn store_w09_concurrent_inserts_of_one_event_store_it_once(world: World) {
     const WRITERS: usize = 8;
     let events: Vec<_> = (0..20).map(|n| note(ALICE, n, "")).collect();
     let start = Barrier::new(WRITERS);
     let outcomes: Vec<Vec<Outcome>> = thread::scope(|scope| {
-        let offer = || {
+        let submit = || {
             start.wait();
             events
                 .iter()
                 .map(|event| world.run(world.store.insert(event.clone())))
                 .collect()
         };
-        let writers: Vec<_> = (0..WRITERS).map(|_| scope.spawn(offer)).collect();
+        let writers: Vec<_> = (0..WRITERS).map(|_| scope.spawn(submit)).collect();
         writers
             .into_iter()
             .map(|writer| writer.join().expect("a writer"))
@@ -406,12 +406,12 @@ pub async fn store_w11_a_stored_event_is_observed_and_survives_reopening(world: 
     world.holds(&all).await;
     world.finds(&[r##"{"#t":["x"]}"##], [&all[2]]).await;
     assert_eq!(
-        world.offer(&gone).await,
+        world.submit(&gone).await,
         DELETED,
         "what was blocked stays blocked"
     );
-    assert_eq!(world.offer(&all[1]).await, Outcome::Duplicate);
-    assert_eq!(world.offer(&untagged(BOB, 0, 7, "")).await, Outcome::Replaced);
+    assert_eq!(world.submit(&all[1]).await, Outcome::Duplicate);
+    assert_eq!(world.submit(&untagged(BOB, 0, 7, "")).await, Outcome::Replaced);
 }
 
 pub async fn store_w11_a_dropped_future_undoes_nothing(world: World) {
@@ -466,7 +466,7 @@ pub async fn store_w12_any_valid_event_can_be_stored_and_found(world: World) {
     let address = format!("30000:{}:{huge}", key(ALICE));
     world.put([&address_deletion(ALICE, 30, &[&address])]).await;
     world.finds(&[r#"{"kinds":[30000]}"#], [&longer]).await;
-    assert_eq!(world.offer(&all[6]).await, DELETED);
+    assert_eq!(world.submit(&all[6]).await, DELETED);
 }
 
 pub async fn store_w13_a_group_is_stored_as_a_whole_or_not_at_all(world: World) {

@@ -14,7 +14,7 @@ fn no_rule_is_left_out_of_the_suite() {
         ("holding", include_str!("../src/holding.rs")),
         ("counting", include_str!("../src/counting.rs")),
         ("reconciling", include_str!("../src/reconciling.rs")),
-        ("keeping", include_str!("../src/keeping.rs")),
+        ("stats_and_budgets", include_str!("../src/stats_and_budgets.rs")),
         ("checking", include_str!("../src/checking.rs")),
         ("changes", include_str!("../src/changes.rs")),
         ("following", include_str!("../src/following.rs")),

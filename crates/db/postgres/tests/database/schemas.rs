@@ -131,7 +131,7 @@ async fn cx_09_a_schema_with_tables_of_another_program_is_refused_and_left_alone
     assert!(refused.to_string().contains("option `schema`"), "{refused}");
     let tables = "SELECT count(*) FROM pg_class WHERE relnamespace = 'public'::regnamespace";
     assert_eq!(client.query_one(tables, &[]).await.unwrap().get::<_, i64>(0), 3);
-    // Beside the program's schema, and in its own once that is empty, Esker has room.
+    // Beside the program's schema, and in its own once that is empty, Esker can create its tables.
     open(&database, Options::default()).await.close().await;
     client
         .batch_execute("DROP TABLE schema, version, notes")

@@ -258,14 +258,14 @@ async fn foundation_a_statement_is_planned_once_for_all_values() {
     use esker_db_sqlite::rusqlite::{Connection, StatementStatus};
     /// The number of times that SQLite planned a query again for other values.
     fn planned_again(sql: &Connection) -> Result<i32, Error> {
-        let mut walk = sql.prepare(
+        let mut scan = sql.prepare(
             "SELECT a FROM pair WHERE (a, b) < (?1, ?2) AND a >= ?3 ORDER BY a DESC, b DESC LIMIT ?4",
         )?;
         for value in 1..5 {
-            let mut rows = walk.query([value; 4])?;
+            let mut rows = scan.query([value; 4])?;
             while rows.next()?.is_some() {}
         }
-        Ok(walk.get_status(StatementStatus::RePrepare))
+        Ok(scan.get_status(StatementStatus::RePrepare))
     }
     let fx = Fixture::new();
     let writing = fx.db.write(|tx| {

@@ -44,11 +44,11 @@ impl Admission {
     /// Notes an offer, and returns whether the key has had one recently.
     pub(super) fn was_offered(&mut self, key: i64) -> bool {
         // The keys of a shard are alike in their last bits.
-        let [bits, place @ .., _, _, _] = key
+        let [bits, slot @ .., _, _, _] = key
             .cast_unsigned()
             .wrapping_mul(0x9E37_79B9_7F4A_7C15)
             .to_be_bytes();
-        let place = u32::from_be_bytes(place) as usize % self.offered.len();
-        replace(&mut self.offered[place], bits) == bits
+        let slot = u32::from_be_bytes(slot) as usize % self.offered.len();
+        replace(&mut self.offered[slot], bits) == bits
     }
 }

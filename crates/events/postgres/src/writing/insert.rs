@@ -32,7 +32,7 @@ const LARGE_BATCH: usize = 32;
 impl Call for Insert {
     type Answer = Vec<Outcome>;
 
-    /// Writes take turns, so a second batch would only wait, and grow no larger.
+    /// Writes are serialised, so a second batch would only wait, and grow no larger.
     const IN_FLIGHT: usize = 1;
 
     /// An event counts half, so that more events share the several round trips of a write turn.

@@ -45,7 +45,7 @@ impl SqliteStore {
                 found(
                     report,
                     Part::Index,
-                    format!("slice {shard} of the tag index is damaged"),
+                    format!("shard {shard} of the tag index is damaged"),
                     repair,
                 );
                 if repair {

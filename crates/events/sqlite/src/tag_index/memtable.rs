@@ -31,7 +31,7 @@ pub(crate) struct Events {
 impl Events {
     /// Adds the newest event, and gives its number.
     pub(crate) fn push(&mut self, event: Shared) -> u32 {
-        let place = u32::try_from(self.events.len()).expect("few events wait");
+        let index = u32::try_from(self.events.len()).expect("few events wait");
         debug_assert!(
             self.events
                 .back()
@@ -41,7 +41,7 @@ impl Events {
 
         let latest = self.events.back().map_or(i64::MIN, |(_, latest)| *latest);
         self.events.push_back((event, latest.max(event.key.time)));
-        self.first.wrapping_add(place)
+        self.first.wrapping_add(index)
     }
 
     /// Forgets the events up to a `seq`.

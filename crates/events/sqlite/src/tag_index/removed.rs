@@ -39,7 +39,7 @@ impl Pages {
 }
 
 /// The row of an event, and its byte and its bit there.
-fn place(seq: i64) -> (usize, usize, u8) {
+fn bit_position(seq: i64) -> (usize, usize, u8) {
     let seq = usize::try_from(seq).unwrap_or(0);
     (seq / SEQS, seq % SEQS / 8, 1 << (seq % 8))
 }
@@ -58,7 +58,7 @@ fn read(sql: &Connection, page: usize) -> Result<Bits, Error> {
 
 /// Marks an event as removed, or takes that back.
 pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Error> {
-    let (page, byte, bit) = place(seq);
+    let (page, byte, bit) = bit_position(seq);
     let mut bits = read(sql, page)?;
     bits[byte] = if is_removed {
         bits[byte] | bit
@@ -138,7 +138,7 @@ impl<'c> Removed<'c> {
             return Ok(false);
         }
 
-        let (page, byte, bit) = place(seq);
+        let (page, byte, bit) = bit_position(seq);
         let bits = match self.pages.slot(page) {
             Some(bits) => bits,
             slot => slot.insert(read(self.sql, page)?),

@@ -128,10 +128,10 @@ impl Run {
 
     async fn step(&mut self, step: &Step, eager: bool) -> Verdict {
         let memory = self.memory.clone();
-        let mut offered: &[Arc<Event>] = &[];
+        let mut submitted: &[Arc<Event>] = &[];
         let (handle, verdict) = match step {
             Step::Insert { handle, events } => {
-                offered = events;
+                submitted = events;
                 let (handle, store) = self.handle(*handle);
                 let engine = store.insert_batch(events.clone()).await;
                 (
@@ -143,7 +143,7 @@ impl Run {
                 events,
                 commits: true,
             } => {
-                offered = events;
+                submitted = events;
                 let (engine, mut expected) = (self.turn(events, true).await?, Vec::new());
                 for event in events {
                     expected.push(memory.insert(event.clone()).await);
@@ -180,7 +180,7 @@ impl Run {
             }
             other => return self.step_that_changes_nothing(other).await,
         };
-        self.expected.add(handle, &self.memory_log, offered);
+        self.expected.add(handle, &self.memory_log, submitted);
         verdict?;
         if eager { self.same_content().await } else { Ok(()) }
     }

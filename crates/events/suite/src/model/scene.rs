@@ -83,7 +83,7 @@ impl Scene {
         (!self.made.is_empty()).then(|| random.pick(&self.made))
     }
 
-    /// The next event: mostly a new one, sometimes one that was offered before.
+    /// The next event: mostly a new one, sometimes one that was submitted before.
     pub fn event(&mut self, random: &mut Random) -> Arc<Event> {
         if random.once_in(10)
             && let Some(event) = self.earlier(random)

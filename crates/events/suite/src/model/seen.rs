@@ -26,10 +26,10 @@ struct Change {
 }
 
 impl Expected {
-    /// Takes over the changes since the last call, with the events that were offered meanwhile. Memory reports them before
+    /// Takes over the changes since the last call, with the events that were submitted meanwhile. Memory reports them before
     /// it answers.
-    pub(crate) fn add(&mut self, handle: usize, log: &Log, offered: &[Arc<Event>]) {
-        let vanishes: HashSet<EventId> = offered
+    pub(crate) fn add(&mut self, handle: usize, log: &Log, submitted: &[Arc<Event>]) {
+        let vanishes: HashSet<EventId> = submitted
             .iter()
             .filter(|event| event.kind() == kind::VANISH)
             .map(|event| event.id())

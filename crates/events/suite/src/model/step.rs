@@ -75,7 +75,7 @@ pub(crate) struct History {
     /// Compares everything after each change, which shows a fault where it happens. Otherwise the store's
     /// caches are left alone between reads.
     pub(crate) eager: bool,
-    /// Lets two handles take turns, if the engine can open a second one. With one handle, observers are compared
+    /// Lets two handles alternate, if the engine can open a second one. With one handle, observers are compared
     /// exactly.
     pub(crate) two_handles: bool,
     pub(crate) steps: Vec<Step>,

@@ -1,4 +1,4 @@
-//! Sends one kind of query to relays in turns, so that a change in the machine's speed affects all alike.
+//! Sends one kind of query to relays in interleaved rounds, so that a change in the machine's speed affects all alike.
 
 use std::{
     sync::{
@@ -19,8 +19,8 @@ use crate::{
     shapes::{Request, Shape},
 };
 
-/// The turns of each relay in a measurement.
-const TURNS: u32 = 8;
+/// The number of rounds into which each measurement is split.
+const ROUNDS: u32 = 8;
 
 /// Measures each relay, until its first error.
 pub(super) async fn measure(
@@ -31,21 +31,21 @@ pub(super) async fn measure(
 ) -> Vec<anyhow::Result<Figures>> {
     let mut relays: Vec<_> = urls
         .iter()
-        .map(|url| Ok(Asking::new(url, shape, args.browser)))
+        .map(|url| Ok(RelayMeasurement::new(url, shape, args.browser)))
         .collect();
     // Each filter comes once at first, so that both other measurements find the same caches.
     let firsts = shape
         .filters
-        .chunks(shape.filters.len().div_ceil(TURNS as usize).max(1));
-    let ends = (1..=TURNS).map(|turn| time / TURNS * turn);
-    for turn in firsts
-        .map(Turn::First)
-        .chain(ends.clone().map(Turn::Alone))
-        .chain(ends.map(|end| Turn::Together(end, args.connections)))
+        .chunks(shape.filters.len().div_ceil(ROUNDS as usize).max(1));
+    let ends = (1..=ROUNDS).map(|round| time / ROUNDS * round);
+    for round in firsts
+        .map(Round::First)
+        .chain(ends.clone().map(Round::Alone))
+        .chain(ends.map(|end| Round::Together(end, args.connections)))
     {
         for relay in &mut relays {
-            if let Ok(asking) = relay
-                && let Err(error) = asking.take(turn).await
+            if let Ok(measurement) = relay
+                && let Err(error) = measurement.run(round).await
             {
                 *relay = Err(error);
             }
@@ -53,7 +53,7 @@ pub(super) async fn measure(
     }
     relays
         .into_iter()
-        .map(|relay| relay.map(Asking::figures))
+        .map(|relay| relay.map(RelayMeasurement::figures))
         .collect()
 }
 
@@ -66,16 +66,16 @@ pub(super) async fn connect(url: &str, is_browser: bool) -> anyhow::Result<Socke
     }
 }
 
-/// A part of a measurement: some filters, or its time so far at the end of the turn.
+/// A part of a measurement. It has the filters to send, or the measurement's total time at the end of the round.
 #[derive(Clone, Copy)]
-enum Turn<'s> {
+enum Round<'s> {
     First(&'s [String]),
     Alone(Duration),
     Together(Duration, usize),
 }
 
 /// One relay's connections and results.
-struct Asking {
+struct RelayMeasurement {
     url: String,
     shape: Arc<Shape>,
     is_browser: bool,
@@ -88,7 +88,7 @@ struct Asking {
     together: Tally,
 }
 
-impl Asking {
+impl RelayMeasurement {
     fn new(url: &str, shape: &Arc<Shape>, is_browser: bool) -> Self {
         Self {
             url: url.to_owned(),
@@ -103,8 +103,8 @@ impl Asking {
         }
     }
 
-    async fn take(&mut self, turn: Turn<'_>) -> anyhow::Result<()> {
-        let connections = if let Turn::Together(_, connections) = turn {
+    async fn run(&mut self, round: Round<'_>) -> anyhow::Result<()> {
+        let connections = if let Round::Together(_, connections) = round {
             connections
         } else {
             1
@@ -112,16 +112,16 @@ impl Asking {
         while self.sockets.len() < connections {
             self.sockets.push(connect(&self.url, self.is_browser).await?);
         }
-        let (all, end) = match turn {
-            Turn::First(filters) => {
+        let (all, end) = match round {
+            Round::First(filters) => {
                 for filter in filters {
                     self.first.ask(&mut self.sockets[0], &self.shape, filter).await?;
                 }
                 self.received = self.sockets[0].received;
                 return Ok(());
             }
-            Turn::Alone(end) => (&mut self.alone, end),
-            Turn::Together(end, _) => (&mut self.together, end),
+            Round::Alone(end) => (&mut self.alone, end),
+            Round::Together(end, _) => (&mut self.together, end),
         };
         let Some(time) = end.checked_sub(all.took) else {
             return Ok(());

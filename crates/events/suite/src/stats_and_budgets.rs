@@ -1,4 +1,4 @@
-//! Rules for figures, outbox lists and budgets: STORE-K01, K03, K05.
+//! Rules for statistics, outbox lists and budgets: STORE-K01, K03, K05.
 
 use std::time::Duration;
 
@@ -33,9 +33,9 @@ pub async fn store_k01_stats_cover_the_stored_events(world: World) {
     let [old, new] = [1, 2].map(|at| version(ALICE, 30_000, "d", at, "version"));
     let expiring = event(CAROL, 1, 20, &[["expiration", &soon]], "");
     world.put([&old, &new, &expiring]).await;
-    world.offer(&old).await;
-    world.offer(&all[0]).await;
-    world.offer(&untagged(ALICE, 20_000, 99, "ephemeral")).await;
+    world.submit(&old).await;
+    world.submit(&all[0]).await;
+    world.submit(&untagged(ALICE, 20_000, 99, "ephemeral")).await;
     let delete = deletion(ALICE, 8, &[&all[0]]);
     world.put([&delete]).await;
     world.delete(&[r#"{"kinds":[7]}"#]).await;
