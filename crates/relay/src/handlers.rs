@@ -14,11 +14,15 @@ use crate::{
     counters::Refusal,
     node::{AdmissionError, Node},
     policy::{self, Answer, Policy, Stage},
+    reason::Reason,
     settings::is_withdrawal,
 };
 
 /// The time after which a handler is dropped, and its turn rolled back.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
+
+/// The refusal of an event from another relay that a handler wants.
+pub(crate) const CLIENTS_ONLY: &str = "this relay takes such events only from its own clients";
 
 /// Any error of a handler. It rolls the turn back, and the events are answered with `error:`. After a [`Refused`], only the
 /// event that it names gets its outcome, and the others are handled again.
@@ -99,14 +103,9 @@ impl Handlers {
                 return Answer::ACCEPT;
             }
             let node = &handlers.node;
-            match node.extensions.visibility.admits(node, offered.event) {
-                Some(Ok(())) => Answer::ACCEPT,
-                Some(Err(reason)) => Answer::refuse(Refusal::Policy, reason),
-                None => Answer::refuse(
-                    Refusal::Policy,
-                    "blocked: this relay takes such events only from its own clients",
-                ),
-            }
+            let admitted = node.extensions.visibility.admits(node, offered.event);
+            let admitted = admitted.unwrap_or_else(|| Err(Reason::blocked(CLIENTS_ONLY)));
+            Answer::of(Refusal::Policy, admitted)
         });
         Arc::new(from_clients)
     }

@@ -18,6 +18,7 @@ pub(crate) use self::panel::MirrorPanel;
 use crate::{
     node::{Copier, Item, Node, Part},
     policy::{Plugin, Policies, Source, Verdict},
+    reason::Reason,
     services::{Service, ServiceError, status::Health},
     settings::Settings,
 };
@@ -26,7 +27,8 @@ use crate::{
 const RULES_REMEDY: &str = "to copy the declined events, admit their authors with `esker allow`, \
     fetch a missing room with `esker room move-in`, or change the rule that declined them, and restart the relay; \
     `esker sync` copies strangers' events once, without admitting their authors";
-const MEMBERS_ONLY: &str = "restricted: only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
+const MEMBERS_ONLY: &str =
+    "only members may read this relay; to send its events anyway, set `for_member = true` for the mirror";
 
 /// Another relay that is kept in sync with this one.
 #[derive(Debug, Clone)]
@@ -214,10 +216,8 @@ fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
         service.health(move || {
             let status = status.borrow();
             if mirror.is_closed(&node.settings()) {
-                return (
-                    Health::Failing,
-                    format!("sends nothing ({MEMBERS_ONLY}); {}", *status),
-                );
+                let reason = Reason::restricted(MEMBERS_ONLY);
+                return (Health::Failing, format!("sends nothing ({reason}); {}", *status));
             }
 
             // An incomplete status names its own remedies.
@@ -282,7 +282,8 @@ impl MirrorTask {
             let (store, filter) = node.public_view(filter.clone());
             let is_closed = self.mirror.is_closed(&node.settings());
             if is_closed {
-                tracing::warn!("nothing is sent to {}: {MEMBERS_ONLY}", redact::url(url));
+                let reason = Reason::restricted(MEMBERS_ONLY);
+                tracing::warn!("nothing is sent to {}: {reason}", redact::url(url));
             }
 
             // When these settings change, a new pass fetches the private events that were declined.
@@ -354,7 +355,7 @@ fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
         let is_closed = mirror.is_closed(&node.settings());
         Box::pin(async move {
             if is_closed {
-                return Err(MEMBERS_ONLY.into());
+                return Err(Reason::restricted(MEMBERS_ONLY).into());
             }
             let Some(plugin) = plugin else { return Ok(()) };
             result_of(plugin.ask(&event, &Source::Stored).await)

@@ -37,7 +37,7 @@ pub use self::{
     reading::{ReadPolicy, ReadRequest, ReadVerdict},
 };
 pub use crate::settings::{Demands, List, Lists};
-use crate::{client::Client, counters::Refusal, node::Node};
+use crate::{client::Client, counters::Refusal, node::Node, reason::Reason};
 
 /// A rule that accepts or refuses incoming events.
 ///
@@ -116,16 +116,25 @@ pub enum Verdict {
     },
 }
 
+impl Verdict {
+    pub(crate) fn refuse(reason: Refusal, message: impl Into<Cow<'static, str>>) -> Self {
+        let message = message.into();
+        Self::Refuse { reason, message }
+    }
+}
+
 impl Answer {
     /// Accepts the event immediately.
     pub const ACCEPT: Self = Self::Decided(Verdict::Accept);
 
     /// Refuses the event immediately.
     pub fn refuse(reason: Refusal, message: impl Into<Cow<'static, str>>) -> Self {
-        Self::Decided(Verdict::Refuse {
-            reason,
-            message: message.into(),
-        })
+        Self::Decided(Verdict::refuse(reason, message))
+    }
+
+    /// Converts the result of a check. A failure is counted under `refusal`.
+    pub(crate) fn of(refusal: Refusal, checked: Result<(), Reason>) -> Self {
+        checked.map_or_else(|reason| Self::refuse(refusal, reason), |()| Self::ACCEPT)
     }
 }
 
@@ -264,10 +273,8 @@ impl Policies {
             // A panic must not reach the thread, which has events of other clients in hand.
             let answer = catch_unwind(AssertUnwindSafe(|| policy.check(offered))).unwrap_or_else(|_| {
                 tracing::error!(?policy, "a policy panicked");
-                Answer::refuse(
-                    Refusal::Policy,
-                    "error: the relay could not check this event against its policies",
-                )
+                let reason = Reason::error("the relay could not check this event against its policies");
+                Answer::refuse(Refusal::Policy, reason)
             });
 
             // A refused request to delete or vanish gets a second chance, which takes a lookup (RELAY-36).

@@ -43,11 +43,6 @@ fn is_unspaced(letter: char) -> bool {
     )
 }
 
-/// The refusal of an event with this word.
-pub(crate) fn denied_word(word: &str) -> String {
-    format!("blocked: this relay does not accept events that contain `{word}`")
-}
-
 /// Kinds in order, with each run of three or more as a range: `0, 1, 10000-19999`.
 pub(crate) fn kinds(kinds: &[u16]) -> String {
     let run = |run: &[u16]| match run {

@@ -5,6 +5,8 @@ use std::{fmt, net::IpAddr};
 use esker_events_api::vanish::normalise;
 use hyper::http::uri::Authority;
 
+use crate::reason::Reason;
+
 /// A `ws`, `wss`, `http` or `https` URL in normal form: lower case where case does not matter, and without a default
 /// port, a query or a trailing slash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,7 +140,7 @@ impl OwnUrls {
 
     /// Checks that a client means this relay (NIP-42). Another relay could otherwise pass on the challenge of this one, and
     /// use the answers of its own clients. Only a client on the relay's machine can mean it by a loopback address.
-    pub(crate) fn check_relay(&self, named: &str, is_local: bool) -> Result<(), String> {
+    pub(crate) fn check_relay(&self, named: &str, is_local: bool) -> Result<(), Reason> {
         let is_own = |url: Url| {
             is_local && url.is_loopback()
                 || self
@@ -147,10 +149,10 @@ impl OwnUrls {
         };
         match Url::websocket(named).is_some_and(is_own) {
             true => Ok(()),
-            false if self.is_empty() => Err(format!("error: {UNKNOWN}")),
-            false => Err(format!(
-                "invalid: the `relay` tag is `{named}`, which is not this relay"
-            )),
+            false if self.is_empty() => Err(Reason::error(UNKNOWN)),
+            false => Err(Reason::invalid(format!(
+                "the `relay` tag is `{named}`, which is not this relay"
+            ))),
         }
     }
 
@@ -261,12 +263,12 @@ mod tests {
             "wss://localhost.example",
             "wss://10.0.0.1",
         ] {
-            let error = urls.check_relay(other, true).unwrap_err();
+            let error = urls.check_relay(other, true).unwrap_err().to_string();
             assert!(error.starts_with("invalid: "), "{other}: {error}");
         }
         let error = OwnUrls::default()
             .check_relay("wss://relay.example", true)
             .unwrap_err();
-        assert!(error.contains("relay.url"), "{error}");
+        assert!(error.message().contains("relay.url"), "{error}");
     }
 }

@@ -23,6 +23,7 @@ use crate::{
         ROOM_METADATA, ROOM_RECORD,
     },
     node::insert_own,
+    reason::Reason,
     services::ServiceError,
     settings::{Settings, is_withdrawal},
     tags::values,
@@ -233,16 +234,13 @@ impl Administration {
             let node = Arc::clone(&node);
             Box::pin(async move {
                 if room_of(&event).is_some() {
-                    node.part::<Rooms>()
-                        .read(&node)
-                        .await
-                        .map_err(|error| format!("error: {error}"))?;
+                    node.part::<Rooms>().read(&node).await.map_err(Reason::error)?;
                 }
                 let rule = &node.extensions.visibility;
                 rule.admits_answer(&node, &event, None)
                     .await
                     .map_err(|error| error.to_string())?;
-                rule.admits(&node, &event).unwrap_or(Ok(()))
+                rule.admits(&node, &event).unwrap_or(Ok(())).map_err(String::from)
             })
         });
         Ok(screen)

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     net::transport::event_stream::{EventStream, Settings},
     protocol::{Relay, connection},
+    reason::Reason,
 };
 
 /// The header in which a browser that connects again names the last record that it got.
@@ -30,14 +31,14 @@ pub(super) async fn stream(site: &Site, peer: Peer, request: &Parts) -> Response
     let mut response = match begin(Arc::clone(&site.relay), peer, query, last_record).await {
         Ok(response) => response,
         Err(reason) => {
-            let status = match ReasonPrefix::of(&reason) {
+            let status = match reason.prefix {
                 Some(ReasonPrefix::BadRequest) => StatusCode::BAD_REQUEST,
                 Some(ReasonPrefix::RateLimited) => StatusCode::TOO_MANY_REQUESTS,
                 Some(ReasonPrefix::Error) => StatusCode::SERVICE_UNAVAILABLE,
                 // `auth-required:`, `restricted:`, or the words of a read policy.
                 _ => StatusCode::FORBIDDEN,
             };
-            plain(status, reason + "\n")
+            plain(status, format!("{reason}\n"))
         }
     };
     allow_all_origins(&mut response);
@@ -49,11 +50,11 @@ async fn begin(
     peer: Peer,
     query: &str,
     last_record: Option<&str>,
-) -> Result<Response, String> {
+) -> Result<Response, Reason> {
     let question = question(query, last_record)?;
     let end = relay.node.store.log().end().await;
     let settings = Settings {
-        epoch: end.map_err(|error| format!("error: {error}"))?.epoch(),
+        epoch: end.map_err(Reason::error)?.epoch(),
         is_live: question["live"] == true,
         stall: relay.limits.stall_timeout(),
     };
@@ -72,7 +73,7 @@ async fn begin(
         peer.progress.note();
     });
     let begun = stream.begun.await;
-    begun.map_err(|_| "error: the relay is shutting down")??;
+    begun.map_err(|_| Reason::error("the relay is shutting down"))??;
     let mut response = Response::new(Body::new(stream.body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
@@ -84,25 +85,26 @@ async fn begin(
 
 /// The object of the CHANGES that a request means. The id of the last record counts more than `since`, because a browser repeats
 /// its first address when it connects again.
-fn question(query: &str, last_record: Option<&str>) -> Result<Value, String> {
+fn question(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
     let mut question = Map::new();
     let (mut since, mut is_live) = (None, true);
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match &*name {
             "filter" => {
-                question = serde_json::from_str(&value)
-                    .map_err(|error| format!("invalid: `filter` is not a valid JSON filter: {error}"))?;
+                question = serde_json::from_str(&value).map_err(|error| {
+                    Reason::invalid(format!("`filter` is not a valid JSON filter: {error}"))
+                })?;
             }
             "since" => since = Some(value.into_owned()),
             "live" => {
                 is_live = value
                     .parse()
-                    .map_err(|_| "invalid: `live` must be true or false")?;
+                    .map_err(|_| Reason::invalid("`live` must be true or false"))?;
             }
             _ => {
-                return Err(format!(
-                    "invalid: unknown parameter `{name}`; expected `filter`, `since` or `live`"
-                ));
+                return Err(Reason::invalid(format!(
+                    "unknown parameter `{name}`; expected `filter`, `since` or `live`"
+                )));
             }
         }
     }
@@ -114,7 +116,7 @@ fn question(query: &str, last_record: Option<&str>) -> Result<Value, String> {
         };
         let offset: u64 = offset
             .parse()
-            .map_err(|_| "invalid: `since` must be an offset, or the id of a record")?;
+            .map_err(|_| Reason::invalid("`since` must be an offset, or the id of a record"))?;
         question.insert("since".into(), offset.into());
         question.extend(epoch.map(|epoch| ("epoch".into(), epoch.into())));
     }
@@ -156,7 +158,7 @@ mod tests {
             ("live=1", "live"),
             ("kinds=1", "kinds"),
         ] {
-            let error = question(query, None).unwrap_err();
+            let error = question(query, None).unwrap_err().to_string();
             assert!(
                 error.starts_with("invalid: ") && error.contains(reason),
                 "{error}"

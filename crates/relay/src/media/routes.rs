@@ -282,7 +282,8 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Re
     }
     let client = request.extensions.get::<Peer>().map(|peer| &peer.client);
     if let Verdict::Refuse { message, .. } = site.relay.policies.decide(client, &event).await {
-        let reason = match ReasonPrefix::of(&message) {
+        let message = crate::reason::Reason::parse(message);
+        let reason = match message.prefix {
             Some(ReasonPrefix::RateLimited) => Reason::Rate,
             _ => Reason::NotAllowed,
         };

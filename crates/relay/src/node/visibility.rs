@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::Node;
 use crate::{
     kinds::{CREATE_ROOM, REPORT, without_records},
+    reason::Reason,
     settings::Settings,
 };
 
@@ -58,7 +59,7 @@ pub(crate) trait VisibilityRule: Send + Sync {
     ) -> BoxFuture<'v, Result<bool, Error>>;
 
     /// Decides about an event from another relay as for a client, whatever its age. `None` if the rule does not concern it.
-    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), String>>;
+    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), Reason>>;
 
     /// Decides about an event that names no room, by the room of the event that it answers. `now` is `None` for one from another relay.
     fn admits_answer<'v>(
@@ -86,13 +87,20 @@ pub(crate) trait VisibilityRule: Send + Sync {
 pub(crate) enum AdmissionError {
     /// The rules refuse the event.
     #[error("{0}")]
-    Refused(String),
+    Refused(Reason),
     /// The state of its room is damaged, so it may pass after a repair.
     #[error("{0}")]
-    Damaged(String),
+    Damaged(Reason),
     /// The store has failed, so another attempt may pass.
-    #[error("error: {0}")]
+    #[error("{}", Reason::error(.0))]
     Store(Error),
+}
+
+// `#[from]` would also make the error a source, and reports would then repeat its text.
+impl From<Error> for AdmissionError {
+    fn from(error: Error) -> Self {
+        Self::Store(error)
+    }
 }
 
 /// The guard of one reader.

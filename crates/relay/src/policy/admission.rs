@@ -10,6 +10,7 @@ use super::{Answer, OfferedEvent, Policy, Stage, Verdict};
 use crate::{
     counters::Refusal,
     node::Node,
+    reason::Reason,
     settings::{Write, is_withdrawal},
 };
 
@@ -43,7 +44,7 @@ impl Policy for Admission {
         };
         match self.1.settings().may_write(&write) {
             Ok(()) => Answer::ACCEPT,
-            Err((reason, message)) => Answer::refuse(reason, message),
+            Err((refusal, reason)) => Answer::refuse(refusal, reason),
         }
     }
 }
@@ -76,10 +77,7 @@ pub(super) fn waiver(
         match withdraws(&node, &event).await {
             Ok(true) => Verdict::Accept,
             Ok(false) => refused,
-            Err(error) => Verdict::Refuse {
-                reason: Refusal::Other,
-                message: format!("error: {error}").into(),
-            },
+            Err(error) => Verdict::refuse(Refusal::Other, Reason::error(error)),
         }
     }))
 }

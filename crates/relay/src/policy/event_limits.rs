@@ -5,7 +5,7 @@ use std::sync::Arc;
 use esker_nostr::{EventFields, kind};
 
 use super::{Answer, OfferedEvent, Policy, Stage, from_fn};
-use crate::{counters::Refusal, kinds::ROOM_RECORD, node::Node};
+use crate::{counters::Refusal, kinds::ROOM_RECORD, node::Node, reason::Reason};
 
 /// The policies that the limits ask for, in order.
 pub(super) fn policies(node: &Arc<Node>) -> [Arc<dyn Policy>; 4] {
@@ -26,10 +26,8 @@ fn max_size(node: Arc<Node>) -> impl Policy {
         if size <= max {
             return Answer::ACCEPT;
         }
-        Answer::refuse(
-            Refusal::Size,
-            format!("invalid: event too large: {size} bytes, the limit is {max}"),
-        )
+        let detail = format!("event too large: {size} bytes, the limit is {max}");
+        Answer::refuse(Refusal::Size, Reason::invalid(detail))
     })
 }
 
@@ -48,10 +46,8 @@ impl Policy for MaxTags {
         if tags <= max {
             return Answer::ACCEPT;
         }
-        Answer::refuse(
-            Refusal::Tags,
-            format!("invalid: too many tags: {tags}, the limit is {max}"),
-        )
+        let detail = format!("too many tags: {tags}, the limit is {max}");
+        Answer::refuse(Refusal::Tags, Reason::invalid(detail))
     }
 }
 
@@ -65,11 +61,12 @@ impl Policy for ReservedKinds {
     }
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
-        match offered.event.kind() {
-            kind::AUTH => Answer::refuse(Refusal::Kind, "invalid: kind 22242 belongs in an AUTH message"),
-            ROOM_RECORD => Answer::refuse(Refusal::Kind, "blocked: this relay keeps kind 9029 for itself"),
-            _ => Answer::ACCEPT,
-        }
+        let reason = match offered.event.kind() {
+            kind::AUTH => Reason::invalid("kind 22242 belongs in an AUTH message"),
+            ROOM_RECORD => Reason::blocked("this relay keeps kind 9029 for itself"),
+            _ => return Answer::ACCEPT,
+        };
+        Answer::refuse(Refusal::Kind, reason)
     }
 }
 
@@ -88,9 +85,7 @@ impl Policy for MaxTimeAhead {
         if ahead <= max {
             return Answer::ACCEPT;
         }
-        Answer::refuse(
-            Refusal::Future,
-            format!("invalid: created_at may be at most {max} seconds in the future, but it is {ahead}"),
-        )
+        let detail = format!("created_at may be at most {max} seconds in the future, but it is {ahead}");
+        Answer::refuse(Refusal::Future, Reason::invalid(detail))
     }
 }

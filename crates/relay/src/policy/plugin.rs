@@ -31,6 +31,7 @@ use super::{Answer, OfferedEvent, Policy, ReadPolicy, ReadRequest, ReadVerdict, 
 use crate::{
     client::{Client, ReadAnswer},
     counters::Refusal,
+    reason::Reason,
 };
 
 /// The pause after a program that could not start or ended. Meanwhile events are refused.
@@ -136,13 +137,11 @@ impl Plugin {
         // An error is a runtime that ends. The answer is lost then.
         let _ = self.0.send(question);
         Box::pin(async {
-            decided.await.map_or_else(
-                |_| Verdict::Refuse {
-                    reason: Refusal::Plugin,
-                    message: "error: the relay's write policy did not answer".into(),
-                },
-                Reply::verdict,
-            )
+            let Ok(reply) = decided.await else {
+                let reason = Reason::error("the relay's write policy did not answer");
+                return Verdict::refuse(Refusal::Plugin, reason);
+            };
+            reply.verdict()
         })
     }
 
@@ -162,7 +161,7 @@ impl Plugin {
         let _ = self.0.send(question);
         let reply = decided
             .await
-            .map_err(|_| "error: the relay's read policy did not answer")?;
+            .map_err(|_| Reason::error("the relay's read policy did not answer"))?;
         let until = reply
             .ttl
             .and_then(|ttl| Instant::now().checked_add(Duration::from_secs(ttl)));
@@ -234,20 +233,14 @@ enum Action {
 
 impl Reply {
     fn verdict(self) -> Verdict {
-        let (reason, message) = match self.action {
+        let reason = match self.action {
             Action::Accept => return Verdict::Accept,
-            Action::Reject if self.msg.is_empty() => (
-                Refusal::Plugin,
-                "blocked: the relay's write policy refused this event".into(),
-            ),
-            Action::Reject => (Refusal::Plugin, self.msg.into()),
-            Action::ShadowReject => (Refusal::Hidden, "".into()),
-            Action::Narrow => (
-                Refusal::Plugin,
-                "error: the relay's write policy answered as if it were a read policy".into(),
-            ),
+            Action::ShadowReject => return Verdict::refuse(Refusal::Hidden, ""),
+            Action::Reject if !self.msg.is_empty() => return Verdict::refuse(Refusal::Plugin, self.msg),
+            Action::Reject => Reason::blocked("the relay's write policy refused this event"),
+            Action::Narrow => Reason::error("the relay's write policy answered as if it were a read policy"),
         };
-        Verdict::Refuse { reason, message }
+        Verdict::refuse(Refusal::Plugin, reason)
     }
 
     fn reading(self) -> ReadAnswer {
@@ -256,13 +249,14 @@ impl Reply {
             Action::Accept => Ok(None),
             Action::Narrow => match self.filters.iter().map(parse).collect() {
                 Ok(filters) => Ok(Some(filters)),
-                Err(error) => Err(format!(
-                    "error: the relay's read policy returned an invalid filter: {error}"
-                )),
+                Err(error) => {
+                    let detail = format!("the relay's read policy returned an invalid filter: {error}");
+                    Err(Reason::error(detail).into())
+                }
             },
             // There is nothing that it could pretend to have taken.
             Action::Reject | Action::ShadowReject if self.msg.is_empty() => {
-                Err("restricted: the relay's read policy refused this request".into())
+                Err(Reason::restricted("the relay's read policy refused this request").into())
             }
             Action::Reject | Action::ShadowReject => Err(self.msg),
         }

@@ -4,7 +4,7 @@ use esker_nostr::{Event, EventFields, kind};
 use serde::Deserialize;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::counters::Refusal;
+use crate::{counters::Refusal, reason::Reason};
 
 /// The name of the tag that protects an event.
 const PROTECTED: &str = "-";
@@ -24,15 +24,14 @@ impl Policy for ProtectedEvents {
         };
 
         let keys = offered.client.map(|client| client.keys()).unwrap_or_default();
-        let message = if keys.iter().any(|key| key.to_string() == author) {
+        let detail = if keys.iter().any(|key| key.to_string() == author) {
             return Answer::ACCEPT;
         } else if keys.is_empty() {
-            "auth-required: only its author may publish a protected event (NIP-70)"
+            "only its author may publish a protected event (NIP-70)"
         } else {
-            "restricted: only its author may publish a protected event, and you authenticated with a \
-             different key (NIP-70)"
+            "only its author may publish a protected event, and you authenticated with a different key (NIP-70)"
         };
-        Answer::refuse(Refusal::Protected, message)
+        Answer::refuse(Refusal::Protected, Reason::unauthorized(&keys, detail))
     }
 }
 

@@ -6,7 +6,7 @@ use esker_nostr::{EventFields, PublicKey};
 use parking_lot::Mutex;
 
 use super::{Answer, OfferedEvent, Policy, Stage};
-use crate::{client::subscriber_network, counters::Refusal, node::Node};
+use crate::{client::subscriber_network, counters::Refusal, node::Node, reason::Reason};
 
 /// With this many senders, those whose buckets are empty are forgotten.
 const SENDERS: usize = 10_000;
@@ -74,17 +74,15 @@ impl<S: Eq + Hash + Copy> Senders<S> {
     }
 
     /// Counts an event, unless the sender has exceeded its limit per minute.
-    pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, (reason, name): (Refusal, &str)) -> Answer {
+    pub(crate) fn count(&mut self, sender: S, max: u32, now: i64, name: &str) -> Result<(), Reason> {
         if let Some(wait) = self.wait(sender, 1, (max.into(), 60), now) {
-            let limit = format!("{name} may send {max} events per minute");
-            return Answer::refuse(
-                reason,
-                format!("rate-limited: limit exceeded: {limit}; retry in {wait} ms"),
-            );
+            return Err(Reason::rate_limited(format!(
+                "limit exceeded: {name} may send {max} events per minute; retry in {wait} ms"
+            )));
         }
 
         self.spend(sender, 1, 60, now);
-        Answer::ACCEPT
+        Ok(())
     }
 }
 
@@ -125,10 +123,9 @@ impl Policy for Rate {
         };
 
         let sender = subscriber_network(client.address());
-        let refusal = (Refusal::AddressRate, "your IP address");
-        self.senders
-            .lock()
-            .count(sender, self.per_minute, offered.now, refusal)
+        let mut senders = self.senders.lock();
+        let counted = senders.count(sender, self.per_minute, offered.now, "your IP address");
+        Answer::of(Refusal::AddressRate, counted)
     }
 }
 
@@ -168,8 +165,7 @@ impl Policy for AuthorRate {
         if max == 0 || offered.client.is_none() {
             return Answer::ACCEPT;
         }
-        self.senders
-            .lock()
-            .count(author, max, offered.now, (Refusal::AuthorRate, "an author"))
+        let counted = self.senders.lock().count(author, max, offered.now, "an author");
+        Answer::of(Refusal::AuthorRate, counted)
     }
 }

@@ -24,9 +24,9 @@ pub(super) fn rate(node: Arc<Node>) -> impl Policy {
             return Answer::ACCEPT;
         }
 
-        let refusal = (Refusal::AddressRate, "for signers and wallets, your IP address");
-        senders
-            .lock()
-            .count(subscriber_network(client.address()), max, offered.now, refusal)
+        let address = subscriber_network(client.address());
+        let name = "for signers and wallets, your IP address";
+        let counted = senders.lock().count(address, max, offered.now, name);
+        Answer::of(Refusal::AddressRate, counted)
     })
 }

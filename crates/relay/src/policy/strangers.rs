@@ -11,6 +11,7 @@ use crate::{
     counters::Refusal,
     kinds::{JOIN, LEAVE},
     node::Node,
+    reason::Reason,
     settings::{DAY, is_withdrawal},
 };
 
@@ -72,15 +73,11 @@ impl Policy for StrangerLimits {
         }
 
         let address = subscriber_network(client.address());
-        if rate > 0 {
-            let refusal = (
-                Refusal::AddressRate,
-                "without authenticating as a member, your IP address",
-            );
-            let answer = self.events.lock().count(address, rate, now, refusal);
-            if !matches!(answer, Answer::Decided(super::Verdict::Accept)) {
-                return answer;
-            }
+        let name = "without authenticating as a member, your IP address";
+        if rate > 0
+            && let Err(reason) = self.events.lock().count(address, rate, now, name)
+        {
+            return Answer::refuse(Refusal::AddressRate, reason);
         }
 
         if budget == 0 || kind::is_ephemeral(event.kind()) || is_withdrawal(event.kind()) {
@@ -89,8 +86,8 @@ impl Policy for StrangerLimits {
         let size = event.json().len() as u64;
         let share = (budget / SHARE).max(1);
         if size > share {
-            let message = format!("blocked: this relay takes events of at most {share} bytes from strangers");
-            return Answer::refuse(Refusal::AddressRate, message);
+            let detail = format!("this relay takes events of at most {share} bytes from strangers");
+            return Answer::refuse(Refusal::AddressRate, Reason::blocked(detail));
         }
 
         // Both allowances are checked before either is spent, so a refusal costs no bytes.
@@ -102,8 +99,8 @@ impl Policy for StrangerLimits {
                 [_, Some(_)] => "strangers have used today's space here",
                 _ => "your IP address has used its share of today's space for strangers",
             };
-            let message = format!("rate-limited: limit exceeded: {who}; retry in {wait} ms");
-            return Answer::refuse(Refusal::AddressRate, message);
+            let detail = format!("limit exceeded: {who}; retry in {wait} ms");
+            return Answer::refuse(Refusal::AddressRate, Reason::rate_limited(detail));
         }
 
         for (sender, _) in allowances {

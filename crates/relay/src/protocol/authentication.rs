@@ -35,8 +35,7 @@ pub(super) fn authenticate(
             "the `challenge` tag does not match this connection's challenge",
         ));
     }
-    urls.check_relay(value("relay").unwrap_or_default(), client.is_local)
-        .map_err(Reason::parse)?;
+    urls.check_relay(value("relay").unwrap_or_default(), client.is_local)?;
 
     event.verify().map_err(Reason::invalid)?;
     Ok(event.pubkey())

@@ -11,6 +11,7 @@ use super::{
     methods::{ADMIN, CREATE_CLAIM, Call, METHODS, MODERATOR, Method},
     retention::is_withdrawal,
 };
+use crate::reason::Reason;
 
 /// Something that an operator wants to do.
 #[derive(Debug, Clone, Copy)]
@@ -48,15 +49,19 @@ impl Settings {
         }
     }
 
-    /// Fails while a record of the settings cannot be read, unless one of these keys is an operator by the configuration. The record
-    /// may have taken any right away (RELAY-101).
-    pub(crate) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), &'static str> {
-        if self.stored.unreadable.is_empty() || keys.iter().any(|key| self.is_configured_operator(key)) {
+    /// Returns `false` while a record of the settings cannot be read, unless one of these keys is an operator by the configuration.
+    /// The record may have taken any right away (RELAY-101).
+    pub(super) fn is_readable(&self, keys: &[PublicKey]) -> bool {
+        self.stored.unreadable.is_empty() || keys.iter().any(|key| self.is_configured_operator(key))
+    }
+
+    pub(crate) fn check_readable(&self, keys: &[PublicKey]) -> Result<(), Reason> {
+        if self.is_readable(keys) {
             return Ok(());
         }
-        Err(
-            "error: this relay is closed because its settings are damaged; its operator must run `esker check`",
-        )
+        Err(Reason::error(
+            "this relay is closed because its settings are damaged; its operator must run `esker check`",
+        ))
     }
 
     /// The permissions that were given to a key. A banned key has none.
@@ -92,9 +97,7 @@ impl Settings {
     pub(crate) fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
         let is_given = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.has(name)));
         match call {
-            _ if self.check_readable(operator.key().as_slice()).is_err() && operator != Operator::Local => {
-                false
-            }
+            _ if !self.is_readable(operator.key().as_slice()) && operator != Operator::Local => false,
             _ if call.is_for_invites() => {
                 self.rules.has_members
                     && (self.is_admin(operator) || is_given(name) || is_given(CREATE_CLAIM))

@@ -28,7 +28,7 @@ fn is_signer_filter(filter: &Filter) -> bool {
 impl Settings {
     /// False also while damaged settings close the relay.
     pub(crate) fn serves_signers(&self) -> bool {
-        self.rules.signers_and_wallets && self.check_readable(&[]).is_ok()
+        self.rules.signers_and_wallets && self.is_readable(&[])
     }
 
     /// True if any client may send this kind.

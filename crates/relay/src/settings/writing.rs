@@ -1,7 +1,5 @@
 //! May this client write this event? (RELAY-25, 26, 36, 38, 39, 206)
 
-use std::borrow::Cow;
-
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
 use super::{
@@ -19,13 +17,15 @@ pub(crate) struct Write<'a> {
     pub(crate) now: i64,
 }
 
-type Refused = (Refusal, Cow<'static, str>);
+type Refused = (Refusal, Reason);
 
 /// The kinds that are signed with a key which is used once.
 const ONE_TIME: [u16; 3] = [kind::GIFT_WRAP, kind::EPHEMERAL_GIFT_WRAP, kind::GROUP_MESSAGE];
 
 /// The refusal of an event of those kinds from a client that has not authenticated.
-const SENDER_UNKNOWN: &str = "auth-required: only an allowed author may send this event here (NIP-42)";
+const SENDER_UNKNOWN: &str = "only an allowed author may send this event here (NIP-42)";
+
+const AUTHOR_DENIED: &str = "this relay does not accept events from this author";
 
 /// The key that an event counts for: the recipient of a gift wrap, and otherwise the author.
 fn writer(event: &Event) -> PublicKey {
@@ -45,7 +45,7 @@ impl Settings {
     pub(crate) fn may_write(&self, write: &Write<'_>) -> Result<(), Refused> {
         let event = write.event;
         self.check_readable(&[event.pubkey()])
-            .map_err(|reason| (Refusal::Other, reason.into()))?;
+            .map_err(|reason| (Refusal::Other, reason))?;
         if self.rules.has_members && matches!(event.kind(), kinds::JOIN | kinds::LEAVE) {
             // The lists of authors and kinds would keep out those who are invited.
             let is_banned = write.is_verified && self.standing(&event.pubkey()) == Standing::Banned;
@@ -113,7 +113,7 @@ impl Settings {
         };
         demand.map_or(Ok(()), |demand| {
             let reason = Reason::unauthorized(keys, format!("this relay accepts {demand}"));
-            Err((Refusal::Unauthenticated, reason.to_string().into()))
+            Err((Refusal::Unauthenticated, reason))
         })
     }
 
@@ -128,23 +128,23 @@ impl Settings {
         if bits >= least {
             return Ok(());
         }
-        let message = format!("pow: difficulty {bits} is less than the required {least} (NIP-13)");
-        Err((Refusal::ProofOfWork, message.into()))
+        let detail = format!("difficulty {bits} is less than the required {least} (NIP-13)");
+        Err((Refusal::ProofOfWork, Reason::pow(detail)))
     }
 
     fn check_kind(&self, event: &Event) -> Result<(), Refused> {
         let kind = event.kind();
         let own = self.group_of(&[writer(event)]).map(|group| &group.kinds);
-        let message = match own.filter(|own| !own.is_empty() && self.stored.allows_kind(kind).is_none()) {
+        let detail = match own.filter(|own| !own.is_empty() && self.stored.allows_kind(kind).is_none()) {
             Some(own) if has(own, &kind) => return Ok(()),
             Some(own) => format!(
-                "blocked: this relay does not accept kind {kind} from this author; allowed kinds: {}",
+                "this relay does not accept kind {kind} from this author; allowed kinds: {}",
                 text::kinds(own)
             ),
             None if self.takes_kind(kind) => return Ok(()),
-            None => format!("blocked: this relay does not accept events of kind {kind}"),
+            None => format!("this relay does not accept events of kind {kind}"),
         };
-        Err((Refusal::DeniedKind, message.into()))
+        Err((Refusal::DeniedKind, Reason::blocked(detail)))
     }
 
     fn check_words(&self, event: &Event) -> Result<(), Refused> {
@@ -160,16 +160,15 @@ impl Settings {
             .find(has)
             .or_else(|| configured.iter().filter(has).find(is_in_force));
         found.map_or(Ok(()), |word| {
-            Err((Refusal::DeniedWord, text::denied_word(word).into()))
+            Err((Refusal::DeniedWord, Reason::denied_word(word)))
         })
     }
 
     fn check_author(&self, Write { event, keys, .. }: &Write<'_>) -> Result<(), Refused> {
-        let denied = |message: &'static str| Err((Refusal::DeniedAuthor, message.into()));
-        let blocked = || denied("blocked: this relay does not accept events from this author");
+        let blocked = |detail: &str| Err((Refusal::DeniedAuthor, Reason::blocked(detail)));
         let (author, writer) = (event.pubkey(), writer(event));
         if author != writer && self.standing(&author) == Standing::Banned {
-            return blocked();
+            return blocked(AUTHOR_DENIED);
         }
         match self.standing(&writer) {
             Standing::Member => return Ok(()),
@@ -188,7 +187,7 @@ impl Settings {
             Standing::Stranger if self.rules.accept_group_messages && event.kind() == kind::GROUP_MESSAGE => {
                 return self.check_group_message_sender(*keys);
             }
-            _ => return blocked(),
+            _ => return blocked(AUTHOR_DENIED),
         }
         let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
         let one_time_keys = keys.filter(|_| ONE_TIME.contains(&event.kind()));
@@ -198,19 +197,19 @@ impl Settings {
             return Ok(());
         }
         if one_time_keys.is_some_and(<[_]>::is_empty) {
-            return denied(SENDER_UNKNOWN);
+            return Err((Refusal::DeniedAuthor, Reason::auth_required(SENDER_UNKNOWN)));
         }
-        denied("blocked: this relay accepts only events from allowed authors, and events that tag one")
+        blocked("this relay accepts only events from allowed authors, and events that tag one")
     }
 
     /// Checks that a client has authenticated as an allowed author. The one-time key of a group message identifies nobody.
     fn check_group_message_sender(&self, keys: Option<&[PublicKey]>) -> Result<(), Refused> {
-        let message = match keys {
+        let reason = match keys {
             Some(keys) if keys.iter().any(|key| self.standing(key) == Standing::Member) => return Ok(()),
-            Some([]) => SENDER_UNKNOWN,
-            _ => "blocked: this relay accepts group messages only from authenticated allowed authors",
+            Some([]) => Reason::auth_required(SENDER_UNKNOWN),
+            _ => Reason::blocked("this relay accepts group messages only from authenticated allowed authors"),
         };
-        Err((Refusal::DeniedAuthor, message.into()))
+        Err((Refusal::DeniedAuthor, reason))
     }
 
     /// Refuses an event that the relay would remove again.
@@ -219,14 +218,13 @@ impl Settings {
             RetentionDecision::Kept => Ok(()),
             RetentionDecision::Hidden { .. } => Err((
                 Refusal::DeniedEvent,
-                "blocked: this relay does not accept this event".into(),
+                Reason::blocked("this relay does not accept this event"),
             )),
             RetentionDecision::Outdated { days, .. } => {
                 let age = now.saturating_sub(event.created_at()) / DAY;
-                let message = format!(
-                    "invalid: this event is {age} days old, and this relay keeps such events for {days} days"
-                );
-                Err((Refusal::Retention, message.into()))
+                let detail =
+                    format!("this event is {age} days old, and this relay keeps such events for {days} days");
+                Err((Refusal::Retention, Reason::invalid(detail)))
             }
         }
     }

@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use super::invites::{Claim, Invites};
 use crate::{
     client::subscriber_network,
-    counters::Refusal,
     handlers::{Handled, Handler, HandlerError, Incoming},
     kinds::{INVITE, JOIN, LEAVE, MEMBER_ADDED, MEMBER_REMOVED, MEMBERS, ROLE},
     node::{Node, SettingsDraft},
-    policy::{Answer, Senders, Verdict},
+    policy::Senders,
+    reason::Reason,
     settings::{Record, Settings},
     tags::values,
 };
@@ -38,12 +38,13 @@ impl MemberHandler {
     fn decide(&self, settings: &Settings, Incoming { event, client }: &Incoming, now: i64) -> Claim {
         let kind = event.kind();
         if !matches!(kind, JOIN | LEAVE) {
-            return Claim::Refused(format!("blocked: only the relay signs events of kind {kind}"));
+            let detail = format!("only the relay signs events of kind {kind}");
+            return Claim::Refused(Reason::blocked(detail));
         }
         if event.created_at().abs_diff(now) > SKEW {
-            return Claim::Refused(
-                "invalid: the request must be dated within five minutes of now; check your clock".into(),
-            );
+            return Claim::Refused(Reason::invalid(
+                "the request must be dated within five minutes of now; check your clock",
+            ));
         }
         if kind == LEAVE {
             return Invites(settings).leave(event.pubkey(), now);
@@ -54,14 +55,9 @@ impl MemberHandler {
         };
         // Past the limit, a right code is refused too. The answer would otherwise tell it from a wrong one.
         let (address, mut guesses) = (subscriber_network(client.address()), self.guesses.lock());
-        let counted = guesses.count(
-            address,
-            GUESSES,
-            now,
-            (Refusal::AddressRate, "with wrong invite codes, your IP address"),
-        );
-        if let Answer::Decided(Verdict::Refuse { message, .. }) = counted {
-            return Claim::Refused(message.into_owned());
+        let counted = guesses.count(address, GUESSES, now, "with wrong invite codes, your IP address");
+        if let Err(reason) = counted {
+            return Claim::Refused(reason);
         }
         let claim = Invites(settings).join(event.pubkey(), code, now);
         if !matches!(claim, Claim::Unknown) {
@@ -92,12 +88,14 @@ impl Handler for MemberHandler {
         Box::pin(async move {
             let (mut draft, now) = (SettingsDraft::begin(node, turn).await?, node.clock.now());
             let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
-                Claim::Accepted(text, records) => {
+                Claim::Accepted(reason, records) => {
                     draft.add(Record::together(records));
-                    Handled::Accepted(text.into())
+                    Handled::Accepted(reason.into())
                 }
                 Claim::Refused(reason) => Handled::Refused(reason.into()),
-                Claim::Unknown => Handled::Refused("restricted: this invite code is not valid".into()),
+                Claim::Unknown => {
+                    Handled::Refused(Reason::restricted("this invite code is not valid").into())
+                }
             };
             let answers = events.iter().map(&mut answer).collect();
             if !draft.is_empty() {

@@ -7,6 +7,7 @@ use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    reason::Reason,
     settings::{Annex, Change, MemberRecord, Operator, Record, Settings, Subject, Value},
     url::Url,
 };
@@ -189,8 +190,8 @@ impl Annex for InviteState {
 #[derive(Debug)]
 pub(crate) enum Claim {
     /// It is accepted with this text, and with these records.
-    Accepted(&'static str, Vec<Record>),
-    Refused(String),
+    Accepted(Reason, Vec<Record>),
+    Refused(Reason),
     /// There is no such code, so the client may be guessing.
     Unknown,
 }
@@ -270,15 +271,15 @@ impl<'s> Invites<'s> {
         let renews =
             until.is_some() && earlier.is_none() && invite.is_some_and(|invite| invite.lapse(now).is_none());
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
-            return Claim::Accepted("duplicate: you are already a member", Vec::new());
+            return Claim::Accepted(Reason::duplicate("you are already a member"), Vec::new());
         }
         let invite = match invite {
             Some(invite) => invite,
             None if !code.is_empty() => return Claim::Unknown,
             None if self.0.limits_writers() || self.0.limits_readers() => {
-                return Claim::Refused("restricted: you need an invite code to join this relay".into());
+                return Claim::Refused(Reason::restricted("you need an invite code to join this relay"));
             }
-            None => return Claim::Accepted("info: this relay is open to everybody", Vec::new()),
+            None => return Claim::Accepted(Reason::info("this relay is open to everybody"), Vec::new()),
         };
         let change = |subject, entry: String, reason: &str| Record::Change {
             change: Change::new(subject, entry, Some(Value::Allowed(reason.to_owned()))),
@@ -291,16 +292,16 @@ impl<'s> Invites<'s> {
             if !InviteState::of(self.0).left.contains(&key)
                 || until.into_iter().chain(invite.expires).any(|end| end <= now)
             {
-                return Claim::Refused(
-                    "restricted: you have already used this invite code; ask for a new one".into(),
-                );
+                return Claim::Refused(Reason::restricted(
+                    "you have already used this invite code; ask for a new one",
+                ));
             }
             records.push(InviteRecord::Returned(key.to_string()).into());
             records.extend(until.map(|at| Record::until(&key, at)));
-            return Claim::Accepted("info: welcome back", records);
+            return Claim::Accepted(Reason::info("welcome back"), records);
         }
         if let Some(lapse) = invite.lapse(now) {
-            return Claim::Refused(format!("restricted: this invite code {lapse}"));
+            return Claim::Refused(Reason::restricted(format!("this invite code {lapse}")));
         }
         let until = invite
             .member_secs
@@ -321,14 +322,10 @@ impl<'s> Invites<'s> {
                 .iter()
                 .map(|role| change(Subject::Right, format!("{key} {role}"), "")),
         );
-        Claim::Accepted(
-            if renews {
-                "info: your membership was renewed"
-            } else {
-                "info: welcome"
-            },
-            records,
-        )
+        if renews {
+            return Claim::Accepted(Reason::info("your membership was renewed"), records);
+        }
+        Claim::Accepted(Reason::info("welcome"), records)
     }
 
     /// Decides about a request to leave.
@@ -338,18 +335,14 @@ impl<'s> Invites<'s> {
             records.push(InviteRecord::Left(key.to_string()).into());
         }
         if self.0.stays_member(key) {
-            return Claim::Refused(
-                "restricted: the relay's configuration makes you a member; ask its operator".into(),
-            );
+            return Claim::Refused(Reason::restricted(
+                "the relay's configuration makes you a member; ask its operator",
+            ));
         }
-        Claim::Accepted(
-            if records.is_empty() {
-                "duplicate: you are not a member"
-            } else {
-                "info: goodbye"
-            },
-            records,
-        )
+        if records.is_empty() {
+            return Claim::Accepted(Reason::duplicate("you are not a member"), records);
+        }
+        Claim::Accepted(Reason::info("goodbye"), records)
     }
 
     /// Says why nobody can use an invite now.

@@ -13,6 +13,7 @@ use crate::{
     counters::Refusal,
     node::{AdmissionError, Node},
     policy::{Answer, OfferedEvent, Policy, Stage, Verdict},
+    reason::Reason,
     settings::{Operator, signers},
 };
 
@@ -32,46 +33,41 @@ pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
 
 /// Decides about such an event. One from another relay has no time at which it arrives `now`.
 pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Result<(), AdmissionError> {
-    let refuse = |reason: &str| Err(AdmissionError::Refused(reason.to_owned()));
+    let refuse = |reason: Reason| Err(AdmissionError::Refused(reason));
     let Some(audiences) = node.store.audiences() else {
         return Ok(());
     };
     if kind::is_ephemeral(event.kind()) {
-        let is_private = Box::pin(has_private_parent(node, audiences, event)).await;
-        if is_private.map_err(AdmissionError::Store)? {
-            return refuse(
-                "invalid: an ephemeral reply to a private event needs the group's id in an `h` tag",
-            );
+        if Box::pin(has_private_parent(node, audiences, event)).await? {
+            return refuse(Reason::invalid(
+                "an ephemeral reply to a private event needs the group's id in an `h` tag",
+            ));
         }
         return Ok(());
     }
-    let answered = Answered::by(audiences, event)
-        .await
-        .map_err(AdmissionError::Store)?;
+    let answered = Answered::by(audiences, event).await?;
     let rooms = node.part::<Rooms>();
     let id = match &answered.rooms[..] {
-        [] if answered.is_deleted => return refuse("invalid: the event that this answers was deleted"),
+        [] if answered.is_deleted => {
+            return refuse(Reason::invalid("the event that this answers was deleted"));
+        }
         // Whether it is held depends on the rooms of all nodes (RELAY-154).
         [] if !answered.is_held && held::names_room_kind(event) && !rooms.has_private() => {
-            return rooms
-                .catch_up(node, answered.as_of)
-                .await
-                .map_err(AdmissionError::Store);
+            return Ok(rooms.catch_up(node, answered.as_of).await?);
         }
         [] if now.is_some() && (answered.is_held || answered.is_missing && held::names_room_kind(event)) => {
             return Box::pin(check_hold_limit(node, event, answered.as_of)).await;
         }
         [] => return Ok(()),
         [id] => id,
-        _ => return refuse("invalid: an event can belong to only one group"),
+        _ => return refuse(Reason::invalid("an event can belong to only one group")),
     };
-    rooms
-        .catch_up(node, answered.as_of)
-        .await
-        .map_err(AdmissionError::Store)?;
+    rooms.catch_up(node, answered.as_of).await?;
     let settings = node.settings();
     if !settings.rules.has_rooms {
-        return rooms.get(id).map_or(Ok(()), |_| refuse(Request::SWITCHED_OFF));
+        return rooms
+            .get(id)
+            .map_or(Ok(()), |_| refuse(Reason::blocked(Request::SWITCHED_OFF)));
     }
     let request = Request {
         event: &event.with_audience(id, None, false),
@@ -133,15 +129,14 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
 /// Refuses a reply that would be held, if many are and its author is in no room (RELAY-154).
 async fn check_hold_limit(node: &Node, event: &Event, as_of: i64) -> Result<(), AdmissionError> {
     let rooms = node.part::<Rooms>();
-    rooms.catch_up(node, as_of).await.map_err(AdmissionError::Store)?;
+    rooms.catch_up(node, as_of).await?;
     if rooms.has_member(&event.pubkey()) {
         return Ok(());
     }
-    let is_full = rooms.held_authors.is_full(&*node.store).await;
-    if is_full.map_err(AdmissionError::Store)? {
-        return Err(AdmissionError::Refused(
-            "blocked: too many replies already wait for a missing parent; send the parent first".into(),
-        ));
+    if rooms.held_authors.is_full(&*node.store).await? {
+        return Err(AdmissionError::Refused(Reason::blocked(
+            "too many replies already wait for a missing parent; send the parent first",
+        )));
     }
     Ok(())
 }
@@ -155,7 +150,7 @@ fn address_in_room(node: &Node, event: &Event) -> Option<Address> {
 }
 
 /// Refuses a version that would take other people's answers to a public version into a room.
-async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(), String> {
+async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(), AdmissionError> {
     let Some(audiences) = node.store.audiences() else {
         return Ok(());
     };
@@ -165,8 +160,7 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
     let filters = answers
         .into_iter()
         .chain([version.tag('d', [address.identifier])]);
-    let found = audience::read(audiences, filters.collect(), &Reach::PUBLIC).await;
-    let (found, _) = found.map_err(|error| format!("error: {error}"))?;
+    let (found, _) = audience::read(audiences, filters.collect(), &Reach::PUBLIC).await?;
     let was_public = found
         .iter()
         .any(|other| Address::of(other).is_some_and(|own| own.to_string() == named));
@@ -176,9 +170,9 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
             && (was_public || other.created_at() < event.created_at())
     };
     if found.iter().any(is_taken) {
-        return Err(
-            "invalid: this event has public comments; to post it in a group, give it a new `d` tag".into(),
-        );
+        return Err(AdmissionError::Refused(Reason::invalid(
+            "this event has public comments; to post it in a group, give it a new `d` tag",
+        )));
     }
     Ok(())
 }
@@ -209,16 +203,11 @@ impl Policy for AnswerRules {
         Answer::Pending(Box::pin(async move {
             let decided = match address {
                 Some(address) => check_address(&node, &event, address).await,
-                None => decide(&node, &event, now)
-                    .await
-                    .map_err(|error| error.to_string()),
+                None => decide(&node, &event, now).await,
             };
             match decided {
                 Ok(()) => Verdict::Accept,
-                Err(message) => Verdict::Refuse {
-                    reason: Refusal::Policy,
-                    message: message.into(),
-                },
+                Err(error) => Verdict::refuse(Refusal::Policy, error.to_string()),
             }
         }))
     }

@@ -19,6 +19,7 @@ use crate::{
     },
     node::Node,
     policy::withdraws_stored,
+    reason::Reason,
     settings::{Operator, Settings, is_withdrawal},
     tags::values,
 };
@@ -153,14 +154,14 @@ impl<'n> Batch<'n> {
         &mut self,
         turn: &mut Turn<'_>,
         event: &Event,
-    ) -> Result<Result<Edits, String>, HandlerError> {
+    ) -> Result<Result<Edits, Reason>, HandlerError> {
         // A write turn may use the space that is kept for moderation (DB-20).
         let moderates = matches!(
             event.kind(),
             REMOVE_USER | EDIT_METADATA | DELETE_EVENT | DELETE_ROOM | LEAVE_ROOM
         );
         if self.is_full && !moderates && !is_withdrawal(event.kind()) {
-            return Ok(Err("error: the disk is full".into()));
+            return Ok(Err(Reason::error("the disk is full")));
         }
         let targets = self.evidence(event).await?;
         let rules = &self.settings.rules;
@@ -176,7 +177,7 @@ impl<'n> Batch<'n> {
         let decision = if rules.has_rooms || self.is_own {
             request.decide()
         } else {
-            Err(Request::SWITCHED_OFF.into())
+            Err(Reason::blocked(Request::SWITCHED_OFF))
         };
         Ok(match (decision, room_of(event)) {
             (Ok(edits), Some(id)) if event.kind() == CREATE_ROOM => {
@@ -222,17 +223,20 @@ impl<'n> Batch<'n> {
         turn: &mut Turn<'_>,
         event: &Event,
         id: &str,
-    ) -> Result<Option<String>, HandlerError> {
+    ) -> Result<Option<Reason>, HandlerError> {
         let most = self.settings.rules.rooms_max;
         if !may_create(&self.settings, event.pubkey()) {
-            return Ok(Some("restricted: you may not create groups on this relay".into()));
+            return Ok(Some(Reason::restricted(
+                "you may not create groups on this relay",
+            )));
         }
         if self.draft.rooms >= most {
-            return Ok(Some(format!("blocked: this relay hosts at most {most} groups")));
+            let detail = format!("this relay hosts at most {most} groups");
+            return Ok(Some(Reason::blocked(detail)));
         }
         // Its creator would become the admin of events that were stored before the relay hosted rooms.
         let earlier = turn.query([Filter::default().tag('h', [id]).limit(1)]).await?;
-        Ok(earlier.first().map(|_| Request::TAKEN.into()))
+        Ok(earlier.first().map(|_| Reason::duplicate(Request::TAKEN)))
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
         CREATE_INVITE, CREATE_ROOM, DELETE_EVENT, DELETE_ROOM, EDIT_METADATA, JOIN_ROOM, LEAVE_ROOM,
         PUT_USER, REMOVE_USER, REPORT, ROOM_CONTROL, ROOM_CREATORS, ROOM_LISTS, SET_PINS, ZAP_RECEIPT,
     },
+    reason::Reason,
     settings::DAY,
     tags::{owned, values},
     text::duration,
@@ -52,12 +53,12 @@ const NOT_METADATA: [&str; 9] = [
 ];
 
 /// A hidden room gives a stranger the same answer as one that does not exist.
-const NO_ROOM: &str = "restricted: there is no such group here, or it is not open to you";
+const NO_ROOM: &str = "there is no such group here, or it is not open to you";
 
 const DAMAGED: &str =
-    "error: this group is closed because its state is damaged; the relay's operator must run `esker check`";
+    "this group is closed because its state is damaged; the relay's operator must run `esker check`";
 
-/// An event for a room, with everything that the decision depends on. An error is the text of the `OK`.
+/// An event for a room, with everything that the decision depends on.
 pub(crate) struct Request<'r> {
     pub(crate) event: &'r Event,
     pub(crate) rooms: Lookup<'r>,
@@ -103,7 +104,7 @@ pub(super) fn evidence(event: &Event, id: &str, room: &Room, now: i64) -> Vec<Fi
 
 impl Request<'_> {
     /// Returns the edits that storing the event makes. A request to join that makes none waits for a moderator. Whether the author may create rooms is decided before.
-    pub(crate) fn decide(&self) -> Result<Edits, String> {
+    pub(crate) fn decide(&self) -> Result<Edits, Reason> {
         let id = self.check_form()?;
         match ((self.rooms)(id), self.event.kind()) {
             (None, CREATE_ROOM) => {
@@ -115,44 +116,46 @@ impl Request<'_> {
                 ));
                 Ok(edits)
             }
-            (Some(room), _) if room.is_damaged => Err(DAMAGED.into()),
-            (_, CREATE_ROOM) => Err(Self::TAKEN.into()),
+            (Some(room), _) if room.is_damaged => Err(Reason::error(DAMAGED)),
+            (_, CREATE_ROOM) => Err(Reason::duplicate(Self::TAKEN)),
             (Some(room), _) if !room.about.is_deleted => self.decide_in(id, &room).map_err(|reason| {
                 let is_stranger = self.rank(&room) == Rank::Stranger;
                 if is_stranger && room.is(Flag::Hidden) {
-                    NO_ROOM.into()
+                    Reason::restricted(NO_ROOM)
                 } else {
                     reason
                 }
             }),
-            _ => Err(NO_ROOM.into()),
+            _ => Err(Reason::restricted(NO_ROOM)),
         }
     }
 
     /// Flotilla forgives this refusal for the word `already`.
-    pub(crate) const TAKEN: &'static str = "duplicate: a group with this id already exists";
+    pub(crate) const TAKEN: &'static str = "a group with this id already exists";
 
-    pub(super) const SWITCHED_OFF: &'static str = "blocked: this relay no longer hosts groups";
+    pub(super) const SWITCHED_OFF: &'static str = "this relay no longer hosts groups";
 
     /// The answer to a request to join that is kept. NIP-29 demands a refusal.
-    pub(crate) fn pending(request: &Event) -> &'static str {
-        if values(request, "code").any(|code| !code.is_empty()) {
-            "restricted: this invite code is not valid, and the group is closed; your request is pending until a moderator adds you"
+    pub(crate) fn pending(request: &Event) -> Reason {
+        Reason::restricted(if values(request, "code").any(|code| !code.is_empty()) {
+            "this invite code is not valid, and the group is closed; your request is pending until a moderator adds you"
         } else {
-            "restricted: this group is closed; your request is pending until a moderator adds you or gives you an invite code"
-        }
+            "this group is closed; your request is pending until a moderator adds you or gives you an invite code"
+        })
     }
 
-    fn check_form(&self) -> Result<&str, String> {
+    fn check_form(&self) -> Result<&str, Reason> {
         let (event, kind) = (self.event, self.event.kind());
         if ROOM_LISTS.contains(&kind) || kind == ROOM_CREATORS {
-            return Err(format!("blocked: only the relay signs events of kind {kind}"));
+            let detail = format!("only the relay signs events of kind {kind}");
+            return Err(Reason::blocked(detail));
         }
-        let id = room_of(event).filter(|id| (1..=ID_BYTES).contains(&id.len()));
-        let id = id
-            .ok_or_else(|| format!("invalid: the `h` tag must have a group's id of 1 to {ID_BYTES} bytes"))?;
+        let Some(id) = room_of(event).filter(|id| (1..=ID_BYTES).contains(&id.len())) else {
+            let detail = format!("the `h` tag must have a group's id of 1 to {ID_BYTES} bytes");
+            return Err(Reason::invalid(detail));
+        };
         if values(event, "h").any(|other| other != id) {
-            return Err("invalid: an event can belong to only one group".into());
+            return Err(Reason::invalid("an event can belong to only one group"));
         }
         let is_control = ROOM_CONTROL.contains(&kind);
         let age = self.now.saturating_sub(event.created_at());
@@ -167,16 +170,15 @@ impl Request<'_> {
             } else {
                 "events for a group"
             };
-            return Err(format!(
-                "invalid: this event is dated {} ago, and this relay refuses {subject} that are more than {} old",
+            return Err(Reason::invalid(format!(
+                "this event is dated {} ago, and this relay refuses {subject} that are more than {} old",
                 duration(age),
                 duration(max_age)
-            ));
+            )));
         }
         if is_control && event.json().len() > CONTROL_BYTES {
-            return Err(format!(
-                "invalid: an event that changes a group may have {CONTROL_BYTES} bytes"
-            ));
+            let detail = format!("an event that changes a group may have {CONTROL_BYTES} bytes");
+            return Err(Reason::invalid(detail));
         }
         Ok(id)
     }
@@ -189,7 +191,7 @@ impl Request<'_> {
         }
     }
 
-    fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, String> {
+    fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, Reason> {
         let (event, kind) = (self.event, self.event.kind());
         let (needed, who) = match kind {
             PUT_USER | REMOVE_USER | DELETE_EVENT | CREATE_INVITE => {
@@ -210,10 +212,10 @@ impl Request<'_> {
             _ => (Rank::Member, "members may write"),
         };
         if self.rank(room) < needed {
-            return Err(format!("restricted: in this group, only {who}"));
+            return Err(Reason::restricted(format!("in this group, only {who}")));
         }
         if room.erased.contains(&event.id()) {
-            return Err("blocked: a moderator has deleted this event".into());
+            return Err(Reason::blocked("a moderator has deleted this event"));
         }
         let edits = match kind {
             EDIT_METADATA => return self.describe(id, room),
@@ -233,18 +235,17 @@ impl Request<'_> {
                 })]
             }
             _ if ROOM_CONTROL.contains(&kind) => {
-                return Err(format!(
-                    "invalid: this relay does not know kind {kind} as a change of a group"
-                ));
+                let detail = format!("this relay does not know kind {kind} as a change of a group");
+                return Err(Reason::invalid(detail));
             }
             _ => return self.post(room).map(|()| Vec::new()),
         };
         Ok(edits.into_iter().map(|edit| (id.to_owned(), edit)).collect())
     }
 
-    fn post(&self, room: &Room) -> Result<(), String> {
+    fn post(&self, room: &Room) -> Result<(), Reason> {
         if !self.is_operator && room.has_removed(&self.event.pubkey()) {
-            return Err("restricted: you were removed from this group".into());
+            return Err(Reason::restricted("you were removed from this group"));
         }
         let kind = self.event.kind();
         let mut lists = room
@@ -259,7 +260,8 @@ impl Request<'_> {
         {
             return Ok(());
         }
-        Err(format!("blocked: this group does not take events of kind {kind}"))
+        let detail = format!("this group does not take events of kind {kind}");
+        Err(Reason::blocked(detail))
     }
 
     /// The edit of a person. Unless the event itself is the newest 9000 or 9001 about the key, the relay signs one at `dated`.
@@ -278,22 +280,25 @@ impl Request<'_> {
         )
     }
 
-    fn put_or_remove(&self, room: &Room) -> Result<Vec<Edit>, String> {
+    fn put_or_remove(&self, room: &Room) -> Result<Vec<Edit>, Reason> {
         let puts = self.event.kind() == PUT_USER;
         let mut named = BTreeMap::new();
         for tag in self.event.tags().filter(|tag| tag.name() == "p") {
-            let key = tag.value().and_then(PublicKey::from_hex);
-            let key = key.ok_or("invalid: a `p` tag must have a public key in hexadecimal")?;
+            let Some(key) = tag.value().and_then(PublicKey::from_hex) else {
+                return Err(Reason::invalid("a `p` tag must have a public key in hexadecimal"));
+            };
             let roles = tag.elements().skip(2).filter(|role| puts && !role.is_empty());
             named.insert(key, roles.map(str::to_owned).collect::<Vec<_>>());
         }
         if named.is_empty() {
-            return Err("invalid: name a member in a `p` tag".into());
+            return Err(Reason::invalid("name a member in a `p` tag"));
         }
         let has_role =
             |(key, roles): (&PublicKey, &Vec<String>)| !roles.is_empty() || room.rank(key) > Rank::Member;
         if self.rank(room) < Rank::Admin && named.iter().any(has_role) {
-            return Err("restricted: only admins may give roles, or change those who have one".into());
+            return Err(Reason::restricted(
+                "only admins may give roles, or change those who have one",
+            ));
         }
         if !named.values().flatten().any(|role| role == ADMIN) {
             keep_an_admin(room, |key| named.contains_key(key))?;
@@ -309,7 +314,7 @@ impl Request<'_> {
             .collect())
     }
 
-    fn join(&self, room: &Room) -> Result<Option<Edit>, String> {
+    fn join(&self, room: &Room) -> Result<Option<Edit>, Reason> {
         let (key, known) = (self.event.pubkey(), room.people.get(&self.event.pubkey()));
         let is_invited = self
             .targets
@@ -320,15 +325,15 @@ impl Request<'_> {
                 // Without that event, the client takes its user for a stranger.
                 let newest = self.targets.iter().max_by_key(|notice| notice.created_at());
                 if newest.is_some_and(|notice| notice.kind() == PUT_USER) {
-                    return Err("duplicate: you are already a member".into());
+                    return Err(Reason::duplicate("you are already a member"));
                 }
                 return Ok(Some(self.person(room, key, Standing::Member, roles.clone())));
             }
             _ if self.is_operator => {}
             Some((Standing::Removed, _)) => {
-                return Err(
-                    "restricted: you were removed from this group; only a moderator can add you again".into(),
-                );
+                return Err(Reason::restricted(
+                    "you were removed from this group; only a moderator can add you again",
+                ));
             }
             _ if room.is(Flag::Closed) && !is_invited => return self.keep_request(room).map(|()| None),
             known => check_room_for(room, usize::from(known.is_none()))?,
@@ -337,34 +342,37 @@ impl Request<'_> {
     }
 
     /// Fails unless a request to join a closed room is to be stored. In a hidden room, that would show that the room exists.
-    fn keep_request(&self, room: &Room) -> Result<(), String> {
+    fn keep_request(&self, room: &Room) -> Result<(), Reason> {
         let is_waiting = |request: &&Arc<Event>| {
             let person = room.people.get(&request.pubkey());
             person.is_none_or(|person| person.dated < request.created_at())
         };
         let mut waiting = self.targets.iter().filter(is_waiting);
         if room.is(Flag::Hidden) || waiting.clone().count() >= REQUESTS_MAX {
-            return Err("restricted: this group is closed, and your request is not kept; join with a valid invite code".into());
+            return Err(Reason::restricted(
+                "this group is closed, and your request is not kept; join with a valid invite code",
+            ));
         }
         if waiting.any(|request| request.pubkey() == self.event.pubkey()) {
-            return Err(Self::pending(self.event).into());
+            return Err(Self::pending(self.event));
         }
         Ok(())
     }
 
-    fn leave(&self, room: &Room) -> Result<Edit, String> {
+    fn leave(&self, room: &Room) -> Result<Edit, Reason> {
         let key = self.event.pubkey();
         if room.rank(&key) == Rank::Stranger {
-            return Err("duplicate: you are already not a member".into());
+            return Err(Reason::duplicate("you are already not a member"));
         }
         keep_an_admin(room, |other| *other == key)?;
         Ok(self.person(room, key, Standing::Left, Vec::new()))
     }
 
-    fn invite(&self, room: &Room) -> Result<Vec<Edit>, String> {
-        let code = values(self.event, "code").find(|code| (1..=ID_BYTES).contains(&code.len()));
-        let code =
-            code.ok_or_else(|| format!("invalid: an invite needs a `code` tag of 1 to {ID_BYTES} bytes"))?;
+    fn invite(&self, room: &Room) -> Result<Vec<Edit>, Reason> {
+        let Some(code) = values(self.event, "code").find(|code| (1..=ID_BYTES).contains(&code.len())) else {
+            let detail = format!("an invite needs a `code` tag of 1 to {ID_BYTES} bytes");
+            return Err(Reason::invalid(detail));
+        };
         let mut edits = Vec::new();
         if room.invites.size() >= INVITES_MAX {
             let in_force = self
@@ -375,16 +383,15 @@ impl Request<'_> {
             let ended = room.invites.keys().filter(|id| !in_force.contains(id));
             edits.extend(ended.map(|id| Edit::Erase(id.to_string())));
             if edits.is_empty() {
-                return Err(format!(
-                    "blocked: a group may have {INVITES_MAX} invites; delete some first"
-                ));
+                let detail = format!("a group may have {INVITES_MAX} invites; delete some first");
+                return Err(Reason::blocked(detail));
             }
         }
         edits.push(Edit::Invite(self.event.id().to_string(), code.to_owned()));
         Ok(edits)
     }
 
-    fn erase(&self, id: &str, room: &Room) -> Result<Vec<Edit>, String> {
+    fn erase(&self, id: &str, room: &Room) -> Result<Vec<Edit>, Reason> {
         let mut edits = Vec::new();
         for named in values(self.event, "e") {
             let is_target = |target: &&Arc<Event>| {
@@ -399,43 +406,45 @@ impl Request<'_> {
                         && (room.rank(&target.pubkey()) > Rank::Member
                             || matches!(target.kind(), PUT_USER | REMOVE_USER)) =>
                 {
-                    return Err(
-                        "restricted: only admins may delete the events of those who have a role".into(),
-                    );
+                    return Err(Reason::restricted(
+                        "only admins may delete the events of those who have a role",
+                    ));
                 }
                 None if !EventId::from_hex(named).is_some_and(is_known) => {
-                    return Err("invalid: this group has no such event".into());
+                    return Err(Reason::invalid("this group has no such event"));
                 }
                 _ => edits.push(Edit::Erase(named.to_owned())),
             }
         }
         if edits.is_empty() {
-            return Err("invalid: name an event in an `e` tag".into());
+            return Err(Reason::invalid("name an event in an `e` tag"));
         }
         Ok(edits)
     }
 
     /// Replaces the metadata, and moves the room to its new parent.
-    fn describe(&self, id: &str, room: &Room) -> Result<Edits, String> {
+    fn describe(&self, id: &str, room: &Room) -> Result<Edits, Reason> {
         let has = |name| self.event.tags().any(|tag| tag.name() == name);
         let mut metadata = metadata(self.event);
         let is_guarded = self.keeps_private && room.is(Flag::Private);
         let is_confirmed = is_guarded && take_confirmation(room, &mut metadata);
         if is_guarded && !has("private") && !has("public") && !is_confirmed {
-            return Err(format!(
-                "restricted: this edit would make the group's history public; keep the group private, or confirm by adding \
+            return Err(Reason::restricted(format!(
+                "this edit would make the group's history public; keep the group private, or confirm by adding \
                  {CONFIRMATION} to its name, which the relay removes again"
-            ));
+            )));
         }
         let children: Vec<_> = values(self.event, "child").map(str::to_owned).collect();
         let before = &room.about.children;
         if children.len() != before.len() || !before.iter().all(|child| children.contains(child)) {
-            return Err("invalid: the `child` tags must name each of the group's subgroups once".into());
+            return Err(Reason::invalid(
+                "the `child` tags must name each of the group's subgroups once",
+            ));
         }
         let mut parents = values(self.event, "parent").filter(|parent| !parent.is_empty());
         let parent = parents.next();
         if parents.next().is_some() {
-            return Err("invalid: a group can have only one parent".into());
+            return Err(Reason::invalid("a group can have only one parent"));
         }
         let about = Description {
             metadata,
@@ -454,7 +463,9 @@ impl Request<'_> {
             .and_then(self.rooms)
             .is_some_and(|parent| parent.is(Flag::Hidden));
         if is_hidden && !before.is_empty() || !is_hidden && has_hidden_parent {
-            return Err("invalid: the subgroups of a hidden group must be hidden too".into());
+            return Err(Reason::invalid(
+                "the subgroups of a hidden group must be hidden too",
+            ));
         }
         if let Some(parent) = parent.filter(|_| moves || is_hidden != room.is(Flag::Hidden)) {
             edits.extend(self.edit_about(parent, |about| {
@@ -470,16 +481,18 @@ impl Request<'_> {
         Ok(edits)
     }
 
-    fn check_parent(&self, id: &str, parent: &str) -> Result<(), String> {
+    fn check_parent(&self, id: &str, parent: &str) -> Result<(), Reason> {
         let room = (self.rooms)(parent).filter(|room| !room.about.is_deleted);
         if room.is_none_or(|room| self.rank(&room) < Rank::Admin) {
-            return Err("restricted: the parent must be a group of which you are an admin".into());
+            return Err(Reason::restricted(
+                "the parent must be a group of which you are an admin",
+            ));
         }
         let mut ancestors = successors(Some(parent.to_owned()), |id| {
             (self.rooms)(id)?.about.parent.clone()
         });
         if ancestors.any(|ancestor| ancestor == id) {
-            return Err("invalid: a group cannot be its own ancestor".into());
+            return Err(Reason::invalid("a group cannot be its own ancestor"));
         }
         Ok(())
     }
@@ -553,21 +566,20 @@ fn take_confirmation(room: &Room, metadata: &mut Tags) -> bool {
 }
 
 /// Fails if every admin is among those who lose their roles.
-fn keep_an_admin(room: &Room, loses_roles: impl Fn(&PublicKey) -> bool) -> Result<(), String> {
+fn keep_an_admin(room: &Room, loses_roles: impl Fn(&PublicKey) -> bool) -> Result<(), Reason> {
     let mut admins = room.admins().peekable();
     if admins.peek().is_some() && admins.all(loses_roles) {
-        return Err(
-            "restricted: the last admin must stay; appoint another one first, or delete the group".into(),
-        );
+        return Err(Reason::restricted(
+            "the last admin must stay; appoint another one first, or delete the group",
+        ));
     }
     Ok(())
 }
 
-fn check_room_for(room: &Room, newcomers: usize) -> Result<(), String> {
+fn check_room_for(room: &Room, newcomers: usize) -> Result<(), Reason> {
     if newcomers > 0 && room.people.size() + newcomers > PEOPLE_MAX {
-        return Err(format!(
-            "blocked: a group may have {PEOPLE_MAX} present and former members"
-        ));
+        let detail = format!("a group may have {PEOPLE_MAX} present and former members");
+        return Err(Reason::blocked(detail));
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use crate::{
     counters::Refusal,
     node::Node,
     policy::{Answer, OfferedEvent, Policy, Stage, Verdict},
+    reason::Reason,
     settings::is_withdrawal,
 };
 
@@ -183,10 +184,8 @@ impl Policy for TimelineReferences {
             .filter(|text| !text.is_empty())
             .map(|text| hex::decode(text.as_bytes().get(..8)?));
         let Some(mut missing) = prefixes.collect::<Option<Vec<Prefix>>>() else {
-            return Answer::refuse(
-                Refusal::Policy,
-                "invalid: a `previous` tag must have the first 8 hexadecimal digits of ids",
-            );
+            let reason = Reason::invalid("a `previous` tag must have the first 8 hexadecimal digits of ids");
+            return Answer::refuse(Refusal::Policy, reason);
         };
         missing.retain(|prefix| !self.knows(id, *prefix));
         if missing.is_empty() {
@@ -194,17 +193,12 @@ impl Policy for TimelineReferences {
         }
         let (previous, id, author) = (self.clone(), id.to_owned(), event.pubkey());
         Answer::Pending(Box::pin(async move {
-            let message = match previous.look_up(&id, &room, author, missing).await {
+            let reason = match previous.look_up(&id, &room, author, missing).await {
                 Ok(true) => return Verdict::Accept,
-                Ok(false) => {
-                    "invalid: a `previous` tag names an event that this relay does not have".to_owned()
-                }
-                Err(error) => format!("error: {error}"),
+                Ok(false) => Reason::invalid("a `previous` tag names an event that this relay does not have"),
+                Err(error) => Reason::error(error),
             };
-            Verdict::Refuse {
-                reason: Refusal::Policy,
-                message: message.into(),
-            }
+            Verdict::refuse(Refusal::Policy, reason)
         }))
     }
 }

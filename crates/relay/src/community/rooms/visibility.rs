@@ -11,9 +11,10 @@ use tokio::sync::watch;
 
 use super::{Flag, Rank, Request, Room, Rooms, answers, handler::RoomHandler, room_of};
 use crate::{
-    handlers::Handler as _,
+    handlers::{CLIENTS_ONLY, Handler as _},
     kinds::{REPORT, ROOM_CONTROL, ROOM_LISTS, ROOM_METADATA, ROOM_RECORD},
     node::{AdmissionError, Node, Viewer, VisibilityRule},
+    reason::Reason,
     settings::{Operator, Settings, has, is_withdrawal},
 };
 
@@ -212,21 +213,19 @@ impl VisibilityRule for RoomVisibility {
         })
     }
 
-    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), String>> {
+    fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), Reason>> {
         let (settings, kind) = (node.settings(), event.kind());
         if is_withdrawal(kind) || kind != ROOM_RECORD && !RoomHandler.wants(node, event) {
             return None;
         }
         // The order of changes is unknown, so they would contradict the state.
         if kind == ROOM_RECORD || ROOM_CONTROL.contains(&kind) || !settings.rules.has_rooms {
-            return Some(Err(
-                "blocked: this relay takes such events only from its own clients".into(),
-            ));
+            return Some(Err(Reason::blocked(CLIENTS_ONLY)));
         }
         if room_of(event).is_some_and(|id| self.0.get(id).is_none()) {
-            return Some(Err(
-                "blocked: this relay lacks the event's room; `esker room move-in` makes it".into(),
-            ));
+            return Some(Err(Reason::blocked(
+                "this relay lacks the event's room; `esker room move-in` makes it",
+            )));
         }
         let request = Request {
             event,

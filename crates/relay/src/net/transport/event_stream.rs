@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{Incoming, Sink, Source, SourceError};
-use crate::net::yield_budget::YieldBudget;
+use crate::{net::yield_budget::YieldBudget, reason::Reason};
 
 /// The beginning of the session's one message.
 const QUESTION: &str = "[\"CHANGES\",\"changes\",";
@@ -47,7 +47,7 @@ pub(crate) struct EventStream {
     pub(crate) source: StreamSource,
     pub(crate) sink: StreamSink,
     /// Resolves at the first record, or with the reason for a refusal.
-    pub(crate) begun: oneshot::Receiver<Result<(), String>>,
+    pub(crate) begun: oneshot::Receiver<Result<(), Reason>>,
     pub(crate) body: StreamBody,
 }
 
@@ -109,7 +109,7 @@ impl Source for StreamSource {
 pub(crate) struct StreamSink {
     /// `None` after the end.
     parts: Option<mpsc::Sender<Bytes>>,
-    begins: Option<oneshot::Sender<Result<(), String>>>,
+    begins: Option<oneshot::Sender<Result<(), Reason>>>,
     pings: Arc<Notify>,
     settings: Settings,
     /// The parts that are on their way.
@@ -166,8 +166,9 @@ impl StreamSink {
                     return !self.settings.is_live;
                 }
                 if let Some(begins) = self.begins.take() {
-                    let reason = message[3].as_str().unwrap_or("error: the relay gave no reason");
-                    let _ = begins.send(Err(reason.to_owned()));
+                    let reason = message[3].as_str().map(Reason::parse);
+                    let reason = reason.unwrap_or_else(|| Reason::error("the relay gave no reason"));
+                    let _ = begins.send(Err(reason));
                 }
                 true
             }

@@ -18,7 +18,7 @@ fn refusal(settings: &Settings, people: Option<&[u64]>, event: &Event) -> String
     ask(false)
         .and_then(|()| ask(true))
         .err()
-        .map(|(_, message)| message.into_owned())
+        .map(|(_, reason)| reason.to_string())
         .unwrap_or_default()
 }
 
