@@ -1,6 +1,6 @@
 //! Notices an old snapshot, and keeps the bookmarks of queues while it lasts (CQ-21, CQ-24).
 //!
-//! `bookmarks.sql` explains them. Here they are only text that one statement returns and the next one gets.
+//! `bookmarks.sql` explains bookmarks. Here one is only text that a statement returns and the next one gets.
 //! Any earlier bookmark of a queue is still right, so concurrent calls may overwrite each other's.
 
 use std::{

@@ -100,6 +100,7 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
         .read("SELECT {schema}.queue_of($1)", &[(&id, Type::INT8)])
         .await?)?;
     found.jobs.extend(queue.zip(id));
+
     for (table, former) in [
         ("jobs", "former_key"),
         ("dead_jobs", "NULL"),
@@ -111,6 +112,7 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
             .await?;
         let cut: Option<i64> = cut.first().filter(|_| !is_thorough).map(|row| row.get(0));
         found.is_cut |= cut.is_some();
+
         let select = format!(
             "SELECT queue, id FROM {{schema}}.{table} WHERE id > $3 AND id IS DISTINCT FROM $4 \
              AND ($1 IN (unique_key, {former}, serial_key, {{schema}}.tenant(options)) OR position($2 IN payload) > 0 \

@@ -31,7 +31,7 @@ use crate::{
     queues::{self, Ack, Enqueue},
     repair, rewind, schedules, secrets, settings, snapshots,
     step_batches::{Load, Save},
-    steps::{self, Act},
+    steps::{self, StepStatement},
     streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
     transaction::PostgresTransaction,
 };
@@ -311,9 +311,9 @@ impl Engine for PostgresEngine {
             let reply = match Save::of(now, &call) {
                 Some(save) => share(&self.saves, save),
                 None => {
-                    let act = Act::new(now, &call)?;
+                    let statement = StepStatement::new(now, &call)?;
                     let reads = call.action == StepAction::Read;
-                    self.run(move |database| act.run(database, reads))
+                    self.run(move |database| statement.run(database, reads))
                 }
             };
             StepReply::parse(reply.await?.as_deref())

@@ -204,6 +204,7 @@ impl<'a> Requests<'a> {
         all
     }
 
+    /// Runs [`EXCHANGE`]. It stores the new bookmarks, and returns the other rows.
     async fn send(
         &self,
         database: &Database,
@@ -212,6 +213,7 @@ impl<'a> Requests<'a> {
     ) -> Result<Vec<Row>, DatabaseError> {
         let max_expired = i64::try_from(MAX_EXPIRED_PER_CLAIM).expect("the limit is small");
         let known = bookmarks.map(|bookmarks| bookmarks.get(&self.queues));
+
         let mut parameters = acks.parameters().to_vec();
         parameters.extend([
             (&self.queues as _, Type::TEXT_ARRAY),
@@ -242,6 +244,7 @@ const POLL: &str = "SELECT ready_at, wait_ms, top_priority FROM {schema}.poll_qu
 const POLL_BOOKMARKS: &str =
     "SELECT ready_at, wait_ms, top_priority, bookmark FROM {schema}.poll_bookmarks($1, $2, $3)";
 
+/// Tells a dispatcher how urgent each queue is, or when to poll it again. This only reads.
 pub(crate) async fn poll(
     database: &Database,
     snapshots: &SnapshotWatch,

@@ -40,9 +40,9 @@ const ANSWERED: &str = "SELECT DISTINCT queue FROM {schema}.unsettled_keys WHERE
 /// Wakes the jobs that have their answers, as a claim would. Without a free worker, they would otherwise look asleep.
 async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Error> {
     for row in database.read(ANSWERED, &[]).await? {
-        let (settle, queue): (_, String) =
-            ("SELECT {schema}.settle_keys({schema}.clock($1), $2)", row.get(0));
-        // The figures are of use without this, too.
+        let settle = "SELECT {schema}.settle_keys({schema}.clock($1), $2)";
+        let queue: String = row.get(0);
+        // The inspection is useful even if this write fails.
         let _woken = database
             .write(settle, &[(&now, Type::INT8), (&queue, Type::TEXT)])
             .await;
@@ -54,6 +54,7 @@ async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Erro
 pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<Inspection, Error> {
     let now = database.now();
     wake_answered(database, now).await?;
+
     let mut snapshot = database.snapshot().await?;
     let queues = snapshot
         .query(if counts_jobs { QUEUES } else { NAMES }, &[(&now, Type::INT8)])
@@ -70,6 +71,7 @@ pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<In
     let schedules = snapshot.query(SCHEDULES, &[]).await?;
     let size = snapshot.query(SIZE, &[(&database.schema(), Type::TEXT)]).await?;
     snapshot.commit().await?;
+
     let number = |count: i64| u64::try_from(count).unwrap_or(0);
     Ok(Inspection {
         queues: queues
@@ -88,7 +90,8 @@ pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<In
         streams: streams
             .iter()
             .map(|row| {
-                let (name, last): (String, i64) = (row.get(0), row.get(2));
+                let name: String = row.get(0);
+                let last: i64 = row.get(2);
                 let mut consumers = consumers.remove(&name).unwrap_or_default();
                 consumers.sort();
                 StreamInspection {

@@ -19,12 +19,12 @@ use tokio_postgres::{Transaction, types::Type};
 
 use crate::{
     Error as EngineError, job, queues, single_row,
-    steps::Act,
+    steps::StepStatement,
     streams::MAX_BYTES,
     text::{escape, key, unescape},
 };
 
-/// Gives the ids of the jobs, and then that of the transaction.
+/// Returns the ids of the jobs, and then that of the transaction.
 const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
     || pg_current_xact_id()::text::bigint)::text";
 
@@ -289,9 +289,9 @@ impl EngineEffects for Joined<'_> {
 
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            let Act(parameters) = Act::new(self.database.now(), &call)?;
+            let StepStatement(parameters) = StepStatement::new(self.database.now(), &call)?;
             StepReply::parse(
-                self.ask(Act::SQL, &parameters.each_ref().map(Option::as_deref))
+                self.ask(StepStatement::SQL, &parameters.each_ref().map(Option::as_deref))
                     .await?
                     .as_deref(),
             )

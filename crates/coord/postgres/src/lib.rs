@@ -27,6 +27,8 @@
 //! - `tables.sql`: the tables. `schema.rs` lists their upgrades and the functions.
 //! - `queues.rs`, `settings.rs`, `steps.rs`, `streams.rs`, `locks.rs` and `schedules.rs`: the statements of
 //!   each mechanism. The functions that they call are in the `.sql` files, such as `claims.sql`.
+//! - `exchange.rs`: a worker's acknowledgements and claims in one statement.
+//! - `maintenance.rs` and `repair.rs`: retention, and an operator's help for stuck jobs.
 //! - `single_row.rs`: shorter statements for a batch of one.
 //! - `bookmarks.sql` and `bookmarks.rs`: claims and polls while an old snapshot blocks the vacuum.
 //! - `joined.rs`: effects in a transaction of the application.

@@ -13,6 +13,7 @@ use crate::Error;
 
 const PRUNE: &str = "SELECT pruned, now_s FROM unnest($2) WITH ORDINALITY AS q (name, rank), {schema}.prune($1, q.name, $3) ORDER BY q.rank";
 
+/// Deletes up to [`MAX_PRUNED`] old rows of each kind, and returns the time of each queue's next call.
 pub(crate) async fn prune(database: &Database, queues: &[Name]) -> Result<Vec<NextTime>, Error> {
     let most = i64::try_from(MAX_PRUNED).expect("the limit is small");
     let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
@@ -37,7 +38,7 @@ pub(crate) async fn forget_idempotency_keys(database: &Database, queue: &Name) -
     Ok(())
 }
 
-/// It also prunes the marks of job ids, which enqueues at a strict isolation level leave behind.
+/// The statement also prunes the marks of job ids, which enqueues at a strict isolation level leave behind.
 const ADD_ACTIVITY: &str = "INSERT INTO {schema}.queue_activity AS a SELECT $2, c.minute % $3, c.minute, $4, $5, $6 \
     FROM (SELECT {schema}.clock($1) / 60 AS minute, {schema}.prune_job_id_marks()) c \
     ON CONFLICT (queue, slot) DO UPDATE SET minute = excluded.minute, \
@@ -57,7 +58,7 @@ pub(crate) async fn add_activity(database: &Database, queue: &Name, activity: Ac
     Ok(())
 }
 
-/// Names the slots, so that the index can skip the rest of the day.
+/// The statement lists the slots, so that the index can skip the rest of the day.
 const RECENT_ACTIVITY: &str = "WITH c AS (SELECT {schema}.clock($1) / 60 AS minute) \
     SELECT a.queue, c.minute - a.minute, a.done, a.failed, a.longest_wait_s \
     FROM {schema}.queue_activity a, c WHERE a.queue = ANY($2) \

@@ -326,7 +326,7 @@ pub(crate) async fn was_cancelled(database: &Database, claim: &Claim) -> Result<
 
 const KEEP_JOURNAL: &str = "SELECT {schema}.keep_journal($1, $2)";
 
-/// Lets new jobs be in the queue's journal, or not.
+/// Turns the queue's journal on or off for new jobs.
 pub(crate) async fn keep_journal(database: &Database, queue: &Name, keep: bool) -> Result<(), Error> {
     database
         .write(
@@ -403,7 +403,7 @@ const DEAD: &str = concat!(
     " FROM {schema}.read_dead_jobs($1, $2, $3, $4) d"
 );
 
-/// Gives a page of dead jobs, by id.
+/// Returns a page of dead jobs, by id.
 pub(crate) async fn dead(database: &Database, queue: &Name, page: DeadPage) -> Result<Vec<Job>, Error> {
     let parameters = [
         (&queue.as_str() as _, Type::TEXT),
@@ -421,7 +421,7 @@ const LIVE: &str = concat!(
     " FROM {schema}.read_live_jobs($1, $2, $3, $4, $5, $6) j"
 );
 
-/// Gives a page of live jobs, by id.
+/// Returns a page of live jobs, by id.
 pub(crate) async fn live(database: &Database, queue: &Name, page: JobPage) -> Result<Vec<Job>, Error> {
     let parameters = [
         (&queue.as_str() as _, Type::TEXT),
@@ -473,7 +473,7 @@ pub(crate) async fn delete_dead(database: &Database, queue: &Name, id: i64) -> R
     Ok(deleted > 0)
 }
 
-/// Runs a statement that gives the number of rows that it changed.
+/// Runs a statement that returns the number of rows that it changed.
 async fn count(database: &Database, template: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
     let rows = database.write(template, parameters).await?;
     Ok(u64::try_from(one::<i64>(&rows)?).unwrap_or(0))

@@ -27,7 +27,7 @@ const SET: &str = "INSERT INTO {schema}.schedules AS s (name, spec, next_at, que
     backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, \
     payload = excluded.payload, keys = excluded.keys, options = excluded.options RETURNING next_at";
 
-/// Adds or changes a schedule, and returns its next boundary. That stays the same if the specification does.
+/// Adds or changes a schedule, and returns its next boundary. The boundary moves only if the specification changes.
 pub(crate) async fn set(
     database: &Database,
     schedule: &CheckedSchedule,
@@ -37,7 +37,9 @@ pub(crate) async fn set(
         Some(now) => now,
         None => one(&database.read(NOW, &[(&None::<i64>, Type::INT8)]).await?)?,
     };
-    let (spec, job) = (&schedule.spec, &schedule.job);
+
+    let spec = &schedule.spec;
+    let job = &schedule.job;
     let rows = database
         .write(
             SET,
@@ -58,13 +60,14 @@ pub(crate) async fn set(
             ],
         )
         .await?;
+
     database.wake([channels::schedules()]);
     Ok(one(&rows)?)
 }
 
 const REMOVE: &str = "DELETE FROM {schema}.schedules WHERE name = $1 RETURNING 1";
 
-/// Removes a schedule, and tells whether it existed.
+/// Removes a schedule, and returns whether it existed.
 pub(crate) async fn remove(database: &Database, name: &Name) -> Result<bool, Error> {
     let rows = database.write(REMOVE, &[(&name.as_str(), Type::TEXT)]).await?;
     if !rows.is_empty() {
@@ -85,6 +88,7 @@ pub(crate) async fn retract(database: &Database, name: &Name, app: &str) -> Resu
     if !extras.declared_by.remove(app) {
         return Ok(false);
     }
+
     if extras.declared_by.is_empty() {
         transaction.wake(channels::schedules());
         transaction.commit_with(REMOVE, &[(&name, Type::TEXT)]).await?;
@@ -103,19 +107,23 @@ const FIND: &str =
     "SELECT spec, next_at, paused, {schema}.clock($2) FROM {schema}.schedules WHERE name = $1 FOR UPDATE";
 const PAUSE: &str = "UPDATE {schema}.schedules SET paused = $2, next_at = $3 WHERE name = $1";
 
-/// Pauses or resumes a schedule, and tells whether it exists (CD-04).
+/// Pauses or resumes a schedule, and returns whether it exists (CD-04).
 pub(crate) async fn pause(database: &Database, name: &Name, paused: bool) -> Result<bool, Error> {
-    let (mut transaction, name) = (database.begin_short().await?, name.as_str());
+    let name = name.as_str();
+    let mut transaction = database.begin_short().await?;
     let rows = transaction
         .query(FIND, &[(&name, Type::TEXT), (&database.now(), Type::INT8)])
         .await?;
     let Some(row) = rows.first() else { return Ok(false) };
+
+    // A resumed schedule skips the boundaries that passed while it was paused.
     let resumed = row
         .get::<_, &str>(0)
         .parse::<Spec>()
         .ok()
         .filter(|_| row.get(2) && !paused);
     let next: i64 = resumed.map_or(row.get(1), |spec| spec.catch_up(row.get(1), row.get(3)).next);
+
     transaction.wake(channels::schedules());
     transaction
         .commit_with(
@@ -126,7 +134,7 @@ pub(crate) async fn pause(database: &Database, name: &Name, paused: bool) -> Res
     Ok(true)
 }
 
-/// Gives the time if the lock is held, and keeps the lock from changing until the commit.
+/// Returns the time if the lock is held, and keeps the lock from changing until the commit.
 const LEADS: &str = "SELECT c.now_s FROM {schema}.locks l, (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
     WHERE l.name = $2 AND l.fence = $3 AND l.owner IS NOT NULL AND l.expires_at > c.now_s FOR SHARE OF l";
 
@@ -138,7 +146,7 @@ const DUE: &str = "SELECT s.name, s.spec, s.next_at, s.queue, s.priority, s.expi
             WHERE next_at <= $1 AND NOT paused AND name <> ALL ($4) ORDER BY next_at, name LIMIT $2) d WHERE d.total - d.bytes < $3) \
     ORDER BY s.next_at, s.name FOR UPDATE OF s";
 
-/// Advances the fired schedules, and gives the next boundary of all but the unknown ones. A statement does not see its own
+/// Advances the fired schedules, and returns the next boundary of all but the unknown ones. A statement does not see its own
 /// changes, hence the union.
 const ADVANCE: &str = "WITH due AS (SELECT * FROM unnest($2::text[], $3::bigint[]) AS due (name, next_at)), \
     advanced AS (UPDATE {schema}.schedules s SET next_at = due.next_at FROM due WHERE s.name = due.name), \
@@ -160,6 +168,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
     let Some(now) = found.first().map(|row| row.get::<_, i64>(0)) else {
         return Ok(Firing::LockLost);
     };
+
     let jobs = i64::try_from(MAX_FIRED).expect("the limit is small");
     let mut unknown: Vec<String> = Vec::new();
     let due = loop {
@@ -170,17 +179,20 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
             (&unknown as _, Type::TEXT_ARRAY),
         ];
         let rows = transaction.query(DUE, &limits).await?;
+
         let before = unknown.len();
         let known = rows
             .iter()
             .filter_map(|row| read(row).map_err(|name| unknown.push(name)).ok());
         let due: Vec<_> = known.collect();
-        // The unknown ones may have taken the place of others.
+        // Unreadable schedules may have pushed others past the limit, so the query repeats without them.
         if unknown.len() == before {
             break due;
         }
     };
-    let (mut budget, mut due) = (Budget::new(MAX_FIRED), due.into_iter());
+
+    let mut budget = Budget::new(MAX_FIRED);
+    let mut due = due.into_iter();
     let mut parts = Vec::new();
     while budget.is_left()
         && let Some((schedule, extras, next)) = due.next()
@@ -188,7 +200,8 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         let elapsed = schedule.fire_with(&extras, next, now, &mut budget);
         parts.push((schedule, extras, elapsed));
     }
-    // By name, and the oldest boundary of each schedule first.
+
+    // Jobs are enqueued in the order of their schedules' names, the oldest boundary first.
     parts.sort_unstable_by(|(one, ..), (other, ..)| one.name.cmp(&other.name));
     let fired: Vec<(&Name, FullJob)> = parts
         .iter()
@@ -197,6 +210,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
             jobs.map(|job| (&schedule.queue, FullJob::new(job, extras.of_job())))
         })
         .collect();
+
     // The jobs of one schedule may be larger than the largest message to the server.
     for part in in_messages(&fired) {
         let mut jobs = NewJobs::new(Some(now));
@@ -205,6 +219,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         }
         transaction.query(NewJobs::SQL, &jobs.parameters()).await?;
     }
+
     let names: Vec<&str> = parts
         .iter()
         .map(|(schedule, ..)| schedule.name.as_str())
@@ -217,6 +232,7 @@ pub(crate) async fn fire(database: &Database, lock: &Name, fence: i64) -> Result
         (&unknown as _, Type::TEXT_ARRAY),
     ];
     let rows = transaction.commit_with(ADVANCE, &advance).await?;
+
     database.wake(fired.iter().map(|(queue, _)| channels::queue(queue)));
     let next = rows.first().and_then(|row| next_time(row.get(0), row.get(1)));
     Ok(Firing::Fired {
@@ -242,10 +258,12 @@ fn in_messages<'j, 'q>(jobs: &'j [(&'q Name, FullJob)]) -> impl Iterator<Item = 
 /// The schedule, its other options and its next boundary, or its name if this host cannot read its specification.
 fn read(row: &Row) -> Result<(CheckedSchedule, JobExtras, i64), String> {
     let name: String = row.get(0);
-    let (keys, extras) = (JobKeys::from_json(row.get(11)), JobExtras::from_json(row.get(12)));
+    let keys = JobKeys::from_json(row.get(11));
+    let extras = JobExtras::from_json(row.get(12));
     let (Ok(spec), Some(keys), Some(extras)) = (row.get::<_, &str>(1).parse(), keys, extras) else {
         return Err(name);
     };
+
     let schedule = CheckedSchedule {
         name: Name::trusted(name),
         spec,

@@ -25,11 +25,13 @@ pub(crate) async fn edit(
     let name = (&queue.as_str() as _, Type::TEXT);
     transaction.query(LOCK, std::slice::from_ref(&name)).await?;
     let rows = transaction.query(GATES, std::slice::from_ref(&name)).await?;
+
     let mut gate = rows.first().map(read).unwrap_or_default();
     let earlier: Option<&str> = rows.first().and_then(|row| row.get(10));
     let mut owners = SettingOwners::from_options(earlier, &gate.settings);
     owners.apply(&mut gate, edit);
     let options = settings_to_options(&gate.settings, Some(&owners.to_options(earlier)));
+
     let settings = gate.settings;
     let row = [
         name,
@@ -70,6 +72,7 @@ pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
         let owners = SettingOwners::from_options(row.get(10), &settings);
         all.queues.insert(row.get(0), (settings, owners));
     }
+
     for row in database.read(SCHEDULE_OPTIONS, &[]).await? {
         let extras = JobExtras::from_json(row.get(1)).unwrap_or_default();
         all.schedules.insert(row.get(0), extras);
@@ -77,19 +80,22 @@ pub(crate) async fn owners(database: &Database) -> Result<Owners, Error> {
     Ok(all)
 }
 
+/// Reads a row of [`GATES`].
 fn read(row: &Row) -> Gate {
     let mut gate = Gate::default();
     gate.settings = settings_from_options(row.get(10));
+
     let settings = &mut gate.settings;
-    (
-        settings.paused,
-        settings.concurrency,
-        settings.fair,
-        settings.isolate,
-    ) = (row.get(1), row.get(2), row.get(5), row.get(6));
+    settings.paused = row.get(1);
+    settings.concurrency = row.get(2);
     settings.rate = row
         .get::<_, Option<i64>>(3)
         .map(|jobs| Rate::new(jobs, row.get(4)));
-    (gate.slot_second, gate.slot_part, gate.round) = (row.get(7), row.get(8), row.get(9));
+    settings.fair = row.get(5);
+    settings.isolate = row.get(6);
+
+    gate.slot_second = row.get(7);
+    gate.slot_part = row.get(8);
+    gate.round = row.get(9);
     gate
 }

@@ -57,6 +57,7 @@ pub(crate) async fn enqueue(database: &Database, queue: &Name, job: &FullJob) ->
     if !is_plain(job) {
         return Ok(None);
     }
+
     let options = &job.options;
     let parameters = [
         (&database.now() as _, Type::INT8),

@@ -9,7 +9,7 @@ use tokio_postgres::types::Type;
 use crate::{
     job::one,
     queues::Claims,
-    steps::{self, Act},
+    steps::{self, StepStatement},
     streams::BYTES_PER_ITEM,
 };
 
@@ -26,7 +26,7 @@ pub(crate) struct Save {
 const SAVE: &str = "SELECT {schema}.save_steps($1, $2, $3, $4, $5, $6, $7, $8)";
 
 impl Save {
-    /// `None` for all other calls.
+    /// Returns `None` unless the call saves such a result for its own job.
     pub(crate) fn of(now: Option<i64>, call: &StepCall) -> Option<Self> {
         let StepAction::Save(claim, result) = &call.action else {
             return None;
@@ -42,11 +42,13 @@ impl Save {
         })
     }
 
-    fn alone(&self) -> Act {
+    /// The general statement for this call, which may wait for a transaction that has written the step.
+    fn statement(&self) -> StepStatement {
         let save = StepAction::Save(self.claim.clone(), self.result.clone());
         let mut call = StepCall::new(self.queue.clone(), self.claim.id, self.name.clone(), save);
-        (call.order, call.is_answer) = (Some(self.order), true);
-        Act::new(self.now, &call).expect("saving is a known action")
+        call.order = Some(self.order);
+        call.is_answer = true;
+        StepStatement::new(self.now, &call).expect("saving is a known action")
     }
 }
 
@@ -64,9 +66,11 @@ impl Call for Save {
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Self::Answer>, Error> {
         let mut replies = Vec::new();
         for call in calls {
-            replies.push(one(&database
-                .write_waiting(Act::SQL, &call.alone().parameters())
-                .await?)?);
+            let statement = call.statement();
+            let rows = database
+                .write_waiting(StepStatement::SQL, &statement.parameters())
+                .await?;
+            replies.push(one(&rows)?);
         }
         Ok(replies)
     }
@@ -88,6 +92,8 @@ impl Call for Save {
         let rows = database
             .write(SAVE, &[&claims.parameters()[..], &own].concat())
             .await?;
+
+        // A call that the statement did not store gets no answer here, and so moves to its lane.
         let stored: Vec<i64> = one::<Option<_>>(&rows)?.unwrap_or_default();
         let reply = |(rank, _)| stored.contains(&rank).then(|| Some("stored".to_owned()));
         Ok((1..).zip(calls).map(reply).collect())
@@ -132,6 +138,7 @@ impl Call for Load {
         if calls.len() == 1 {
             return Ok(Self::run(database, calls).await?.into_iter().map(Some).collect());
         }
+
         let jobs: Vec<_> = calls.iter().map(|call| call.job).collect();
         let rows = database.read(WITH_STEPS, &[(&jobs, Type::INT8_ARRAY)]).await?;
         let with_steps: Vec<i64> = one(&rows)?;

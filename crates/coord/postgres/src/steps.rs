@@ -7,9 +7,9 @@ use tokio_postgres::{Row, types::Type};
 use crate::{Error, job::one, streams::MAX_BYTES, text::escape};
 
 /// A call as the parameters of its statement. They are text, so that they suit joined transactions too.
-pub(crate) struct Act(pub(crate) [Option<String>; 11]);
+pub(crate) struct StepStatement(pub(crate) [Option<String>; 11]);
 
-impl Act {
+impl StepStatement {
     pub(crate) const SQL: &'static str = "SELECT {schema}.step($1::bigint, $2, $3, $4::bigint, $5, $6::bigint, $7, $8, $9::bigint, $10::boolean, $11)";
 
     pub(crate) fn new(now: Option<i64>, call: &StepCall) -> esker_coord_api::Result<Self> {
@@ -32,6 +32,7 @@ impl Act {
             StepAction::MarkUnreadable(_) => ("mark_unreadable", None),
             _ => return Err(call.unknown()),
         };
+
         Ok(Self([
             now.map(|now| now.to_string()),
             Some(verb.to_owned()),
@@ -85,17 +86,24 @@ pub(crate) async fn page(
     Ok(database.read(PAGE, &parameters).await?.iter().map(read).collect())
 }
 
+/// Reads a row of [`PAGE`].
 fn read(row: &Row) -> Step {
     let mut step = Step::default();
-    let count = |column| row.get::<_, i64>(column).unsigned_abs();
-    (step.name, step.created_at, step.deadline) = (row.get(0), row.get(1), row.get(3));
+    step.name = row.get(0);
+    step.created_at = row.get(1);
     step.value = row.get::<_, Option<Vec<u8>>>(2).map(Payload::from);
-    step.children = row
-        .get::<_, bool>(4)
-        .then(|| (Joined::new(count(5), count(6), count(7)), count(8)));
-    (step.answered_at, step.begin_order, step.answer_order) = (row.get(9), row.get(10), row.get(11));
-    (step.signal_order, step.timer, step.is_unreadable) =
-        (row.get(12), Timer::named(row.get(13)), row.get(14));
+    step.deadline = row.get(3);
+
+    let has_children: bool = row.get(4);
+    let count = |column| row.get::<_, i64>(column).unsigned_abs();
+    step.children = has_children.then(|| (Joined::new(count(5), count(6), count(7)), count(8)));
+
+    step.answered_at = row.get(9);
+    step.begin_order = row.get(10);
+    step.answer_order = row.get(11);
+    step.signal_order = row.get(12);
+    step.timer = Timer::named(row.get(13));
+    step.is_unreadable = row.get(14);
     step
 }
 

@@ -15,6 +15,7 @@ pub(crate) fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(['\0', ESCAPE]) {
         return Cow::Borrowed(text);
     }
+
     let mut escaped = String::with_capacity(text.len() + 8);
     for letter in text.chars() {
         match letter {
@@ -31,7 +32,9 @@ pub(crate) fn unescape(text: String) -> String {
     if !text.contains(ESCAPE) {
         return text;
     }
-    let (mut letters, mut plain) = (text.chars(), String::with_capacity(text.len()));
+
+    let mut letters = text.chars();
+    let mut plain = String::with_capacity(text.len());
     while let Some(letter) = letters.next() {
         match letter {
             ESCAPE => plain.push(if letters.next() == Some('0') { '\0' } else { ESCAPE }),

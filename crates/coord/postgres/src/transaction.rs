@@ -13,7 +13,7 @@ use crate::{
     Error,
     job::{self, NewJobs, one},
     queues::{self, Claims},
-    steps::Act,
+    steps::StepStatement,
     streams::{Append, Consumer, GET_OFFSET, LateEvent, Mode, SAVE_OFFSET, StreamRead, save_answer, saved},
     text::escape,
 };
@@ -229,9 +229,12 @@ impl EngineEffects for PostgresTransaction {
 
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
-            let act = Act::new(self.held.now(), &call)?;
+            let statement = StepStatement::new(self.held.now(), &call)?;
             let answer = self.if_open(move |this| async move {
-                let rows = this.held.query(Act::SQL, &act.parameters()).await?;
+                let rows = this
+                    .held
+                    .query(StepStatement::SQL, &statement.parameters())
+                    .await?;
                 Ok(one::<Option<String>>(&rows)?)
             });
             StepReply::parse(answer.await?.as_deref())

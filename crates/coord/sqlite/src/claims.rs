@@ -160,12 +160,13 @@ pub(crate) fn claim(
     if is_ahead(&gate, now) {
         rewind::rewind_gate(conn, id, &mut gate, now)?;
     }
-    let n = gate.room(request.count, settings::held(conn, id, &gate, now)?.0, now);
-    if n > 0 && gate.settings.fair {
+    let (held, _) = settings::held(conn, id, &gate, now)?;
+    let free_slots = gate.room(request.count, held, now);
+    if free_slots > 0 && gate.settings.fair {
         settings::assign_round(conn, id, &gate, now)?;
     }
 
-    let (mut claimed, crashes) = due(conn, id, queue, n, now)?;
+    let (mut claimed, crashes) = due(conn, id, queue, free_slots, now)?;
     let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
     claimed.truncate(count);
 

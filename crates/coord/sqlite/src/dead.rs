@@ -74,6 +74,7 @@ pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(0);
     };
+
     let mut moved = 0;
     for state in State::ALL {
         moved += move_all(
@@ -86,6 +87,7 @@ pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result
         )?;
     }
     moved += move_all(conn, OUT_OF_ATTEMPTS, params![id, now, SLICE], id, queue, now)?;
+
     conn.prepare_cached(DELETE_OLD)?.execute([id, now])?;
     Ok(moved)
 }
@@ -95,6 +97,7 @@ pub(crate) fn page(conn: &Connection, queue: &Name, page: DeadPage) -> Result<Ve
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(Vec::new());
     };
+
     let mut find = conn.prepare_cached(PAGE)?;
     let jobs = find.query_map([id, page.after], |row| read_dead(row, queue))?;
     let mut budget = Budget::new(clamp_limit(page.limit));
@@ -116,7 +119,12 @@ pub(crate) fn redrive(
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(0);
     };
-    let (mut first, last, mut redriven) = (*ids.start(), *ids.end(), 0);
+
+    // The range is revived in parts that end at each job with a unique key. The next job with that key then
+    // finds it taken, and stays dead.
+    let mut first = *ids.start();
+    let last = *ids.end();
+    let mut redriven = 0;
     let mut with_keys: Vec<i64> = Vec::new();
     let mut find = conn.prepare_cached(NEXT_WITH_KEY)?;
     while let Some((job, key)) = find
@@ -126,13 +134,8 @@ pub(crate) fn redrive(
         .optional()?
     {
         let is_free = take_key(conn, id, &key, None, now)?.is_none();
-        redriven += revive(
-            conn,
-            id,
-            &(first..=if is_free { job } else { job - 1 }),
-            reset,
-            now,
-        )?;
+        let part_end: i64 = if is_free { job } else { job - 1 };
+        redriven += revive(conn, id, &(first..=part_end), reset, now)?;
         if is_free {
             with_keys.push(job);
         }
@@ -140,6 +143,7 @@ pub(crate) fn redrive(
     }
     drop(find);
     redriven += revive(conn, id, &(first..=last), reset, now)?;
+
     for job in with_keys {
         let has_begun: bool = conn
             .prepare_cached(HAS_BEGUN)?
@@ -150,13 +154,14 @@ pub(crate) fn redrive(
             }
         }
     }
+
     if redriven > 0 {
         tx.wake(&channels::queue(queue));
     }
     Ok(redriven)
 }
 
-/// Makes dead jobs pending whose unique keys are free.
+/// Makes a range of dead jobs pending. The caller has checked that their unique keys are free.
 fn revive(
     conn: &Connection,
     id: i64,
@@ -164,7 +169,8 @@ fn revive(
     reset: Option<&StepReset>,
     now: i64,
 ) -> rusqlite::Result<u64> {
-    let (first, last) = (ids.start(), ids.end());
+    let first = ids.start();
+    let last = ids.end();
     conn.prepare_cached(REDRIVE_PAYLOADS)?
         .execute(params![id, first, last, MAX_INLINE_BYTES])?;
     let revived = conn
@@ -172,6 +178,7 @@ fn revive(
         .execute(params![id, first, last, now, MAX_INLINE_BYTES])?;
     conn.prepare_cached(REDRIVE_KEYS)?
         .execute([id, *first, *last, now])?;
+
     for settle in [SETTLE, SETTLE_TENANTS] {
         conn.prepare_cached(settle)?.execute([id, *first, *last])?;
     }
@@ -221,6 +228,7 @@ fn move_all(
         let jobs: Vec<Job> = find
             .query_map(params, |row| read_live(row, name))?
             .collect::<rusqlite::Result<_>>()?;
+
         let before = moved;
         for job in jobs {
             moved += u64::from(move_if_dead(conn, queue, &job, now, true)?);

@@ -90,6 +90,7 @@ pub(crate) fn details(
     let Some(of) = find_queue(conn, queue)? else {
         return Ok(None);
     };
+
     let (job, facts) = if let Some(job) = find_live(conn, of, queue, id)? {
         (job, LIVE_FACTS)
     } else if let Some(job) = find_dead(conn, of, queue, id)? {
@@ -103,6 +104,7 @@ pub(crate) fn details(
     } else {
         return Ok(None);
     };
+
     let facts = conn.prepare_cached(facts)?.query_one([id, now], |row| {
         JobFacts::from_json(row.get_ref(0)?.as_str()?)
             .map_err(|error| rusqlite::Error::FromSqlConversionFailure(0, Type::Text, error.into()))
@@ -114,8 +116,9 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(JobScan::default());
     };
+
     let mut entries: Vec<(i64, i64)> = Vec::new();
-    // Returns `true` if more fit.
+    // The closure returns whether the scan has space for further entries.
     let mut read = |sql: &str, values: &[i64]| {
         let mut select = conn.prepare_cached(sql)?;
         let found = select.query_map(rusqlite::params_from_iter(values), |row| row.try_into())?;
@@ -124,6 +127,7 @@ pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> 
         }
         Ok::<_, rusqlite::Error>(entries.len() <= MAX_SCANNED)
     };
+
     match list {
         JobList::In(phase @ (Phase::Ready | Phase::Scheduled)) => {
             let mut next = claims::first_priority(conn, id)?;
@@ -160,6 +164,7 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
     found
         .jobs
         .extend(conn.query_one(QUEUE_OF, [id], |row| row.try_into()).optional()?);
+
     for (table, payload, join) in SEARCHED {
         let cut = format!("SELECT id FROM {table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
         let cut: Option<i64> = conn
@@ -167,6 +172,7 @@ pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result
             .optional()?
             .filter(|_| !is_thorough);
         found.is_cut |= cut.is_some();
+
         let former = if join.is_empty() { "NULL" } else { "former_key" };
         let mut select = conn.prepare(&format!(
             "SELECT (SELECT name FROM esker_queues WHERE id = {table}.queue_id), id FROM {table} {join} WHERE id > ?2 AND id IS NOT ?3 \

@@ -109,15 +109,19 @@ impl<'t, 'c> Effects<'t, 'c> {
     /// Saves a consumer's offset, unless a higher one is saved already (CS-06). An offset beyond the newest event is
     /// refused.
     pub fn save_offset(&mut self, stream: &str, consumer: &str, offset: i64) -> Result<()> {
-        let (stream, consumer) = (Name::new(stream)?, LocalName::new(consumer)?);
-        let (connection, lower) = (self.savepoint.connection(), SavedOffset::below(offset));
+        let stream = Name::new(stream)?;
+        let consumer = LocalName::new(consumer)?;
+
+        let connection = self.savepoint.connection();
+        let lower = SavedOffset::below(offset);
         let saved = streams::save_offset(connection, &stream, &consumer, offset, &lower)?;
         saved.check(&stream, offset).map(drop)
     }
 
     /// The saved offset of a consumer, 0 if it has none.
     pub fn get_offset(&mut self, stream: &str, consumer: &str) -> Result<i64> {
-        let (stream, consumer) = (Name::new(stream)?, LocalName::new(consumer)?);
+        let stream = Name::new(stream)?;
+        let consumer = LocalName::new(consumer)?;
         Ok(streams::get_offset(
             self.savepoint.connection(),
             &stream,

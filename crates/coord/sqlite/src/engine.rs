@@ -249,7 +249,8 @@ impl Engine for SqliteEngine {
         Box::pin(crate::exchange::run(self, exchange))
     }
 
-    /// A further queue costs little here. Jobs lie in the order of their enqueues, so a long run of one queue writes more pages.
+    /// A claim from one more queue costs little on SQLite. Jobs are stored in the order of their enqueues, so
+    /// taking many from a single queue writes more pages.
     fn longest_turn(&self) -> usize {
         10
     }
@@ -447,17 +448,16 @@ impl Engine for SqliteEngine {
 
     fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
         Box::pin(async move {
+            // A read comes first, so that a queue with nothing to delete takes no write lock.
             let of = queue.clone();
-            match self
-                .read_at(move |snapshot, now| maintenance::next_if_tidy(snapshot.connection(), &of, now))
-                .await?
-            {
-                Some(next) => Ok(next),
-                None => {
-                    self.write_at(move |tx, now| maintenance::prune(tx.connection(), &queue, now))
-                        .await
-                }
+            let next =
+                self.read_at(move |snapshot, now| maintenance::next_if_tidy(snapshot.connection(), &of, now));
+            if let Some(next) = next.await? {
+                return Ok(next);
             }
+
+            self.write_at(move |tx, now| maintenance::prune(tx.connection(), &queue, now))
+                .await
         })
     }
 

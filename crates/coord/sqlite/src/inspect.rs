@@ -67,7 +67,7 @@ pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> 
     })
 }
 
-/// The same without the numbers of jobs.
+/// Like [`inspect`], without the numbers of jobs.
 pub(crate) fn outline(conn: &Connection, now: i64) -> Result<Inspection, Error> {
     let mut all = conn.prepare_cached(QUEUES)?;
     let queues = all.query_map([], |row| {
@@ -95,6 +95,7 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
             name: row.get(1)?,
             ..QueueInspection::default()
         };
+
         let mut oldest: Option<i64> = None;
         let mut next = claims::first_priority(conn, id)?;
         while let Some(priority) = next {
@@ -108,11 +109,13 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
             oldest = oldest.into_iter().chain(since).min();
             next = claims::next_priority(conn, id, priority)?;
         }
+
         let (ready, scheduled): (u64, u64) = conn
             .prepare_cached(EXPIRED_CLAIMS)?
             .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?)))?;
         queue.ready -= ready;
         queue.scheduled -= scheduled;
+
         for waiting in [WAITING, BEHIND_TENANT] {
             let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
                 .prepare_cached(waiting)?
@@ -124,6 +127,7 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
                 .chain(since.filter(|since| *since <= now))
                 .min();
         }
+
         queue.oldest_ready_s = oldest.map(|since| now.saturating_sub(since));
         queue.running = count(conn, RUNNING, [id])?;
         queue.dead = count(conn, DEAD, [id])?;
@@ -137,13 +141,15 @@ fn streams(conn: &Connection) -> Result<Vec<StreamInspection>, Error> {
     let mut rows = all.query([])?;
     let mut streams = Vec::new();
     while let Some(row) = rows.next()? {
-        let (id, last): (i64, i64) = (row.get(0)?, row.get(2)?);
+        let id: i64 = row.get(0)?;
+        let last: i64 = row.get(2)?;
         let first = conn
             .prepare_cached(FIRST)?
             .query_one([event_key(id, 0), event_key(id, i64::MAX)], |row| {
                 row.get::<_, i64>(0)
             })
             .optional()?;
+
         let resumed_at: i64 = row.get(3)?;
         // The offsets that a jump has skipped do not count as lag.
         let skipped = |saved: i64| {
@@ -164,6 +170,7 @@ fn streams(conn: &Connection) -> Result<Vec<StreamInspection>, Error> {
                 ))
             })?
             .collect::<rusqlite::Result<_>>()?;
+
         streams.push(StreamInspection {
             name: row.get(1)?,
             first: first.map(|found| found - event_key(id, 0)),

@@ -273,7 +273,7 @@ pub(crate) fn leave_keys(conn: &Connection, queue: i64, id: i64) -> rusqlite::Re
     Ok(key.is_some() || has_tenant)
 }
 
-/// Lets a pending job get in line again, if it has a tenant (CQ-16).
+/// Makes a pending job compete for its tenant's slots again, if it has a tenant (CQ-16).
 pub(crate) fn rejoin_tenant(conn: &Connection, id: i64) -> rusqlite::Result<()> {
     conn.prepare_cached(REJOIN_TENANT)?.execute([id]).map(drop)
 }

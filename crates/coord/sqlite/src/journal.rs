@@ -21,7 +21,7 @@ const SET_PROGRESS: &str =
 const HAS_READER: &str = "SELECT 1 FROM esker_jobs WHERE id = ?1 AND in_journal \
      UNION ALL SELECT 1 FROM esker_job_children WHERE child_id = ?1";
 
-/// Lets new jobs be in the queue's journal, or not.
+/// Turns the queue's journal on or off for new jobs.
 pub(crate) fn keep(conn: &Connection, queue: &Name, keep: bool) -> Result<(), Error> {
     if keep {
         add_triggers(conn)?;
@@ -49,6 +49,7 @@ pub(crate) fn changes(
     if !has_triggers(conn)? {
         return Ok(Vec::new());
     }
+
     let mut find = conn.prepare_cached(CHANGES)?;
     let events = find.query_map([job, after], |row| {
         Ok(StreamEvent {
@@ -59,6 +60,7 @@ pub(crate) fn changes(
             created_at: row.get(1)?,
         })
     })?;
+
     let bytes = |event: &rusqlite::Result<StreamEvent>| {
         event.as_ref().map_or(0, |event| event.payload.as_bytes().len())
     };

@@ -37,6 +37,8 @@
 //! - `schema.rs`: the tables. `state.rs`: the states of a job in SQL.
 //! - `claims.rs`, `queues.rs`, `settings.rs`, `steps.rs`, `streams.rs`, `locks.rs` and `schedules.rs`: the
 //!   statements of each mechanism.
+//! - `exchange.rs`: a worker's acknowledgements and claims in one commit.
+//! - `dead.rs`, `maintenance.rs` and `repair.rs`: dead jobs, retention, and an operator's help for stuck jobs.
 //! - `joined.rs`: effects in a transaction of the application.
 //! - `plain.sql`, `ack.sql` and `steps.sql`: the SQL interface for other programs.
 //! - `keys.sql` and `journal.sql`: triggers that maintain unique and serial keys, and write journals.

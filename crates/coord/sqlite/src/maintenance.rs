@@ -1,4 +1,4 @@
-//! What workers do besides their jobs: they delete what a queue no longer keeps, and note their activity (CQ-17).
+//! A worker's maintenance: it deletes what a queue no longer keeps, and records the queue's activity (CQ-17).
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use rusqlite::{Connection, params};
 
 use crate::{Error, idempotency, jobs::find_queue, settings};
 
-// These select the keys of what has ended by the time `?2`.
+// Each statement selects keys, and whether their rows had ended by the time `?2`.
 pub(crate) const OLD_DONE: &str =
     "SELECT id, true FROM esker_done_jobs WHERE queue_id = ?1 AND done_at <= ?2";
 pub(crate) const OLD_DEAD: &str = "SELECT id, true FROM esker_dead_jobs INDEXED BY esker_dead_jobs_age \
@@ -47,6 +47,7 @@ fn find_old(
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(Vec::new());
     };
+
     let settings = settings::gate(conn, id)?.settings;
     let ago = |seconds: Option<i64>| seconds.map(|seconds| now.saturating_sub(seconds));
     let kinds = [
@@ -63,6 +64,7 @@ fn find_old(
         ),
         (OLD_CHANGES, DELETE_CHANGE, ago(settings.keep_journal_s)),
     ];
+
     let mut old = Vec::new();
     for (select, delete, until) in kinds {
         let Some(until) = until else { continue };
@@ -89,6 +91,7 @@ pub(crate) fn next_if_tidy(conn: &Connection, queue: &Name, now: i64) -> Result<
     Ok(is_tidy.then(|| next_pruning(0, now)))
 }
 
+/// Deletes up to [`MAX_PRUNED`] old rows of each kind, and returns the time of the next call.
 pub(crate) fn prune(conn: &Connection, queue: &Name, now: i64) -> Result<NextTime, Error> {
     let mut most = 0;
     for (delete, keys) in find_old(conn, queue, MAX_PRUNED, now)? {
@@ -98,10 +101,12 @@ pub(crate) fn prune(conn: &Connection, queue: &Name, now: i64) -> Result<NextTim
             delete.execute([key])?;
         }
     }
+
     most = most.max(idempotency::sweep(conn, queue, now)?);
     Ok(next_pruning(most, now))
 }
 
+/// Adds to the counters of the current minute. The minutes form a ring, so a slot's older minute is overwritten.
 pub(crate) fn add_activity(
     conn: &Connection,
     queue: &Name,

@@ -22,26 +22,31 @@ const CHILDREN: &str = concat!(
     " = ?2"
 );
 
+/// Makes a scheduled or sleeping job due now. Returns `false` if the queue has no such job.
 pub(crate) fn run_now(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -> Result<bool, Error> {
     let conn = tx.connection();
     if conn.execute(MOVE_UP, (id, find_queue(conn, queue)?, now))? == 0 {
         return Ok(false);
     }
+
     conn.execute(MOVE_KEYS, [id, now])?;
     conn.execute(END_SLEEPS, [id, now])?;
     settle_job(conn, id)?;
     rejoin_tenant(conn, id)?;
+
     tx.wake(&channels::queue(queue));
     Ok(true)
 }
 
+/// Cancels a job and all its descendants, and returns the number of cancelled jobs.
 pub(crate) fn cancel_with_children(
     tx: &mut Savepoint<'_>,
     queue: Name,
     id: i64,
     now: i64,
 ) -> Result<u64, Error> {
-    let (mut left, mut cancelled) = (vec![(queue, id)], 0);
+    let mut left = vec![(queue, id)];
+    let mut cancelled = 0;
     while let Some((queue, id)) = left.pop() {
         let conn = tx.connection();
         let mut find = conn.prepare_cached(CHILDREN)?;
@@ -52,6 +57,7 @@ pub(crate) fn cancel_with_children(
             left.push((Name::trusted(queue), id));
         }
         drop(find);
+
         cancelled += u64::from(queues::cancel(tx, &queue, id, now)?);
     }
     Ok(cancelled)

@@ -41,6 +41,7 @@ pub(crate) fn has_future_leases(conn: &Connection, queue: &Name, now: i64) -> Re
     Ok(conn.query_row(HAS_FUTURE_CLAIMS, [id, now, CLOCK_TOLERANCE], |row| row.get(0))?)
 }
 
+/// Shortens the claims that were made in the future, as if they had been made now.
 pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Result<(), Error> {
     let conn = tx.connection();
     let Some(id) = find_queue(conn, queue)? else {
@@ -53,7 +54,8 @@ pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Resu
 
 /// Undoes what a claim in the future has done to the rate limit and to the rounds of a fair queue.
 pub(crate) fn rewind_gate(conn: &Connection, queue: i64, gate: &mut Gate, now: i64) -> rusqlite::Result<()> {
-    (gate.slot_second, gate.slot_part) = (0, 0);
+    gate.slot_second = 0;
+    gate.slot_part = 0;
     conn.execute(REWIND_ROUNDS, [queue, now])?;
     settings::store(conn, queue, gate)
 }
@@ -63,6 +65,7 @@ pub(crate) fn rewind_schedules(conn: &Connection, now: i64) -> Result<(), Error>
         .prepare(SCHEDULES)?
         .query_map([], |row| row.try_into())?
         .collect::<Result<_, _>>()?;
+
     for (id, spec, next) in schedules {
         if let Some(next) = spec
             .parse()

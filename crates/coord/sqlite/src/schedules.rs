@@ -57,9 +57,11 @@ pub(crate) fn schedule(
         job.keys.to_json(),
         extras.to_json(),
     ];
+
     let mut upsert = tx.connection().prepare_cached(UPSERT)?;
     let next = upsert.query_one(values, |row| row.get(0))?;
     drop(upsert);
+
     tx.wake(&channels::schedules());
     Ok(next)
 }
@@ -83,6 +85,7 @@ pub(crate) fn retract(tx: &mut Savepoint<'_>, name: &Name, app: &str) -> Result<
     if !extras.declared_by.remove(app) {
         return Ok(false);
     }
+
     if extras.declared_by.is_empty() {
         return unschedule(tx, name);
     }
@@ -99,6 +102,8 @@ pub(crate) fn pause(tx: &mut Savepoint<'_>, name: &Name, paused: bool, now: i64)
     let Some((spec, next, was_paused)) = found.optional()? else {
         return Ok(false);
     };
+
+    // A resumed schedule skips the boundaries that passed while it was paused.
     let resumed = spec.parse::<Spec>().ok().filter(|_| was_paused && !paused);
     let next = resumed.map_or(next, |spec| spec.catch_up(next, now).next);
     conn.prepare_cached(PAUSE)?
@@ -112,6 +117,7 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
     if !locks::is_held(tx.connection(), lock, fence, now)? {
         return Ok(Firing::LockLost);
     }
+
     let mut fired = 0;
     let (due, unknown) = longest_due(tx.connection(), now)?;
     for (id, schedule, extras, elapsed) in due {
@@ -126,6 +132,7 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
             .execute([id, elapsed.next])?;
         fired += jobs.len();
     }
+
     let next = next(tx.connection(), &unknown)?.map(|at| NextTime::new(at, now));
     Ok(Firing::Fired {
         jobs: u64::try_from(fired).unwrap_or(u64::MAX),
@@ -137,10 +144,13 @@ pub(crate) fn fire(tx: &mut Savepoint<'_>, lock: &Name, fence: i64, now: i64) ->
 /// The row of a schedule that fires, the schedule, its other options, and its boundaries.
 type Due = (i64, CheckedSchedule, JobExtras, CatchUp);
 
-/// The schedules that are due, the longest overdue first, with the boundaries to fire. Limited to the work of one
-/// transaction. The names are those of schedules whose specifications this host cannot read.
+/// Returns as many due schedules as one transaction may fire, the longest overdue first. The second list names
+/// the schedules whose specifications this host cannot read.
 fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), Error> {
-    let (mut found, mut unknown, mut budget) = (Vec::new(), Vec::new(), Budget::new(MAX_FIRED));
+    let mut found = Vec::new();
+    let mut unknown = Vec::new();
+    let mut budget = Budget::new(MAX_FIRED);
+
     let mut select = conn.prepare_cached(DUE)?;
     let mut rows = select.query([now])?;
     while budget.is_left()
@@ -152,6 +162,7 @@ fn longest_due(conn: &Connection, now: i64) -> Result<(Vec<Due>, Vec<String>), E
             unknown.push(row.get(2)?);
             continue;
         };
+
         let schedule = read(row, spec, keys)?;
         let elapsed = schedule.fire_with(&extras, row.get(1)?, now, &mut budget);
         found.push((row.get(0)?, schedule, extras, elapsed));

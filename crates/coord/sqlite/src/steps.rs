@@ -151,7 +151,8 @@ const RESET: [&str; 3] = [
 const CHILDREN: &str = "SELECT count(*) FILTER (WHERE ended = 'done'), count(*) FILTER (WHERE ended = 'dead'), \
      count(*) FILTER (WHERE ended = 'cancelled'), count(*) - count(ended) FROM esker_job_children WHERE job_id = ?1 AND name = ?2";
 
-/// The statements of a call. The first that returns a row ends it, with that answer.
+/// The statements of a call, in order. The first statement that returns a row ends the call, and that row is
+/// the answer.
 pub(crate) fn statements(call: &StepCall) -> esker_coord_api::Result<&'static [&'static str]> {
     Ok(match call.action {
         StepAction::Read => &[READ],
@@ -208,12 +209,19 @@ pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Re
     let mut find = conn.prepare_cached(PAGE)?;
     let steps = find.query_map(params![job, find_queue(conn, queue)?, after], |row| {
         let mut step = Step::default();
-        (step.name, step.created_at, step.deadline) = (row.get(0)?, row.get(1)?, row.get(3)?);
+        step.name = row.get(0)?;
+        step.created_at = row.get(1)?;
         step.value = row.get::<_, Option<Vec<u8>>>(2)?.map(Payload::new);
-        (step.answered_at, step.begin_order, step.answer_order) = (row.get(5)?, row.get(6)?, row.get(7)?);
-        (step.signal_order, step.is_unreadable) = (row.get(8)?, row.get(10)?);
+        step.deadline = row.get(3)?;
+        step.answered_at = row.get(5)?;
+        step.begin_order = row.get(6)?;
+        step.answer_order = row.get(7)?;
+        step.signal_order = row.get(8)?;
         step.timer = Timer::named(row.get_ref(9)?.as_str_or_null()?);
-        if row.get(4)? {
+        step.is_unreadable = row.get(10)?;
+
+        let has_children: bool = row.get(4)?;
+        if has_children {
             let counts = conn
                 .prepare_cached(CHILDREN)?
                 .query_one(params![job, step.name], |row| {
@@ -224,6 +232,7 @@ pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Re
         }
         Ok(step)
     })?;
+
     let bytes = |step: &rusqlite::Result<Step>| {
         step.iter()
             .flat_map(|step| &step.value)
@@ -259,6 +268,7 @@ pub(crate) fn children(
             row.get(3)?,
         ))
     })?;
+
     let bytes = |child: &rusqlite::Result<Child>| {
         child
             .iter()
