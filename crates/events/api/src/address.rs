@@ -33,8 +33,10 @@ impl Address {
     /// The addresses that a filter names, if it names authors, replaceable or addressable kinds, and `d` values. A filter
     /// that names more than `most` has none.
     pub fn named_by(filter: &Filter, most: usize) -> Option<Vec<Self>> {
-        let (authors, kinds) = (filter.authors.as_ref()?, filter.kinds.as_ref()?);
+        let authors = filter.authors.as_ref()?;
+        let kinds = filter.kinds.as_ref()?;
         let identifiers = &filter.tags.iter().find(|condition| condition.name == 'd')?.values;
+
         let count = authors
             .len()
             .checked_mul(kinds.len())?
@@ -43,6 +45,7 @@ impl Address {
         if count > most || !kinds.iter().all(has_address) {
             return None;
         }
+
         let mut addresses = Vec::with_capacity(count);
         for kind in kinds.iter() {
             // A replaceable event may have any `d` tags, but its address has none.

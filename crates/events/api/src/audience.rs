@@ -106,9 +106,9 @@ pub trait Audiences: Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reach {
-    /// Those without an audience.
+    /// True if it includes the events without an audience.
     pub public: bool,
-    /// Those with one.
+    /// The events with an audience that it includes.
     pub rooms: Among,
 }
 
@@ -173,11 +173,13 @@ impl Reach {
         let (Half::Rooms, Among::Named(names)) = (half, &self.rooms) else {
             return None;
         };
+
         let mut filter = filter.clone();
         filter.tags.push(TagCondition {
             name: TAG,
             values: names.clone(),
         });
+
         let of_names: Option<Vec<_>> = names.iter().map(|name| Name::kinds_of(name)).collect();
         let mut kinds = of_names.unwrap_or_default().concat();
         kinds.retain(|kind| filter.kinds.as_ref().is_none_or(|asked| asked.contains(kind)));
@@ -242,6 +244,7 @@ pub fn names(event: &impl EventFields) -> Vec<Box<str>> {
     let Some(room) = event.audience() else {
         return Vec::new();
     };
+
     let mut names = vec![Name::Room(&room).into()];
     match event.kind() {
         METADATA => names.push(Name::Metadata.into()),
@@ -283,6 +286,7 @@ pub fn answered(event: &Event) -> impl Iterator<Item = (char, &str)> {
     );
     let is_stored = !kind::is_ephemeral(kind) && half::can_shift(event.created_at());
     let may_answer = !is_list && !is_apart && is_stored && own(event).is_none();
+
     let tags = event.tags().take_while(move |_| may_answer);
     tags.filter(|tag| tag.get(3) != Some("mention"))
         .filter_map(|tag| tag.indexed())
@@ -309,6 +313,7 @@ pub fn targets<'e>(events: impl IntoIterator<Item = &'e Event>) -> Targets {
             targets.addresses.extend(Address::parse(value));
         }
     }
+
     targets.ids.sort_unstable();
     targets.ids.dedup();
     targets.addresses.sort_unstable();

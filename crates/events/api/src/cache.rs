@@ -140,11 +140,12 @@ impl Location {
     }
 }
 
-/// The alignment keeps its fields out of the cache line of its lock, to which each reader writes.
+/// A part of the cache with its own lock. The alignment keeps the fields out of the lock's cache line, to which
+/// each reader writes.
 #[repr(align(64))]
 struct Shard {
     locations: HashMap<i64, Location, DefaultHashBuilder>,
-    /// The newest is the first, and gets new values.
+    /// The newest segment is the first, and gets new values.
     segments: VecDeque<Vec<u8>>,
     /// The number of the newest segment. It wraps around.
     newest: u16,

@@ -238,11 +238,13 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
     read_events(tables, check, last, &mut balance, report).await?;
     tables.prepare().await?;
     read_index(tables, check.repair, &mut balance, report).await?;
+
     let mut after = 0;
     loop {
         let different = balance.different(after, AT_ONCE);
         let Some(end) = different.last() else { break };
         after = *end;
+
         let stored = tables.incomplete(different.clone(), check.repair).await?;
         for event in &stored {
             if !event.missing.is_empty() {
@@ -250,6 +252,7 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
             }
             balance.has_all(&event.missing);
         }
+
         // An event that was removed meanwhile took its rows with it.
         for seq in different {
             if balance.is_known(seq) && !stored.iter().any(|event| event.seq == seq) {
@@ -257,6 +260,7 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
             }
         }
     }
+
     if !balance.different(0, 1).is_empty() {
         find_extra(tables, check.repair, &balance, report).await?;
     }
@@ -275,6 +279,7 @@ async fn read_events<T: Tables>(
         let events = tables.events(after, check).await?;
         let Some(end) = events.last() else { break };
         after = end.seq;
+
         for event in events.into_iter().filter(|event| event.seq <= last) {
             for (part, problem) in event.problems {
                 found(report, part, problem, false);
@@ -288,6 +293,7 @@ async fn read_events<T: Tables>(
                 None => balance.ignore(event.seq),
             }
         }
+
         report(CheckReport::Progress {
             part: Part::Events,
             done: after.min(last).unsigned_abs(),
@@ -303,13 +309,15 @@ async fn read_index<T: Tables>(
     balance: &mut RowBalance,
     report: Reporter<'_>,
 ) -> Result<(), Error> {
-    let (mut done, total) = (0, balance.rows());
+    let total = balance.rows();
+    let mut done = 0;
     let mut cursor = IndexCursor::default();
     while let Some(mut rows) = cursor.next(tables).await? {
         done += rows.len() as u64;
         rows.retain(|row| tables.compares(row));
         balance.has_all(&rows);
-        // Their events were accepted after the check began, or never.
+
+        // A row beyond the last event is stray, unless its event was accepted after the check began.
         rows.retain(|row| row.seq > balance.last());
         name_extra(tables, repair, rows, report).await?;
         report(CheckReport::Progress {
@@ -347,6 +355,7 @@ async fn compare_sums<T: Tables>(tables: &T, repair: bool, report: Reporter<'_>)
         for problem in problems {
             found(report, Part::Sums, problem, repair);
         }
+
         next = rest;
         report(CheckReport::Progress {
             part: Part::Sums,
@@ -377,6 +386,5 @@ async fn name_extra<T: Tables>(
 fn missing<T: Tables>(event: &Incomplete) -> String {
     let mut names: Vec<_> = event.missing.iter().map(|row| T::NAMES[row.table]).collect();
     names.dedup();
-    let (id, names) = (event.id, names.join(", "));
-    format!("event {id} is missing rows in {names}")
+    format!("event {} is missing rows in {}", event.id, names.join(", "))
 }

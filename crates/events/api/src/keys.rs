@@ -161,7 +161,7 @@ impl Secret {
         distinct(|each| self.each_long_tag(event, is_wanted, each))
     }
 
-    /// Gives the key and the value of each tag with one of some long names.
+    /// Calls `each` with the key and the value of each tag whose long name is wanted.
     pub(crate) fn each_long_tag(
         self,
         event: &impl EventFields,
@@ -179,13 +179,15 @@ impl Secret {
         });
     }
 
-    /// Gives the keys and the value of each tag whose name is a letter, and of each name of the event's audience.
+    /// Calls `each` for every key of a tag whose name is a letter, and of the names of the event's audience.
     pub(crate) fn letter_tags(self, event: &impl EventFields, with_author: bool, each: EachTag<'_>) {
-        let (kind, author) = (event.kind(), event.pubkey());
+        let kind = event.kind();
+        let author = event.pubkey();
         // The index by author finds an author's few events of a replaceable or addressable kind. Other kinds have a key
         // for each tag and author together.
         let paired = with_author && has_pair_keys(kind);
         let replaceable = kind::is_replaceable(kind);
+
         let mut give = |name: char, value: &str| {
             // Every replaceable event has an empty `d`, so the index by kind finds it.
             if replaceable && name == 'd' && value.is_empty() {
@@ -197,6 +199,7 @@ impl Secret {
             }
             false
         };
+
         event.any_tag(&mut give);
         for name in audience::names(event) {
             give(audience::TAG, &name);

@@ -120,6 +120,7 @@ impl FromStr for LogPosition {
                 }
                 Some(_) => None,
             };
+
             let position = Self::new(u64::from_str_radix(epoch, 16).ok()?, offset()??);
             let began = offset()?.unwrap_or(position.offset);
             (began >= position.offset && parts.next().is_none()).then_some(Self { began, ..position })
@@ -173,11 +174,14 @@ pub trait ChangeLog: Send + Sync {
     /// omitted (STORE-L07).
     fn accepted_at(&self, offsets: Vec<i64>, bytes: usize) -> BoxFuture<'_, Result<Vec<Change>, Error>> {
         Box::pin(async move {
-            let (end, mut found, mut read) = (self.end().await?, Vec::new(), 0);
+            let end = self.end().await?;
             let one = PageLimits {
                 events: 1,
                 ..PageLimits::default()
             };
+
+            let mut found = Vec::new();
+            let mut read = 0;
             for offset in offsets {
                 let before = LogPosition::new(end.epoch(), offset.saturating_sub(1)).without_removals(end);
                 let mut changes = match self.changes(Some(before), one).await? {
@@ -187,6 +191,7 @@ pub trait ChangeLog: Send + Sync {
                 changes.retain(|change| {
                     matches!(change, Change::Accepted(_)) && change.offset() == Some(offset)
                 });
+
                 read += changes.iter().map(Change::json_bytes).sum::<usize>();
                 found.append(&mut changes);
                 if read >= bytes.max(1) {

@@ -14,7 +14,8 @@ pub struct Observing {
 impl Observing {
     /// Adds an observer, as [`EventStore::observe`] does.
     pub fn new(store: &Arc<dyn EventStore>, observer: impl Fn(&[Change]) + Send + Sync + 'static) -> Self {
-        let (store, observer): (_, Observer) = (Arc::clone(store), Arc::new(observer));
+        let store = Arc::clone(store);
+        let observer: Observer = Arc::new(observer);
         store.observe(Arc::clone(&observer));
         Self { store, observer }
     }

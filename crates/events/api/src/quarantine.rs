@@ -127,7 +127,7 @@ pub struct Held {
     pub id: EventId,
     /// Its canonical JSON.
     pub json: Bytes,
-    /// The same with its audience.
+    /// The stored form: the JSON with its audience.
     stored: Bytes,
 }
 
@@ -179,7 +179,8 @@ pub struct Withdrawn {
 
 /// The events that a request which is stored with these effects names.
 pub fn withdrawn(request: &Event, effects: &Effects) -> impl Iterator<Item = Withdrawn> {
-    let (owner, until) = (request.pubkey(), request.created_at());
+    let owner = request.pubkey();
+    let until = request.created_at();
     let ids = effects.deleted.ids.iter().map(|id| (id.0, i64::MAX));
     let addresses = effects.deleted.addresses.iter();
     ids.chain(addresses.map(move |address| (address_key(address), until)))
@@ -196,7 +197,8 @@ pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'
                     event.id() == held.id && (!check.signatures || event.verify().is_ok())
                 });
                 if !is_intact {
-                    let (id, case) = (held.id, case.number);
+                    let id = held.id;
+                    let case = case.number;
                     let text = format!(
                         "event {id} in the quarantine is damaged; `esker purge {case}` deletes it with the other \
                          events of change {case}"

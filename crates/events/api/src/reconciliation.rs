@@ -57,7 +57,8 @@ impl Reconcile {
 
     /// The events of a run, for the set of this step.
     pub fn items(&self, run: RunEvents) -> Vec<Item> {
-        let (mut items, mut private) = (run.all, run.private);
+        let mut items = run.all;
+        let mut private = run.private;
         if !self.has_private() {
             private.sort_unstable();
             items.retain(|item| private.binary_search(item).is_err());

@@ -1,7 +1,8 @@
 //! Lets a reader that wants few of the log's events skip the others (STORE-L07).
 //!
-//! An index has no order by offset, so all matches must be outlined before the next one is known. Nobody knows beforehand whether that
-//! is faster than the log. So the reader alternates between both, a page each, and never needs more than twice the pages of the better way.
+//! An index is not ordered by offset, so the offsets of all matches (their [`Outline`]) must be read before the
+//! next match is known. Whether that is faster than reading the log is unknown beforehand. So the reader alternates
+//! between both, a page each, and never needs more than twice the pages of the better way.
 
 use std::mem;
 
@@ -48,8 +49,11 @@ impl SkipScan {
 
     /// Forgets the outline.
     pub(crate) fn reset(&mut self) {
-        (self.query, self.offsets, self.up_to) = (None, Vec::new(), i64::MAX);
-        (self.is_complete, self.is_due) = (false, false);
+        self.query = None;
+        self.offsets = Vec::new();
+        self.up_to = i64::MAX;
+        self.is_complete = false;
+        self.is_due = false;
     }
 
     pub(crate) fn memory(&self) -> usize {
@@ -66,13 +70,15 @@ impl SkipScan {
             Change::Accepted(accepted) => self.filters.iter().any(|filter| filter.matches(&*accepted.event)),
             Change::Removed(_) => false,
         });
+
         if is_end {
             self.reset();
         }
         self.is_due = !is_end && !self.is_too_slow && changes.len() * SPARSE < read;
     }
 
-    /// The next wanted events, and the offset up to which they are all. `None` if the log is to be read next.
+    /// Returns the next wanted events, and the offset up to which no other event matches. Returns `None` if the
+    /// log is to be read next.
     pub(crate) async fn next(
         &mut self,
         store: &dyn EventStore,
@@ -85,12 +91,14 @@ impl SkipScan {
         if !self.is_complete {
             return Ok(None);
         }
+
         self.offsets
             .truncate(self.offsets.partition_point(|offset| *offset > after.offset()));
         if after.offset() >= self.up_to {
             self.reset();
             return Ok(None);
         }
+
         let asked: Vec<i64> = self
             .offsets
             .iter()
@@ -100,6 +108,8 @@ impl SkipScan {
             .collect();
         let last = asked.last().copied().filter(|_| asked.len() < self.offsets.len());
         let changes = store.log().accepted_at(asked, limits.bytes).await?;
+
+        // The page ends at its byte limit, or else at its last offset, or else where the outline does.
         let is_full = changes.iter().map(Change::json_bytes).sum::<usize>() >= limits.bytes;
         let last = changes
             .last()
@@ -128,22 +138,28 @@ impl SkipScan {
             }
             part => part?,
         };
-        // The log tells of a fail-over, and a jump would hide it.
+
+        // Only a read of the log reports a fail-over to the reader, so the scan must not skip past one.
         if part.next.is_none() && store.log().fork(after).await?.is_some() {
             self.reset();
             return Ok(());
         }
+
         store.log().flushed(part.as_of).await?;
         self.up_to = self.up_to.min(part.as_of);
         self.offsets.extend(part.offsets);
         self.offsets
             .retain(|offset| *offset > after.offset() && *offset <= self.up_to);
+
+        // Only the lowest offsets are kept, to bound the memory. A later outline finds the others.
         let most = limits.events.max(1).saturating_mul(Outline::PAGES);
         if self.offsets.len() > most {
             self.up_to = *self.offsets.select_nth_unstable(most - 1).1;
             self.offsets.truncate(most);
         }
-        (self.is_complete, self.query) = (part.next.is_none(), part.next);
+
+        self.is_complete = part.next.is_none();
+        self.query = part.next;
         if self.is_complete {
             self.offsets.sort_unstable_by(|a, b| b.cmp(a));
         }

@@ -93,7 +93,8 @@ impl From<RunStart> for Item {
 
 /// Joins the neighbours among all runs that fit into one. Returns the runs that have grown, and the starts of those that are gone.
 pub fn join(runs: impl IntoIterator<Item = (RunStart, RunSum)>) -> (Vec<(RunStart, RunSum)>, Vec<RunStart>) {
-    let (mut kept, mut gone) = (Vec::<(RunStart, RunSum, bool)>::new(), Vec::new());
+    let mut kept: Vec<(RunStart, RunSum, bool)> = Vec::new();
+    let mut gone = Vec::new();
     for (start, sum) in runs {
         match kept.last_mut() {
             Some((_, last, has_grown)) if (*last + sum).all.count <= RUN_MAX => {
@@ -177,13 +178,16 @@ pub fn cut_run(start: RunStart, mut events: RunEvents, is_newest: bool) -> Vec<(
     runs
 }
 
-/// The problem of a run that does not have the sums of its events, if it is so (STORE-K06).
+/// Describes the mismatch if a run's stored sums differ from those of its events (STORE-K06).
 pub fn problem(start: RunStart, sum: &RunSum, events: &mut RunEvents) -> Option<String> {
     events.sort();
     if events.sum(&events.all) == *sum {
         return None;
     }
-    let (time, counted, stored) = (start.time, sum.all.count, events.all.len());
+
+    let time = start.time;
+    let counted = sum.all.count;
+    let stored = events.all.len();
     Some(format!(
         "the id sum starting at time {time} is wrong; it counts {counted} events, but {stored} are stored"
     ))

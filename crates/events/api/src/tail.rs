@@ -22,7 +22,7 @@ pub struct LogTail<S = Arc<dyn EventStore>> {
     skip_scan: Option<SkipScan>,
     is_at_end: bool,
     news: Arc<Notify>,
-    /// Begins with the first wait, because a store does extra work while it has observers.
+    /// The observer is added at the first wait, because a store does extra work while it has observers.
     observing: OnceLock<Observing>,
 }
 
@@ -75,7 +75,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
         self.ignoring_removals()
     }
 
-    /// The bytes that it holds for [`only`](Self::only), beside the filters.
+    /// The bytes that the reader holds for [`only`](Self::only), not counting the filters.
     pub fn memory(&self) -> usize {
         self.skip_scan.as_ref().map_or(0, SkipScan::memory)
     }
@@ -87,7 +87,8 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
 
     /// Continues after another position, or at the start.
     pub fn seek(&mut self, after: Option<LogPosition>) {
-        (self.position, self.is_at_end) = (after, false);
+        self.position = after;
+        self.is_at_end = false;
         self.skip_scan.iter_mut().for_each(SkipScan::reset);
     }
 
@@ -105,6 +106,7 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
             self.position = Some(position.at(up_to));
             return Ok(Tailed::Changes(changes));
         }
+
         let log = self.store.log();
         let gap = match log.changes(self.position, self.limits).await? {
             LogPage::Changes {
@@ -112,7 +114,8 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
                 next,
                 is_end,
             } => {
-                (self.position, self.is_at_end) = (Some(next), is_end);
+                self.position = Some(next);
+                self.is_at_end = is_end;
                 if let Some(skip_scan) = &mut self.skip_scan {
                     skip_scan.pick(&mut changes, is_end);
                 }
@@ -120,6 +123,8 @@ impl<S: Deref<Target = dyn EventStore>> LogTail<S> {
             }
             LogPage::StartAgain(gap) => gap,
         };
+
+        // The reader can continue after a fail-over, or if the gap has only removals that it does not need.
         self.skip_scan.iter_mut().for_each(SkipScan::reset);
         let Some(position) = self.position else {
             return Ok(Tailed::Broken(gap));
@@ -142,6 +147,7 @@ impl LogTail {
         if !self.is_at_end {
             return;
         }
+
         self.observing.get_or_init(|| {
             // A commit may have happened since the last read.
             self.news.notify_one();

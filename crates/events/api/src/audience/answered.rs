@@ -27,7 +27,7 @@ pub struct Answered {
 }
 
 impl Answered {
-    /// Looks them up.
+    /// Looks up the events that `event` answers.
     pub async fn by(store: &dyn Audiences, event: &Event) -> Result<Self, Error> {
         let mut missing = targets([event]);
         let (stored, as_of) = take_stored(store, &mut missing).await?;
@@ -140,6 +140,7 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
         Some(Filter::default().kinds(DELETIONS).tag(name, values).limit(20))
     });
     let (deletions, _) = read(store, filters.collect(), &Reach::new(false, Among::Everything)).await?;
+
     Ok(deletions.iter().any(|deletion| {
         let author = deletion.pubkey().to_string();
         let is_named = answer.pubkey() == deletion.pubkey()
@@ -153,7 +154,8 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
     }))
 }
 
-/// Returns the targets that are stored, and leaves the others.
+/// Reads the targets that are stored, and removes them from `targets`. Also returns the newest offset that the
+/// read includes.
 pub(super) async fn take_stored(
     store: &dyn Audiences,
     targets: &mut Targets,
@@ -170,6 +172,7 @@ pub(super) async fn take_stored(
         &Reach::ALL,
     )
     .await?;
+
     for event in &stored {
         let own = Address::of(event);
         ids.retain(|id| *id != event.id());
@@ -184,9 +187,12 @@ pub async fn read(
     filters: Vec<Filter>,
     reach: &Reach,
 ) -> Result<(Vec<Event>, i64), Error> {
-    let (reach, mut events, mut as_of) = (reach.for_each(&filters), Vec::new(), 0);
+    let reach = reach.for_each(&filters);
     let mut pager = Pager::new((!filters.is_empty()).then(|| Query::new(filters)));
     let within = |query| store.page_within(query, Reaches::clone(&reach));
+
+    let mut events = Vec::new();
+    let mut as_of = 0;
     while let Some(page) = pager.read(within).await? {
         events.extend(page.events.into_iter().flat_map(Event::from_canonical));
         as_of = page.as_of;

@@ -213,7 +213,7 @@ impl Assignment {
             let room = own(&from).or_else(inherited).map(str::to_owned);
             let to = match room {
                 Some(room) if !was_held || room != HELD => {
-                    // Without a batch, what it answers is stored too.
+                    // Without a batch, the event's target was already stored, so the event is not early.
                     let is_early = was_held || own(&from).is_none() && !self.batch.is_empty();
                     // Hooks skip an event that they have seen at its former offset, and they see no held
                     // reply.

@@ -118,6 +118,7 @@ impl<'s> HeldReplies<'s> {
         let Some(store) = self.store else {
             return Ok(None);
         };
+
         let named = Among::Named([Name::Room(HELD).into()].into_iter().collect());
         let reach: Reaches = [Reach::new(false, named)].into();
         let page = self.pager.read(|query| store.page_within(query, reach)).await?;
@@ -170,6 +171,7 @@ pub async fn settle_once(store: &dyn EventStore) -> Result<u64, Error> {
     let Some(audiences) = store.audiences() else {
         return Ok(0);
     };
+
     let mut pages = HeldReplies::find(store).await?;
     let mut found = 0;
     while let Some(replies) = pages.next_page().await? {
@@ -226,6 +228,7 @@ fn due_moves(replies: &[Event], parents: KnownParents) -> Lacking {
             moves.parents.push((tag, room.to_owned()));
         }
     }
+
     for reply in replies {
         if public.has_all_of(reply) {
             moves.ids.push(reply.id());

@@ -24,8 +24,10 @@ pub struct Examined {
 impl Examined {
     /// Checks the JSON of an event, its id, and its signature. For damaged JSON, pass no bytes.
     pub fn new(own: IndexRow, json: Bytes, check: Check) -> Self {
-        let (seq, mut problems) = (own.seq, Vec::new());
+        let seq = own.seq;
         let event = Event::from_canonical(json).ok();
+
+        let mut problems = Vec::new();
         match &event {
             None => problems.push((
                 Part::Events,
@@ -42,6 +44,7 @@ impl Examined {
                 }
             }
         }
+
         Self {
             seq,
             event,
@@ -78,7 +81,9 @@ fn wrong(event: &Event, signatures: bool) -> Option<EventError> {
 /// The event that should not be stored beside the others, if there is one: this event, or another version of it. The rules are those
 /// of [`decide`](crate::decide).
 pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(EventId, Reason)>, F::Error> {
-    let (id, owner) = (event.id(), event.owner());
+    let id = event.id();
+    let owner = event.owner();
+
     // A request to vanish would remove itself.
     if event.kind() != kind::VANISH
         && let Some(at) = facts.vanished_at(owner)?
@@ -86,6 +91,7 @@ pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(Event
     {
         return Ok(Some((id, Reason::Vanished)));
     }
+
     let address = Address::of(event);
     // Requests may have been revocable, or not, when these events were stored.
     if deletion::may_reach(owner, owner, event.kind(), false)
@@ -94,6 +100,7 @@ pub fn forbidden<F: Facts>(event: &Event, facts: &mut F) -> Result<Option<(Event
     {
         return Ok(Some((id, Reason::Deleted)));
     }
+
     let Some(address) = address else { return Ok(None) };
     let own = position(event);
     let other = facts.version(&address)?.filter(|version| *version != own);
