@@ -53,7 +53,7 @@ pub struct Listed {
     pub effect: Option<Effect>,
     /// The number of events that it has reached, once that is done.
     pub events: Option<u64>,
-    /// True while its events wait for room in the store.
+    /// True while its events wait for free space in the store.
     pub is_deferred: bool,
     /// True if it can be undone.
     pub is_undoable: bool,

@@ -4,7 +4,7 @@
 //! - `routes.rs` finds the request; `upload.rs` and `download.rs` answer the two large ones. `token.rs` tells who asks, and
 //!   `types.rs` what a browser may show.
 //! - An upload passes `upload_request.rs` (headers), `reservation.rs` (quotas), `spooling.rs` (body) and, for `/media`, `cleaning.rs`.
-//! - `upkeep.rs` removes bytes that nothing refers to, and the files of bans that can no longer be undone.
+//! - `maintenance.rs` removes bytes that nothing refers to, and the files of bans that can no longer be undone.
 //!   `heartbeat.rs` tells it which uploads a crash has ended.
 //! - `part.rs`, `recovery.rs`, `check.rs` and `mirror.rs` take them through copies, restores, checks and backups.
 //! - `page.rs` is their page of the console.
@@ -15,6 +15,7 @@ mod check;
 mod cleaning;
 mod download;
 mod heartbeat;
+mod maintenance;
 mod mirror;
 mod page;
 mod part;
@@ -28,7 +29,6 @@ mod spooling;
 mod storage;
 mod token;
 mod types;
-mod upkeep;
 mod upload;
 mod upload_request;
 

@@ -46,8 +46,8 @@ const ACCESS_REMEDY: &str =
 
 const FILES_REMEDY: &str = "put valid, readable files at `tls.certificate_file` and `tls.key_file`; the relay reads them within a minute";
 
-/// The most seconds between two looks for a new certificate.
-const LOOK: i64 = 60;
+/// The most seconds between two checks for a new certificate.
+const RECHECK_SECS: i64 = 60;
 
 /// The source of a relay's certificate.
 #[derive(Debug, Clone)]
@@ -260,7 +260,8 @@ impl Identity {
                 .current
                 .load_full()
                 .map_or(0, |current| current.not_after - node.clock.now());
-            sleep(Duration::from_secs((left / 20).clamp(1, LOOK).unsigned_abs())).await;
+            let pause = (left / 20).clamp(1, RECHECK_SECS);
+            sleep(Duration::from_secs(pause.unsigned_abs())).await;
             self.update(&node).await?;
         }
     }

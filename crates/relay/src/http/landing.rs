@@ -19,14 +19,14 @@ use crate::{
 };
 
 /// The longest wait for the operator's name. The page also appears while the database is down.
-const PATIENCE: Duration = Duration::from_millis(500);
+const NAME_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The body of the page.
 pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
     // The operator's profile is an event like any other, so a closed relay keeps it to itself.
     let operator = PublicKey::from_hex(&info.pubkey).filter(|_| settings.is_public());
     let look = ConsoleQueries::new(&site.relay, Operator::Local);
-    let people = timeout(PATIENCE, look.people(operator.into_iter().collect())).await;
+    let people = timeout(NAME_TIMEOUT, look.people(operator.into_iter().collect())).await;
     let people = people.ok().and_then(Result::ok).unwrap_or_default();
     html! {
         section.card { (address(info)) }

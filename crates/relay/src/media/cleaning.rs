@@ -43,7 +43,7 @@ static CLEANING: AsyncMutex<()> = AsyncMutex::const_new(());
 pub(super) struct CleaningQueue(Mutex<HashMap<PublicKey, Weak<AsyncMutex<()>>>>);
 
 impl CleaningQueue {
-    async fn turn(&self, author: PublicKey) -> (MutexGuard<'static, ()>, OwnedMutexGuard<()>) {
+    async fn acquire(&self, author: PublicKey) -> (MutexGuard<'static, ()>, OwnedMutexGuard<()>) {
         let author_guard = self.author_lock(author).lock_owned().await;
         (CLEANING.lock().await, author_guard)
     }
@@ -66,7 +66,7 @@ impl Media {
         name: &str,
     ) -> Result<(SpooledFile, &'static str), Refusal> {
         let failed = |error| self.failed("write", &error);
-        let _turn = self.cleaning.turn(author).await;
+        let _guards = self.cleaning.acquire(author).await;
         let picture = original.read_all().await.map_err(failed)?;
         let cleaning = spawn_blocking(move || {
             // This frees the original's disk space for the copy, and may block.
@@ -117,12 +117,12 @@ mod tests {
     use super::CleaningQueue;
 
     #[tokio::test]
-    async fn relay_177_one_picture_is_cleaned_at_a_time_and_authors_take_turns() {
+    async fn relay_177_one_picture_is_cleaned_at_a_time_and_authors_alternate() {
         let queue = CleaningQueue::default();
         let [ann, ben] = [1, 2].map(|seed| Keys::from_seed(seed).public());
-        let first = queue.turn(ann).await;
-        let mut same_author = pin!(queue.turn(ann));
-        let mut other_author = pin!(queue.turn(ben));
+        let first = queue.acquire(ann).await;
+        let mut same_author = pin!(queue.acquire(ann));
+        let mut other_author = pin!(queue.acquire(ben));
         assert!(same_author.as_mut().now_or_never().is_none());
         assert!(other_author.as_mut().now_or_never().is_none());
         drop(first);

@@ -160,7 +160,7 @@ impl Media {
         let token = Token::of(&site.node, request, &["delete"])?;
         token.check_names(hash)?;
         let owner = token.key.to_string();
-        // A stranger must not make others wait for a turn.
+        // A stranger must not make others wait for a write turn.
         let file = catalog::file(&site.node, hash).await?;
         if !file.ok_or(Refusal::NOT_FOUND)?.owners.contains_key(&owner) {
             let may_know = site.node.settings().may(Operator::Key(token.key), Action::Look);

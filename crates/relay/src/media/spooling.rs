@@ -12,7 +12,7 @@ use super::{
     types::HEAD,
 };
 
-/// The uploads of a process take turns to hash, so that they leave the other cores to its clients.
+/// The uploads of a process hash one at a time, so that they leave the other cores to its clients.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
 /// A buffered writer that hashes what it writes.
@@ -77,7 +77,7 @@ impl SpoolWriter {
         let chunk = self.buffer.split().freeze();
         self.sink.write(chunk.clone()).await?;
         let hasher = self.hasher.clone();
-        let _turn = HASHING.acquire().await;
+        let _permit = HASHING.acquire().await;
         self.hasher = spawn_blocking(move || hasher.chain_update(chunk)).await?;
         Ok(())
     }

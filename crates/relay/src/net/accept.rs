@@ -1,4 +1,4 @@
-//! Accepts connections up to the limits, and turns the others away.
+//! Accepts connections up to the limits, and rejects the others.
 
 use std::{
     io,
@@ -64,7 +64,7 @@ pub(crate) async fn accept(
                 prepare(&stream);
                 serve(stream, client, permit);
             }
-            Err(reached) => turn_away(&stream, protocol, reached),
+            Err(reached) => reject(&stream, protocol, reached),
         }
     }
 }
@@ -80,7 +80,7 @@ fn prepare(stream: &TcpStream) {
 }
 
 /// A file descriptor in reserve. When all others are in use, the relay gives it up for a moment to accept a connection
-/// and turn it away. Otherwise the client would wait without an answer.
+/// and reject it. Otherwise the client would wait without an answer.
 struct Reserve {
     socket: Option<TcpSocket>,
     warning: Warning,
@@ -95,7 +95,7 @@ impl Reserve {
     }
 
     /// Accepts a connection with the reserved descriptor after accepting failed. Returns it if descriptors are free again, and
-    /// otherwise turns it away. The system reports too many open files even if no connection waits.
+    /// otherwise rejects it. The system reports too many open files even if no connection waits.
     async fn accept(
         &mut self,
         listener: &TcpListener,
@@ -111,7 +111,7 @@ impl Reserve {
         match accepted {
             Ok(Ok(accepted)) if self.socket.is_some() => return Some(accepted),
             Ok(Ok((stream, _))) => {
-                turn_away(&stream, protocol, LimitReached::Total);
+                reject(&stream, protocol, LimitReached::Total);
                 drop(stream);
                 self.socket = TcpSocket::new_v4().ok();
             }
@@ -125,7 +125,7 @@ impl Reserve {
 }
 
 /// Answers that a limit is reached. The socket is new, so it takes these few bytes at once. TLS would need a handshake first.
-fn turn_away(stream: &TcpStream, protocol: Protocol, reached: LimitReached) {
+fn reject(stream: &TcpStream, protocol: Protocol, reached: LimitReached) {
     if protocol != Protocol::Http {
         return;
     }

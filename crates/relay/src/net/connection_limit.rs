@@ -170,7 +170,7 @@ impl Drop for AddressPlace {
 }
 
 impl LimitReached {
-    /// The status of the response that turns the connection away.
+    /// The status of the response that rejects the connection.
     pub(crate) fn status(self) -> &'static str {
         match self {
             Self::Total => "503 Service Unavailable",

@@ -1,4 +1,4 @@
-//! A queue in which many clients take turns, however much each of them has in it.
+//! A queue that serves many clients fairly, however much each of them has in it.
 
 use std::{
     collections::BTreeMap,
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn relay_20_clients_take_turns_however_much_each_has_in_the_queue() {
+    fn relay_20_clients_alternate_however_much_each_has_in_the_queue() {
         let mut queue = FairQueue::default();
         let clients = [Share::default(), Share::default(), Share::default()];
         for item in ["a1", "a2", "a3", "a4"] {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn relay_20_an_item_that_costs_more_takes_more_turns() {
+    fn relay_20_an_item_that_costs_more_delays_its_client_longer() {
         let mut queue = FairQueue::default();
         let clients = [Share::default(), Share::default()];
         for item in ["long 1", "long 2", "long 3"] {
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn relay_20_an_idle_client_saves_up_no_turns() {
+    fn relay_20_an_idle_client_saves_up_no_credit() {
         let mut queue = FairQueue::default();
         let clients = [Share::default(), Share::default()];
         for _ in 0..100 {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use self::protocol::Outcome;
 use super::{
-    Authority, Identity, LOOK,
+    Authority, Identity, RECHECK_SECS,
     certificate::Certificate,
     failure::{Cause, Failure},
     state::Entry,
@@ -95,7 +95,7 @@ pub(super) async fn run(
             });
             ask_at = Instant::now() + pause.clamp(ASK_SOONEST, ASK_LATEST);
         } else {
-            sleep(Duration::from_secs(left.min(LOOK).unsigned_abs())).await;
+            sleep(Duration::from_secs(left.min(RECHECK_SECS).unsigned_abs())).await;
         }
     }
 }

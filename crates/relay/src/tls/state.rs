@@ -222,7 +222,7 @@ impl Entry {
         }
     }
 
-    /// TLS-ALPN-01 goes first. While the limits allow only one validation at a time, the two challenges take turns.
+    /// TLS-ALPN-01 goes first. While the limits allow only one validation at a time, the two challenges alternate.
     pub(super) fn choose_first_challenge(&mut self, now: i64) {
         let limits = [&FAILED_VALIDATIONS, &CONSECUTIVE_FAILURES];
         self.prefers_http &= limits.iter().any(|limit| self.usage.available_at(limit, 2) > now);

@@ -93,7 +93,7 @@ async fn relay_08_each_connection_has_its_own_challenge_and_can_authenticate_sev
 }
 
 #[tokio::test]
-async fn relay_08_a_connection_has_room_for_64_keys() {
+async fn relay_08_a_connection_holds_up_to_64_keys() {
     let relay = TestRelay::start();
     let (mut client, challenge) = connect(&relay).await;
     for seed in 1..=64 {

@@ -1,4 +1,4 @@
-//! The upkeep of held replies: their authors, their release when a public parent arrives, and their line of the health report
+//! The maintenance of held replies: their authors, their release when a public parent arrives, and their line of the health report
 //! (RELAY-156, 157).
 
 use std::{

@@ -303,7 +303,7 @@ impl Request<'_> {
         if !named.values().flatten().any(|role| role == ADMIN) {
             keep_an_admin(room, |key| named.contains_key(key))?;
         }
-        check_room_for(
+        check_capacity(
             room,
             named.keys().filter(|key| !room.people.contains_key(key)).count(),
         )?;
@@ -336,7 +336,7 @@ impl Request<'_> {
                 ));
             }
             _ if room.is(Flag::Closed) && !is_invited => return self.keep_request(room).map(|()| None),
-            known => check_room_for(room, usize::from(known.is_none()))?,
+            known => check_capacity(room, usize::from(known.is_none()))?,
         }
         Ok(Some(self.person(room, key, Standing::Member, Vec::new())))
     }
@@ -576,7 +576,7 @@ fn keep_an_admin(room: &Room, loses_roles: impl Fn(&PublicKey) -> bool) -> Resul
     Ok(())
 }
 
-fn check_room_for(room: &Room, newcomers: usize) -> Result<(), Reason> {
+fn check_capacity(room: &Room, newcomers: usize) -> Result<(), Reason> {
     if newcomers > 0 && room.people.size() + newcomers > PEOPLE_MAX {
         let detail = format!("a group may have {PEOPLE_MAX} present and former members");
         return Err(Reason::blocked(detail));

@@ -1,4 +1,4 @@
-//! The upkeep of rooms: a node's state after a fail-over, the audiences of older events, and the events of deleted rooms (RELAY-56).
+//! The maintenance of rooms: a node's state after a fail-over, the audiences of older events, and the events of deleted rooms (RELAY-56).
 
 use std::{sync::Arc, time::Duration};
 

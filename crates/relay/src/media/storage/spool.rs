@@ -17,7 +17,7 @@ use super::{CHUNK, Chunks, Folder, blocking};
 /// The bytes after which an upload is flushed. A commit of the store may have to wait for all that is not.
 const FLUSHED_AFTER: usize = 512 << 10;
 
-/// The uploads of a process take turns to flush, so that a commit waits for one of them at most.
+/// The uploads of a process flush one at a time, so that a commit waits for one of them at most.
 static FLUSHING: Semaphore = Semaphore::const_new(1);
 
 /// The bytes of an upload on a local disk, from where they can be read any number of times.
@@ -65,7 +65,7 @@ impl Spool {
         self.unflushed = 0;
         let file = Arc::clone(&self.file);
         let folder = self.folder.clone();
-        let _turn = FLUSHING.acquire().await;
+        let _permit = FLUSHING.acquire().await;
         blocking(move || {
             file.lock().sync_data()?;
             folder.check_free_space()
@@ -89,7 +89,7 @@ impl Spool {
 
     /// Makes the file and its entry in the folder durable.
     pub(super) async fn sync(self) -> io::Result<()> {
-        let _turn = FLUSHING.acquire().await;
+        let _permit = FLUSHING.acquire().await;
         blocking(move || {
             self.file.lock().sync_all()?;
             files::flush_folder(&self.folder.path)

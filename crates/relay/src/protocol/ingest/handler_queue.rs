@@ -20,10 +20,10 @@ const PLAIN_BATCH: usize = 1024;
 /// The entrance of the handler queue. The intake bounds what waits in it.
 pub(super) struct HandlerQueue {
     pub(super) handlers: Arc<Handlers>,
-    sender: UnboundedSender<Waiting>,
+    sender: UnboundedSender<QueuedEvent>,
 }
 
-struct Waiting {
+struct QueuedEvent {
     accepted: Accepted,
     /// The index of the handler, or `None` for an event that is here only to keep its order.
     handler: Option<usize>,
@@ -40,11 +40,11 @@ impl HandlerQueue {
     /// Queues an event, after its connection's earlier ones were given to the store.
     pub(super) fn push(&self, accepted: Accepted, handler: Option<usize>) {
         // After the runtime has ended, dropping the event answers it.
-        drop(self.sender.send(Waiting { accepted, handler }));
+        drop(self.sender.send(QueuedEvent { accepted, handler }));
     }
 }
 
-async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<Waiting>) {
+async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<QueuedEvent>) {
     let mut waiting = VecDeque::new();
     loop {
         if waiting.is_empty() {
@@ -66,7 +66,7 @@ async fn run(handlers: Arc<Handlers>, mut receiver: UnboundedReceiver<Waiting>) 
 }
 
 /// Takes the next batch for one handler. Once an event is skipped, so are its connection's later events.
-fn take_batch(waiting: &mut VecDeque<Waiting>, handler: Option<usize>, most: usize) -> Vec<Accepted> {
+fn take_batch(waiting: &mut VecDeque<QueuedEvent>, handler: Option<usize>, most: usize) -> Vec<Accepted> {
     let mut batch = Vec::new();
     let mut skipped = Vec::new();
     let mut blocked = HashSet::new();

@@ -1,4 +1,4 @@
-//! Reads the store for queries, counts and reconciliations, a page at a time so that connections take turns.
+//! Reads the store for queries, counts and reconciliations, a page at a time so that connections share it fairly.
 
 use std::{
     convert::Infallible,
@@ -118,8 +118,8 @@ impl CountPart {
 impl Session {
     /// Answers queries, counts and reconciliations, without end.
     ///
-    /// After each page, an unfinished read goes to the back of the queue. So a connection's queries take
-    /// turns with each other, and with those of other connections (RELAY-04).
+    /// After each page, an unfinished read goes to the back of the queue. So a connection's queries
+    /// alternate with each other, and with those of other connections (RELAY-04).
     pub(crate) async fn answer_queries(&self) -> Infallible {
         let mut budget = YieldBudget::default();
         loop {

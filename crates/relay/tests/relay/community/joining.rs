@@ -16,7 +16,7 @@ use crate::support::{NOW, key, until};
 
 on_every_engine! {
     relay_56_a_code_ends_with_its_invite_however_that_goes,
-    relay_56_an_ended_invite_makes_room_for_a_new_one,
+    relay_56_an_ended_invite_frees_a_slot_for_a_new_one,
     relay_56_a_closed_room_keeps_one_request_of_each_key_for_its_moderators,
     relay_56_a_member_whose_notice_is_gone_gets_a_new_one,
     relay_28_pruning_spares_the_events_that_memberships_and_codes_need,
@@ -85,7 +85,7 @@ async fn relay_56_a_code_ends_with_its_invite_however_that_goes(engine: Engine) 
     );
 }
 
-async fn relay_56_an_ended_invite_makes_room_for_a_new_one(engine: Engine) {
+async fn relay_56_an_ended_invite_frees_a_slot_for_a_new_one(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h a", "closed"]).await;

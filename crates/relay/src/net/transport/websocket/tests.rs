@@ -74,7 +74,7 @@ async fn polls<const N: usize>(message: Vec<u8>) -> [usize; N] {
 }
 
 #[tokio::test]
-async fn relay_20_a_connection_gives_up_its_turn_after_so_many_messages() {
+async fn relay_20_a_connection_yields_after_so_many_messages() {
     for message in [frame(0x81, b"[\"CLOSE\",\"s\"]"), frame(0x89, b"ping")] {
         let polls: [_; 5] = polls(message).await;
         assert!(
@@ -85,7 +85,7 @@ async fn relay_20_a_connection_gives_up_its_turn_after_so_many_messages() {
 }
 
 #[tokio::test]
-async fn relay_20_a_connection_gives_up_its_turn_after_so_many_inflated_bytes() {
+async fn relay_20_a_connection_yields_after_so_many_inflated_bytes() {
     let deflated = |len: usize| {
         let space = vec![b' '; len];
         DeflatePool::default().deflate(&space, |deflated| frame(0xC1, deflated))
@@ -100,7 +100,7 @@ async fn relay_20_a_connection_gives_up_its_turn_after_so_many_inflated_bytes() 
 }
 
 #[tokio::test]
-async fn relay_20_a_message_that_does_not_end_takes_turns_too() {
+async fn relay_20_a_message_that_does_not_end_yields_too() {
     let (mut source, _sink, mut client) = connection(Vec::new()).await;
     let mut unfinished = frame(0x81, &vec![b' '; 1 << 20]);
     unfinished.pop();

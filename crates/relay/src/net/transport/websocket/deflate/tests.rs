@@ -226,9 +226,9 @@ fn relay_120_zlib_inflates_generated_messages_to_their_input() {
             .map(|agreement| Client::new(&pool, agreement))
             .collect();
         let mut frames = Vec::new();
-        for turn in 0..300 {
+        for round in 0..300 {
             let key = Keys::from_seed(random.below(5) as u64).public().to_string();
-            if turn < 60 {
+            if round < 60 {
                 frames.push(match random.below(8) {
                     0 => Frame::Text(text(&mut random)),
                     kind => event(
@@ -240,7 +240,7 @@ fn relay_120_zlib_inflates_generated_messages_to_their_input() {
                 });
             }
             let (client, frame) = (random.below(clients.len()), &frames[random.below(frames.len())]);
-            clients[client].get(frame, turn > 200 && client % 2 == 0);
+            clients[client].get(frame, round > 200 && client % 2 == 0);
         }
     }
 }

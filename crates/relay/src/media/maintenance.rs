@@ -17,12 +17,12 @@ use crate::{
     settings::{Hold, Target},
 };
 
-/// The time between two looks at the unreferenced bytes, and at the age of bans.
-const LOOK: Duration = Duration::from_secs(2);
-const LOOK_AT_BANS: Duration = Duration::from_mins(10);
+/// The time between two checks of the unreferenced bytes, and of the age of bans.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const BAN_POLL_INTERVAL: Duration = Duration::from_mins(10);
 
-/// The time between two looks at the usage, and between two log entries about a storage that fails.
-const WATCH: Duration = Duration::from_secs(30);
+/// The time between two checks of the usage, and between two log entries about a storage that fails.
+const MONITOR_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The unreferenced bytes that are removed for one commit.
 const SLICE: usize = 100;
@@ -75,9 +75,9 @@ impl Media {
             {
                 self.failed_to_read(hash, &io::Error::other(error));
             }
-            let due = Instant::now() + WATCH;
+            let due = Instant::now() + MONITOR_INTERVAL;
             while Instant::now() < due {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
                 if !works || self.has_outage() {
                     works = self.probe(works).await;
                 }
@@ -102,7 +102,7 @@ impl Media {
             return true;
         };
         let failed_at = self.failure.lock().as_ref().map(|failure| failure.at);
-        if failed_at.is_none_or(|at| at.elapsed() >= WATCH) {
+        if failed_at.is_none_or(|at| at.elapsed() >= MONITOR_INTERVAL) {
             self.failed("write", &error);
         }
         false
@@ -147,11 +147,11 @@ impl Media {
         loop {
             if bans_due <= Instant::now() {
                 carry_out_bans(&node, &mut settled).await?;
-                bans_due = Instant::now() + LOOK_AT_BANS;
+                bans_due = Instant::now() + BAN_POLL_INTERVAL;
             }
             while self.remove_slice(&node, &mut monitor).await? {}
-            if timeout(LOOK, swaps.changed()).await.is_ok() {
-                sleep(LOOK / 10).await;
+            if timeout(POLL_INTERVAL, swaps.changed()).await.is_ok() {
+                sleep(POLL_INTERVAL / 10).await;
                 bans_due = Instant::now();
             }
         }
