@@ -102,6 +102,7 @@ impl Handlers {
             if !is_mirrored || handlers.wanting(offered.event).is_none() {
                 return Answer::ACCEPT;
             }
+
             let node = &handlers.node;
             let admitted = node.extensions.visibility.admits(node, offered.event);
             let admitted = admitted.unwrap_or_else(|| Err(Reason::blocked(CLIENTS_ONLY)));

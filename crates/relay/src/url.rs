@@ -147,6 +147,7 @@ impl OwnUrls {
                     .all()
                     .any(|own| own.has_server_of(&url) && own.path == url.path)
         };
+
         match Url::websocket(named).is_some_and(is_own) {
             true => Ok(()),
             false if self.is_empty() => Err(Reason::error(UNKNOWN)),

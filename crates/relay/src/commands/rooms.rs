@@ -236,6 +236,7 @@ impl Administration {
                 if room_of(&event).is_some() {
                     node.part::<Rooms>().read(&node).await.map_err(Reason::error)?;
                 }
+
                 let rule = &node.extensions.visibility;
                 rule.admits_answer(&node, &event, None)
                     .await

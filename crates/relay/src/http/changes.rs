@@ -28,6 +28,7 @@ const LAST_RECORD: &str = "last-event-id";
 pub(super) async fn stream(site: &Site, peer: Peer, request: &Parts) -> Response {
     let last_record = request.headers.get(LAST_RECORD).and_then(|id| id.to_str().ok());
     let query = request.uri.query().unwrap_or_default();
+
     let mut response = match begin(Arc::clone(&site.relay), peer, query, last_record).await {
         Ok(response) => response,
         Err(reason) => {
@@ -41,6 +42,7 @@ pub(super) async fn stream(site: &Site, peer: Peer, request: &Parts) -> Response
             plain(status, format!("{reason}\n"))
         }
     };
+
     allow_all_origins(&mut response);
     response
 }
@@ -58,6 +60,7 @@ async fn begin(
         is_live: question["live"] == true,
         stall: relay.limits.stall_timeout(),
     };
+
     let stream = EventStream::new(&question, settings, peer.permit.account());
     tokio::spawn(async move {
         peer.progress.suspend();
@@ -74,6 +77,7 @@ async fn begin(
     });
     let begun = stream.begun.await;
     begun.map_err(|_| Reason::error("the relay is shutting down"))??;
+
     let mut response = Response::new(Body::new(stream.body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
@@ -87,7 +91,8 @@ async fn begin(
 /// its first address when it connects again.
 fn question(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
     let mut question = Map::new();
-    let (mut since, mut is_live) = (None, true);
+    let mut since = None;
+    let mut is_live = true;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match &*name {
             "filter" => {
@@ -108,6 +113,7 @@ fn question(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
             }
         }
     }
+
     question.insert("live".into(), is_live.into());
     if let Some(record) = last_record.map(str::to_owned).or(since) {
         let (offset, epoch) = match record.split_once('@') {

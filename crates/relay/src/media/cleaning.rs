@@ -67,6 +67,7 @@ impl Media {
     ) -> Result<(SpooledFile, &'static str), Refusal> {
         let failed = |error| self.failed("write", &error);
         let _guards = self.cleaning.acquire(author).await;
+
         let picture = original.read_all().await.map_err(failed)?;
         let cleaning = spawn_blocking(move || {
             // This frees the original's disk space for the copy, and may block.
@@ -74,6 +75,7 @@ impl Media {
             strip_metadata(&picture)
         });
         let cleaned = cleaning.await??;
+
         let spool = self.storage.spool(name).await.map_err(failed)?;
         let mut writer = SpoolWriter::new(Sink::Spool(spool));
         writer.write(&cleaned.bytes).await.map_err(failed)?;

@@ -268,6 +268,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Re
         .await
         .map_err(|_| wrong(format!("a report has at most {REPORT_MAX} bytes")))?;
     let event = Event::parse(&json).map_err(|error| wrong(format!("the report is invalid: {error}")))?;
+
     if event.kind() != REPORT || super::page::reported_files(&event).is_empty() {
         return Err(wrong(format!(
             "a report is an event of kind {REPORT} with the files' hashes in `x` tags"
@@ -280,6 +281,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Re
     if event.tags().any(|tag| tag.name() == "h") {
         return Err(wrong("publish a report for a room to the relay itself".into()));
     }
+
     let client = request.extensions.get::<Peer>().map(|peer| &peer.client);
     if let Verdict::Refuse { message, .. } = site.relay.policies.decide(client, &event).await {
         let message = crate::reason::Reason::parse(message);
@@ -289,6 +291,7 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Re
         };
         return Err(Refusal::new(reason, message));
     }
+
     match site
         .node
         .store

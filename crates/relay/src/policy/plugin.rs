@@ -122,6 +122,7 @@ impl Plugin {
             Source::Stream(url) => ("Stream", url.clone()),
             Source::Stored => ("Stored", String::new()),
         };
+
         let origin = serde_json::Value::from(origin);
         let json = String::from_utf8_lossy(event.json());
         let now = Clock::system().now();
@@ -134,6 +135,7 @@ impl Plugin {
             ),
             answer,
         };
+
         // An error is a runtime that ends. The answer is lost then.
         let _ = self.0.send(question);
         Box::pin(async {
@@ -158,10 +160,12 @@ impl Plugin {
             id,
             answer,
         };
+
         let _ = self.0.send(question);
         let reply = decided
             .await
             .map_err(|_| Reason::error("the relay's read policy did not answer"))?;
+
         let until = reply
             .ttl
             .and_then(|ttl| Instant::now().checked_add(Duration::from_secs(ttl)));

@@ -13,6 +13,7 @@ impl Settings {
     /// Decides whether a client with these keys may ask for these filters. The error is the reason for a refusal.
     pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, Reason> {
         self.check_readable(keys)?;
+
         let access = self.access(keys);
         let is_member = |key| matches!(self.standing(key), Standing::Member | Standing::Reader);
         let demand = if self.limits_readers() {
@@ -20,6 +21,7 @@ impl Settings {
         } else {
             (self.rules.demands.auth_to_read && access.keys().is_empty()).then_some("authenticated clients")
         };
+
         match demand {
             Some(whom) if keys.is_empty() => Err(Reason::auth_required(format!(
                 "this relay serves only {whom} (NIP-42)"

@@ -46,6 +46,7 @@ impl Settings {
         let event = write.event;
         self.check_readable(&[event.pubkey()])
             .map_err(|reason| (Refusal::Other, reason))?;
+
         if self.rules.has_members && matches!(event.kind(), kinds::JOIN | kinds::LEAVE) {
             // The lists of authors and kinds would keep out those who are invited.
             let is_banned = write.is_verified && self.standing(&event.pubkey()) == Standing::Banned;
@@ -55,10 +56,12 @@ impl Settings {
                 Ok(())
             };
         }
+
         if write.is_verified {
             self.check_author(write)?;
             return self.check_retention(event, write.now);
         }
+
         if let Some(keys) = write.keys {
             self.check_sender(event, keys)?;
         }
@@ -111,6 +114,7 @@ impl Settings {
                 && !keys.iter().any(counts);
             is_unknown.then_some("events only from authenticated clients (NIP-42)")
         };
+
         demand.map_or(Ok(()), |demand| {
             let reason = Reason::unauthorized(keys, format!("this relay accepts {demand}"));
             Err((Refusal::Unauthenticated, reason))
@@ -118,13 +122,15 @@ impl Settings {
     }
 
     fn check_work(&self, event: &Event) -> Result<(), Refused> {
-        let (least, mut bits) = (self.rules.demands.pow_bits, 0);
+        let mut bits = 0;
         for byte in event.id().0 {
             bits += byte.leading_zeros();
             if byte != 0 {
                 break;
             }
         }
+
+        let least = self.rules.demands.pow_bits;
         if bits >= least {
             return Ok(());
         }
@@ -148,10 +154,12 @@ impl Settings {
     }
 
     fn check_words(&self, event: &Event) -> Result<(), Refused> {
-        let (configured, stored) = (&self.rules.denied_words, &self.stored.words);
+        let configured = &self.rules.denied_words;
+        let stored = &self.stored.words;
         if configured.is_empty() && stored.is_empty() {
             return Ok(());
         }
+
         let content = event.content().to_lowercase();
         let has = |word: &&String| text::has_word(&content, word);
         let is_in_force = |word: &&String| self.stored.get(Subject::Word, word).is_none();
@@ -166,10 +174,12 @@ impl Settings {
 
     fn check_author(&self, Write { event, keys, .. }: &Write<'_>) -> Result<(), Refused> {
         let blocked = |detail: &str| Err((Refusal::DeniedAuthor, Reason::blocked(detail)));
-        let (author, writer) = (event.pubkey(), writer(event));
+        let author = event.pubkey();
+        let writer = writer(event);
         if author != writer && self.standing(&author) == Standing::Banned {
             return blocked(AUTHOR_DENIED);
         }
+
         match self.standing(&writer) {
             Standing::Member => return Ok(()),
             Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
@@ -189,6 +199,7 @@ impl Settings {
             }
             _ => return blocked(AUTHOR_DENIED),
         }
+
         let is_member = |key: PublicKey| self.standing(&key) == Standing::Member;
         let one_time_keys = keys.filter(|_| ONE_TIME.contains(&event.kind()));
         if tagged(event, &["p", "P"]).any(is_member)

@@ -46,6 +46,7 @@ impl MemberHandler {
                 "the request must be dated within five minutes of now; check your clock",
             ));
         }
+
         if kind == LEAVE {
             return Invites(settings).leave(event.pubkey(), now);
         }
@@ -53,12 +54,15 @@ impl MemberHandler {
         let Some(client) = client.as_ref().filter(|_| !code.is_empty()) else {
             return Invites(settings).join(event.pubkey(), code, now);
         };
+
         // Past the limit, a right code is refused too. The answer would otherwise tell it from a wrong one.
-        let (address, mut guesses) = (subscriber_network(client.address()), self.guesses.lock());
+        let address = subscriber_network(client.address());
+        let mut guesses = self.guesses.lock();
         let counted = guesses.count(address, GUESSES, now, "with wrong invite codes, your IP address");
         if let Err(reason) = counted {
             return Claim::Refused(reason);
         }
+
         let claim = Invites(settings).join(event.pubkey(), code, now);
         if !matches!(claim, Claim::Unknown) {
             guesses.forgive(&address);
@@ -86,7 +90,9 @@ impl Handler for MemberHandler {
         events: &'a [Incoming],
     ) -> BoxFuture<'a, Result<Vec<Handled>, HandlerError>> {
         Box::pin(async move {
-            let (mut draft, now) = (SettingsDraft::begin(node, turn).await?, node.clock.now());
+            let mut draft = SettingsDraft::begin(node, turn).await?;
+            let now = node.clock.now();
+
             let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
                 Claim::Accepted(reason, records) => {
                     draft.add(Record::together(records));
@@ -98,6 +104,7 @@ impl Handler for MemberHandler {
                 }
             };
             let answers = events.iter().map(&mut answer).collect();
+
             if !draft.is_empty() {
                 draft.finish(turn).await?;
             }

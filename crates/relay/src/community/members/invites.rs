@@ -273,6 +273,7 @@ impl<'s> Invites<'s> {
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
             return Claim::Accepted(Reason::duplicate("you are already a member"), Vec::new());
         }
+
         let invite = match invite {
             Some(invite) => invite,
             None if !code.is_empty() => return Claim::Unknown,
@@ -281,12 +282,14 @@ impl<'s> Invites<'s> {
             }
             None => return Claim::Accepted(Reason::info("this relay is open to everybody"), Vec::new()),
         };
+
         let change = |subject, entry: String, reason: &str| Record::Change {
             change: Change::new(subject, entry, Some(Value::Allowed(reason.to_owned()))),
             by: invite.by,
             at: now,
         };
         let mut records = vec![change(Subject::Author, key.to_string(), "joined with an invite")];
+
         // A key that comes back takes nobody's place. It gets the rest of its time, but no role, which it may have lost.
         if let Some(until) = earlier {
             if !InviteState::of(self.0).left.contains(&key)
@@ -300,6 +303,7 @@ impl<'s> Invites<'s> {
             records.extend(until.map(|at| Record::until(&key, at)));
             return Claim::Accepted(Reason::info("welcome back"), records);
         }
+
         if let Some(lapse) = invite.lapse(now) {
             return Claim::Refused(Reason::restricted(format!("this invite code {lapse}")));
         }
@@ -307,21 +311,17 @@ impl<'s> Invites<'s> {
             .member_secs
             .map(|seconds| until.unwrap_or(now).max(now).saturating_add(seconds));
         let code = invite.code.clone();
-        records.push(
-            InviteRecord::ClaimedBy {
-                code,
-                key: key.to_string(),
-                until,
-            }
-            .into(),
-        );
+        let claimed = InviteRecord::ClaimedBy {
+            code,
+            key: key.to_string(),
+            until,
+        };
+        records.push(claimed.into());
         records.extend(until.map(|at| Record::until(&key, at)));
-        records.extend(
-            invite
-                .role
-                .iter()
-                .map(|role| change(Subject::Right, format!("{key} {role}"), "")),
-        );
+        if let Some(role) = &invite.role {
+            records.push(change(Subject::Right, format!("{key} {role}"), ""));
+        }
+
         if renews {
             return Claim::Accepted(Reason::info("your membership was renewed"), records);
         }
@@ -334,6 +334,7 @@ impl<'s> Invites<'s> {
         if !records.is_empty() {
             records.push(InviteRecord::Left(key.to_string()).into());
         }
+
         if self.0.stays_member(key) {
             return Claim::Refused(Reason::restricted(
                 "the relay's configuration makes you a member; ask its operator",

@@ -37,6 +37,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
     let Some(audiences) = node.store.audiences() else {
         return Ok(());
     };
+
     if kind::is_ephemeral(event.kind()) {
         if Box::pin(has_private_parent(node, audiences, event)).await? {
             return refuse(Reason::invalid(
@@ -45,6 +46,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         }
         return Ok(());
     }
+
     let answered = Answered::by(audiences, event).await?;
     let rooms = node.part::<Rooms>();
     let id = match &answered.rooms[..] {
@@ -62,6 +64,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         [id] => id,
         _ => return refuse(Reason::invalid("an event can belong to only one group")),
     };
+
     rooms.catch_up(node, answered.as_of).await?;
     let settings = node.settings();
     if !settings.rules.has_rooms {
@@ -69,6 +72,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
             .get(id)
             .map_or(Ok(()), |_| refuse(Reason::blocked(Request::SWITCHED_OFF)));
     }
+
     let request = Request {
         event: &event.with_audience(id, None, false),
         rooms: &|id| rooms.get(id),
@@ -133,6 +137,7 @@ async fn check_hold_limit(node: &Node, event: &Event, as_of: i64) -> Result<(), 
     if rooms.has_member(&event.pubkey()) {
         return Ok(());
     }
+
     if rooms.held_authors.is_full(&*node.store).await? {
         return Err(AdmissionError::Refused(Reason::blocked(
             "too many replies already wait for a missing parent; send the parent first",
@@ -154,6 +159,7 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
     let Some(audiences) = node.store.audiences() else {
         return Ok(());
     };
+
     let named = address.to_string();
     let version = Filter::default().kinds([address.kind]).authors([address.pubkey]);
     let answers = ['a', 'A'].map(|name| Filter::default().tag(name, [&*named]).limit(100));
@@ -161,6 +167,7 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
         .into_iter()
         .chain([version.tag('d', [address.identifier])]);
     let (found, _) = audience::read(audiences, filters.collect(), &Reach::PUBLIC).await?;
+
     let was_public = found
         .iter()
         .any(|other| Address::of(other).is_some_and(|own| own.to_string() == named));
@@ -198,7 +205,9 @@ impl Policy for AnswerRules {
         if address.is_none() && !may_answer(&self.0, offered.event) {
             return Answer::ACCEPT;
         }
-        let (node, event) = (Arc::clone(&self.0), offered.event.clone());
+
+        let node = Arc::clone(&self.0);
+        let event = offered.event.clone();
         let now = offered.client.map(|_| offered.now);
         Answer::Pending(Box::pin(async move {
             let decided = match address {

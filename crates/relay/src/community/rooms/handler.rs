@@ -163,6 +163,7 @@ impl<'n> Batch<'n> {
         if self.is_full && !moderates && !is_withdrawal(event.kind()) {
             return Ok(Err(Reason::error("the disk is full")));
         }
+
         let targets = self.evidence(event).await?;
         let rules = &self.settings.rules;
         let request = Request {
@@ -179,6 +180,7 @@ impl<'n> Batch<'n> {
         } else {
             Err(Reason::blocked(Request::SWITCHED_OFF))
         };
+
         Ok(match (decision, room_of(event)) {
             (Ok(edits), Some(id)) if event.kind() == CREATE_ROOM => {
                 self.check_creation(turn, event, id).await?.map_or(Ok(edits), Err)
@@ -234,6 +236,7 @@ impl<'n> Batch<'n> {
             let detail = format!("this relay hosts at most {most} groups");
             return Ok(Some(Reason::blocked(detail)));
         }
+
         // Its creator would become the admin of events that were stored before the relay hosted rooms.
         let earlier = turn.query([Filter::default().tag('h', [id]).limit(1)]).await?;
         Ok(earlier.first().map(|_| Reason::duplicate(Request::TAKEN)))

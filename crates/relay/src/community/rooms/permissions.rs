@@ -110,10 +110,8 @@ impl Request<'_> {
             (None, CREATE_ROOM) => {
                 let room = Room::default();
                 let mut edits = self.describe(id, &room)?;
-                edits.push((
-                    id.to_owned(),
-                    self.person(&room, self.event.pubkey(), Standing::Member, vec![ADMIN.into()]),
-                ));
+                let creator = self.person(&room, self.event.pubkey(), Standing::Member, vec![ADMIN.into()]);
+                edits.push((id.to_owned(), creator));
                 Ok(edits)
             }
             (Some(room), _) if room.is_damaged => Err(Reason::error(DAMAGED)),
@@ -145,11 +143,13 @@ impl Request<'_> {
     }
 
     fn check_form(&self) -> Result<&str, Reason> {
-        let (event, kind) = (self.event, self.event.kind());
+        let event = self.event;
+        let kind = event.kind();
         if ROOM_LISTS.contains(&kind) || kind == ROOM_CREATORS {
             let detail = format!("only the relay signs events of kind {kind}");
             return Err(Reason::blocked(detail));
         }
+
         let Some(id) = room_of(event).filter(|id| (1..=ID_BYTES).contains(&id.len())) else {
             let detail = format!("the `h` tag must have a group's id of 1 to {ID_BYTES} bytes");
             return Err(Reason::invalid(detail));
@@ -157,6 +157,7 @@ impl Request<'_> {
         if values(event, "h").any(|other| other != id) {
             return Err(Reason::invalid("an event can belong to only one group"));
         }
+
         let is_control = ROOM_CONTROL.contains(&kind);
         let age = self.now.saturating_sub(event.created_at());
         let max_age = if is_control {
@@ -176,6 +177,7 @@ impl Request<'_> {
                 duration(max_age)
             )));
         }
+
         if is_control && event.json().len() > CONTROL_BYTES {
             let detail = format!("an event that changes a group may have {CONTROL_BYTES} bytes");
             return Err(Reason::invalid(detail));
@@ -192,7 +194,8 @@ impl Request<'_> {
     }
 
     fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, Reason> {
-        let (event, kind) = (self.event, self.event.kind());
+        let event = self.event;
+        let kind = event.kind();
         let (needed, who) = match kind {
             PUT_USER | REMOVE_USER | DELETE_EVENT | CREATE_INVITE => {
                 (Rank::Moderator, "admins and moderators may do this")
@@ -211,12 +214,14 @@ impl Request<'_> {
             _ if ROOM_CONTROL.contains(&kind) || !room.is(Flag::Restricted) => (Rank::Stranger, ""),
             _ => (Rank::Member, "members may write"),
         };
+
         if self.rank(room) < needed {
             return Err(Reason::restricted(format!("in this group, only {who}")));
         }
         if room.erased.contains(&event.id()) {
             return Err(Reason::blocked("a moderator has deleted this event"));
         }
+
         let edits = match kind {
             EDIT_METADATA => return self.describe(id, room),
             DELETE_ROOM => return Ok(self.delete(id, room)),
@@ -247,6 +252,7 @@ impl Request<'_> {
         if !self.is_operator && room.has_removed(&self.event.pubkey()) {
             return Err(Reason::restricted("you were removed from this group"));
         }
+
         let kind = self.event.kind();
         let mut lists = room
             .about
@@ -293,6 +299,7 @@ impl Request<'_> {
         if named.is_empty() {
             return Err(Reason::invalid("name a member in a `p` tag"));
         }
+
         let has_role =
             |(key, roles): (&PublicKey, &Vec<String>)| !roles.is_empty() || room.rank(key) > Rank::Member;
         if self.rank(room) < Rank::Admin && named.iter().any(has_role) {
@@ -303,10 +310,9 @@ impl Request<'_> {
         if !named.values().flatten().any(|role| role == ADMIN) {
             keep_an_admin(room, |key| named.contains_key(key))?;
         }
-        check_capacity(
-            room,
-            named.keys().filter(|key| !room.people.contains_key(key)).count(),
-        )?;
+        let newcomers = named.keys().filter(|key| !room.people.contains_key(key));
+        check_capacity(room, newcomers.count())?;
+
         let standing = if puts { Standing::Member } else { Standing::Removed };
         Ok(named
             .into_iter()
@@ -315,11 +321,13 @@ impl Request<'_> {
     }
 
     fn join(&self, room: &Room) -> Result<Option<Edit>, Reason> {
-        let (key, known) = (self.event.pubkey(), room.people.get(&self.event.pubkey()));
+        let key = self.event.pubkey();
         let is_invited = self
             .targets
             .iter()
             .any(|target| room.code_of(&**target).is_some());
+
+        let known = room.people.get(&key);
         match known.map(|person| (person.standing, &person.roles)) {
             Some((Standing::Member, roles)) => {
                 // Without that event, the client takes its user for a stranger.
@@ -348,6 +356,7 @@ impl Request<'_> {
             person.is_none_or(|person| person.dated < request.created_at())
         };
         let mut waiting = self.targets.iter().filter(is_waiting);
+
         if room.is(Flag::Hidden) || waiting.clone().count() >= REQUESTS_MAX {
             return Err(Reason::restricted(
                 "this group is closed, and your request is not kept; join with a valid invite code",
@@ -373,6 +382,7 @@ impl Request<'_> {
             let detail = format!("an invite needs a `code` tag of 1 to {ID_BYTES} bytes");
             return Err(Reason::invalid(detail));
         };
+
         let mut edits = Vec::new();
         if room.invites.size() >= INVITES_MAX {
             let in_force = self
@@ -387,6 +397,7 @@ impl Request<'_> {
                 return Err(Reason::blocked(detail));
             }
         }
+
         edits.push(Edit::Invite(self.event.id().to_string(), code.to_owned()));
         Ok(edits)
     }
@@ -416,6 +427,7 @@ impl Request<'_> {
                 _ => edits.push(Edit::Erase(named.to_owned())),
             }
         }
+
         if edits.is_empty() {
             return Err(Reason::invalid("name an event in an `e` tag"));
         }
@@ -434,6 +446,7 @@ impl Request<'_> {
                  {CONFIRMATION} to its name, which the relay removes again"
             )));
         }
+
         let children: Vec<_> = values(self.event, "child").map(str::to_owned).collect();
         let before = &room.about.children;
         if children.len() != before.len() || !before.iter().all(|child| children.contains(child)) {
@@ -441,11 +454,13 @@ impl Request<'_> {
                 "the `child` tags must name each of the group's subgroups once",
             ));
         }
+
         let mut parents = values(self.event, "parent").filter(|parent| !parent.is_empty());
         let parent = parents.next();
         if parents.next().is_some() {
             return Err(Reason::invalid("a group can have only one parent"));
         }
+
         let about = Description {
             metadata,
             parent: parent.map(str::to_owned),
@@ -453,11 +468,13 @@ impl Request<'_> {
             ..room.about.clone()
         };
         let mut edits = vec![(id.to_owned(), Edit::About(about))];
-        let (is_hidden, moves) = (has("hidden"), parent != room.about.parent.as_deref());
+        let moves = parent != room.about.parent.as_deref();
         if moves {
             edits.extend(self.leave_parent(id, room));
             parent.map_or(Ok(()), |parent| self.check_parent(id, parent))?;
         }
+
+        let is_hidden = has("hidden");
         // The list of a visible subgroup names its parent.
         let has_hidden_parent = parent
             .and_then(self.rooms)
@@ -467,6 +484,7 @@ impl Request<'_> {
                 "the subgroups of a hidden group must be hidden too",
             ));
         }
+
         if let Some(parent) = parent.filter(|_| moves || is_hidden != room.is(Flag::Hidden)) {
             edits.extend(self.edit_about(parent, |about| {
                 about.forget_child(id);
@@ -488,6 +506,7 @@ impl Request<'_> {
                 "the parent must be a group of which you are an admin",
             ));
         }
+
         let mut ancestors = successors(Some(parent.to_owned()), |id| {
             (self.rooms)(id)?.about.parent.clone()
         });

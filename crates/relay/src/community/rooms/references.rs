@@ -168,6 +168,7 @@ impl Policy for TimelineReferences {
         let Some((id, room)) = id.and_then(|id| Some((id, rooms.get(id)?))) else {
             return Answer::ACCEPT;
         };
+
         // The answer would tell a stranger what the room has.
         let is_secret = room.is_damaged
             || (room.is(Flag::Private) || room.is(Flag::Hidden))
@@ -175,6 +176,7 @@ impl Policy for TimelineReferences {
         if is_secret || room.about.is_deleted || is_withdrawal(event.kind()) {
             return Answer::ACCEPT;
         }
+
         self.remember(Some(id), event.id());
         let references = event
             .tags()
@@ -187,11 +189,15 @@ impl Policy for TimelineReferences {
             let reason = Reason::invalid("a `previous` tag must have the first 8 hexadecimal digits of ids");
             return Answer::refuse(Refusal::Policy, reason);
         };
+
         missing.retain(|prefix| !self.knows(id, *prefix));
         if missing.is_empty() {
             return Answer::ACCEPT;
         }
-        let (previous, id, author) = (self.clone(), id.to_owned(), event.pubkey());
+
+        let previous = self.clone();
+        let id = id.to_owned();
+        let author = event.pubkey();
         Answer::Pending(Box::pin(async move {
             let reason = match previous.look_up(&id, &room, author, missing).await {
                 Ok(true) => return Verdict::Accept,

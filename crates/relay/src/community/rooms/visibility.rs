@@ -214,10 +214,12 @@ impl VisibilityRule for RoomVisibility {
     }
 
     fn admits(&self, node: &Node, event: &Event) -> Option<Result<(), Reason>> {
-        let (settings, kind) = (node.settings(), event.kind());
+        let settings = node.settings();
+        let kind = event.kind();
         if is_withdrawal(kind) || kind != ROOM_RECORD && !RoomHandler.wants(node, event) {
             return None;
         }
+
         // The order of changes is unknown, so they would contradict the state.
         if kind == ROOM_RECORD || ROOM_CONTROL.contains(&kind) || !settings.rules.has_rooms {
             return Some(Err(Reason::blocked(CLIENTS_ONLY)));
@@ -227,6 +229,7 @@ impl VisibilityRule for RoomVisibility {
                 "this relay lacks the event's room; `esker room move-in` makes it",
             )));
         }
+
         let request = Request {
             event,
             rooms: &|id| self.0.get(id),
