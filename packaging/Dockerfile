@@ -1,6 +1,6 @@
 # An image with the static program and nothing else.
 #   packaging/static && docker build -f packaging/Dockerfile -t esker .
-#   docker run -p 7447:7447 -v esker:/var/lib/esker esker
+#   docker run -p 127.0.0.1:7447:7447 -v esker:/var/lib/esker esker
 FROM scratch
 COPY target/static/esker /usr/bin/esker
 # This also makes the folder of the store, and gives it to the relay's user.

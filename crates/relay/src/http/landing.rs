@@ -132,10 +132,11 @@ fn rules(settings: &Settings) -> Markup {
             dd { "up to " (number(limits.event_bytes as u64)) " bytes and " (number(limits.event_tags as u64)) " tags" }
             dt { "Queries" }
             dd {
-                (limits.limit_default.min(limits.limit_max)) " events per filter, or up to " (limits.limit_max) " with a "
+                (number(limits.limit_default.min(limits.limit_max))) " events per filter, or up to "
+                (number(limits.limit_max)) " with a "
                 code { "limit" }
             }
-            dt { "Subscriptions" } dd { (limits.subscriptions) " per connection" }
+            dt { "Subscriptions" } dd { (number(limits.subscriptions as u64)) " per connection" }
         }
     }
 }
