@@ -301,7 +301,8 @@ impl Outbound {
         self.len() == 0
     }
 
-    /// The payload bytes of waiting frames, without events that are held back.
+    /// The payload bytes of waiting frames, including those that wait for an `OK`. The space that
+    /// subscriptions have reserved does not count.
     pub fn bytes(&self) -> usize {
         self.lock().bytes
     }

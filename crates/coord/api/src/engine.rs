@@ -173,8 +173,9 @@ pub trait Engine: Any + Send + Sync {
     /// Gives a lock a full new ttl, if it is still held under this fence (CL-01).
     fn renew_lock(&self, name: Name, fence: i64, ttl: i64) -> BoxFuture<'_, Result<bool>>;
 
-    /// Releases a lock, if it is still held under this fence (CL-01). The store remembers the fence. Wakes
-    /// [`channels::released`](crate::channels::released).
+    /// Releases a lock, if it is still held under this fence (CL-01). The store remembers the fence.
+    ///
+    /// Only the scheduler's lock wakes a [channel](crate::channels::released). Those who wait for others poll.
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>>;
 
     /// Adds or changes a schedule (CD-01, CD-03), and returns its next boundary. Wakes

@@ -6,7 +6,7 @@
 //! This crate decides names, options, back-off and the times of schedules in plain functions. An [`Engine`] only
 //! stores.
 //!
-//! The crate needs no runtime and no driver (CX-01).
+//! The crate needs no runtime and no driver (CX-01). Such ids refer to the rules in `docs/contracts/coordination.md`.
 //!
 //! # Code map
 //!

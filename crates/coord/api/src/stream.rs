@@ -379,7 +379,10 @@ impl EventReceiver {
         self.missed
     }
 
-    /// Counts the offsets before `first` as missed, unless it follows a fail-over's jump.
+    /// Counts the offsets before `first` as missed, unless the gap is a fail-over's jump (CX-12).
+    ///
+    /// Trims delete from the start, so the gap is a jump if an event that was already read is still stored.
+    /// Otherwise the whole gap counts, including any jump within it.
     async fn note_gap(&mut self, first: i64) -> Result<()> {
         let oldest = self.stream.read_since(0, 1).await?;
         if oldest.first().is_none_or(|oldest| oldest.offset > self.position) {

@@ -90,7 +90,7 @@ BEGIN
     RETURN died;
 END $$;
 
--- Has a row for each claim and job of a queue that has expired, and for each key that is unsettled. After them comes a 2
+-- Has a row for each claim and job of a queue that has expired, and for each row of `unsettled_keys`. After them comes a 2
 -- if the queue has settings.
 CREATE OR REPLACE FUNCTION {schema}.overdue(now_s bigint, queue_name text) RETURNS SETOF int LANGUAGE sql STABLE
 AS $$ SELECT 1 FROM {schema}.jobs j WHERE j.queue = queue_name AND j.state = 'processing' AND j.claim_expires_at < now_s
@@ -119,14 +119,17 @@ AS $$ SELECT ARRAY[job.id, octet_length(job.payload),
 -- Claims jobs for several requests. The requests must be sorted by queue; those for one queue share its jobs, and the first
 -- request gets the first jobs in the order of claims. It has enough when it has its number of jobs, or `max_bytes` of their
 -- payloads. Within a priority the due jobs come first in the index. Each priority is therefore read from its first job to the
--- first that is not due, and jobs that wait cost nothing. If jobs died of an expiry, a row for request 0 has their number as
--- its `rank`. A job that must run alone is the last of its request, and has the state `alone` (CJ-21).
+-- first that is not due, and jobs that wait cost nothing.
+-- A job that must run alone is the last of its request, and has the state `alone` (CJ-21).
 --
 -- A request ends before a job below its minimum priority, or above its maximum risk. A last attempt has the risk 1, or 2 if it must run
--- alone. The request then gets a row without an id, whose state is `last_attempt` or `suspect`.
+-- alone. With `request_bookmarks`, the searches start at those (`bookmarks.sql`).
 --
--- With `request_bookmarks`, the searches start at those (`bookmarks.sql`). Each queue then has a row for
--- request -2, with its first request as the `rank` and its new bookmark as the `state`.
+-- One result carries all kinds of rows, to save round trips. If `request` is
+--   1 or more: the row is a job of that request, and `rank` is its order. A row without an id stands for the risky job
+--     that has ended the request, and its state is `last_attempt` or `suspect`;
+--   0: `rank` is the number of jobs that died of an expiry;
+--   -2: `state` is a queue's new bookmark, and `rank` is the queue's first request.
 CREATE OR REPLACE FUNCTION {schema}.claim(
     given_now bigint, request_queues text[], request_workers text[], request_tokens bigint[], request_counts bigint[],
     max_expired bigint, max_bytes bigint, request_isolates boolean[] DEFAULT NULL,
@@ -150,7 +153,8 @@ DECLARE
     below bigint;
     lowest bigint;
     level bigint;
-    reason int;
+    -- 1 if expiries or unsettled keys come first, 2 if only settings apply, and otherwise null.
+    overdue_kind int;
     gate {schema}.queue_settings;
     alone bigint[];
     mark {schema}.bookmark;
@@ -185,14 +189,15 @@ BEGIN
             mark := request_bookmarks[current_request]::{schema}.bookmark;
             mark := {schema}.advance_bookmark(now_s, queue_name, mark, gate.concurrency IS NOT NULL);
             has_bookmark := mark.origin IS NOT NULL;
-            reason := CASE WHEN NOT has_bookmark OR {schema}.has_overdue(now_s, mark) THEN 1 END;
+            overdue_kind := CASE WHEN NOT has_bookmark OR {schema}.has_overdue(now_s, mark) THEN 1 END;
         ELSE
-            SELECT o INTO reason FROM {schema}.overdue(now_s, queue_name) o LIMIT 1;
-            IF reason IS NOT NULL OR gate.queue IS NOT NULL THEN
+            SELECT o INTO overdue_kind FROM {schema}.overdue(now_s, queue_name) o LIMIT 1;
+            -- `gate` may still be that of the previous queue, which must not limit this one.
+            IF overdue_kind IS NOT NULL OR gate.queue IS NOT NULL THEN
                 gate := {schema}.enter_gate(queue_name);
             END IF;
         END IF;
-        IF reason = 1 THEN
+        IF overdue_kind = 1 THEN
             IF has_bookmark THEN
                 rank := {schema}.expire_claims(
                     now_s, queue_name, max_expired, wanted, mark.first_deadline, mark.first_expiry);
@@ -252,6 +257,8 @@ BEGIN
         requests := '{}';
         taken := 0;
         bytes := 0;
+        -- Deals the jobs to the requests in order. The fields of `picked[i]` are 1 id, 2 payload bytes, 3 risk,
+        -- 4 priority and 5 visibility timeout.
         <<sharing>>
         FOR i IN 1 .. picked_count LOOP
             WHILE taken = request_counts[current_request] OR bytes >= max_bytes
@@ -275,6 +282,7 @@ BEGIN
             bytes := bytes + picked[i][2];
             IF picked[i][3] = 2 AND request_isolates[current_request] THEN
                 alone := alone || ids[i];
+                -- A suspect must be the last job of its request, so the request counts as full.
                 taken := request_counts[current_request];
             END IF;
         END LOOP;

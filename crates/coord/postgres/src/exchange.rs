@@ -244,7 +244,9 @@ const POLL: &str = "SELECT ready_at, wait_ms, top_priority FROM {schema}.poll_qu
 const POLL_BOOKMARKS: &str =
     "SELECT ready_at, wait_ms, top_priority, bookmark FROM {schema}.poll_bookmarks($1, $2, $3)";
 
-/// Tells a dispatcher how urgent each queue is, or when to poll it again. This only reads.
+/// Tells a dispatcher how urgent each queue is, or when to poll it again.
+///
+/// It claims nothing, but may write: it handles the queue's `unsettled_keys`, which can make a job ready.
 pub(crate) async fn poll(
     database: &Database,
     snapshots: &SnapshotWatch,

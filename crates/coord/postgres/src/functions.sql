@@ -269,6 +269,7 @@ BEGIN
         IF NOT FOUND THEN
             SELECT * INTO found_lock FROM {schema}.locks l WHERE l.name = lock_name;
         ELSIF found_lock.timeline <> {schema}.timeline() THEN
+            -- The timeline changes with a fail-over or restore, which may have lost higher fences (CX-12).
             UPDATE {schema}.locks l SET fence = {schema}.resumed(l.fence), timeline = {schema}.timeline() WHERE l.name = lock_name
                 RETURNING l.* INTO found_lock;
         END IF;
@@ -281,6 +282,7 @@ BEGIN
     END IF;
     IF found_lock.owner = new_owner THEN
         held_fence := found_lock.fence;
+        -- The row lock makes this commit wait for the standby too, so a fail-over cannot lose a returned fence (DB-27).
         PERFORM FROM {schema}.locks l WHERE l.name = lock_name AND {schema}.waits_for_standby() FOR KEY SHARE;
     END IF;
     held_until := found_lock.expires_at;

@@ -113,7 +113,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (17, 10_939_604_021_615_742_197),
+            (17, 16_901_143_064_763_661_050),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

@@ -1,4 +1,7 @@
--- The coordination tables. Times are unix seconds. Free text of callers is escaped, because Postgres stores no NUL.
+-- The first coordination tables. A new store also runs the upgrades that `schema.rs` appends, so later columns,
+-- tables and indexes are defined and explained in `upgrades/`.
+--
+-- Times are unix seconds. Free text of callers is escaped, because Postgres stores no NUL.
 
 -- The newest offset of each stream. A row is locked from the assignment of its offsets to the commit.
 CREATE TABLE {schema}.streams (
@@ -116,7 +119,8 @@ CREATE UNLOGGED TABLE {schema}.changed_keys (
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
 CREATE INDEX changed_keys_transaction ON {schema}.changed_keys (transaction_id);
 
--- Serial keys that a commit could not settle. The next claims do it.
+-- Work that a commit leaves to the next claim or poll. To settle a key is to decide which of its jobs may be
+-- claimed. A row names a serial key, a tenant, or a job whose steps have changed and that may have to wake.
 CREATE TABLE {schema}.unsettled_keys (
     id bigint GENERATED ALWAYS AS IDENTITY,
     queue text COLLATE "C" NOT NULL,

@@ -9,6 +9,8 @@ use crate::{Error, Savepoint};
 
 pub(crate) const FIND: &str = "SELECT fence, owner, expires_at, ttl FROM esker_locks \
      WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2";
+/// `jumped_to` is 0 until the store loses commits. A new name starts above it, because a lock with that name
+/// may have been lost (CX-12).
 pub(crate) const TAKE: &str = "INSERT INTO esker_locks (name, fence, owner, expires_at, ttl) \
      SELECT ?1, jumped_to + 1, ?2, ?3, ?4 FROM esker_history WHERE one = 1 \
      ON CONFLICT DO UPDATE SET fence = fence + 1, owner = excluded.owner, expires_at = excluded.expires_at, \
@@ -18,6 +20,7 @@ pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5
 pub(crate) const RELEASE: &str = "UPDATE esker_locks SET owner = NULL \
      WHERE name = ?1 AND fence = ?2 AND owner IS NOT NULL AND expires_at > ?3";
 
+/// Lost commits are detected by a count of progress. Taking a lock adds no wake, so it counts here.
 const TICK: &str = "UPDATE esker_history SET ticks = ticks + 1";
 const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
 

@@ -57,7 +57,7 @@ pub(crate) enum State {
     Pending,
     /// Claimed. The job can be claimed again after the deadline.
     Processing,
-    /// Claimed for the last time. After the deadline the job is dead.
+    /// Claimed, and dead after the deadline: no attempt is left, or the job will have expired by then.
     FinalAttempt,
     /// The deadline has passed, and a later claim has noticed it. The job can be claimed again.
     ExpiredClaim,

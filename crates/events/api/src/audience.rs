@@ -277,7 +277,7 @@ pub fn own(event: &Event) -> Option<&str> {
 }
 
 /// The tags with the ids and addresses that an event answers, unless it names a room itself.
-pub fn answered(event: &Event) -> impl Iterator<Item = (char, &str)> {
+pub fn parent_references(event: &Event) -> impl Iterator<Item = (char, &str)> {
     let kind = event.kind();
     let is_list = kind::is_replaceable(kind) || kind::is_addressable(kind) && kind != RSVP;
     let is_apart = matches!(
@@ -305,7 +305,7 @@ fn withdrawn(event: &Event) -> impl Iterator<Item = (char, &str)> {
 /// The events that some events answer or withdraw.
 pub fn targets<'e>(events: impl IntoIterator<Item = &'e Event>) -> Targets {
     let mut targets = Targets::default();
-    let named = |event| answered(event).chain(withdrawn(event));
+    let named = |event| parent_references(event).chain(withdrawn(event));
     for (name, value) in events.into_iter().flat_map(named) {
         if name.eq_ignore_ascii_case(&'e') {
             targets.ids.extend(EventId::from_hex(value));

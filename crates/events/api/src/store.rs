@@ -108,9 +108,9 @@ impl Error {
 /// Every method that a later release adds has a default. If you wrap a store, put `#[deny(clippy::missing_trait_methods)]` on
 /// your `impl`, so that you notice a method that must be forwarded.
 pub trait EventStore: Send + Sync + 'static {
-    /// Inserts events in one transaction, each in its own savepoint (STORE-W08). Outcomes are in input order. The
-    /// caller must have verified the signatures. Calls take effect in the order in which their futures were first
-    /// polled.
+    /// Inserts events in one transaction. An event that is refused or cannot be written does not undo the others
+    /// (STORE-W08). Outcomes are in input order. The caller must have verified the signatures. Calls take effect
+    /// in the order in which their futures were first polled.
     fn insert_batch(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Vec<Outcome>>;
 
     /// Inserts events atomically: either all are stored or none (STORE-W13). As in a batch, each event sees the

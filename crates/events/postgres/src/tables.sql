@@ -1,4 +1,7 @@
--- The tables of the event store. Times are unix seconds. `seq` is an event's sequence number: its offset in the log.
+-- The first tables of the event store. A new store also runs the upgrades that `schema.rs` appends, which add
+-- and drop columns and indexes.
+--
+-- Times are unix seconds. `seq` is an event's sequence number: its offset in the log.
 -- `id_order` is the id's first 64 bits, inverted, so that a walk backwards through an index gives the newest first and, at
 -- equal times, ids ascending. `author`, `address`, `tag` and `target` are 64-bit keys (`esker_events_api::keys`).
 

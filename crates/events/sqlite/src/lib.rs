@@ -6,7 +6,7 @@
 //! # Code map
 //!
 //! - `writing/`: inserts and removals. `rows.rs`: the index rows of an event.
-//! - `duplicates.rs` recognises a copy of a stored event without the writer.
+//! - `duplicates.rs` recognises a copy of a stored event without the writer, for apps' inserts.
 //! - `removal.rs` removes many events in short transactions. `vanishing.rs`: vanished events that still have
 //!   rows.
 //! - `log.rs`: the change log. `observers.rs`: observers, and the commits of other processes.

@@ -155,7 +155,8 @@ impl Observers {
     }
 
     /// Tells of a write's changes after its commit: the observers of this handle, and the followers in other
-    /// processes.
+    /// processes. Observers do not wait for the flush, so a subscriber may get an event before its publisher
+    /// gets the `OK`.
     pub(crate) fn tell_after_commit(
         self: &Arc<Self>,
         savepoint: &mut Savepoint<'_>,

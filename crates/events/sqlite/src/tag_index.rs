@@ -1,7 +1,10 @@
 //! The tag index: a log-structured merge tree (LSM tree) inside the SQLite file.
 //!
-//! An event has a row for each indexed tag, for its author and for its id. The code calls all three keys
-//! "tags". They are random, so in a B-tree each row would dirty a page of its own. Instead, new rows collect
+//! An event has a row for each indexed tag, for its author, its id and its audience. Optionally, it has one
+//! for each *pair* of a tag and the author. The code calls all these 64-bit values "tags", and a row's place
+//! in the order of results its `Key`.
+//!
+//! Tags are random, so in a B-tree each row would dirty a page of its own. Instead, new rows collect
 //! in the [`Memtable`]. The key range is split into shards, and a flush writes one shard's rows together, as
 //! a sorted run (`flush.rs`, `part.rs`). Compaction merges a shard's runs as they add up (`compaction.rs`). A
 //! query reads both the memtable and the runs.

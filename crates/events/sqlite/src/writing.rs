@@ -343,7 +343,7 @@ impl EventWriter {
 
         added.insert(keys::id(event.id()), seq);
         if added.has_audiences.get() && audience::held::is_unassigned(event) {
-            for (name, value) in audience::answered(event) {
+            for (name, value) in audience::parent_references(event) {
                 added.insert(self.secret.tag(name, value), seq);
             }
         }

@@ -103,7 +103,7 @@ pub(crate) struct CatchUp {
     pub(crate) paging_time: Duration,
     pub(crate) has_paged: bool,
     /// `Ok` once the relay has served any request. Until then, it holds the last refusal, if any.
-    pub(crate) only_refusal: Result<(), Option<String>>,
+    pub(crate) served_any: Result<(), Option<String>>,
 }
 
 /// What is left of the current task.
@@ -153,7 +153,7 @@ impl CatchUp {
             not_before: Instant::now(),
             paging_time: Duration::ZERO,
             has_paged: false,
-            only_refusal: Err(None),
+            served_any: Err(None),
         }
     }
 

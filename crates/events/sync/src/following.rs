@@ -214,7 +214,7 @@ impl Synchronisation<'_> {
 
     /// Plans to fetch what the relay received while there was no subscription: its recent events at once,
     /// and backdated ones in the next pass.
-    pub(crate) fn close_gap(&mut self) {
+    pub(crate) fn plan_missed_events(&mut self) {
         if self.client.is_some() {
             self.close_client_gap();
             return;
@@ -269,7 +269,7 @@ impl Synchronisation<'_> {
         if self.subscription.is_open() && self.contact.is_some_and(|contact| now - contact >= CONTACT_STEP) {
             self.contact = Some(now);
         }
-        if !self.catch_up.is_done() || self.is_in_pass {
+        if !self.catch_up.is_done() || self.is_catching_up {
             return None;
         }
 
@@ -310,7 +310,7 @@ impl Synchronisation<'_> {
     }
 
     /// Sets the earliest start of the next pass, once the catch-up has no task left.
-    pub(crate) fn end_pass(&mut self) {
+    pub(crate) fn end_catch_up(&mut self) {
         let rest = PASS_PAUSE_FACTOR * mem::take(&mut self.catch_up.paging_time);
         if mem::take(&mut self.is_whole_pass) {
             self.next_pass = self.clock.now().saturating_add_unsigned(rest.as_secs());

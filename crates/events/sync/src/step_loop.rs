@@ -87,17 +87,17 @@ impl Synchronisation<'_> {
             self.handle(applied).await?;
             self.follow_store().await?;
 
-            if self.is_in_pass && self.catch_up.is_done() {
+            if self.is_catching_up && self.catch_up.is_done() {
                 self.store_arrived().await?;
-                self.end_pass();
+                self.end_catch_up();
                 if self.client.is_some() {
                     // An app may exit as soon as it is up to date.
                     self.save_sync_position().await?;
                 }
             }
-            self.is_in_pass &= !self.catch_up.is_done();
+            self.is_catching_up &= !self.catch_up.is_done();
             let pass_due = self.plan_pass();
-            self.is_in_pass |= !self.catch_up.is_done();
+            self.is_catching_up |= !self.catch_up.is_done();
 
             self.publish_status();
             if self.following.is_none() && self.catch_up.is_done() && self.outbox.len() == 0 {
@@ -254,7 +254,7 @@ impl Synchronisation<'_> {
                 self.status.phase = Phase::CatchingUp;
                 self.retry_refused();
                 if self.following.is_some() && self.subscription.is_open() {
-                    self.close_gap();
+                    self.plan_missed_events();
                 }
                 self.has_connected = true;
                 Ok(())

@@ -76,7 +76,7 @@ impl Synchronisation<'_> {
         // The catch-up needs the relay's only subscription, so the mirror polls.
         if self.subscription.yields {
             self.subscription.from = Instant::now() + self.subscription.retry.pause();
-            self.close_gap();
+            self.plan_missed_events();
             return Ok(());
         }
 
@@ -117,7 +117,7 @@ impl Synchronisation<'_> {
                 subscription.filters.extend(narrowed.filters.iter().cloned());
                 subscription.unopened.extend(narrowed.filters);
                 if subscription.is_open() {
-                    self.close_gap();
+                    self.plan_missed_events();
                 }
             }
             // A client's feeds stay live even if the relay does not serve everybody's deletion requests.
@@ -134,7 +134,7 @@ impl Synchronisation<'_> {
                 self.lose_subscription(&refusal);
                 // A poll would only use up more of the rate.
                 if refusal.cause != Cause::Rate || refusal.is_about_subscriptions() {
-                    self.close_gap();
+                    self.plan_missed_events();
                 }
             }
         }
@@ -149,7 +149,7 @@ impl Synchronisation<'_> {
             self.subscription.losses = 0;
             self.subscription.refusal = None;
             self.subscription.opened = Instant::now();
-            self.close_gap();
+            self.plan_missed_events();
         }
     }
 

@@ -70,7 +70,7 @@ pub struct Synchronisation<'a> {
     pub(crate) has_begun: bool,
     pub(crate) has_connected: bool,
     /// True from the first task of a catch-up until its last event is stored.
-    pub(crate) is_in_pass: bool,
+    pub(crate) is_catching_up: bool,
     /// True if the current catch-up covers all time, and not only recent events.
     pub(crate) is_whole_pass: bool,
 }
@@ -128,7 +128,7 @@ impl<'a> Synchronisation<'a> {
             next_pass: 0,
             has_begun: false,
             has_connected: false,
-            is_in_pass: false,
+            is_catching_up: false,
             is_whole_pass: false,
         }
     }
@@ -247,7 +247,7 @@ impl<'a> Synchronisation<'a> {
             self.contact = None;
             self.begin_pass(self.direction);
         }
-        self.close_gap();
+        self.plan_missed_events();
 
         self.has_begun = true;
         self.take_steps().await?;
@@ -266,7 +266,7 @@ impl<'a> Synchronisation<'a> {
             ));
         }
 
-        match self.catch_up.only_refusal.clone() {
+        match self.catch_up.served_any.clone() {
             Err(Some(reason)) => Err(Error::Refused(reason)),
             _ => Ok(()),
         }

@@ -115,7 +115,7 @@ impl Node {
     /// True if the store may have events that not everybody sees.
     pub(crate) fn guards_events(&self) -> bool {
         let settings = self.settings();
-        self.extensions.visibility.is_active(&settings) || settings.stored.has_unmoved_events()
+        self.extensions.visibility.is_active(&settings) || settings.stored.may_have_banned_events()
     }
 
     /// Marks a reply that the store must hold if its parent is missing (RELAY-154).
@@ -156,7 +156,7 @@ impl Node {
             },
             bans: settings
                 .stored
-                .has_unmoved_events()
+                .may_have_banned_events()
                 .then(|| Arc::clone(&settings)),
         }
     }
@@ -226,7 +226,7 @@ impl Visibility {
     }
 
     /// Passes on the live events that the reader sees.
-    pub(crate) fn before(self, sink: Arc<dyn Sink>) -> Arc<dyn Sink> {
+    pub(crate) fn guard_sink(self, sink: Arc<dyn Sink>) -> Arc<dyn Sink> {
         Arc::new(GuardedSink(self.for_new_events(), sink))
     }
 }

@@ -373,14 +373,16 @@ impl Session {
         let (subscription, registration, ready) = match replaced {
             None => {
                 let subscription = Arc::new(subscription);
-                let registration =
-                    dispatcher.register(filters, self.visibility().before(Arc::clone(&subscription) as _));
+                let registration = dispatcher.register(
+                    filters,
+                    self.visibility().guard_sink(Arc::clone(&subscription) as _),
+                );
                 (subscription, registration, None)
             }
             Some(replaced) => {
                 let subscription = Arc::new(subscription.replacing(replaced.subscription));
                 self.subscription_ended.notify_one();
-                let sink = self.visibility().before(Arc::clone(&subscription) as _);
+                let sink = self.visibility().guard_sink(Arc::clone(&subscription) as _);
                 let registration = dispatcher.replace(replaced.registration, filters, sink);
                 (subscription, registration, Some(ready))
             }

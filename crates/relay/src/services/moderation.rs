@@ -159,7 +159,7 @@ impl Moderation<'_> {
             }
             Effect::Restore(_) | Effect::Purge(_) => {
                 tracing::warn!(
-                    "the store is full, so the events of change {change} come back when it has room"
+                    "the store is full, so the events of change {change} come back when it has free space"
                 );
                 0
             }

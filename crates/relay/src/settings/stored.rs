@@ -404,7 +404,7 @@ impl Stored {
     }
 
     /// True if the store may have events that a ban hides.
-    pub(crate) fn has_unmoved_events(&self) -> bool {
+    pub(crate) fn may_have_banned_events(&self) -> bool {
         !self.bans.is_empty() && (!self.pending.is_empty() || !self.deferred.is_empty())
     }
 

@@ -461,6 +461,7 @@ impl<'s> Driver<'s> {
             if !has_budget() {
                 break;
             }
+            // A pending future keeps a clone of the waker, so clones that no call holds reveal other work.
             // The driver has three references itself.
             let clones = Arc::strong_count(&own) - 3;
             if own.is_woken.load(SeqCst) {
@@ -513,6 +514,9 @@ impl<'s> Driver<'s> {
                     Decision::Wait(None)
                 };
             }
+
+            // A probe: assume that the call is stalled, and wake it. If the handler still polls it,
+            // `become_current` clears the mark. Otherwise it stops holding up the other calls.
             entries.entry(id).and_modify(|entry| {
                 entry.is_stalled = true;
                 entry.wake();

@@ -2,11 +2,13 @@
 ALTER TABLE {schema}.jobs
     -- The claim that has put the job in line in a fair queue, or 0.
     ADD turn bigint NOT NULL DEFAULT 0,
-    -- The step that the job sleeps on. Empty if it sleeps on none, but has snoozed before.
+    -- The steps that end the job's latest sleep, one in each line. Any value, even '', also means that the job
+    -- has begun: it has snoozed, or was put back with steps.
     ADD sleeps_on text COLLATE "C",
     -- The unique key after the job has given it up.
     ADD former_key text COLLATE "C",
-    -- True if the job has steps or a parent, or takes a place within a concurrency limit.
+    -- True if the job's end needs more than a delete: it has steps or a parent, or its queue limits
+    -- concurrency or keeps done jobs.
     ADD notes_end boolean;
 DROP INDEX IF EXISTS {schema}.jobs_claimable;
 -- Claims start at the head of this index, where the entries of finished jobs gather. Every vacuum must remove them

@@ -2,7 +2,8 @@
 
 -- The claim that has put the job in line in a fair queue, or 0.
 ALTER TABLE esker_jobs ADD COLUMN turn INTEGER NOT NULL DEFAULT 0;
--- The step that the job sleeps on. Empty if it sleeps on none, but has snoozed before.
+-- The steps that end the job's latest sleep, one in each line. Any value, even '', also means that the job
+-- has begun: it has snoozed, or was put back with steps.
 ALTER TABLE esker_jobs ADD COLUMN sleeps_on TEXT;
 DROP INDEX IF EXISTS esker_jobs_claimable;
 CREATE INDEX esker_jobs_claimable ON esker_jobs (queue_id, priority DESC, run_at, turn) WHERE state IN ('pending', 'expired_claim');

@@ -51,7 +51,9 @@ pub(super) async fn list(settings: &Settings) -> anyhow::Result<()> {
     while let Some(page) = pages.next_page().await? {
         is_empty &= page.is_empty();
         for reply in &page {
-            let parents: BTreeSet<_> = audience::answered(reply).map(|(_, value)| value).collect();
+            let parents: BTreeSet<_> = audience::parent_references(reply)
+                .map(|(_, value)| value)
+                .collect();
             if settings.json {
                 objects.push(json!({
                     "id": reply.id().to_string(),

@@ -13,9 +13,9 @@ use std::{
 use esker_nostr::{Canonical, Event, EventFields as _, EventId};
 
 use super::{
-    Half, Lacking, answered,
+    Half, Lacking,
     held::{HELD, Parents, is_held, is_unassigned},
-    own, references, targets, withdrawn,
+    own, parent_references, references, targets, withdrawn,
 };
 use crate::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed, Targets};
 
@@ -73,7 +73,7 @@ impl Assignment {
         };
 
         for (index, event) in batch.iter().enumerate().filter(|(_, event)| is_unassigned(event)) {
-            for (_, value) in answered(event) {
+            for (_, value) in parent_references(event) {
                 assignment
                     .waiting
                     .entry(value.to_owned())
@@ -209,7 +209,8 @@ impl Assignment {
             }
 
             let was_held = is_held(&from);
-            let inherited = || answered(&from).find_map(|(_, value)| Some(&**self.rooms.get(value)?));
+            let inherited =
+                || parent_references(&from).find_map(|(_, value)| Some(&**self.rooms.get(value)?));
             let room = own(&from).or_else(inherited).map(str::to_owned);
             let to = match room {
                 Some(room) if !was_held || room != HELD => {

@@ -8,8 +8,8 @@ use std::{collections::HashSet, sync::Arc};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use super::{
-    Among, Audiences, Lacking, Name, Reach, Reaches, answered, answered::take_stored, own, references,
-    remembered, targets,
+    Among, Audiences, Lacking, Name, Reach, Reaches, answered::take_stored, own, parent_references,
+    references, remembered, targets,
 };
 use crate::{Address, Error, EventStore, Query, Targets, internal::Pager};
 
@@ -48,7 +48,7 @@ pub fn names_room_kind(event: &Event) -> bool {
 
 /// Asks the store to hold a reply if one of its parents is missing. Other events are returned unchanged.
 pub fn mark(event: Arc<Event>) -> Arc<Event> {
-    if event.room().is_some() || answered(&event).next().is_none() {
+    if event.room().is_some() || parent_references(&event).next().is_none() {
         return event;
     }
     Arc::new(event.with_audience(HELD, None, false))
@@ -233,7 +233,7 @@ fn due_moves(replies: &[Event], parents: KnownParents) -> Lacking {
         if public.has_all_of(reply) {
             moves.ids.push(reply.id());
             moves.released.push(reply.id());
-        } else if answered(reply).any(|(_, value)| in_rooms.contains(value)) {
+        } else if parent_references(reply).any(|(_, value)| in_rooms.contains(value)) {
             moves.ids.push(reply.id());
         }
     }

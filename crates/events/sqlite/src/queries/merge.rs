@@ -37,7 +37,7 @@ pub(super) struct Candidate {
 pub(super) struct Merge {
     sources: Vec<Source>,
     /// The next key of each source, with the source's index in `sources`.
-    heads: BinaryHeap<(Key, usize)>,
+    next_keys: BinaryHeap<(Key, usize)>,
     feeds: Vec<Feed>,
     /// The proof of each filter. Empty if every event must be read.
     proofs: Vec<Proof>,
@@ -67,7 +67,7 @@ struct ScanParameters {
 /// One sorted input of the merge.
 struct Source {
     filter: usize,
-    /// The source's next entry, whose key is in `heads`.
+    /// The source's next entry, whose key is in `next_keys`.
     entry: IndexEntry,
     input: Input,
 }
@@ -96,7 +96,7 @@ impl Merge {
     ) -> Result<Self, Error> {
         let mut merge = Self {
             sources: Vec::new(),
-            heads: BinaryHeap::new(),
+            next_keys: BinaryHeap::new(),
             feeds: Vec::new(),
             proofs: Vec::new(),
             needs_ids: proofs == Some(true),
@@ -187,14 +187,14 @@ impl Merge {
 
     /// Notes the next row of a source.
     fn push(&mut self, source: usize, entry: IndexEntry) {
-        self.heads.push((entry.key.in_order(), source));
+        self.next_keys.push((entry.key.in_order(), source));
         self.sources[source].entry = entry;
     }
 
     /// Adds a source whose `newest` entry was already taken from `input`. An empty source is dropped.
     fn add(&mut self, filter: usize, newest: Option<IndexEntry>, input: Input) {
         if let Some(entry) = newest {
-            self.heads.push((entry.key.in_order(), self.sources.len()));
+            self.next_keys.push((entry.key.in_order(), self.sources.len()));
             self.sources.push(Source { filter, entry, input });
         }
     }
@@ -274,7 +274,8 @@ impl Merge {
         next.unwrap_or_default()
     }
 
-    /// Starts the pending scans whose upper bound reaches the sort key of `group`, or else the newest head.
+    /// Starts the pending scans whose upper bound reaches the sort key of `group`, or else the newest of
+    /// `next_keys`.
     fn begin_scans(
         &mut self,
         view: &View<'_>,
@@ -283,7 +284,7 @@ impl Merge {
         cost: &mut Cost,
     ) -> Result<(), Error> {
         while let Some(&(bound, next, start)) = self.pending.peek()
-            && Some(sort_key(bound)) >= group.or(self.heads.peek().map(|(key, _)| *key)).map(sort_key)
+            && Some(sort_key(bound)) >= group.or(self.next_keys.peek().map(|(key, _)| *key)).map(sort_key)
         {
             self.pending.pop();
             let ScanParameters {
@@ -400,14 +401,14 @@ impl Merge {
         let mut group_key: Option<Key> = None;
         loop {
             self.begin_scans(view, progress, group_key, cost)?;
-            let Some(&(key, source)) = self.heads.peek() else {
+            let Some(&(key, source)) = self.next_keys.peek() else {
                 break;
             };
             if group_key.is_some_and(|first| !first.same_sort_key(key)) {
                 break;
             }
 
-            self.heads.pop();
+            self.next_keys.pop();
             let Source { filter, entry, .. } = self.sources[source];
             if matches!(self.sources[source].input, Input::Nothing) || progress.remaining[filter] == 0 {
                 continue;
@@ -453,7 +454,7 @@ impl Merge {
         mut take: impl FnMut(usize, IndexEntry) -> Result<bool, Error>,
     ) -> Result<(), Error> {
         while !self.is_stale
-            && let Some(&(_, number)) = self.heads.peek()
+            && let Some(&(_, number)) = self.next_keys.peek()
             && let Source {
                 filter,
                 entry,
@@ -461,8 +462,8 @@ impl Merge {
             } = &mut self.sources[number]
             && let Some(proof) = self.proofs.get(*filter)
         {
-            self.heads.pop();
-            let other = self.heads.peek().map(|(key, _)| *key);
+            self.next_keys.pop();
+            let other = self.next_keys.peek().map(|(key, _)| *key);
             let other = other
                 .max(self.pending.peek().map(|(bound, ..)| *bound))
                 .map(sort_key);
@@ -477,7 +478,7 @@ impl Merge {
             }
 
             *entry = scan.pass(taken);
-            self.heads.push((entry.key.in_order(), number));
+            self.next_keys.push((entry.key.in_order(), number));
             if taken == 0 {
                 break;
             }

@@ -220,7 +220,7 @@ impl Synchronisation<'_> {
         if takes_events && self.only_compares {
             self.queue_downloads(page.times.keys().copied().collect()).await?;
         }
-        self.catch_up.only_refusal = Ok(());
+        self.catch_up.served_any = Ok(());
         self.catch_up.limits.note_size(Method::Pages, page.times.len());
         Ok(page)
     }

@@ -336,7 +336,7 @@ impl Synchronisation<'_> {
             unreachable!("no other answer belongs to a reconciliation")
         };
         self.catch_up.limits.reconciles = Some(true);
-        self.catch_up.only_refusal = Ok(());
+        self.catch_up.served_any = Ok(());
 
         let message = hex::decode_all(&message.to_ascii_lowercase());
         message.ok_or_else(|| {

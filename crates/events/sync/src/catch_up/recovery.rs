@@ -329,8 +329,8 @@ impl Synchronisation<'_> {
                     "the relay did not serve `{}`: {reason}",
                     excerpt(&task.filter.to_string())
                 ));
-                if self.catch_up.only_refusal.is_err() {
-                    self.catch_up.only_refusal =
+                if self.catch_up.served_any.is_err() {
+                    self.catch_up.served_any =
                         Err(Some(format!("the relay refused to send events: {reason}")));
                 }
             }

@@ -28,7 +28,7 @@ pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
     }
     // Another node may just have made the first room.
     let may_have_rooms = rooms.has_records() || rooms.are_assigned() && held::names_room_kind(event);
-    may_have_rooms && audience::answered(event).next().is_some()
+    may_have_rooms && audience::parent_references(event).next().is_some()
 }
 
 /// Decides about such an event. One from another relay has no time at which it arrives `now`.
@@ -173,7 +173,7 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
         .any(|other| Address::of(other).is_some_and(|own| own.to_string() == named));
     let is_taken = |other: &Event| {
         other.pubkey() != event.pubkey()
-            && audience::answered(other).any(|(_, value)| value == named)
+            && audience::parent_references(other).any(|(_, value)| value == named)
             && (was_public || other.created_at() < event.created_at())
     };
     if found.iter().any(is_taken) {

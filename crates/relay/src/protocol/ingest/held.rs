@@ -16,7 +16,7 @@ pub(super) async fn find(node: &Node, events: &[Arc<Event>]) -> HashSet<EventId>
     let ids: Vec<_> = events
         .iter()
         .filter(|event| {
-            held::is_held(event) || has_held_replies && audience::answered(event).next().is_some()
+            held::is_held(event) || has_held_replies && audience::parent_references(event).next().is_some()
         })
         .map(|event| event.id())
         .collect();

@@ -150,8 +150,8 @@ impl IncomingEvent {
         }
     }
 
-    /// Notes that the event is on its way to the store. From here on, the connection's own subscriptions
-    /// hold the event back until its `OK` is sent.
+    /// Notes that the event is on its way to the store. From here on, the outgoing buffer delays this
+    /// connection's copies of the event, so that its `OK` comes first (LIVE-18).
     pub(super) fn mark_submitted(&mut self, id: EventId, is_in_handler_queue: bool) {
         self.submitted_id = Some(id);
         self.is_in_handler_queue = is_in_handler_queue;
