@@ -132,6 +132,13 @@ def test_work_25_a_django_task_that_is_no_workflow_refuses_strict_replay(on_sqli
     assert done.returncode == 1 and "needs `workflow=True`" in done.stderr
 
 
+def test_work_25_the_backend_refuses_the_options_of_a_workflow(on_sqlite):
+    for option in ("workflow", "strict_replay"):
+        on_sqlite.environment["OPTIONS"] = json.dumps({option: True})
+        done = on_sqlite.run(*MANAGE, "check", SETTINGS)
+        assert done.returncode == 1 and f"set {option} on each task" in done.stderr
+
+
 def test_work_22_a_check_finds_each_invalid_schedule(on_sqlite):
     valid = {"task": "studio.tasks.echo", "schedule": "@every 1h", "args": [1]}
     mistakes = [{"task": "studio.tasks.gone"}, {"task": "os.getcwd"}, {"args": []}, {"shedule": "@every 1h"}]

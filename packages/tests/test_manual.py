@@ -99,24 +99,29 @@ def test_work_08_the_node_server_of_the_guide_runs_a_job_and_stops(on_sqlite):
     stop(server)
 
 
-def test_work_08_the_django_guide_runs_its_schedule(on_sqlite):
-    settings, tasks = blocks("django", "python")
+def test_work_08_the_django_guide_runs_its_schedule_and_its_workflow(on_sqlite):
+    settings, tasks, workflow = blocks("django", "python")
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": on_sqlite.url}
     base = f"INSTALLED_APPS = ['django_tasks']\nDATABASES = {{'default': {database}}}\n"
     (on_sqlite.folder / "settings.py").write_text(base + settings)
     (on_sqlite.folder / "shop").mkdir()
-    (on_sqlite.folder / "shop/tasks.py").write_text(tasks.replace("django.tasks", "django_tasks"))
+    (on_sqlite.folder / "shop/tasks.py").write_text(tasks.replace("django.tasks", "django_tasks") + workflow)
     script = """
 from django_tasks import default_task_backend
 from esker.testing import Jobs
+from shop.tasks import approve, checkout
 
 with Jobs(default_task_backend.app()) as jobs:
     jobs.run_ready()
     jobs.advance(86_400)
     jobs.run_ready()
+    result = checkout.enqueue()
+    jobs.run_ready()
+    approve(result.id)
+    jobs.run_ready()
 """
     done = on_sqlite.run(sys.executable, "-m", "django", "shell", "--settings=settings", "-v0", "-c", script)
-    assert (done.returncode, done.stdout) == (0, "report for sales\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, "report for sales\ncharging\nshipping\n"), done.stderr
 
 
 def test_work_08_the_example_fulfils_an_order(on_sqlite, language):

@@ -45,6 +45,8 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         self._app_options = {name: options.pop(name) for name in options.keys() & APP_OPTIONS}
         self._schedules: dict[str, Any] = options.pop("schedules", {})
         self._app: App | None = None
+        if misplaced := options.keys() & {"workflow", "strict_replay"}:
+            raise TypeError(f"set {min(misplaced)} on each task with `@options`, not in the backend's OPTIONS")
         self._options: Any = checked(options, TaskOptions)
         refuse_constant_key(options, KEY_ADVICE)
 
