@@ -110,11 +110,9 @@ async fn cw_07_the_rows_of_wakes_stay_bounded() {
     assert_eq!(ask("SELECT max(id) FROM esker_wakes"), 3000);
 }
 
+/// Without inotify, the watcher polls.
+#[cfg(all(target_os = "linux", not(esker_portable)))]
 #[tokio::test]
-#[cfg_attr(
-    any(not(target_os = "linux"), esker_portable),
-    ignore = "without inotify, the watcher polls"
-)]
 async fn cw_06_an_idle_watcher_reads_nothing() {
     let fx = Fixture::with(no_poll());
     let mut listeners = Vec::new();
