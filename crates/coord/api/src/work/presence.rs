@@ -82,7 +82,7 @@ impl Presence {
             id: fastrand::i64(1..),
             worker: LiveWorker {
                 name: worker.to_owned(),
-                host: whoami::hostname().ok(),
+                host: host_name(),
                 queues: queues.filter(|queue| is_tracked(queue)).collect(),
                 slots,
                 started_at: 0,
@@ -132,4 +132,18 @@ impl Presence {
     fn last_renewal(&self) -> MutexGuard<'_, Option<Renewal>> {
         self.last_renewal.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+#[cfg(not(target_os = "macos"))]
+fn host_name() -> Option<String> {
+    whoami::hostname().ok()
+}
+
+#[cfg(target_os = "macos")]
+fn host_name() -> Option<String> {
+    rustix::system::uname()
+        .nodename()
+        .to_str()
+        .ok()
+        .map(str::to_owned)
 }
