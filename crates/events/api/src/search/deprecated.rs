@@ -29,7 +29,7 @@ impl Search {
     /// True if a text with these words matches.
     pub fn matches(&self, words: &Words) -> bool {
         match self {
-            Self::Phrase(phrase) => words.has(phrase),
+            Self::Phrase(phrase) => words.has_phrase(phrase),
             Self::Prefix(prefix) => words.has_prefix(prefix),
             Self::All(parts) => parts.iter().all(|part| part.matches(words)),
             Self::Any(parts) => parts.iter().any(|part| part.matches(words)),

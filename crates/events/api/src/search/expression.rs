@@ -2,10 +2,10 @@
 
 use super::{Pattern, TooManyWords, WORDS_MAX, Words, constrains, grammar};
 
-/// A search that was understood. Any text is one.
+/// A parsed search. Every text parses, so a search has no syntax errors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expression {
-    /// These words at their places.
+    /// A word, a phrase, or phrases that are near each other.
     Pattern(Pattern),
     /// All of these.
     All(Vec<Expression>),
@@ -16,13 +16,14 @@ pub enum Expression {
 }
 
 impl Expression {
-    /// Understands the text of a search. It is `None` if the text has nothing but extensions.
+    /// Parses the text of a search. Returns `None` if the text has nothing but extensions.
     pub fn parse(text: &str) -> Result<Option<Self>, TooManyWords> {
         if !constrains(text) {
             return Ok(None);
         }
+
         let search = grammar::parse(text);
-        match search.words() {
+        match search.word_count() {
             words if words > WORDS_MAX => Err(TooManyWords(words)),
             _ => Ok(Some(search)),
         }
@@ -38,11 +39,11 @@ impl Expression {
         }
     }
 
-    fn words(&self) -> usize {
+    fn word_count(&self) -> usize {
         match self {
             Self::Pattern(pattern) => pattern.words().count(),
-            Self::All(parts) | Self::Any(parts) => parts.iter().map(Self::words).sum(),
-            Self::Not(part) => part.words(),
+            Self::All(parts) | Self::Any(parts) => parts.iter().map(Self::word_count).sum(),
+            Self::Not(part) => part.word_count(),
         }
     }
 }

@@ -1,12 +1,15 @@
 //! The grammar of a search, which is that of SQLite's FTS5 and `-word` (STORE-S04).
-//! Every text is a search. An operator without operands is an ordinary word, and a lone quote or parenthesis means nothing.
+//! Every text is a search. An operator without operands is an ordinary word, and a lone quote or parenthesis is ignored.
+//!
+//! [`parse`] splits the text into tokens, and first removes or demotes those that would be syntax errors. So the
+//! recursive descent that follows cannot fail.
 
 use super::{Expression, Pattern, Word, is_extension, words};
 
-/// The distance of a `NEAR` that names none.
-const NEAR: u32 = 10;
+/// The distance of a `NEAR` without a number.
+const DEFAULT_DISTANCE: u32 = 10;
 
-/// The most parentheses within each other. Inner ones mean nothing.
+/// The deepest nesting of parentheses. Deeper ones are ignored.
 const DEPTH_MAX: usize = 32;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -54,39 +57,44 @@ impl Token<'_> {
 }
 
 pub(super) fn parse(text: &str) -> Expression {
-    let mut tokens = tokens(text);
-    keep_pairs(&mut tokens);
-    keep_operators(&mut tokens);
+    let mut tokens = tokenise(text);
+    remove_stray_parentheses(&mut tokens);
+    demote_stray_operators(&mut tokens);
+
     if text.split_whitespace().any(|token| token == "autocomplete:true")
         && let Some(last @ &mut Token::Text(_)) = tokens.last_mut()
         && let Token::Text(text) = *last
     {
         *last = Token::Unfinished(text);
     }
+
     let mut rest = &tokens[..];
     // A search without a word matches nothing.
     alternatives(&mut rest).unwrap_or(Expression::Any(Vec::new()))
 }
 
-fn tokens(text: &str) -> Vec<Token<'_>> {
+fn tokenise(text: &str) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
     let mut rest = text;
-    let mut begins = true;
+    let mut after_space = true;
+
     while let Some(first) = rest.chars().next() {
         let length = if first.is_whitespace() {
             first.len_utf8()
-        } else if begins && let Some(extension) = extension(rest) {
+        } else if after_space && let Some(extension) = extension(rest) {
             extension.len()
         } else {
-            let (token, length) = token(rest, begins);
+            let (token, length) = first_token(rest, after_space);
             if let Some(token) = token {
                 push(&mut tokens, token);
             }
             length
         };
-        begins = first.is_whitespace();
+        after_space = first.is_whitespace();
         rest = &rest[length..];
     }
+
+    // A `+` or `^` that `push` could not join with a phrase has no meaning.
     for token in tokens
         .iter_mut()
         .filter(|token| matches!(token, Token::Plus | Token::Caret))
@@ -128,9 +136,9 @@ fn extension(text: &str) -> Option<&str> {
         .filter(|token| is_extension(token))
 }
 
-/// The token with which a text begins, if its sign means anything, and its length in bytes. White space or nothing comes before it
-/// if it `begins`.
-fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
+/// Returns the first token of a text, or `None` for a character that is ignored, and its length in bytes.
+/// `after_space` is also `true` at the start of the search.
+fn first_token(text: &str, after_space: bool) -> (Option<Token<'_>>, usize) {
     match text.as_bytes()[0] {
         b'(' => (Some(Token::Open), 1),
         b')' => (Some(Token::Close), 1),
@@ -147,9 +155,9 @@ fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
             (Some(Token::Caret), 1)
         }
         // A `+` that touches only the next word is ordinary text.
-        b'+' if !begins || text[1..].starts_with(char::is_whitespace) => (Some(Token::Plus), 1),
+        b'+' if !after_space || text[1..].starts_with(char::is_whitespace) => (Some(Token::Plus), 1),
         b'N' if let Some((pattern, length)) = near(text) => (Some(Token::Near(pattern)), length),
-        b'-' if begins => {
+        b'-' if after_space => {
             let after = text.trim_start_matches('-');
             let excludes = after.starts_with(|character: char| !character.is_whitespace());
             (excludes.then_some(Token::Minus), text.len() - after.len())
@@ -157,10 +165,13 @@ fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
         _ => {
             let ends = |character: char| character.is_whitespace() || matches!(character, '"' | '(' | ')');
             let (text, after) = text.split_at(text.find(ends).unwrap_or(text.len()));
+
+            // In `a+"b c"`, the `+` is the next token.
             let before_plus = text
                 .strip_suffix('+')
                 .filter(|text| !text.is_empty() && after.starts_with('"'));
             let text = before_plus.unwrap_or(text);
+
             let token = match text {
                 "AND" => Token::And,
                 "OR" => Token::Or,
@@ -174,27 +185,31 @@ fn token(text: &str, begins: bool) -> (Option<Token<'_>>, usize) {
 
 /// Reads `NEAR(phrase phrase …, distance)`, and returns its length in bytes too.
 fn near(text: &str) -> Option<(Pattern, usize)> {
-    let (rest, mut is_quoted) = (text.strip_prefix("NEAR(")?, false);
+    let rest = text.strip_prefix("NEAR(")?;
+    let mut is_quoted = false;
     let end = rest.find(|character| {
         is_quoted ^= character == '"';
         !is_quoted && matches!(character, '(' | ')')
     })?;
     let length = text.len() - rest[end..].strip_prefix(')')?.len();
+
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let (inside, distance) = match rest[..end].rsplit_once(',') {
         Some((inside, number)) if is_number(number.trim()) => {
             (inside, number.trim().parse().unwrap_or(u32::MAX))
         }
-        _ => (&rest[..end], NEAR),
+        _ => (&rest[..end], DEFAULT_DISTANCE),
     };
+
     let mut phrases = Vec::new();
-    for token in tokens(inside) {
+    for token in tokenise(inside) {
         match token.to_phrase() {
             Some(phrase) if !phrase.is_first => phrases.extend(phrase.phrases),
             None if token.is_operand() => {}
             _ => return None,
         }
     }
+
     let pattern = Pattern {
         phrases,
         distance,
@@ -204,10 +219,11 @@ fn near(text: &str) -> Option<(Pattern, usize)> {
 }
 
 /// Removes parentheses that have no partner, that are too deep, or that have nothing inside.
-fn keep_pairs(tokens: &mut Vec<Token<'_>>) {
+fn remove_stray_parentheses(tokens: &mut Vec<Token<'_>>) {
     let mut kept = vec![true; tokens.len()];
-    // The open ones, and whether anything is inside.
+    // The index of each open parenthesis, and whether anything is inside it.
     let mut open: Vec<(usize, bool)> = Vec::new();
+
     for (at, token) in tokens.iter().enumerate() {
         let has_content = match token {
             Token::Open => {
@@ -231,6 +247,7 @@ fn keep_pairs(tokens: &mut Vec<Token<'_>>) {
             *inside |= has_content;
         }
     }
+
     for (opened, _) in open {
         kept[opened] = false;
     }
@@ -238,31 +255,32 @@ fn keep_pairs(tokens: &mut Vec<Token<'_>>) {
     tokens.retain(|_| kept.next() == Some(true));
 }
 
-/// Makes words of the operators that have no operand.
-fn keep_operators(tokens: &mut [Token<'_>]) {
+/// Turns each operator that lacks an operand into an ordinary word.
+fn demote_stray_operators(tokens: &mut [Token<'_>]) {
     for at in 0..tokens.len() {
-        let follows = tokens
+        let has_right_operand = tokens
             .get(at + 1)
             .is_some_and(|next| next.is_operand() || matches!(next, Token::Open | Token::Not | Token::Minus));
-        let precedes = at > 0 && (tokens[at - 1].is_operand() || tokens[at - 1] == Token::Close);
+        let has_left_operand = at > 0 && (tokens[at - 1].is_operand() || tokens[at - 1] == Token::Close);
+
         tokens[at] = Token::Text(match tokens[at] {
-            Token::And if !(precedes && follows) => "and",
-            Token::Or if !(precedes && follows) => "or",
-            Token::Not if !follows => "not",
-            Token::Minus if !follows => "",
+            Token::And if !(has_left_operand && has_right_operand) => "and",
+            Token::Or if !(has_left_operand && has_right_operand) => "or",
+            Token::Not if !has_right_operand => "not",
+            Token::Minus if !has_right_operand => "",
             _ => continue,
         });
     }
 }
 
-/// Reads parts with `OR` between them. Gives `None` if there is no word.
+/// Reads parts with `OR` between them. Returns `None` if there is no word.
 fn alternatives(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
     loop {
         found.extend(conjunction(rest));
         match rest.split_first() {
             Some((Token::Or, after)) => *rest = after,
-            _ => return one_or(found, Expression::Any),
+            _ => return combine(found, Expression::Any),
         }
     }
 }
@@ -270,7 +288,9 @@ fn alternatives(rest: &mut &[Token<'_>]) -> Option<Expression> {
 /// Reads parts that must all match.
 fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
-    let (mut is_excluded, mut follows_part) = (false, false);
+    let mut is_excluded = false;
+    let mut follows_part = false;
+
     while let Some((token, after)) = rest
         .split_first()
         .filter(|(token, _)| !matches!(token, Token::Or | Token::Close))
@@ -279,14 +299,16 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
         let part = match token {
             // Operands that only white space joins bind more tightly than a `NOT` between two parts.
             Token::Not if follows_part && after.first().is_some_and(Token::is_operand) => {
-                let operands;
-                (operands, *rest) =
-                    after.split_at(after.iter().take_while(|token| token.is_operand()).count());
+                let count = after.iter().take_while(|token| token.is_operand()).count();
+                let (operands, after) = after.split_at(count);
+                *rest = after;
                 is_excluded = true;
-                one_or(operands.iter().filter_map(operand).collect(), Expression::All)
+                combine(operands.iter().filter_map(operand).collect(), Expression::All)
             }
             Token::And | Token::Not | Token::Minus => {
-                (is_excluded, follows_part) = (is_excluded ^ (*token != Token::And), false);
+                // Two negations cancel each other.
+                is_excluded ^= *token != Token::And;
+                follows_part = false;
                 continue;
             }
             Token::Open => {
@@ -297,6 +319,7 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
             }
             token => operand(token),
         };
+
         found.extend(part.map(|part| {
             if is_excluded {
                 Expression::Not(Box::new(part))
@@ -304,34 +327,36 @@ fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
                 part
             }
         }));
-        (is_excluded, follows_part) = (false, true);
+        is_excluded = false;
+        follows_part = true;
     }
-    one_or(found, Expression::All)
+    combine(found, Expression::All)
 }
 
 fn operand(token: &Token<'_>) -> Option<Expression> {
     match token {
         Token::Text(text) => plain(text),
         Token::Unfinished(text) => {
-            // The whole word counts twice, which puts it first.
+            // An exact match satisfies both forms, and so ranks above a longer word.
             let forms = [plain(text), plain(&format!("{text}*"))];
-            one_or(forms.into_iter().flatten().collect(), Expression::Any)
+            combine(forms.into_iter().flatten().collect(), Expression::Any)
         }
         Token::Phrase(pattern) | Token::Near(pattern) => Some(Expression::Pattern(pattern.clone())),
         _ => None,
     }
 }
 
-/// A text without white space: its words follow each other, as in `e-mail`. A star makes the last one a prefix, which may stand
+/// Parses a text without white space. Its words form a phrase, as in `e-mail`. A star makes the last one a prefix, which may occur
 /// anywhere unless a `+` joins the words.
 fn plain(text: &str) -> Option<Expression> {
     if text.contains('+') && !text.ends_with("+*") {
         return Token::Text(text).to_phrase().map(Expression::Pattern);
     }
+
     let mut words = words_of(text, text.ends_with('*'));
     let prefix = Vec::from_iter(words.pop_if(|last| last.is_prefix));
     let parts = [words, prefix].into_iter().filter_map(Pattern::phrase);
-    one_or(parts.map(Expression::Pattern).collect(), Expression::All)
+    combine(parts.map(Expression::Pattern).collect(), Expression::All)
 }
 
 fn words_of(text: &str, has_star: bool) -> Vec<Word> {
@@ -349,7 +374,8 @@ fn words_of(text: &str, has_star: bool) -> Vec<Word> {
     words
 }
 
-fn one_or(mut parts: Vec<Expression>, joined: fn(Vec<Expression>) -> Expression) -> Option<Expression> {
+/// Joins several parts with an operator. A single part stands for itself.
+fn combine(mut parts: Vec<Expression>, joined: fn(Vec<Expression>) -> Expression) -> Option<Expression> {
     match parts.len() {
         0 | 1 => parts.pop(),
         _ => Some(joined(parts)),

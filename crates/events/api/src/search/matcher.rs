@@ -1,4 +1,4 @@
-//! Comparing new events with filters, searches included. Stored events are found by an index.
+//! Matches new events against filters and their searches. Stored events are found by an index.
 
 use std::cell::OnceCell;
 
@@ -7,7 +7,7 @@ use esker_nostr::{Event, Filter};
 use super::{Expression, Words, searches, text};
 use crate::Filters;
 
-/// Filters with their searches understood.
+/// Filters with their parsed searches.
 pub struct Matcher {
     filters: Filters,
     /// The search of each filter. Empty if none has any.
@@ -21,7 +21,8 @@ pub struct Candidate<'e> {
 }
 
 impl Matcher {
-    /// Without `search`, filters that search are left out, and so are searches with too many words.
+    /// Parses the filters' searches. Leaves out a filter whose search has too many words, and every filter
+    /// with a search if `search` is `false`.
     pub fn new(filters: Filters, search: bool) -> Self {
         if !filters.iter().any(searches) {
             return Self {
@@ -29,11 +30,12 @@ impl Matcher {
                 searches: Box::default(),
             };
         }
-        let understood = filters.iter().filter_map(|filter| {
+
+        let usable = filters.iter().filter_map(|filter| {
             let parsed = Expression::parse(filter.search.as_deref().unwrap_or_default()).ok()?;
             (search || parsed.is_none()).then(|| (filter.clone(), parsed))
         });
-        let (filters, searches): (Vec<_>, Vec<_>) = understood.unzip();
+        let (filters, searches): (Vec<_>, Vec<_>) = usable.unzip();
         Self {
             filters: filters.into(),
             searches: searches.into(),
@@ -49,13 +51,13 @@ impl Matcher {
     pub fn matches(&self, event: &Candidate<'_>) -> bool {
         self.filters.iter().enumerate().any(|(index, filter)| {
             let search = self.searches.get(index).and_then(Option::as_ref);
-            filter.matches(event.event) && search.is_none_or(|search| event.has(search))
+            filter.matches(event.event) && search.is_none_or(|search| event.matches(search))
         })
     }
 }
 
 impl<'e> Candidate<'e> {
-    /// An event.
+    /// Prepares an event for matching.
     pub fn new(event: &'e Event) -> Self {
         Self {
             event,
@@ -63,7 +65,7 @@ impl<'e> Candidate<'e> {
         }
     }
 
-    fn has(&self, search: &Expression) -> bool {
+    fn matches(&self, search: &Expression) -> bool {
         let words = self
             .words
             .get_or_init(|| text(self.event).as_deref().map(Words::of));

@@ -1,11 +1,11 @@
-//! Words and the places at which they must stand: phrases, `^` and `NEAR` (STORE-S04).
+//! Conditions on the positions of words in a text: phrases, `^` and `NEAR` (STORE-S04).
 
 use super::Words;
 
 /// A word of a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Word {
-    /// The word as texts are divided.
+    /// The word in lower case and without accents, as it is indexed.
     pub text: String,
     /// True if any word that begins with it will do.
     pub is_prefix: bool,
@@ -23,7 +23,7 @@ pub struct Pattern {
     pub(super) phrases: Vec<Vec<Word>>,
     /// The most words between the end of any phrase and the start of the last.
     pub(super) distance: u32,
-    /// True if it must begin the text.
+    /// True if the pattern must be at the start of the text (`^`).
     pub(super) is_first: bool,
 }
 
@@ -36,12 +36,12 @@ impl Pattern {
         })
     }
 
-    /// All its words.
+    /// The words of all phrases.
     pub fn words(&self) -> impl Iterator<Item = &Word> {
         self.phrases.iter().flatten()
     }
 
-    /// The words, if it is one phrase that may stand anywhere.
+    /// The words, if the pattern is one phrase that may occur anywhere.
     pub fn as_phrase(&self) -> Option<&[Word]> {
         match &self.phrases[..] {
             [phrase] if !self.is_first => Some(phrase),
@@ -52,53 +52,64 @@ impl Pattern {
     pub(super) fn is_in(&self, text: &Words) -> bool {
         match self.as_phrase() {
             Some([word]) if word.is_prefix => text.has_prefix(&word.text),
-            Some(words) if !words.iter().any(|word| word.is_prefix) => text.has(words),
+            Some(words) if !words.iter().any(|word| word.is_prefix) => text.has_phrase(words),
             _ => {
                 self.words().all(|word| text.has_prefix(&word.text))
-                    && self.count(|word| text.places(word), 1) > 0
+                    && self.count(|word| text.positions(word), 1) > 0
             }
         }
     }
 
-    /// Counts its occurrences in a text, up to `most`. `places` gives the ascending places of a word there, counted from 0.
-    pub fn count(&self, mut places: impl FnMut(&Word) -> Vec<u32>, most: u8) -> u8 {
-        let starts = self
+    /// Counts the pattern's occurrences in a text, up to `most`. `positions` returns the ascending positions of
+    /// a word in that text, counted from 0.
+    ///
+    /// Each phrase has a cursor over the positions at which it starts. A pass advances the cursors that are too
+    /// far behind the latest one. If no cursor overtakes that one, all phrases are near each other.
+    pub fn count(&self, mut positions: impl FnMut(&Word) -> Vec<u32>, most: u8) -> u8 {
+        let mut cursors: Vec<_> = self
             .phrases
             .iter()
-            .map(|phrase| self.starts(phrase, &mut places).into_iter().peekable());
-        let mut starts: Vec<_> = starts.collect();
-        // The start of the last phrase only moves on, and the others follow it.
-        let (mut count, mut last) = (0, 0);
+            .map(|phrase| self.starts(phrase, &mut positions).into_iter().peekable())
+            .collect();
+
+        let mut count = 0;
+        let mut latest_start = 0;
         while count < most {
-            let (before, mut earliest) = (last, (u32::MAX, 0));
-            for (index, (starts, phrase)) in starts.iter_mut().zip(&self.phrases).enumerate() {
+            let previous_latest = latest_start;
+            // The earliest start, and the index of its cursor.
+            let mut earliest = (u32::MAX, 0);
+
+            for (index, (cursor, phrase)) in cursors.iter_mut().zip(&self.phrases).enumerate() {
                 let reach = phrase.len() as u64 + u64::from(self.distance);
-                while starts
-                    .next_if(|start| u64::from(*start) + reach < u64::from(last))
-                    .is_some()
-                {}
-                let Some(&start) = starts.peek() else { return count };
-                (last, earliest) = (last.max(start), earliest.min((start, index)));
+                let is_too_early = |start: &u32| u64::from(*start) + reach < u64::from(latest_start);
+                while cursor.next_if(is_too_early).is_some() {}
+
+                let Some(&start) = cursor.peek() else { return count };
+                latest_start = latest_start.max(start);
+                earliest = earliest.min((start, index));
             }
-            if last == before {
+
+            if latest_start == previous_latest {
                 count += 1;
-                starts[earliest.1].next();
+                cursors[earliest.1].next();
             }
         }
         count
     }
 
-    fn starts(&self, phrase: &[Word], places: &mut impl FnMut(&Word) -> Vec<u32>) -> Vec<u32> {
-        let mut starts = places(&phrase[0]);
+    /// The positions at which a phrase starts: those of its first word that the other words follow in order.
+    fn starts(&self, phrase: &[Word], positions: &mut impl FnMut(&Word) -> Vec<u32>) -> Vec<u32> {
+        let mut starts = positions(&phrase[0]);
         starts.retain(|start| !self.is_first || *start == 0);
+
         for (offset, word) in (1..).zip(&phrase[1..]) {
             if starts.is_empty() {
                 break;
             }
-            let mut places = places(word).into_iter().peekable();
+            let mut cursor = positions(word).into_iter().peekable();
             starts.retain(|start| {
-                while places.next_if(|place| *place < start + offset).is_some() {}
-                places.peek() == Some(&(start + offset))
+                while cursor.next_if(|position| *position < start + offset).is_some() {}
+                cursor.peek() == Some(&(start + offset))
             });
         }
         starts

@@ -19,8 +19,9 @@ fn for_each_word(text: &str, mut found: impl FnMut(&str)) {
             &mut found,
         );
     }
-    // The accents are separate characters between the two normal forms. Upper case first, so that all lower forms of a letter
-    // become the same.
+
+    // NFKD makes each accent a separate character, which can be dropped. Going through upper case gives all
+    // lower forms of a letter, such as σ and ς, the same result.
     let plain = text
         .nfkd()
         .filter(|character| !is_accent(*character) && !is_invisible(*character))
@@ -42,7 +43,9 @@ pub fn list(text: &str) -> Vec<String> {
 }
 
 fn split(characters: impl Iterator<Item = char>, found: &mut impl FnMut(&str)) {
-    let (mut word, mut length) = (String::new(), 0);
+    let mut word = String::new();
+    let mut length = 0;
+
     for character in characters {
         let stands_alone = stands_alone(character);
         let continues = !stands_alone && is_part_of_word(character);
@@ -51,6 +54,7 @@ fn split(characters: impl Iterator<Item = char>, found: &mut impl FnMut(&str)) {
             word.clear();
             length = 0;
         }
+
         if stands_alone {
             found(character.encode_utf8(&mut [0; 4]));
         } else if continues && length < WORD_MAX {
@@ -58,6 +62,7 @@ fn split(characters: impl Iterator<Item = char>, found: &mut impl FnMut(&str)) {
             length += 1;
         }
     }
+
     if length > 0 {
         found(&word);
     }
@@ -68,7 +73,7 @@ pub(super) fn is_alone(word: &str) -> bool {
     word.chars().next().is_some_and(stands_alone)
 }
 
-/// What people type for a letter whose mark is a part of it. It is empty for all other characters.
+/// The plain spelling of a letter that Unicode does not decompose, such as `o` for `ø`. Empty for other characters.
 fn without_mark(character: char) -> &'static str {
     match character {
         'æ' => "ae",
@@ -153,11 +158,14 @@ fn is_invisible(character: char) -> bool {
 }
 
 /// The words of one text, for searches in it.
+///
+/// Each distinct word is encoded as one character, called its letter. Finding a phrase is then a search for a
+/// substring, which takes linear time however often the words repeat.
 #[derive(Debug, Clone, Default)]
 pub struct Words {
-    /// A letter for each different word.
+    /// The letter of each distinct word.
     letters: BTreeMap<Box<str>, char>,
-    /// The text with one letter for each word. A phrase is a part of it.
+    /// The text with each word replaced by its letter.
     text: String,
 }
 
@@ -180,7 +188,7 @@ impl Words {
     }
 
     /// True if the text has these words, one after the other.
-    pub(super) fn has(&self, phrase: &[impl AsRef<str>]) -> bool {
+    pub(super) fn has_phrase(&self, phrase: &[impl AsRef<str>]) -> bool {
         let letters: Option<String> = phrase
             .iter()
             .map(|word| self.letters.get(word.as_ref()).copied())
@@ -195,8 +203,8 @@ impl Words {
         following.next().is_some_and(|(word, _)| word.starts_with(prefix))
     }
 
-    /// The places at which the text has a word, counted from 0.
-    pub(super) fn places(&self, word: &Word) -> Vec<u32> {
+    /// The positions at which the text has a word, counted from 0.
+    pub(super) fn positions(&self, word: &Word) -> Vec<u32> {
         let following = self
             .letters
             .range::<str, _>((Bound::Included(&*word.text), Bound::Unbounded));
@@ -209,14 +217,15 @@ impl Words {
         });
         let mut letters: Vec<char> = matching.map(|(_, letter)| *letter).collect();
         letters.sort_unstable();
-        let places = (0..).zip(self.text.chars());
-        places
-            .filter_map(|(place, letter)| letters.binary_search(&letter).is_ok().then_some(place))
+
+        (0..)
+            .zip(self.text.chars())
+            .filter_map(|(position, letter)| letters.binary_search(&letter).is_ok().then_some(position))
             .collect()
     }
 }
 
-/// There are a million characters. The words of a longer text share the last one.
+/// The letter for the `n`th distinct word. Unicode has about a million characters, and further words share the last.
 fn nth_letter(n: usize) -> char {
     const SURROGATES: std::ops::Range<u32> = 0xd800..0xe000;
     let n = u32::try_from(n).unwrap_or(u32::MAX);
@@ -284,10 +293,10 @@ mod tests {
         let text: Vec<String> = (0..70_000).map(|n| n.to_string()).collect();
         let words = Words::of(&text.join(" "));
         let phrase = |words: &[&str]| -> Vec<String> { words.iter().map(|&word| word.to_owned()).collect() };
-        assert!(words.has(&phrase(&["55295", "55296", "55297"])));
-        assert!(words.has(&phrase(&["69999"])));
-        assert!(!words.has(&phrase(&["1", "3"])));
-        assert!(!words.has(&phrase(&["3", "none"])));
+        assert!(words.has_phrase(&phrase(&["55295", "55296", "55297"])));
+        assert!(words.has_phrase(&phrase(&["69999"])));
+        assert!(!words.has_phrase(&phrase(&["1", "3"])));
+        assert!(!words.has_phrase(&phrase(&["3", "none"])));
         assert!(words.has_prefix("6999") && !words.has_prefix("x"));
     }
 }
