@@ -291,7 +291,7 @@ async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, S
     // A job has the event without its audience.
     if let Some(audiences) = node.store.audiences()
         && node.guards_events()
-        && audience::parent_references(event).next().is_some()
+        && audience::is_reply(event)
         && let [room, ..] = &audience::Answered::by(audiences, event).await?.rooms[..]
     {
         stored = event.with_audience(room, None, false).stored().clone();

@@ -276,6 +276,11 @@ pub fn own(event: &Event) -> Option<&str> {
     }
 }
 
+/// Returns `true` if an event answers another, and so may inherit its room.
+pub fn is_reply(event: &Event) -> bool {
+    parent_references(event).next().is_some()
+}
+
 /// The tags with the ids and addresses that an event answers, unless it names a room itself.
 pub fn parent_references(event: &Event) -> impl Iterator<Item = (char, &str)> {
     let kind = event.kind();

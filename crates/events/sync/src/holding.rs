@@ -213,7 +213,7 @@ async fn orphans(store: &dyn EventStore, events: &[Arc<Event>]) -> Result<HashSe
     let mut replies = Vec::new();
     let mut parents = Vec::new();
     for event in events {
-        if event.room().is_some() || audience::parent_references(event).next().is_none() {
+        if event.room().is_some() || !audience::is_reply(event) {
             continue;
         }
         let targets = audience::targets([&**event]);

@@ -413,8 +413,8 @@ impl Shared {
 
         if let Some(lookup) = lookup {
             // A reply may depend on an event that a handler still has, such as the request to join its room.
-            let follows_handled = incoming.publisher().has_events_in_handler_queue()
-                && audience::parent_references(&event).next().is_some();
+            let follows_handled =
+                incoming.publisher().has_events_in_handler_queue() && audience::is_reply(&event);
             if lookup.reads_store || follows_handled {
                 incoming.earlier_answered().await;
             }

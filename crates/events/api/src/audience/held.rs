@@ -8,7 +8,7 @@ use std::{collections::HashSet, sync::Arc};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use super::{
-    Among, Audiences, Lacking, Name, Reach, Reaches, answered::take_stored, own, parent_references,
+    Among, Audiences, Lacking, Name, Reach, Reaches, answered::take_stored, is_reply, own, parent_references,
     references, remembered, targets,
 };
 use crate::{Address, Error, EventStore, Query, Targets, internal::Pager};
@@ -48,7 +48,7 @@ pub fn names_room_kind(event: &Event) -> bool {
 
 /// Asks the store to hold a reply if one of its parents is missing. Other events are returned unchanged.
 pub fn mark(event: Arc<Event>) -> Arc<Event> {
-    if event.room().is_some() || parent_references(&event).next().is_none() {
+    if event.room().is_some() || !is_reply(&event) {
         return event;
     }
     Arc::new(event.with_audience(HELD, None, false))

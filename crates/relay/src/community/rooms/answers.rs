@@ -28,7 +28,7 @@ pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
     }
     // Another node may just have made the first room.
     let may_have_rooms = rooms.has_records() || rooms.are_assigned() && held::names_room_kind(event);
-    may_have_rooms && audience::parent_references(event).next().is_some()
+    may_have_rooms && audience::is_reply(event)
 }
 
 /// Decides about such an event. One from another relay has no time at which it arrives `now`.

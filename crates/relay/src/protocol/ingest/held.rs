@@ -15,9 +15,7 @@ pub(super) async fn find(node: &Node, events: &[Arc<Event>]) -> HashSet<EventId>
     let has_held_replies = node.extensions.visibility.has_held_replies();
     let ids: Vec<_> = events
         .iter()
-        .filter(|event| {
-            held::is_held(event) || has_held_replies && audience::parent_references(event).next().is_some()
-        })
+        .filter(|event| held::is_held(event) || has_held_replies && audience::is_reply(event))
         .map(|event| event.id())
         .collect();
     let Some(store) = node.store.audiences().filter(|_| !ids.is_empty()) else {
