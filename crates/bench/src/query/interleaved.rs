@@ -38,14 +38,14 @@ pub(super) async fn measure(
         .filters
         .chunks(shape.filters.len().div_ceil(ROUNDS as usize).max(1));
     let ends = (1..=ROUNDS).map(|round| time / ROUNDS * round);
-    for round in firsts
-        .map(Round::First)
-        .chain(ends.clone().map(Round::Alone))
-        .chain(ends.map(|end| Round::Together(end, args.connections)))
+    for workload in firsts
+        .map(Workload::First)
+        .chain(ends.clone().map(Workload::Alone))
+        .chain(ends.map(|end| Workload::Together(end, args.connections)))
     {
         for relay in &mut relays {
             if let Ok(measurement) = relay
-                && let Err(error) = measurement.run(round).await
+                && let Err(error) = measurement.run(workload).await
             {
                 *relay = Err(error);
             }
@@ -66,11 +66,14 @@ pub(super) async fn connect(url: &str, is_browser: bool) -> anyhow::Result<Socke
     }
 }
 
-/// A part of a measurement. It has the filters to send, or the measurement's total time at the end of the round.
+/// What a relay is asked in one round.
 #[derive(Clone, Copy)]
-enum Round<'s> {
+enum Workload<'s> {
+    /// Each of these filters, for the first time.
     First(&'s [String]),
+    /// Queries on one connection, until all such rounds add up to this time.
     Alone(Duration),
+    /// The same on this number of connections.
     Together(Duration, usize),
 }
 
@@ -103,8 +106,8 @@ impl RelayMeasurement {
         }
     }
 
-    async fn run(&mut self, round: Round<'_>) -> anyhow::Result<()> {
-        let connections = if let Round::Together(_, connections) = round {
+    async fn run(&mut self, workload: Workload<'_>) -> anyhow::Result<()> {
+        let connections = if let Workload::Together(_, connections) = workload {
             connections
         } else {
             1
@@ -112,16 +115,16 @@ impl RelayMeasurement {
         while self.sockets.len() < connections {
             self.sockets.push(connect(&self.url, self.is_browser).await?);
         }
-        let (all, end) = match round {
-            Round::First(filters) => {
+        let (all, end) = match workload {
+            Workload::First(filters) => {
                 for filter in filters {
                     self.first.ask(&mut self.sockets[0], &self.shape, filter).await?;
                 }
                 self.received = self.sockets[0].received;
                 return Ok(());
             }
-            Round::Alone(end) => (&mut self.alone, end),
-            Round::Together(end, _) => (&mut self.together, end),
+            Workload::Alone(end) => (&mut self.alone, end),
+            Workload::Together(end, _) => (&mut self.together, end),
         };
         let Some(time) = end.checked_sub(all.took) else {
             return Ok(());

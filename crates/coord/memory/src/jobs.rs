@@ -2,7 +2,7 @@
 
 mod claims;
 mod idempotency;
-mod upkeep;
+mod maintenance;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

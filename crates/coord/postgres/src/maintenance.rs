@@ -1,6 +1,6 @@
 //! A worker's maintenance: it deletes what a queue no longer keeps, and records the queue's activity (CQ-17).
 //!
-//! The function `prune` is in `upkeep.sql`.
+//! The function `prune` is in `maintenance.sql`.
 
 use esker_coord_api::{
     Name, NextTime,

@@ -59,7 +59,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("settings.sql"),
         include_str!("steps.sql"),
         include_str!("workers.sql"),
-        include_str!("upkeep.sql"),
+        include_str!("maintenance.sql"),
         include_str!("slices.sql"),
         include_str!("details.sql"),
         include_str!("reals.sql")

@@ -64,6 +64,7 @@ pub mod journals;
 pub mod keys;
 pub mod killing;
 pub mod locks;
+pub mod maintenance;
 pub mod model;
 pub mod naming;
 pub mod operating;
@@ -81,7 +82,6 @@ pub mod subscribing;
 pub mod takeover;
 pub mod tenants;
 pub mod transactions;
-pub mod upkeep;
 pub mod waiting;
 pub mod wakes;
 mod workflows;
@@ -417,7 +417,7 @@ macro_rules! all_rules {
                 cq_16_a_job_needs_the_places_of_both_its_serial_key_and_its_tenant,
                 cq_16_tenants_take_turns_in_a_fair_queue_also_from_a_schedule,
             ],
-            upkeep: [
+            maintenance: [
                 cq_17_done_jobs_are_kept_with_their_steps_for_the_retention,
                 cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention,
                 cq_17_each_retention_counts_from_the_end_of_a_job,

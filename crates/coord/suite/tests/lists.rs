@@ -76,7 +76,7 @@ fn no_rule_is_left_out_of_the_suite() {
         ("operating", include_str!("../src/operating.rs")),
         ("declaring", include_str!("../src/declaring.rs")),
         ("tenants", include_str!("../src/tenants.rs")),
-        ("upkeep", include_str!("../src/upkeep.rs")),
+        ("maintenance", include_str!("../src/maintenance.rs")),
     ];
     esker_testing::rules::all_are_listed(include_str!("../src/lib.rs"), &topics);
 }

@@ -48,8 +48,8 @@ pub(crate) fn events_on_postgres(config: &Config, purpose: Purpose) -> Options {
     }
 }
 
-/// The upkeep of the event store's rows on SQLite. A command that ends soon leaves the removal of vanished events to the
-/// relay that may serve the same store.
+/// The SQLite engine's settings for buffering and removing rows. A command that ends soon leaves the removal of
+/// vanished events to the relay that may serve the same store.
 pub(crate) fn rows(config: &Config, purpose: Purpose) -> Settings {
     Settings {
         waiting_tag_rows: size(shares(config, purpose).waiting_rows),

@@ -123,13 +123,13 @@ fn lock(shard: &RwLock<Shard>) -> RwLockWriteGuard<'_, Shard> {
 }
 
 /// The position of a value in its shard, and the number of reuses of its segment that it will survive.
-struct Location {
+struct ValueLocation {
     segment: u16,
     start: u32,
     uses: AtomicU8,
 }
 
-impl Location {
+impl ValueLocation {
     fn new(segment: u16, start: usize, uses: u8) -> Self {
         let start = u32::try_from(start).expect("a segment is small");
         Self {
@@ -144,7 +144,7 @@ impl Location {
 /// each reader writes.
 #[repr(align(64))]
 struct Shard {
-    locations: HashMap<i64, Location, DefaultHashBuilder>,
+    locations: HashMap<i64, ValueLocation, DefaultHashBuilder>,
     /// The newest segment is the first, and gets new values.
     segments: VecDeque<Vec<u8>>,
     /// The number of the newest segment. It wraps around.
@@ -196,7 +196,7 @@ impl Shard {
         };
 
         self.locations
-            .insert(key, Location::new(self.newest, segment.len(), 0));
+            .insert(key, ValueLocation::new(self.newest, segment.len(), 0));
         segment.extend(key.to_ne_bytes());
         segment.extend(length.to_ne_bytes());
         for part in parts {
@@ -212,7 +212,7 @@ impl Shard {
     }
 
     fn bytes(&self) -> usize {
-        let table = self.locations.capacity().next_power_of_two() * (size_of::<(i64, Location)>() + 1);
+        let table = self.locations.capacity().next_power_of_two() * (size_of::<(i64, ValueLocation)>() + 1);
         self.aside.load(Relaxed).min(self.budget / 2) + table + self.segments.len() * self.segment_bytes
     }
 
@@ -247,7 +247,7 @@ impl Shard {
                 && location.start as usize == start
             {
                 if is_reused && let Some(uses) = location.uses.get_mut().checked_sub(1) {
-                    *location = Location::new(self.newest.wrapping_add(1), kept, uses);
+                    *location = ValueLocation::new(self.newest.wrapping_add(1), kept, uses);
                     segment.copy_within(start..end, kept);
                     kept += end - start;
                 } else {
@@ -357,7 +357,7 @@ mod tests {
             for (round, length) in (0..).zip([350, 5_000, 16, 20_000, SEGMENT, 350]) {
                 misses(&cache, round * 40_000..(round + 1) * 40_000, length);
                 let shard = lock(cache.shard(0));
-                let locations = shard.locations.capacity() * size_of::<(i64, Location)>();
+                let locations = shard.locations.capacity() * size_of::<(i64, ValueLocation)>();
                 let taken = locations + shard.segments.iter().map(Vec::capacity).sum::<usize>();
                 assert!(
                     taken as u64 <= bytes,

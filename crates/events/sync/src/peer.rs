@@ -144,19 +144,19 @@ impl Peer {
         }
     }
 
-    /// Waits for the next message that belongs to the request. If `patience` gives a time limit, silence
+    /// Waits for the next message that belongs to the request. With a `refusal_timeout`, silence
     /// counts as a refusal, and otherwise as a lost connection.
     pub(crate) async fn answer(
         &mut self,
-        patience: Option<Duration>,
+        refusal_timeout: Option<Duration>,
         belongs: impl Fn(&Answer) -> bool,
     ) -> Result<Answer, Failure> {
-        let mut deadline = Instant::now() + patience.unwrap_or(ANSWER_TIMEOUT);
+        let mut deadline = Instant::now() + refusal_timeout.unwrap_or(ANSWER_TIMEOUT);
         loop {
             // Some relays refuse with only a `NOTICE`, so a notice shortens the wait for a proper answer.
             if let Some(notice) = &self.session()?.notice {
                 let is_clear =
-                    patience.is_some() && Refusal::notice(notice.clone()).cause != Cause::Transient;
+                    refusal_timeout.is_some() && Refusal::notice(notice.clone()).cause != Cause::Transient;
                 let wait = if is_clear {
                     SHORT_TIMEOUT / 20
                 } else {
@@ -172,7 +172,7 @@ impl Peer {
                 None
             };
             let Some(answer) = received else {
-                return Err(match (self.session()?.notice.take(), patience) {
+                return Err(match (self.session()?.notice.take(), refusal_timeout) {
                     (Some(notice), _) => Failure::Refused(Refusal::notice(notice)),
                     (None, Some(_)) => Failure::Refused(Refusal::own(Cause::Permanent, "it did not answer")),
                     (None, None) => Failure::Lost("the relay did not answer in time".into()),

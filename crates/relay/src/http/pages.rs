@@ -43,8 +43,8 @@ pub(super) async fn document(site: &Site, request: Request, next: Next) -> Respo
 
 /// A restore changes the epoch. A slow database must not delay the document.
 async fn epoch(site: &Site, known: Option<u64>) -> Option<u64> {
-    let patience = known.map_or(Duration::MAX, |_| Duration::from_millis(200));
-    let end = timeout(patience, site.node.store.log().end()).await;
+    let time_limit = known.map_or(Duration::MAX, |_| Duration::from_millis(200));
+    let end = timeout(time_limit, site.node.store.log().end()).await;
     end.ok().and_then(Result::ok).map(|end| end.epoch()).or(known)
 }
 

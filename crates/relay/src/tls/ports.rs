@@ -154,14 +154,14 @@ impl Identities {
     }
 
     /// Answers one request in plain HTTP.
-    async fn redirect(&self, stream: TcpStream, patience: Duration) {
+    async fn redirect(&self, stream: TcpStream, time_limit: Duration) {
         let service = service_fn(async |request| Ok::<_, Infallible>(self.answer(request).await));
         let mut http = http1::Builder::new();
         let connection = http
             .keep_alive(false)
             .max_buf_size(8 << 10)
             .serve_connection(TokioIo::new(stream), service);
-        let _failed = timeout(patience, connection).await;
+        let _failed = timeout(time_limit, connection).await;
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Response {

@@ -24,7 +24,7 @@ use super::catch_up::{OtherWork, ReplayProgress};
 use crate::{BoxFuture, Name, Step, replay_notes::CHANGE_NOTE};
 
 /// How long a decision waits for a handler that awaits something other than steps.
-const PATIENCE: Duration = Duration::from_secs(1);
+const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often waits look for their answers while a step runs.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -413,7 +413,7 @@ pub(super) struct Driver<'s> {
     /// The call that was last tested for a stall, and the number of changes then.
     probed: Option<(u64, u64)>,
     /// The number of changes at which the wait for other futures began, and the time.
-    patient_since: Option<(u64, Instant)>,
+    waiting_since: Option<(u64, Instant)>,
     /// How long the job stays awake for a step that has begun and is not polled, and since when it has.
     longest_stall: Duration,
     stalled_since: Option<Instant>,
@@ -427,7 +427,7 @@ impl<'s> Driver<'s> {
             sequencer,
             waker: None,
             probed: None,
-            patient_since: None,
+            waiting_since: None,
             longest_stall,
             stalled_since: None,
             pause: None,
@@ -544,13 +544,13 @@ impl<'s> Driver<'s> {
         let has_other_work =
             has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
         if is_early && running.is_none() && has_other_work {
-            let since = self.patient_since.filter(|(seen, _)| seen == changes);
+            let since = self.waiting_since.filter(|(seen, _)| seen == changes);
             let waited = self
-                .patient_since
+                .waiting_since
                 .insert(since.unwrap_or_else(|| (*changes, Instant::now())))
                 .1
                 .elapsed();
-            if let Some(left) = PATIENCE.checked_sub(waited) {
+            if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
                 // Nothing tells when a clone is dropped.
                 return Decision::Wait(Some(waited.min(left).max(Duration::from_millis(1))));
             }

@@ -323,7 +323,7 @@ impl Synchronisation<'_> {
         };
         self.peer.send(vec![message]).await?;
 
-        let patience = self
+        let refusal_timeout = self
             .catch_up
             .limits
             .reconciles
@@ -332,7 +332,7 @@ impl Synchronisation<'_> {
         let belongs = |answer: &Answer| {
             answer.request() == Some(id) && matches!(answer, Answer::NegMsg(..) | Answer::Closed(..))
         };
-        let Answer::NegMsg(_, message) = self.peer.answer(patience, belongs).await? else {
+        let Answer::NegMsg(_, message) = self.peer.answer(refusal_timeout, belongs).await? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
         self.catch_up.limits.reconciles = Some(true);

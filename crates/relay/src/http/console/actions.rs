@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The time for which a page waits for events to be hidden or restored, so that it can tell how many there were.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CARRY_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The decision that ends a membership, with its roles.
 pub(super) const DISMISS: &str = "dismiss";
@@ -148,7 +148,7 @@ async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8
                 .last()
                 .map_or(action, |made| made.number);
             // Otherwise the page shows events that are about to go.
-            let _ = tokio::time::timeout(PATIENCE, node.carried_out(last)).await;
+            let _ = tokio::time::timeout(CARRY_OUT_TIMEOUT, node.carried_out(last)).await;
             let page = with(&console.back(form), DONE, &action.to_string());
             Ok(match field(form, SPARED).parse::<u64>() {
                 Ok(spared) => see(&format!("{page}&{SPARED}={spared}")),
