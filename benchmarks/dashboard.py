@@ -62,7 +62,7 @@ def main() -> None:
     parser = harness.options(__doc__)
     parser.add_argument("--jobs", type=int, default=1_000_000, help="the jobs of the larger store")
     args = parser.parse_args()
-    program, table = harness.build(args.program), pages.Table(f"p50 with {FEW:,} / {args.jobs:,} jobs, ms")
+    program, table = harness.build(args.program), pages.Table("p50, ms")
     with harness.postgres(args.folder) as server:
         for engine, url in [(SQLITE, None), (POSTGRES, server)]:
             with (
@@ -74,7 +74,8 @@ def main() -> None:
                 with dashboard(small) as of_small, dashboard(large) as of_large:
                     for name, query in PAGES.items():
                         rounds = [(of_small(query), of_large(query)) for _ in range(ROUNDS)]
-                        table.add(name, engine, *map(statistics.median, zip(*rounds, strict=True)))
+                        for jobs, times in zip((FEW, args.jobs), zip(*rounds, strict=True), strict=True):
+                            table.add(name, f"{engine}, {jobs:,} jobs", statistics.median(times))
     print(table.markdown())
     pages.write_blocks(args.root, {"dashboard": table.markdown()}, pages.BENCHMARKS_PAGE)
 

@@ -125,7 +125,7 @@ def copy(source: harness.Store, target: harness.Store) -> None:
 
 
 def measure(plain: harness.Store, rooms: harness.Store, events: int, engine: str, table: pages.Table) -> float:
-    """Adds an engine's column, and returns its largest ratio."""
+    """Adds an engine's columns, and returns its largest ratio."""
     corpus, private = plain.folder / "corpus.jsonl", plain.folder / "private.jsonl"
     harness.run(plain.program, "bench", "corpus", "--unsigned", "--events", events, corpus)
     authors, notes = write_private(corpus, private, events)
@@ -135,7 +135,7 @@ def measure(plain: harness.Store, rooms: harness.Store, events: int, engine: str
     rooms.run("import", "--no-verify", private)
     private.unlink()
     seconds = sum(rooms.seconds("room", "adopt", room, "--admin", authors[0], *ROOMS_ON) for room in ROOMS)
-    table.add("giving the stored events their audiences, s", engine, seconds)
+    table.add("giving the stored events their audiences, s", f"{engine}, with rooms", seconds)
     for store in (plain, rooms):
         store.run("reindex")
         store.vacuum()
@@ -146,7 +146,8 @@ def measure(plain: harness.Store, rooms: harness.Store, events: int, engine: str
             if b'["h","room-' in rounds[0][1][1]:
                 sys.exit(f"an outsider got an event of a private room with {name}")
             alone, together = (statistics.median(taken for taken, _ in own) for own in zip(*rounds, strict=True))
-            table.add(name, engine, alone, together)
+            table.add(name, f"{engine}, with rooms", together)
+            table.add(name, f"{engine}, without", alone)
             worst = max(worst, together / alone)
     return worst
 
@@ -156,7 +157,7 @@ def main() -> None:
     parser.add_argument("--events", type=int, default=1_000_000, help="the public events, and the private ones")
     parser.add_argument("--only", choices=[SQLITE, POSTGRES], help="measure one engine, and change no page")
     args = parser.parse_args()
-    program, table, worst = harness.build(args.program), pages.Table("p50 without / with rooms, ms"), 0.0
+    program, table, worst = harness.build(args.program), pages.Table("p50, ms"), 0.0
     with harness.postgres(args.folder) as server:
         for engine in [args.only] if args.only else [SQLITE, POSTGRES]:
             url = server if engine == POSTGRES else None
