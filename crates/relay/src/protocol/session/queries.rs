@@ -124,30 +124,35 @@ impl Session {
         let mut budget = YieldBudget::default();
         loop {
             budget.yield_if_spent().await;
-            budget.spend(PAGE_WORK);
 
-            let read = self.lock().reads.pop_front();
+            let Some(read) = self.lock().reads.pop_front() else {
+                // Waiting lets other tasks run. A yield on top of it would needlessly wake another thread.
+                budget = YieldBudget::default();
+                self.work.notified().await;
+                continue;
+            };
+
+            budget.spend(PAGE_WORK);
             match read {
-                None => self.work.notified().await,
-                Some(PendingRead::Query {
+                PendingRead::Query {
                     subscription,
                     query,
                     ready,
                     store_time,
-                }) => tokio::select! {
+                } => tokio::select! {
                     () = self.answer_page(&subscription, query, ready, store_time) => {}
                     // A CLOSE ends the query at once.
                     () = self.cancelled(&subscription) => {}
                 },
-                Some(PendingRead::Changes(reading)) => {
+                PendingRead::Changes(reading) => {
                     let subscription = Arc::clone(reading.subscription());
                     tokio::select! {
                         () = self.read_changes(reading) => {}
                         () = self.cancelled(&subscription) => {}
                     }
                 }
-                Some(PendingRead::Count(count)) => self.answer_count(count).await,
-                Some(PendingRead::Reconciliation(reconciliation)) => self.reconcile(reconciliation).await,
+                PendingRead::Count(count) => self.answer_count(count).await,
+                PendingRead::Reconciliation(reconciliation) => self.reconcile(reconciliation).await,
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The way of a REQ to the dispatcher, while that is busy with something else.
+//! How a session shares the dispatcher and its thread with other connections.
 
 use std::{
     pin::pin,
@@ -33,11 +33,9 @@ impl Sink for Brake {
     }
 }
 
-#[tokio::test]
-async fn relay_20_a_connection_has_a_bounded_number_of_reqs_on_their_way_to_the_dispatcher() {
-    let store = Arc::new(MemoryStore::open(Options::default()));
+fn session_on(store: &Arc<MemoryStore>) -> Session {
     let node = Node::in_memory(
-        Arc::clone(&store) as _,
+        Arc::clone(store) as _,
         Settings::new(Fixed::default(), Rules::default()),
     );
     let policies = Arc::new(Policies::new(&node, Vec::new()));
@@ -48,15 +46,46 @@ async fn relay_20_a_connection_has_a_bounded_number_of_reqs_on_their_way_to_the_
         Budget::new(1 << 30),
     )
     .unwrap();
-    let (release, released) = sync_channel(0);
-    let brake = Arc::new(Brake(Mutex::new(released)));
-    let _registration = relay.dispatcher.register([Filter::default()].into(), brake);
-    let event = Keys::from_seed(1).sign(1, 1, &[] as &[Vec<&str>], "");
-    store.insert(Arc::new(event)).await;
 
     let outbound = Arc::new(Outbound::new(OutboundLimits::default()));
     let client = Arc::new(Client::new([127, 0, 0, 1].into()));
-    let session = Session::new(relay, client, outbound);
+    Session::new(relay, client, outbound)
+}
+
+#[tokio::test]
+async fn relay_20_a_connection_yields_after_four_pages_in_a_row_and_not_after_a_pause() {
+    let session = session_on(&Arc::new(MemoryStore::open(Options::default())));
+    let pages = &session.relay.node.counters.pages;
+    let mut answering = pin!(session.answer_queries());
+    let cx = &mut Context::from_waker(Waker::noop());
+
+    for (burst, requests) in [3_u64, 3, 3, 5].into_iter().enumerate() {
+        for number in 0..requests {
+            let request = format!(r#"["REQ","{burst}-{number}",{{}}]"#);
+            session.handle(request.as_bytes()).await;
+        }
+        // This renews tokio's own budget, which would otherwise cause a yield.
+        tokio::task::yield_now().await;
+
+        let before = pages.get();
+        assert!(answering.as_mut().poll(cx).is_pending());
+        assert_eq!(pages.get() - before, requests.min(4), "burst {burst}");
+    }
+}
+
+#[tokio::test]
+async fn relay_20_a_connection_has_a_bounded_number_of_reqs_on_their_way_to_the_dispatcher() {
+    let store = Arc::new(MemoryStore::open(Options::default()));
+    let session = session_on(&store);
+    let (release, released) = sync_channel(0);
+    let brake = Arc::new(Brake(Mutex::new(released)));
+    let _registration = session
+        .relay
+        .dispatcher
+        .register([Filter::default()].into(), brake);
+    let event = Keys::from_seed(1).sign(1, 1, &[] as &[Vec<&str>], "");
+    store.insert(Arc::new(event)).await;
+
     let cx = &mut Context::from_waker(Waker::noop());
     for _ in 0..64 {
         assert!(pin!(session.handle(b"[\"REQ\",\"s\",{}]")).poll(cx).is_ready());
