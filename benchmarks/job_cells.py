@@ -76,7 +76,7 @@ BATCH = {BULK: BULK_JOBS}
 BURST = {IDLE: 200}
 ESKER_SHARED = PINGS | BATCH | BURST | {BULK_IN: BULK_JOBS, MEMORY: 100_000}
 
-# A rate has enough jobs for two to four seconds on two cores.
+# A rate has enough jobs for one to four seconds on two cores.
 PLAN: dict[Contender, dict[Workload, int]] = {
     Contender(ESKER, "with_esker.py", POSTGRES, ESKER_POSTGRES): (
         {DEFAULTS: 6000, MANY_TASKS: 6000, TUNED: 20_000, STEPS: 2000} | ESKER_SHARED
@@ -89,15 +89,15 @@ PLAN: dict[Contender, dict[Workload, int]] = {
         {DEFAULTS: 500, TUNED: 800, STEPS: 300} | PINGS | BATCH | BURST
     ),
     Contender(ESKER, "with_esker.mjs", SQLITE, ESKER_SQLITE): (
-        {DEFAULTS: 20_000, MANY_TASKS: 20_000, TUNED: 40_000} | BATCH
+        {DEFAULTS: 20_000, MANY_TASKS: 20_000, TUNED: 80_000} | BATCH
     ),
     Contender(ESKER, "with_esker.mjs", POSTGRES, ESKER_POSTGRES): (
-        {DEFAULTS: 18_000, MANY_TASKS: 18_000, TUNED: 40_000, STEPS: 3000} | ESKER_SHARED
+        {DEFAULTS: 18_000, MANY_TASKS: 18_000, TUNED: 80_000, STEPS: 3000} | ESKER_SHARED
     ),
     Contender("graphile-worker", "with_graphile_worker.mjs", POSTGRES, GRAPHILE): (
-        {DEFAULTS: 1800, TUNED: 40_000} | PINGS | BATCH | BURST
+        {DEFAULTS: 1800, TUNED: 80_000} | PINGS | BATCH | BURST
     ),
-    Contender("pg-boss", "with_pg_boss.mjs", POSTGRES, PG_BOSS): {TUNED: 30_000, STEPS: 1500} | PINGS | BATCH,
+    Contender("pg-boss", "with_pg_boss.mjs", POSTGRES, PG_BOSS): {TUNED: 60_000, STEPS: 1500} | PINGS | BATCH,
     Contender("BullMQ", "with_bullmq.mjs", REDIS, BULLMQ): {DEFAULTS: 2200, TUNED: 12_000} | BATCH,
 }
 

@@ -1,8 +1,8 @@
-// graphile-worker. The tuned settings are those of https://worker.graphile.org/docs/performance.
+// graphile-worker. The tuned settings are those of https://worker.graphile.org/docs/performance, with a longer local queue.
 import { makeWorkerUtils, run } from 'graphile-worker';
 import { bulk, command, names, payloads, ping, started, tasks, tuned, url } from './contender.mjs';
 
-const TUNING = { concurrentJobs: 24, maxPoolSize: 25, localQueue: { size: 500 }, completeJobBatchDelay: 0, failJobBatchDelay: 0 };
+const TUNING = { concurrentJobs: 24, maxPoolSize: 25, localQueue: { size: 2000 }, completeJobBatchDelay: 0, failJobBatchDelay: 0 };
 
 if (command === 'work') {
   const taskList = Object.fromEntries(names.map((name) => [name, started]));

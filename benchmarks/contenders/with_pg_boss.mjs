@@ -12,7 +12,7 @@ async function work({ id, data }) {
 }
 
 if (command === 'work') {
-  const options = { batchSize: 500, localConcurrency: 2, burstWhenBatchFull: true, pollingIntervalSeconds: 0.5 };
+  const options = { batchSize: 5000, localConcurrency: 2, burstWhenBatchFull: true, pollingIntervalSeconds: 0.5 };
   await boss.work('work', options, (batch) => Promise.all(batch.map(work)));
 } else {
   const enqueueMany = (batch) => boss.insert('work', batch.map((data) => ({ data })));

@@ -28,7 +28,7 @@ async def main() -> None:
         if COMMAND == "work":
             if STEPS:
                 await pool.open()
-            await (app.run_worker_async(concurrency=100, delete_jobs="always") if TUNED else app.run_worker_async())
+            await (app.run_worker_async(concurrency=500, delete_jobs="always") if TUNED else app.run_worker_async())
         elif COMMAND == "ping":
             await ping(lambda: tasks[0].defer_async(mark=True))
         else:
