@@ -59,7 +59,7 @@ async fn relay_20_a_connection_yields_after_four_pages_in_a_row_and_not_after_a_
     let mut answering = pin!(session.answer_queries());
     let cx = &mut Context::from_waker(Waker::noop());
 
-    for (burst, requests) in [3_u64, 3, 3, 5].into_iter().enumerate() {
+    for (burst, requests) in [2_u64, 4, 5].into_iter().enumerate() {
         for number in 0..requests {
             let request = format!(r#"["REQ","{burst}-{number}",{{}}]"#);
             session.handle(request.as_bytes()).await;
