@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 FIXTURE = Path(__file__).parent.parent / "crates/esker/tests/fixtures/first-format.jsonl.zst"
-PATIENCE_SECONDS = 300
+MAX_WAIT_SECONDS = 300
 
 
 class Esker:
@@ -45,7 +45,7 @@ class Esker:
 
     def run(self, *arguments: str) -> str:
         with self.start(*arguments) as process:
-            output = process.communicate(timeout=PATIENCE_SECONDS)[0]
+            output = process.communicate(timeout=MAX_WAIT_SECONDS)[0]
             expect(process.returncode == 0, f"`esker {' '.join(arguments)}` exits with 0")
             return output
 
@@ -56,7 +56,7 @@ def expect(holds: bool, claim: str) -> None:
 
 
 def wait_until(claim: str, holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + MAX_WAIT_SECONDS
     while not holds():
         expect(time.monotonic() < deadline, claim)
         time.sleep(0.2)
@@ -65,7 +65,7 @@ def wait_until(claim: str, holds: Callable[[], object]) -> None:
 
 def ask(port: int, message: list[object]) -> list[Any]:
     """Sends one message over a WebSocket, and returns the answers up to its EOSE, CLOSED or OK."""
-    with socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS) as connection:
+    with socket.create_connection(("127.0.0.1", port), MAX_WAIT_SECONDS) as connection:
         connection.sendall(
             b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
             b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"

@@ -20,7 +20,7 @@ APPS = Path(__file__).parent / "apps"
 ROOT = Path(__file__).parents[2]
 PROGRAM = os.environ["ESKER_PROGRAM"]
 # Seconds. Only a test that fails waits so long.
-PATIENCE = int(os.environ.get("ESKER_TEST_PATIENCE", "120"))
+MAX_WAIT = int(os.environ.get("ESKER_TEST_PATIENCE", "120"))
 # The tools that ./test could not install.
 MISSING_TOOLS = set(os.environ.get("ESKER_TEST_MISSING", "").split())
 
@@ -36,7 +36,7 @@ def pytest_runtest_setup(item):
 
 
 def until(condition):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + MAX_WAIT
     while not (value := condition()):
         assert time.monotonic() < deadline, "the condition never held"
         time.sleep(0.02)
@@ -85,7 +85,7 @@ class World:
             env=self.environment,
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=MAX_WAIT,
             check=check,
             input=input,
         )

@@ -9,7 +9,7 @@ import asyncpg
 import esker
 import psycopg
 import pytest
-from conftest import PATIENCE
+from conftest import MAX_WAIT
 
 REFUSALS = (esker.Error, sqlite3.IntegrityError, psycopg.errors.InvalidParameterValue)
 OPTIONS = [
@@ -93,7 +93,7 @@ def test_cj_25_sql_refuses_a_missing_payload_and_an_unknown_option(world):
 
 def test_cj_25_a_batch_commits_with_its_transaction_and_reaches_a_worker(world):
     world.work("python")
-    assert world.enqueue("add", a=0, b=0).result(PATIENCE) == 0
+    assert world.enqueue("add", a=0, b=0).result(MAX_WAIT) == 0
     with world.connect() as connection:
         add = world.app.queue("add").using(connection)
         undone = add.enqueue_many([{"a": 1, "b": 1}])
@@ -101,7 +101,7 @@ def test_cj_25_a_batch_commits_with_its_transaction_and_reaches_a_worker(world):
         assert stored(world, undone) == [None]
         ids = add.enqueue_many({"a": number, "b": 1} for number in range(3))
         connection.commit()
-    assert [add.job(id).result(PATIENCE) for id in ids] == [1, 2, 3]
+    assert [add.job(id).result(MAX_WAIT) for id in ids] == [1, 2, 3]
 
 
 def test_cj_25_asynchronous_code_enqueues_a_batch(on_postgres):

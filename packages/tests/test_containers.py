@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from conftest import PATIENCE, until
+from conftest import MAX_WAIT, until
 from test_manual import blocks, install
 
 NAMESPACE = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
@@ -98,7 +98,7 @@ def test_work_29_the_first_process_reaps_orphans_and_releases_its_job(on_sqlite,
     until(on_sqlite.read)
 
     os.kill(first, signal.Signals[setting("stop_signal")])
-    assert container.wait(PATIENCE) == 0
+    assert container.wait(MAX_WAIT) == 0
     assert (job.status().state, job.status().attempts) == ("pending", 0)
 
 
@@ -120,4 +120,4 @@ def test_work_29_the_first_process_stops_while_it_imports_the_app(on_sqlite):
     container, first = start_container(on_sqlite, python_command(on_sqlite, code))
     until(on_sqlite.read)
     os.kill(first, signal.SIGTERM)
-    assert container.wait(PATIENCE) == 0
+    assert container.wait(MAX_WAIT) == 0

@@ -7,7 +7,7 @@ import signal
 
 import esker
 import pytest
-from conftest import APPS, PATIENCE, PROGRAM, ROOT, until
+from conftest import APPS, MAX_WAIT, PROGRAM, ROOT, until
 
 WORKER = APPS / "node-runs/hosted.mjs"
 PNPM_FOLDER = "node_modules/.pnpm/esker@0/node_modules/esker"
@@ -67,7 +67,7 @@ def test_work_35_a_worker_runs_the_apps_script_instead_of_pm2s_wrapper(on_sqlite
 
 def test_work_36_listeners_and_locks_outlive_the_start_of_a_worker(on_sqlite):
     worker = on_sqlite.start("node", WORKER, pm_exec_path="inherited.js")
-    on_sqlite.enqueue("prints").result(PATIENCE)
+    on_sqlite.enqueue("prints").result(MAX_WAIT)
     on_sqlite.app.notify("prices")
     until(lambda: set(on_sqlite.read()) == {"parent", "worker"})
 
@@ -76,7 +76,7 @@ def test_work_36_listeners_and_locks_outlive_the_start_of_a_worker(on_sqlite):
     until(lambda: len(helpers(on_sqlite)) == 1)
 
     worker.terminate()
-    assert worker.wait(PATIENCE) == 0
+    assert worker.wait(MAX_WAIT) == 0
     assert set(on_sqlite.read()) == {"parent", "worker"}, "the lock was lost"
     until(lambda: not on_sqlite.processes())
 
@@ -87,27 +87,27 @@ def test_work_36_a_stop_signal_to_all_processes_is_not_an_error_for_listeners(on
     until(lambda: "lingering" in on_sqlite.read())
     for process in on_sqlite.processes():
         os.kill(process, signal.SIGTERM)
-    assert (worker.wait(PATIENCE), job.status().state) == (0, "done")
+    assert (worker.wait(MAX_WAIT), job.status().state) == (0, "done")
 
 
 def test_work_36_a_listener_is_told_if_its_process_dies(on_sqlite):
     worker = on_sqlite.start("node", WORKER)
-    on_sqlite.enqueue("prints").result(PATIENCE)
+    on_sqlite.enqueue("prints").result(MAX_WAIT)
     for process in helpers(on_sqlite):
         os.kill(process, signal.SIGKILL)
-    assert worker.wait(PATIENCE) == 1
+    assert worker.wait(MAX_WAIT) == 1
     assert "has exited with SIGKILL" in "".join(on_sqlite.read("stderr"))
 
 
 def test_work_37_a_stray_rejection_ends_the_process_by_default(on_sqlite):
     on_sqlite.start("node", WORKER)
     with pytest.raises(esker.JobFailed):
-        on_sqlite.enqueue("strays", {"max_attempts": 1}).result(PATIENCE)
+        on_sqlite.enqueue("strays", {"max_attempts": 1}).result(MAX_WAIT)
 
 
 def test_work_37_a_stray_rejection_can_be_logged_instead(on_sqlite):
     on_sqlite.start("node", WORKER, '{"exitOnUnhandledRejection": false}')
-    assert on_sqlite.enqueue("strays", {"max_attempts": 1}).result(PATIENCE) == "finished"
+    assert on_sqlite.enqueue("strays", {"max_attempts": 1}).result(MAX_WAIT) == "finished"
     assert "status 401" in on_sqlite.read()
     log = "".join(on_sqlite.read("stderr"))
     assert "status 401" in log and "SECRET" not in log

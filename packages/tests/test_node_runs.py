@@ -7,7 +7,7 @@ from collections import Counter
 
 import esker
 import pytest
-from conftest import APPS, PATIENCE, PROGRAM, ROOT, until
+from conftest import APPS, MAX_WAIT, PROGRAM, ROOT, until
 
 SCRIPTS = APPS / "node-runs"
 WORKER = ["node", SCRIPTS / "worker.mjs"]
@@ -58,7 +58,7 @@ def test_work_14_generated_workflows_end_as_undisturbed_runs(world, has_kills):
     effects_per_process = len(steps) // (6 if IS_THOROUGH else 2) if has_kills else -1
     world.start("node", script, "work", EFFECTS_PER_PROCESS=str(effects_per_process))
     for seed, job in enumerate(jobs):
-        assert job.result(PATIENCE) == expected[seed]["result"], seed
+        assert job.result(MAX_WAIT) == expected[seed]["result"], seed
     counts = Counter(world.read())
     assert set(counts) == effects
     if has_kills:
@@ -83,7 +83,7 @@ def test_work_25_generated_workflows_survive_a_redrive_and_repeat_no_effect_afte
     def expect_deaths(error):
         for job in jobs.values():
             with pytest.raises(esker.JobFailed, match=error):
-                job.result(PATIENCE)
+                job.result(MAX_WAIT)
 
     expect_deaths("fatal")
     world.touch("deployed")
@@ -93,7 +93,7 @@ def test_work_25_generated_workflows_survive_a_redrive_and_repeat_no_effect_afte
     world.esker("queue", "redrive", "generated", "--all")
 
     for seed, job in jobs.items():
-        assert job.result(PATIENCE) == expected[seed]["result"], seed
+        assert job.result(MAX_WAIT) == expected[seed]["result"], seed
     assert {count for effect, count in Counter(world.read()).items() if effect.startswith("step")} == {1}
 
 
@@ -101,14 +101,14 @@ def test_work_25_generated_workflows_survive_a_redrive_and_repeat_no_effect_afte
 @pytest.mark.parametrize("task", ["awaitsForever", *(["spinsForever", "awaitsBesideBusyTimer"] if IS_THOROUGH else [])])
 def test_work_17_a_timeout_ends_all_that_a_blocking_task_has_started_and_says_where_it_was(on_sqlite, task):
     on_sqlite.start(*WORKER, "work", task, "pid")
-    first = on_sqlite.enqueue("pid").result(PATIENCE)
+    first = on_sqlite.enqueue("pid").result(MAX_WAIT)
     on_sqlite.enqueue(task, {"max_attempts": 1})
     failure = only_failure(on_sqlite)
     assert (failure["cause"], failure["dead"]) == ("timeout", True)
     assert task in failure["stack"]
     started = set(map(int, on_sqlite.read()))
     assert first in started
-    assert on_sqlite.enqueue("pid").result(PATIENCE) != first
+    assert on_sqlite.enqueue("pid").result(MAX_WAIT) != first
     until(lambda: started.isdisjoint(on_sqlite.processes()))
 
 
@@ -123,7 +123,7 @@ def test_work_18_a_crash_reaches_the_hooks_and_logs_no_secret(on_sqlite):
 @pytest.mark.parametrize("is_promise", [True, False])
 def test_work_17_exit_handlers_flush_at_a_clean_stop(on_sqlite, is_promise):
     worker = on_sqlite.start(*WORKER, "work", "buffers")
-    on_sqlite.enqueue("buffers", isPromise=is_promise).result(PATIENCE)
+    on_sqlite.enqueue("buffers", isPromise=is_promise).result(MAX_WAIT)
     worker.terminate()
     assert (worker.wait(), on_sqlite.read()) == (0, ["flushed", "exit"])
 
@@ -132,13 +132,13 @@ def test_work_17_exit_handlers_flush_at_a_clean_stop(on_sqlite, is_promise):
 def test_work_23_a_task_can_use_standard_input(on_sqlite, launcher):
     job = on_sqlite.enqueue("reads", {"max_attempts": 1})
     on_sqlite.start(*launcher, *WORKER, "work", "reads")
-    assert job.result(PATIENCE) == ""
+    assert job.result(MAX_WAIT) == ""
 
 
 @pytest.mark.parametrize("victim", ["node", PROGRAM], ids=["app", "worker"])
 def test_work_23_an_app_outlives_its_worker_but_not_the_reverse(on_sqlite, victim):
     app = on_sqlite.start(*WORKER, "start", "buffers")
-    on_sqlite.enqueue("buffers").result(PATIENCE)
+    on_sqlite.enqueue("buffers").result(MAX_WAIT)
     os.kill(next(pid for pid, line in on_sqlite.processes().items() if line[0] == victim), signal.SIGKILL)
     until(lambda: not on_sqlite.processes())
     if victim == PROGRAM:

@@ -3,7 +3,7 @@
 import os
 import signal
 
-from conftest import PATIENCE, ROOT, until
+from conftest import MAX_WAIT, ROOT, until
 
 SCRIPT = """
 const { App } = require(process.argv[1]);
@@ -28,7 +28,7 @@ def test_work_23_stop_lets_jobs_finish_after_the_program_has_had_its_own_signal(
     until(on_sqlite.read)
     [program] = [process for process, command in on_sqlite.processes().items() if "--parent" in command]
     os.kill(program, signal.SIGTERM)
-    assert app.wait(PATIENCE) == 0
+    assert app.wait(MAX_WAIT) == 0
     assert job.status().result == "finished"
 
 
@@ -52,4 +52,4 @@ def test_work_17_exit_handlers_flush_although_a_job_outlasts_the_grace_period(on
     until(on_sqlite.read)
 
     worker.terminate()
-    assert (worker.wait(PATIENCE), on_sqlite.read()) == (0, ["started", "flushed true"])
+    assert (worker.wait(MAX_WAIT), on_sqlite.read()) == (0, ["started", "flushed true"])

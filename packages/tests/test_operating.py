@@ -8,7 +8,7 @@ from contextlib import closing
 
 import esker
 import pytest
-from conftest import APPS, PATIENCE, PROGRAM, until
+from conftest import APPS, MAX_WAIT, PROGRAM, until
 
 
 def command(language, verb, *flags):
@@ -30,7 +30,7 @@ def start(world, language, version, *flags):
 
 def probe(world, path):
     address = until(lambda: re.search(r"metrics at http://([\d.:]+)/", log(world)))[1]
-    with closing(http.client.HTTPConnection(address, timeout=PATIENCE)) as connection:
+    with closing(http.client.HTTPConnection(address, timeout=MAX_WAIT)) as connection:
         connection.request("GET", path)
         return connection.getresponse().read().decode().strip()
 
@@ -39,7 +39,7 @@ def probe(world, path):
 def test_work_12_a_filter_leaves_the_other_queues_to_other_workers(on_sqlite, language, flag):
     left = on_sqlite.enqueue("digest")
     worker = start(on_sqlite, language, 1, flag, "--metrics=127.0.0.1:0")
-    assert on_sqlite.enqueue("export").result(PATIENCE) == "exported"
+    assert on_sqlite.enqueue("export").result(MAX_WAIT) == "exported"
     assert left.status().attempts == 0
     assert len([pid for pid, line in on_sqlite.processes().items() if line[0] != PROGRAM and pid != worker.pid]) == 1
     assert probe(on_sqlite, "/readyz") == "ok"
@@ -103,7 +103,7 @@ def test_cd_07_a_worker_without_schedules_can_run_those_of_the_store(on_sqlite, 
     start(on_sqlite, language, 2, "--run-schedules")
     job = on_sqlite.app.queue("export").job(1)
     until(job.status)
-    assert job.result(PATIENCE) == "exported"
+    assert job.result(MAX_WAIT) == "exported"
 
 
 def progress_in_sql(world, job):
@@ -116,7 +116,7 @@ def test_cj_26_a_status_has_the_last_report_and_not_the_result(world, language):
     job = world.enqueue("export")
     assert job.status().progress is None
     start(world, language, 2)
-    assert job.result(PATIENCE) == "exported"
+    assert job.result(MAX_WAIT) == "exported"
     assert job.status().progress == {"rows": 7}
     assert json.loads(progress_in_sql(world, job)) == {"rows": 7}
     assert json.loads(world.esker("queue", "show", "export", job.id, "--json"))["progress"] == {"rows": 7}

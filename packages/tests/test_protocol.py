@@ -5,7 +5,7 @@ import sys
 
 import esker
 import pytest
-from conftest import APPS, PATIENCE, PROGRAM, until
+from conftest import APPS, MAX_WAIT, PROGRAM, until
 
 
 def work(world, **variables):
@@ -16,7 +16,7 @@ def test_work_02_a_bad_message_fails_its_job_and_no_other(on_sqlite):
     work(on_sqlite)
     alone = on_sqlite.enqueue("raw", lines=["hello?"])
     with pytest.raises(esker.JobFailed, match="the line has no tag: hello?"):
-        alone.result(PATIENCE)
+        alone.result(MAX_WAIT)
     other = on_sqlite.enqueue("raw", lines=[])
     until(lambda: on_sqlite.read().count("job") == 2)
     step = 'TAG {"wait":{"call":%d,"name":"w%d","seconds":9}}'
@@ -31,7 +31,7 @@ def test_work_02_a_bad_message_fails_its_job_and_no_other(on_sqlite):
         (['TAG {"step":{"call":1,"name":" "}}', 'TAG {"idle":{"seen":0}}'], "name"),
     ]:
         with pytest.raises(esker.JobFailed, match=error):
-            on_sqlite.enqueue("raw", lines=lines).result(PATIENCE)
+            on_sqlite.enqueue("raw", lines=lines).result(MAX_WAIT)
     # The tags of these two have three characters, too.
     for padding, state in [("", "done"), (" ", "dead")]:
         with on_sqlite.connect() as connection:

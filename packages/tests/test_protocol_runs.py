@@ -5,13 +5,13 @@ import socket
 import subprocess
 
 import pytest
-from conftest import PATIENCE, PROGRAM, until
+from conftest import MAX_WAIT, PROGRAM, until
 
 
 class Parent:
     def __init__(self, world, *flags, **queue):
         self.socket, theirs = socket.socketpair()
-        self.socket.settimeout(PATIENCE)
+        self.socket.settimeout(MAX_WAIT)
         command = [PROGRAM, "worker", "--store", world.url, "--parent", *flags]
         with theirs:
             self.worker = subprocess.Popen(command, stdin=theirs, stdout=theirs, env=world.environment)
@@ -134,6 +134,6 @@ def test_work_23_the_worker_ends_with_its_parent_and_gives_its_job_back(on_sqlit
     parent = Parent(on_sqlite)
     parent.read("job")
     parent.socket.shutdown(socket.SHUT_RDWR)
-    assert parent.worker.wait(PATIENCE) == 0
+    assert parent.worker.wait(MAX_WAIT) == 0
     assert job.status().state == "pending"
-    assert Parent(on_sqlite, blocking=True).worker.wait(PATIENCE) == 1
+    assert Parent(on_sqlite, blocking=True).worker.wait(MAX_WAIT) == 1

@@ -15,7 +15,7 @@ import pytest
 import sqlalchemy
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from conftest import APPS, PATIENCE, until
+from conftest import APPS, MAX_WAIT, until
 from esker.alembic import include_name
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -161,10 +161,10 @@ def test_work_05_readers_and_listeners_are_woken_and_a_lock_has_one_holder(world
     with world.app.listen("news") as listener:
         assert not listener.wait(0)
         other.notify("news")
-        assert listener.wait(PATIENCE)
+        assert listener.wait(MAX_WAIT)
     assert world.app.read("s", wait=0.05) == []
     threading.Timer(0.05, world.esker, ["stream", "publish", "s", "no JSON"]).start()
-    assert world.app.read("s", "c", wait=PATIENCE)[0].payload == b"no JSON"
+    assert world.app.read("s", "c", wait=MAX_WAIT)[0].payload == b"no JSON"
     with world.app.lock("report") as first, pytest.raises(TimeoutError), other.lock("report", timeout=0):
         pass
     with pytest.raises(esker.Error, match="was lost"), other.lock("report", ttl=2, timeout=0) as second:
@@ -174,7 +174,7 @@ def test_work_05_readers_and_listeners_are_woken_and_a_lock_has_one_holder(world
     other.close()
     holder = f"import esker, os\nwith esker.App({world.url!r}).lock('report', ttl=9000): os.kill(os.getpid(), 9)"
     assert world.run(sys.executable, "-c", holder).returncode == -9
-    with world.app.lock("report", timeout=PATIENCE):
+    with world.app.lock("report", timeout=MAX_WAIT):
         pass
 
 
@@ -228,7 +228,7 @@ def test_work_04_an_odd_task_fails_its_job_and_holds_up_nothing(on_sqlite):
     }
     for task, error in errors.items():
         with pytest.raises(esker.JobFailed, match=error):
-            on_sqlite.enqueue(task, {"max_attempts": 1}).result(PATIENCE)
+            on_sqlite.enqueue(task, {"max_attempts": 1}).result(MAX_WAIT)
     assert on_sqlite.sql("SELECT * FROM rows") == []
     assert not any("a process has ended" in line for line in on_sqlite.read("stderr"))
 

@@ -3,7 +3,7 @@
 import sys
 
 import pytest
-from conftest import PATIENCE, until
+from conftest import MAX_WAIT, until
 
 LISTENING_APP = """
 import os, threading, esker
@@ -58,7 +58,7 @@ def work(world, code, *flags):
 def test_work_30_a_listener_from_the_import_works_in_a_worker(on_sqlite):
     job = on_sqlite.enqueue("change")
     worker = work(on_sqlite, LISTENING_APP)
-    assert job.result(PATIENCE) is True
+    assert job.result(MAX_WAIT) is True
 
     worker.terminate()
     assert worker.wait() == 0

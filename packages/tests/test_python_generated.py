@@ -11,7 +11,7 @@ import random
 import sys
 
 import pytest
-from conftest import APPS, PATIENCE, until
+from conftest import APPS, MAX_WAIT, until
 
 IS_THOROUGH = bool(os.environ.get("ESKER_TEST_THOROUGH"))
 ROUNDS = 10 if IS_THOROUGH else 1
@@ -157,5 +157,5 @@ def test_work_25_generated_workflows_repeat_no_effect_after_a_change(on_sqlite, 
         (world.folder / f"deployed {id}").unlink()
     world.esker("queue", "redrive", queue, "--all")
     for id, job in jobs.items():
-        assert job.result(PATIENCE) == runs[id].result
+        assert job.result(MAX_WAIT) == runs[id].result
         assert sorted(effects_of(world, id)) == sorted(runs[id].effects)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import esker
 import pytest
-from conftest import PATIENCE, PROGRAM
+from conftest import MAX_WAIT, PROGRAM
 
 SITE = "lib/python3/site-packages"
 
@@ -74,7 +74,7 @@ if __name__ == "__main__":
 """)
     job = on_sqlite.enqueue("greet")
     on_sqlite.start(sys.executable, "jobs.py")
-    assert job.result(PATIENCE) == "hello"
+    assert job.result(MAX_WAIT) == "hello"
 
 
 def test_work_28_a_call_replaces_a_program_whose_end_the_reader_has_not_reported(on_sqlite):

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 
 import esker
 import pytest
-from conftest import APPS, PATIENCE, until
+from conftest import APPS, MAX_WAIT, until
 
 
 @pytest.fixture
@@ -185,8 +185,8 @@ def test_work_17_a_timeout_ends_all_that_a_task_has_started_and_exit_handlers_ru
     started = on_sqlite.read("started")
     until(lambda: on_sqlite.processes().keys().isdisjoint(map(int, started)))
     assert on_sqlite.read("exits") == started[:1]
-    assert enqueue(on_sqlite, "reads_stdin").result(PATIENCE) == ""
-    last = enqueue(on_sqlite, "process").result(PATIENCE)
+    assert enqueue(on_sqlite, "reads_stdin").result(MAX_WAIT) == ""
+    last = enqueue(on_sqlite, "process").result(MAX_WAIT)
     worker.terminate()
     assert worker.wait() == 0
     assert on_sqlite.read("exits").count(str(last)) == 1
@@ -199,7 +199,7 @@ def test_work_17_a_thread_that_has_timed_out_is_refused_and_keeps_its_slot(on_sq
     following = enqueue(on_sqlite, "in_thread")
     assert following.status().state == "pending"
     on_sqlite.touch("go")
-    following.result(PATIENCE)
+    following.result(MAX_WAIT)
     assert on_sqlite.read() == ["refused", "refused", "ended", "ran"]
     [[_, cause, _, stack]] = failures(on_sqlite, 1)
     assert cause == "timeout" and "in hangs_in_thread" in stack
@@ -209,15 +209,15 @@ def test_work_20_a_hundred_tasks_share_the_threads_of_one_process(on_sqlite):
     work(on_sqlite, "in_thread", "fails_in_transaction")
     queue = on_sqlite.app.queue("in_thread")
     ids = queue.enqueue_many([{"meets": True}] * 100)
-    processes, seen = zip(*(queue.job(each).result(PATIENCE) for each in ids), strict=True)
+    processes, seen = zip(*(queue.job(each).result(MAX_WAIT) for each in ids), strict=True)
     assert (len(set(processes)), list(seen)) == (1, ids)
-    assert enqueue(on_sqlite, "fails_in_transaction").result(PATIENCE) == "no"
+    assert enqueue(on_sqlite, "fails_in_transaction").result(MAX_WAIT) == "no"
 
 
 def test_work_20_a_process_is_replaced_by_job_count_and_by_memory(on_sqlite):
     handles = [enqueue(on_sqlite, "process", mib=mib) for mib in (0, 0, 0, 0, 80, 0)]
     work(on_sqlite, "process", max_jobs_per_process=3, max_memory_mib=80)
-    processes = [job.result(PATIENCE) for job in handles]
+    processes = [job.result(MAX_WAIT) for job in handles]
     assert [processes.index(each) for each in processes] == [0, 0, 0, 3, 3, 5]
     until(lambda: set(map(int, on_sqlite.read("exits"))) == set(processes[:5]))
 

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from conftest import APPS, PATIENCE, PROGRAM, ROOT, until
+from conftest import APPS, MAX_WAIT, PROGRAM, ROOT, until
 
 API = Path(__file__).parent / "api"
 FIXTURES = ROOT / "crates/esker/tests/fixtures"
@@ -72,7 +72,7 @@ def test_rel_03_a_sleeping_job_of_a_release_finishes_without_repeating_a_step(wo
     job = world.app.queue(queue).job(stored["id"])
     world.start(*install_app(world, language, PACKAGES), "work")
     assert job.signal("rest")
-    assert job.result(PATIENCE) == ORDER_RESULT
+    assert job.result(MAX_WAIT) == ORDER_RESULT
     assert world.read() == ["ship"]
     assert job.status().attempts == 1
 
@@ -97,7 +97,7 @@ def test_rel_03_the_workflows_of_a_release_continue_after_their_failed_steps(wor
     ]:
         before = world.read()
         world.esker("queue", command, queue, job)
-        assert world.app.queue(queue).job(job).result(PATIENCE) == ["wallet", "confirm"]
+        assert world.app.queue(queue).job(job).result(MAX_WAIT) == ["wallet", "confirm"]
         assert world.read() == before + steps
 
 
@@ -153,7 +153,7 @@ def test_rel_05_a_released_package_runs_a_job_with_this_program(on_sqlite, langu
     job = on_sqlite.app.queue(f"{language}_order").job(int(on_sqlite.run(*app, "enqueue", check=True).stdout))
     worker = on_sqlite.start(*app, "work")
     assert job.signal("rest")
-    assert job.result(PATIENCE) == ORDER_RESULT
+    assert job.result(MAX_WAIT) == ORDER_RESULT
     assert on_sqlite.read() == ["charge", "mail", "parcel", "parcel", "ship"]
     worker.terminate()
     assert worker.wait() == 0
@@ -161,7 +161,7 @@ def test_rel_05_a_released_package_runs_a_job_with_this_program(on_sqlite, langu
 
 def test_rel_05_each_released_message_gets_its_released_answer(on_sqlite):
     ours, theirs = socket.socketpair()
-    ours.settimeout(PATIENCE)
+    ours.settimeout(MAX_WAIT)
     command = [PROGRAM, "connect", "--manual-clock", "--store", on_sqlite.url]
     with theirs:
         on_sqlite.workers.append(subprocess.Popen(command, stdin=theirs, stdout=theirs, env=on_sqlite.environment))

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import esker
 import pytest
-from conftest import PATIENCE, PROGRAM, until
+from conftest import MAX_WAIT, PROGRAM, until
 from test_django import MANAGE
 from test_django_tasks import SETTINGS, shell
 from test_python_arguments import injects_by_name, transparent
@@ -184,7 +184,7 @@ def test_work_32_the_dashboard_says_that_a_start_resets_a_limit(on_sqlite):
     headers = {}
 
     def page(path="/?queue=mails", form=None):
-        with closing(http.client.HTTPConnection(link[1], timeout=PATIENCE)) as connection:
+        with closing(http.client.HTTPConnection(link[1], timeout=MAX_WAIT)) as connection:
             connection.request("POST" if form else "GET", path, form, headers)
             response = connection.getresponse()
             if cookie := response.getheader("Set-Cookie"):

@@ -26,7 +26,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from conftest import APPS, PATIENCE, PROGRAM, until
+from conftest import APPS, MAX_WAIT, PROGRAM, until
 
 
 @dataclass(frozen=True)
@@ -143,7 +143,7 @@ class Service:
 
     def stop(self):
         self.process.terminate()
-        assert self.process.wait(PATIENCE) == 0
+        assert self.process.wait(MAX_WAIT) == 0
 
 
 @pytest.fixture
@@ -218,7 +218,7 @@ def test_cp_16_a_step_in_a_process_of_its_own_outlives_a_crash_of_the_whole_work
     service.restart()
     world.touch("go")
 
-    assert job.result(PATIENCE) == "bystander"
+    assert job.result(MAX_WAIT) == "bystander"
     assert (service.count("begin"), service.count("compensate")) == ({"bystander": 3}, {})
 
 
@@ -249,7 +249,7 @@ def test_cp_15_one_redrive_retries_all_parallel_failures_but_not_a_handled_one(w
     world.touch("repaired")
     for job in jobs.values():
         world.esker("queue", "redrive", queue, job.id)
-        job.result(PATIENCE)
+        job.result(MAX_WAIT)
     service.stop()
 
     attempts = dict.fromkeys(parts, 2) | {"card": 1, "wallet": 1, "cleanup": 1}
@@ -267,9 +267,9 @@ def test_cj_27_a_running_worker_follows_a_change_of_keep_done(world, service):
     service.wait_for_beginnings(2)
 
     service.configure("task", "--keep-done=1h")
-    assert service.enqueue("task", name="after", action="return").result(PATIENCE) == "after"
+    assert service.enqueue("task", name="after", action="return").result(MAX_WAIT) == "after"
     world.touch("go")
-    assert during.result(PATIENCE) == "during"
+    assert during.result(MAX_WAIT) == "during"
 
 
 @pytest.mark.parametrize("isolate", [True, False])
@@ -328,7 +328,7 @@ def test_cj_27_sigterm_lets_running_jobs_finish_and_starts_no_other(world, servi
     late = service.enqueue("task", name="late", action="return")
     world.touch("go")
 
-    assert service.process.wait(PATIENCE) == 0
+    assert service.process.wait(MAX_WAIT) == 0
     assert (outcome(running), outcome(late), late.status().attempts) == ("finished", "pending", 0)
     assert world.processes() == {}
 
@@ -339,7 +339,7 @@ def test_cj_27_a_second_signal_ends_the_grace_period_and_releases_the_job(servic
     job = begin_to_stop(service)
     service.process.send_signal(signal.Signals[second_signal])
 
-    assert service.process.wait(PATIENCE) == 0
+    assert service.process.wait(MAX_WAIT) == 0
     assert (outcome(job), job.status().attempts) == ("pending", 0)
 
 

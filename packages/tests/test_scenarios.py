@@ -7,14 +7,14 @@ import signal
 
 import esker
 import pytest
-from conftest import PATIENCE, PROGRAM, until
+from conftest import MAX_WAIT, PROGRAM, until
 
 SOON = {"backoff_base_s": 1}
 
 
 def dead(job):
     with pytest.raises(esker.JobFailed) as failure:
-        job.result(PATIENCE)
+        job.result(MAX_WAIT)
     return str(failure.value)
 
 
@@ -30,7 +30,7 @@ def kill_esker(world):
 
 def test_work_01_a_job_returns_its_result_and_a_stop_leaves_nothing(world, language):
     worker = world.work(language, TICK="1")
-    assert world.enqueue("add", a=1, b=2).result(PATIENCE) == 3
+    assert world.enqueue("add", a=1, b=2).result(MAX_WAIT) == 3
     until(lambda: "tick true" in world.read())
     assert "5" in world.esker("queue", "configure", "tick")
     worker.terminate()
@@ -50,7 +50,7 @@ def test_work_01_a_stop_at_any_moment_strands_no_job(world, language):
     jobs = [world.enqueue("add", a=number, b=0) for number in range(60)]
     for job in jobs[:30:10]:
         worker = world.work(language)
-        job.result(PATIENCE)
+        job.result(MAX_WAIT)
         until(lambda: sum("working on" in line for line in world.read("stderr")) == len(world.workers))
         worker.terminate()
         assert worker.wait() == 0
@@ -78,7 +78,7 @@ def test_work_03_an_order_goes_through_steps_a_repair_children_and_a_sleep(world
     assert dead(job) == "yes is no approval"
     assert job.signal("approval", True) and not job.signal("approval", False)
     world.esker("queue", "redrive", "order", job.id)
-    assert job.result(PATIENCE) == ["charged", 2, [3, 0.1 + 0.2], "none"]
+    assert job.result(MAX_WAIT) == ["charged", 2, [3, 0.1 + 0.2], "none"]
     assert world.read() == ["charged"]
 
 
@@ -88,7 +88,7 @@ def test_work_03_each_run_takes_the_same_branch_and_no_step_is_cut_off(world, la
     world.work(language)
     until(lambda: "slow" in world.read() and job.status().state == "pending")
     world.esker("queue", "run-now", "race", job.id)
-    job.result(PATIENCE)
+    job.result(MAX_WAIT)
     assert world.read() == ["reject", "slow", "reject"]
 
 
@@ -98,7 +98,7 @@ def test_work_03_a_failed_job_is_retried_and_can_be_redriven(world, language):
     assert "attempt 2" in dead(job).splitlines()[0]
     world.touch("fixed")
     world.esker("queue", "redrive", "flaky", job.id)
-    assert (job.result(PATIENCE), world.read()) == ("fixed", ["attempt 1", "attempt 2"])
+    assert (job.result(MAX_WAIT), world.read()) == ("fixed", ["attempt 1", "attempt 2"])
 
 
 def test_work_04_cancelling_or_a_timeout_ends_a_handler_and_others_go_on(world, language):
@@ -108,9 +108,9 @@ def test_work_04_cancelling_or_a_timeout_ends_a_handler_and_others_go_on(world, 
     before = until(lambda: len(found := children(world)) == 2 and found)
     assert job.cancel()
     until(lambda: world.read() == ["hangs", "cleaned"])
-    assert (world.enqueue("add", a=1, b=1).result(PATIENCE), children(world)) == (2, before)
+    assert (world.enqueue("add", a=1, b=1).result(MAX_WAIT), children(world)) == (2, before)
     assert dead(world.enqueue("slow", {"max_attempts": 1})) == "timed out"
-    assert world.enqueue("add", a=1, b=2).result(PATIENCE) == 3
+    assert world.enqueue("add", a=1, b=2).result(MAX_WAIT) == 3
 
 
 def test_work_04_a_stuck_process_is_killed_and_its_other_jobs_lose_no_attempt(on_sqlite, language):
@@ -121,7 +121,7 @@ def test_work_04_a_stuck_process_is_killed_and_its_other_jobs_lose_no_attempt(on
     until(lambda: "stuck" in on_sqlite.read())
     assert job.cancel()
     on_sqlite.touch("go")
-    other.result(PATIENCE)
+    other.result(MAX_WAIT)
     assert on_sqlite.read() == ["steady 1", "stuck", "steady 1"]
 
 
@@ -131,7 +131,7 @@ def test_work_04_only_the_job_that_kills_its_process_dies(world, language):
     until(world.read)
     assert "process ended" in dead(world.enqueue("killer", SOON | {"max_attempts": 3}))
     world.touch("go")
-    other.result(PATIENCE)
+    other.result(MAX_WAIT)
 
 
 def test_work_04_a_job_that_has_returned_is_done_before_another_kills_its_process(on_sqlite, language):
@@ -139,12 +139,12 @@ def test_work_04_a_job_that_has_returned_is_done_before_another_kills_its_proces
     first = on_sqlite.enqueue("meet", {"max_attempts": 1}, kills=False)
     until(on_sqlite.read)
     assert "process ended" in dead(on_sqlite.enqueue("meet", {"max_attempts": 1}, kills=True))
-    assert first.result(PATIENCE) is True
+    assert first.result(MAX_WAIT) is True
 
 
 def test_work_04_a_handler_that_blocks_its_interpreter_keeps_its_claim(world, language):
     world.work(language, "--processes=2")
-    world.enqueue("busy", {"visibility_timeout_s": 2}).result(PATIENCE)
+    world.enqueue("busy", {"visibility_timeout_s": 2}).result(MAX_WAIT)
     assert world.read() == ["busy"]
 
 
@@ -166,8 +166,8 @@ def test_work_04_the_worker_outlives_its_connections(on_postgres, language):
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
     )
     on_postgres.touch("go")
-    job.result(PATIENCE)
-    assert (on_postgres.enqueue("add", a=1, b=1).result(PATIENCE), on_postgres.read()) == (2, ["steady 1"])
+    job.result(MAX_WAIT)
+    assert (on_postgres.enqueue("add", a=1, b=1).result(MAX_WAIT), on_postgres.read()) == (2, ["steady 1"])
 
 
 def test_work_02_a_result_that_is_too_large_fails_its_job_and_no_other(on_sqlite, language):
@@ -178,7 +178,7 @@ def test_work_02_a_result_that_is_too_large_fails_its_job_and_no_other(on_sqlite
     on_sqlite.esker("queue", "enqueue", "add", "no JSON")
     assert dead(on_sqlite.app.queue("add").job(other.id + 2)) == "the payload is not JSON"
     on_sqlite.touch("go")
-    other.result(PATIENCE)
+    other.result(MAX_WAIT)
     assert on_sqlite.read() == ["steady 1"]
 
 
@@ -207,4 +207,4 @@ def test_work_07_writes_in_the_apps_transaction_happen_once_through_kills(world,
 def test_cp_02_a_step_that_waits_for_its_own_transaction_fails_with_the_reason(on_postgres, language):
     on_postgres.work(language)
     assert "commit that before the job's next call" in dead(on_postgres.enqueue("hasty", {"max_attempts": 1}))
-    assert on_postgres.enqueue("add", a=1, b=1).result(PATIENCE) == 2
+    assert on_postgres.enqueue("add", a=1, b=1).result(MAX_WAIT) == 2

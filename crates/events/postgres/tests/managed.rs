@@ -22,7 +22,7 @@ use esker_events_postgres::PostgresStore;
 use esker_nostr::{Filter, Keys};
 use esker_testing::{
     poll_while,
-    polling::PATIENCE,
+    polling::MAX_WAIT,
     postgres::{self, Server},
 };
 use tokio::time::{sleep, timeout};
@@ -34,7 +34,7 @@ const NEVER: Duration = Duration::from_hours(1);
 async fn open(url: &str, heartbeat: Duration) -> PostgresStore {
     let options = Options {
         heartbeat,
-        probe_timeout: PATIENCE,
+        probe_timeout: MAX_WAIT,
         ..Options::default()
     };
     let database = Database::open(url, options, SCHEMAS).await.unwrap();
@@ -175,7 +175,7 @@ async fn wait_until_on(server: &Server, database: &Database) {
     );
     let mut wakes = database.listen(Channel::new("prices")).await.unwrap();
     server.ask("NOTIFY prices");
-    assert!(timeout(PATIENCE, wakes.recv()).await.unwrap().is_some());
+    assert!(timeout(MAX_WAIT, wakes.recv()).await.unwrap().is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]

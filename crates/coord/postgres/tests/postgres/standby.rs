@@ -6,7 +6,7 @@ use esker_coord_api::{
     Attempt, CancellationToken, Channel, Engine as _, NewJob, Queue, QueueOptions, Start, Store, WorkOptions,
 };
 use esker_coord_postgres::Options;
-use esker_testing::{poll_while, polling::PATIENCE};
+use esker_testing::{poll_while, polling::MAX_WAIT};
 use tokio::{
     sync::mpsc,
     task::{JoinHandle, yield_now},
@@ -71,7 +71,7 @@ impl Hosts {
     }
 
     async fn next_start(&mut self) -> usize {
-        timeout(PATIENCE, self.starts.recv())
+        timeout(MAX_WAIT, self.starts.recv())
             .await
             .expect("a job starts")
             .unwrap()
@@ -202,5 +202,5 @@ async fn cw_11_an_announcer_repeats_a_wake_that_it_has_no_slot_for() {
     producer.database().write(insert, &[]).await.unwrap();
     wake_worker();
     hosts.next_start().await;
-    assert!(wakes.recv_timeout(PATIENCE).await.unwrap().is_some());
+    assert!(wakes.recv_timeout(MAX_WAIT).await.unwrap().is_some());
 }

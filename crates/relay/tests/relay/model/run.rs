@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The time after which the nodes count as stuck. No result depends on it otherwise.
-const PATIENCE: Duration = Duration::from_secs(30);
+const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) type Checked = Result<(), String>;
 
@@ -359,7 +359,7 @@ impl Run {
                 &(&found, has_work),
                 &(&expected, false),
             );
-            if compared.is_ok() || began.elapsed() > PATIENCE {
+            if compared.is_ok() || began.elapsed() > MAX_WAIT {
                 return compared;
             }
             if began.elapsed() > Duration::from_millis(20 << (2 * hours)) {
