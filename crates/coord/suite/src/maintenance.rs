@@ -44,12 +44,7 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
             .unwrap()
     );
     work(&jobs, handler).await;
-    let found = world
-        .inner()
-        .job_details(name("q"), kept[2])
-        .await
-        .unwrap()
-        .unwrap();
+    let found = world.job_details("q", kept[2]).await;
     assert_eq!(
         (found.list(), found.facts.done_at, found.job.payload),
         (JobList::Done, Some(world.now()), "true".into())
@@ -260,12 +255,7 @@ pub async fn ci_17_one_call_reads_the_recent_activity_of_several_queues(world: W
 
 /// The kinds of the reasons why a job waits, each followed by the jobs that it names.
 async fn why(world: &World, jobs: &Queue, id: i64) -> String {
-    let details = world
-        .inner()
-        .job_details(name(jobs.name()), id)
-        .await
-        .unwrap()
-        .unwrap();
+    let details = world.job_details(jobs.name(), id).await;
     let reasons = details.reasons(
         &jobs.steps(id).await.unwrap(),
         &queue_reasons(jobs).await.unwrap(),
@@ -333,15 +323,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
         assert_eq!(why(&world, &jobs, ready).await, expected);
     }
     let child = jobs.children(sleeper, "a").await.unwrap()[0].id;
-    let parent = world
-        .inner()
-        .job_details(name("parts"), child)
-        .await
-        .unwrap()
-        .unwrap()
-        .facts
-        .parent
-        .unwrap();
+    let parent = world.job_details("parts", child).await.facts.parent.unwrap();
     assert_eq!((&*parent.queue, parent.id, &*parent.step), ("q", sleeper, "a"));
     world.advance(301).await;
     assert_eq!(why(&world, &jobs, running).await, "claim paused");

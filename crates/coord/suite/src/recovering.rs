@@ -43,13 +43,7 @@ async fn attempt(world: &World, end: ClaimEnd, crash: Option<Crash>) {
 }
 
 async fn facts(world: &World, id: i64) -> JobFacts {
-    world
-        .inner()
-        .job_details(name("q"), id)
-        .await
-        .unwrap()
-        .unwrap()
-        .facts
+    world.job_details("q", id).await.facts
 }
 
 /// Returns a call that saves a step which is no answer to the handler, as a note is.

@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Clock, DeadPage, Job, JobHandle, LocalName, Name, NewJob, Payload, Queue, QueueOptions, Start, Store,
-    Stream, StreamEvent,
+    Stream, StreamEvent, internal::JobDetails,
 };
 
 use crate::{Engine, engine::Subject};
@@ -115,6 +115,12 @@ impl World {
     /// A stream.
     pub fn stream(&self, name: &str) -> Stream {
         stream(&self.store, name)
+    }
+
+    /// The details of a job, which must exist.
+    pub(crate) async fn job_details(&self, queue: &str, id: i64) -> JobDetails {
+        let details = self.inner().job_details(name(queue), id).await.unwrap();
+        details.expect("a stored job")
     }
 }
 
