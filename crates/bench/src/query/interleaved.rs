@@ -33,31 +33,34 @@ pub(super) async fn measure(
         .iter()
         .map(|url| Ok(RelayMeasurement::new(url, shape, args.browser)))
         .collect();
-    // Each filter comes once at first, so that both other measurements find the same caches.
+
+    // The first rounds send each filter once, so that all timed rounds find warm caches.
     let firsts = shape
         .filters
         .chunks(shape.filters.len().div_ceil(ROUNDS as usize).max(1));
-    let ends = (1..=ROUNDS).map(|round| time / ROUNDS * round);
-    for workload in firsts
-        .map(Workload::First)
-        .chain(ends.clone().map(Workload::Alone))
-        .chain(ends.map(|end| Workload::Together(end, args.connections)))
+    let ends = (1..=ROUNDS).map(|number| time / ROUNDS * number);
+
+    for round in firsts
+        .map(QueryRound::First)
+        .chain(ends.clone().map(QueryRound::Alone))
+        .chain(ends.map(|end| QueryRound::Together(end, args.connections)))
     {
         for relay in &mut relays {
             if let Ok(measurement) = relay
-                && let Err(error) = measurement.run(workload).await
+                && let Err(error) = measurement.run(round).await
             {
                 *relay = Err(error);
             }
         }
     }
+
     relays
         .into_iter()
         .map(|relay| relay.map(RelayMeasurement::figures))
         .collect()
 }
 
-/// Opens a connection. A browser's offers compression.
+/// Opens a connection, which offers compression if it stands for a browser.
 pub(super) async fn connect(url: &str, is_browser: bool) -> anyhow::Result<Socket> {
     if is_browser {
         Socket::connect_as_browser(url).await
@@ -66,14 +69,14 @@ pub(super) async fn connect(url: &str, is_browser: bool) -> anyhow::Result<Socke
     }
 }
 
-/// What a relay is asked in one round.
+/// The queries that each relay receives in one round.
 #[derive(Clone, Copy)]
-enum Workload<'s> {
+enum QueryRound<'s> {
     /// Each of these filters, for the first time.
     First(&'s [String]),
     /// Queries on one connection, until all such rounds add up to this time.
     Alone(Duration),
-    /// The same on this number of connections.
+    /// Like `Alone`, but on this number of concurrent connections.
     Together(Duration, usize),
 }
 
@@ -106,8 +109,8 @@ impl RelayMeasurement {
         }
     }
 
-    async fn run(&mut self, workload: Workload<'_>) -> anyhow::Result<()> {
-        let connections = if let Workload::Together(_, connections) = workload {
+    async fn run(&mut self, round: QueryRound<'_>) -> anyhow::Result<()> {
+        let connections = if let QueryRound::Together(_, connections) = round {
             connections
         } else {
             1
@@ -115,23 +118,27 @@ impl RelayMeasurement {
         while self.sockets.len() < connections {
             self.sockets.push(connect(&self.url, self.is_browser).await?);
         }
-        let (all, end) = match workload {
-            Workload::First(filters) => {
+
+        let (total, end) = match round {
+            QueryRound::First(filters) => {
                 for filter in filters {
                     self.first.ask(&mut self.sockets[0], &self.shape, filter).await?;
                 }
                 self.received = self.sockets[0].received;
                 return Ok(());
             }
-            Workload::Alone(end) => (&mut self.alone, end),
-            Workload::Together(end, _) => (&mut self.together, end),
+            QueryRound::Alone(end) => (&mut self.alone, end),
+            QueryRound::Together(end, _) => (&mut self.together, end),
         };
-        let Some(time) = end.checked_sub(all.took) else {
+        let Some(time) = end.checked_sub(total.took) else {
             return Ok(());
         };
-        let (began, mut tasks) = (Instant::now(), JoinSet::new());
+
+        let began = Instant::now();
+        let mut tasks = JoinSet::new();
         for mut socket in self.sockets.drain(..) {
-            let (shape, next) = (Arc::clone(&self.shape), Arc::clone(&self.next));
+            let shape = Arc::clone(&self.shape);
+            let next = Arc::clone(&self.next);
             tasks.spawn(async move {
                 let mut tally = Tally::default();
                 while tally.queries == 0 || began.elapsed() < time {
@@ -141,15 +148,16 @@ impl RelayMeasurement {
                 anyhow::Ok((socket, tally))
             });
         }
+
         while let Some(done) = tasks.join_next().await {
             let (socket, tally) = done??;
             self.sockets.push(socket);
-            all.latencies.extend(tally.latencies);
-            all.queries += tally.queries;
-            all.events += tally.events;
-            all.bytes += tally.bytes;
+            total.latencies.extend(tally.latencies);
+            total.queries += tally.queries;
+            total.events += tally.events;
+            total.bytes += tally.bytes;
         }
-        all.took += began.elapsed();
+        total.took += began.elapsed();
         Ok(())
     }
 

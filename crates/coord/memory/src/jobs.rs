@@ -79,11 +79,11 @@ pub(crate) struct Row {
     crash: Option<Crash>,
 }
 
-/// The fate of a new job with a unique key.
+/// The result of deduplicating a new job by its unique key.
 pub(crate) enum Placement {
-    /// It is stored, in place of the job with this id if there is one.
+    /// The new job is stored, in place of the job with this id if there is one.
     New(Option<i64>),
-    /// The job with this id stands. It gets the new start and expiry if it is to be postponed.
+    /// The job with this id keeps the key. It gets the new start and expiry if it is to be postponed.
     Taken(i64, Option<(i64, Option<i64>)>),
 }
 

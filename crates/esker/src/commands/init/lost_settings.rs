@@ -27,6 +27,6 @@ impl LostSettings {
         ]
         .into_iter()
         .filter(|(_, names)| !names.is_empty())
-        .map(|(fate, names)| format!("{fate}: {}.", names.join(", ")))
+        .map(|(label, names)| format!("{label}: {}.", names.join(", ")))
     }
 }

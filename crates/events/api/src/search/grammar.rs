@@ -273,7 +273,7 @@ fn demote_stray_operators(tokens: &mut [Token<'_>]) {
     }
 }
 
-/// Reads parts with `OR` between them. Returns `None` if there is no word.
+/// Parses conjunctions separated by `OR`. Returns `None` if they contain no search term.
 fn alternatives(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
     loop {
@@ -285,7 +285,7 @@ fn alternatives(rest: &mut &[Token<'_>]) -> Option<Expression> {
     }
 }
 
-/// Reads parts that must all match.
+/// Parses terms and groups that must all match, up to the next `OR` or closing parenthesis.
 fn conjunction(rest: &mut &[Token<'_>]) -> Option<Expression> {
     let mut found = Vec::new();
     let mut is_excluded = false;

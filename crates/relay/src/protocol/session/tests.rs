@@ -1,4 +1,4 @@
-//! How a session shares the dispatcher and its thread with other connections.
+//! Tests that a busy session cannot starve other connections of the dispatcher or of its runtime thread.
 
 use std::{
     pin::pin,
