@@ -9,7 +9,7 @@ pub(crate) enum Piece<'a> {
 }
 
 const ONES: u64 = u64::from_ne_bytes([0x01; 8]);
-const HIGHS: u64 = u64::from_ne_bytes([0x80; 8]);
+const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
 const QUOTES: u64 = u64::from_ne_bytes([b'"'; 8]);
 const BACKSLASHES: u64 = u64::from_ne_bytes([b'\\'; 8]);
 const SPACES: u64 = u64::from_ne_bytes([b' '; 8]);
@@ -22,28 +22,31 @@ fn is_plain(block: &[u8; 32]) -> bool {
 
 /// The number of bytes before the first quote, backslash or control character.
 pub(crate) fn plain_run(bytes: &[u8]) -> usize {
-    // Long strings are checked in blocks, with vector instructions, then eight bytes at a time. The lowest byte of the
-    // word with its highest bit set is always a correct match.
+    // Check 32 bytes at a time with vector instructions, then eight at a time, and then single bytes.
     let (blocks, _) = bytes.as_chunks::<32>();
     let mut run = 32 * blocks.iter().take_while(|block| is_plain(block)).count();
+
     let (words, rest) = bytes[run..].as_chunks::<8>();
     for word in words {
         let word = u64::from_le_bytes(*word);
-        let zeros = |word: u64| word.wrapping_sub(ONES) & !word;
+        // These tests set the high bit of each matching byte. A borrow can also mark bytes above a match,
+        // but the lowest marked byte is always a true match.
+        let zero_bytes = |word: u64| word.wrapping_sub(ONES) & !word;
         let below_space = word.wrapping_sub(SPACES) & !word;
-        let found = (zeros(word ^ QUOTES) | zeros(word ^ BACKSLASHES) | below_space) & HIGHS;
+        let found = (zero_bytes(word ^ QUOTES) | zero_bytes(word ^ BACKSLASHES) | below_space) & HIGH_BITS;
         if found != 0 {
             return run + found.trailing_zeros() as usize / 8;
         }
         run += 8;
     }
+
     run + rest
         .iter()
         .position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))
         .unwrap_or(rest.len())
 }
 
-/// The character of a leading `\uXXXX` and its length, with the second half of a pair.
+/// Decodes a leading `\uXXXX`, or a surrogate pair of them. Returns the character and the number of bytes read.
 pub(crate) fn unicode(bytes: &[u8]) -> Option<(char, usize)> {
     let unit = |at: usize| {
         let digits = bytes.get(at..at + 6)?.strip_prefix(b"\\u")?;
@@ -51,16 +54,18 @@ pub(crate) fn unicode(bytes: &[u8]) -> Option<(char, usize)> {
             Some(unit << 4 | char::from(*digit).to_digit(16)?)
         })
     };
+
     let first = unit(0)?;
     if let Some(char) = char::from_u32(first) {
         return Some((char, 6));
     }
+
     let second = unit(6).filter(|second| (0xdc00..0xe000).contains(second))?;
-    // A low half in first place gives a number above all characters.
+    // If `first` is a low surrogate, the result is above `char::MAX`, and is rejected.
     char::from_u32(0x1_0000 + (first.checked_sub(0xd800)? << 10) + (second - 0xdc00)).map(|char| (char, 12))
 }
 
-/// The parts of a string between its quotes. Wrong escapes, which the scanner refuses, become U+FFFD.
+/// Splits the text between a string's quotes into pieces. Invalid escapes, which the scanner refuses, become U+FFFD.
 pub(crate) fn pieces(raw: &str) -> impl Iterator<Item = Piece<'_>> {
     let mut rest = raw;
     std::iter::from_fn(move || {
@@ -72,6 +77,7 @@ pub(crate) fn pieces(raw: &str) -> impl Iterator<Item = Piece<'_>> {
             rest = after;
             return Some(Piece::Plain(run));
         };
+
         let mut chars = escape.chars();
         let char = match chars.next() {
             Some(char @ ('"' | '\\' | '/')) => char,

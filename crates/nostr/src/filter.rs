@@ -255,25 +255,32 @@ impl Filter {
                 .as_ref()
                 .is_none_or(|authors| authors.has(&event.pubkey()))
             && self.ids.as_ref().is_none_or(|ids| ids.has(&event.id()))
-            && self.tags.iter().all(|condition| self.any(condition, event))
-            && self.tags_all.iter().all(|condition| condition.all(event))
+            && self
+                .tags
+                .iter()
+                .all(|condition| self.matches_any_value(condition, event))
+            && self
+                .tags_all
+                .iter()
+                .all(|condition| condition.matches_all_values(event))
             && self.reader.as_ref().is_none_or(|reader| reader.sees(event))
     }
 
     /// True if the event has a value of `#x` that `&x` does not name. A client repeats the values of `&x` in `#x` for
     /// relays that do not know `&x`. If `#x` has no other values, it constrains nothing.
-    fn any(&self, condition: &TagCondition, event: &impl EventFields) -> bool {
+    fn matches_any_value(&self, condition: &TagCondition, event: &impl EventFields) -> bool {
         if self.tags_all.is_empty() && condition.name != TagCondition::LONG {
             return event.has_indexed_tag(condition.name, &condition.values);
         }
-        let counts = |value: &str| {
+
+        let is_alternative = |value: &str| {
             self.tags_all
                 .iter()
-                .all(|all| all.find(condition.name, value).is_none())
+                .all(|required| required.find(condition.name, value).is_none())
         };
         condition.any_tag(event, &mut |name, value| {
-            condition.find(name, value).is_some() && counts(value)
-        }) || !condition.values.is_empty() && !condition.values.iter().any(|value| counts(value))
+            condition.find(name, value).is_some() && is_alternative(value)
+        }) || !condition.values.is_empty() && !condition.values.iter().any(|value| is_alternative(value))
     }
 }
 
@@ -282,10 +289,12 @@ impl TagCondition {
         if name != self.name {
             return None;
         }
-        self.values.binary_search_by(|have| (**have).cmp(value)).ok()
+        self.values
+            .binary_search_by(|candidate| (**candidate).cmp(value))
+            .ok()
     }
 
-    fn all(&self, event: &impl EventFields) -> bool {
+    fn matches_all_values(&self, event: &impl EventFields) -> bool {
         // One walk over the tags serves all requested values.
         let mut missing = self.values.len();
         let mut seen = vec![false; missing];
@@ -302,40 +311,43 @@ impl TagCondition {
 /// The filter as one line of JSON, as clients send it.
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut members = Members { f, first: true };
-        members.list("ids", self.ids.as_deref(), |f, id| write!(f, "\"{id}\""))?;
-        members.list("authors", self.authors.as_deref(), |f, author| {
+        let mut object = ObjectWriter { f, first: true };
+        object.list("ids", self.ids.as_deref(), |f, id| write!(f, "\"{id}\""))?;
+        object.list("authors", self.authors.as_deref(), |f, author| {
             write!(f, "\"{author}\"")
         })?;
-        members.list("kinds", self.kinds.as_deref(), |f, kind| write!(f, "{kind}"))?;
+        object.list("kinds", self.kinds.as_deref(), |f, kind| write!(f, "{kind}"))?;
+
         for (sign, conditions) in [('#', &self.tags), ('&', &self.tags_all)] {
             for condition in conditions {
                 let name = condition
                     .long_name()
                     .map_or_else(|| condition.name.to_string(), str::to_owned);
-                members.list(&format!("{sign}{name}"), Some(&condition.values), |f, value| {
+                object.list(&format!("{sign}{name}"), Some(&condition.values), |f, value| {
                     f.write_str(&quoted(condition.plain(value)))
                 })?;
             }
         }
         if self.unindexed_tag && self.long_names().next().is_none() {
-            members.list("#unindexed", Some(&[]), |_, (): &()| Ok(()))?;
+            // The tag's name was not kept. This placeholder makes the printed filter match nothing too.
+            object.list("#unindexed", Some(&[]), |_, (): &()| Ok(()))?;
         }
-        members.value("since", self.since)?;
-        members.value("until", self.until)?;
-        members.value("limit", self.limit)?;
-        members.value("search", self.search.as_deref().map(quoted))?;
-        members.end()
+
+        object.value("since", self.since)?;
+        object.value("until", self.until)?;
+        object.value("limit", self.limit)?;
+        object.value("search", self.search.as_deref().map(quoted))?;
+        object.end()
     }
 }
 
-/// Writes the members of an object that are set.
-struct Members<'f, 'b> {
+/// Writes a JSON object, and omits the members whose value is `None`.
+struct ObjectWriter<'f, 'b> {
     f: &'f mut fmt::Formatter<'b>,
     first: bool,
 }
 
-impl Members<'_, '_> {
+impl ObjectWriter<'_, '_> {
     fn key(&mut self, key: &str) -> fmt::Result {
         self.f
             .write_str(if std::mem::take(&mut self.first) { "{" } else { "," })?;

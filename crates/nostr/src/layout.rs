@@ -16,13 +16,13 @@ pub(crate) const ID: Range<usize> = 7..71;
 pub(crate) const PUBKEY: Range<usize> = 83..147;
 /// The start of `created_at`.
 pub(crate) const CREATED_AT: usize = 162;
-/// The text between `created_at` and `kind`, and between `kind` and `tags`.
+/// The text between the values of `created_at` and `kind`.
 pub(crate) const BEFORE_KIND: &str = ",\"kind\":";
 pub(crate) const BEFORE_TAGS: &str = ",\"tags\":";
 pub(crate) const BEFORE_CONTENT: &str = ",\"content\":";
-/// The distance from the start of the signature's digits to the end.
+/// The distance from the signature's first digit to the end of the JSON.
 pub(crate) const SIG_FROM_END: usize = 130;
-/// The distance from the end of the content to the end.
+/// The number of bytes after the content's closing quote.
 pub(crate) const CONTENT_FROM_END: usize = 138;
 
 /// Canonical JSON in progress. Its caller writes `tags` and `content`.
@@ -50,9 +50,11 @@ impl Draft {
         json.extend_from_slice(b"\",\"created_at\":");
         json.extend_from_slice(created_at.as_bytes());
         let created_at_end = json.len();
+
         json.extend_from_slice(BEFORE_KIND.as_bytes());
         json.extend_from_slice(kind.as_bytes());
         let kind_end = json.len();
+
         json.extend_from_slice(BEFORE_TAGS.as_bytes());
         Self {
             json,
@@ -62,7 +64,7 @@ impl Draft {
         }
     }
 
-    /// A complete draft without id and signature.
+    /// Writes a complete draft, with zeros for the id and the signature until [`Self::seal`] fills them in.
     pub(crate) fn unsealed<S: AsRef<str>>(
         pubkey: &[u8; 32],
         kind: u16,
@@ -138,21 +140,25 @@ fn hash(fields: [&[u8]; 5]) -> EventId {
     EventId(hash.finalize().into())
 }
 
-/// Returns `true` if the bytes have the layout, and the id is the hash of the other fields.
+/// Returns `true` if the bytes have the canonical layout, and the id is the hash of the other fields.
 pub(crate) fn has_own_id(json: &[u8]) -> bool {
-    fn until<'j>(rest: &mut &'j [u8], key: &str) -> Option<&'j [u8]> {
+    fn take_until<'j>(rest: &mut &'j [u8], key: &str) -> Option<&'j [u8]> {
         let (field, after) = rest.split_at(memchr::memmem::find(rest, key.as_bytes())?);
         *rest = &after[key.len()..];
         Some(field)
     }
+
     let check = || {
         let (fields, end) = json.split_at_checked(json.len().checked_sub(CONTENT_FROM_END)?)?;
         hex::decode::<64>(end.strip_prefix(b",\"sig\":\"")?.strip_suffix(b"\"}")?)?;
+
         let mut rest = fields.strip_prefix(b"{\"id\":\"")?;
-        let id = EventId(hex::decode(until(&mut rest, "\",\"pubkey\":")?)?);
-        let mut next = |key| until(&mut rest, key);
-        let (pubkey, created_at) = (next(",\"created_at\":")?, next(BEFORE_KIND)?);
-        let (kind, tags) = (next(BEFORE_TAGS)?, next(BEFORE_CONTENT)?);
+        let id = EventId(hex::decode(take_until(&mut rest, "\",\"pubkey\":")?)?);
+        let mut next = |key| take_until(&mut rest, key);
+        let pubkey = next(",\"created_at\":")?;
+        let created_at = next(BEFORE_KIND)?;
+        let kind = next(BEFORE_TAGS)?;
+        let tags = next(BEFORE_CONTENT)?;
         Some(hash([pubkey, created_at, kind, tags, rest]) == id)
     };
     check() == Some(true)

@@ -1,4 +1,4 @@
-//! A strict JSON scanner (RFC 8259). It gives slices of its text and never recurses.
+//! A strict JSON scanner (RFC 8259). It returns slices of its input, and never recurses.
 
 use std::{borrow::Cow, collections::HashSet};
 
@@ -20,7 +20,7 @@ pub(crate) struct ScanError {
 
 type Result<T> = std::result::Result<T, ScanError>;
 
-/// A JSON string as it stands between its quotes. Its escapes are valid.
+/// The text between a JSON string's quotes, still escaped. Its escapes are valid.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawStr<'a> {
     pub(crate) raw: &'a str,
@@ -63,13 +63,13 @@ impl<'a> RawStr<'a> {
 }
 
 /// The bytes of white space that are skipped at once in a long run.
-const BLOCK: usize = 32;
+const SPACE_BLOCK: usize = 32;
 
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }
 
-/// The cursor. Its methods skip white space first.
+/// A cursor in JSON text. The methods that read a token skip white space first, except for `literal`.
 #[derive(Debug, Clone)]
 pub(crate) struct Scanner<'a> {
     text: &'a str,
@@ -107,7 +107,7 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// The next byte that is not white space, without reading it.
+    /// Skips white space, and returns the next byte without consuming it.
     #[inline]
     pub(crate) fn peek(&mut self) -> Option<u8> {
         match self.byte() {
@@ -122,19 +122,21 @@ impl<'a> Scanner<'a> {
         while self.byte().is_some_and(is_space) {
             self.at += 1;
             run += 1;
-            if run == BLOCK {
+            if run == SPACE_BLOCK {
                 self.skip_blocks_of_space();
             }
         }
         self.byte()
     }
 
-    /// Skips white space in blocks, which takes a tenth of the time. A megabyte of it is a kilobyte when it is compressed.
+    /// Skips white space in blocks, which is ten times as fast. Long runs are cheap for a client to send: a
+    /// megabyte compresses to a kilobyte.
     fn skip_blocks_of_space(&mut self) {
-        let (blocks, _) = self.text.as_bytes()[self.at..].as_chunks::<BLOCK>();
-        // `all` would stop at the first difference, and could not compare a block at once.
-        let is_blank = |block: &&[u8; BLOCK]| block.iter().fold(true, |blank, byte| blank & is_space(*byte));
-        self.at += blocks.iter().take_while(is_blank).count() * BLOCK;
+        let (blocks, _) = self.text.as_bytes()[self.at..].as_chunks::<SPACE_BLOCK>();
+        // `all` would short-circuit, which keeps the compiler from vectorising the loop.
+        let is_blank =
+            |block: &&[u8; SPACE_BLOCK]| block.iter().fold(true, |blank, byte| blank & is_space(*byte));
+        self.at += blocks.iter().take_while(is_blank).count() * SPACE_BLOCK;
     }
 
     /// Reads `byte`, or fails with the expected text.
@@ -158,6 +160,7 @@ impl<'a> Scanner<'a> {
         if std::mem::take(first) {
             return Ok(true);
         }
+
         if next != Some(b',') {
             return self.error(if close == b'}' {
                 "a comma or }"
@@ -225,6 +228,7 @@ impl<'a> Scanner<'a> {
         self.peek();
         let start = self.at;
         let number = self.number()?;
+
         let digits = number.strip_prefix('-').unwrap_or(number);
         if number == "-0" || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
             self.at = start;
@@ -246,10 +250,12 @@ impl<'a> Scanner<'a> {
         } else {
             self.digits()?;
         }
+
         if self.byte() == Some(b'.') {
             self.at += 1;
             self.digits()?;
         }
+
         if let Some(b'e' | b'E') = self.byte() {
             self.at += 1;
             if let Some(b'+' | b'-') = self.byte() {
@@ -274,12 +280,12 @@ impl<'a> Scanner<'a> {
 
     /// Skips one well-formed value of any type.
     pub(crate) fn skip(&mut self) -> Result<()> {
-        // One bit for each open bracket, the innermost lowest. It is set for an object.
-        let mut objects = 0_u64;
+        // A stack with one bit for each open bracket: 1 for an object, 0 for a list. The lowest bit is the innermost.
+        let mut object_bits = 0_u64;
         let mut depth = 0;
         let mut first = true;
         loop {
-            // A value begins here, or may begin after an opening bracket.
+            // Read a scalar, or the opening bracket of a list or an object.
             match self.peek() {
                 Some(open @ (b'{' | b'[')) => {
                     if depth == MAX_DEPTH {
@@ -287,7 +293,7 @@ impl<'a> Scanner<'a> {
                     }
                     self.at += 1;
                     depth += 1;
-                    objects = objects << 1 | u64::from(open == b'{');
+                    object_bits = object_bits << 1 | u64::from(open == b'{');
                     first = true;
                 }
                 Some(b'"') => drop(self.string()?),
@@ -297,20 +303,21 @@ impl<'a> Scanner<'a> {
                 Some(b'n') => self.literal("null")?,
                 _ => return self.error("a value"),
             }
+
             // Close the values that end here, and stop before the next one.
             loop {
                 if depth == 0 {
                     return Ok(());
                 }
-                let object = objects & 1 == 1;
-                if self.more(if object { b'}' } else { b']' }, &mut first)? {
-                    if object {
+                let in_object = object_bits & 1 == 1;
+                if self.more(if in_object { b'}' } else { b']' }, &mut first)? {
+                    if in_object {
                         self.key()?;
                     }
                     break;
                 }
                 depth -= 1;
-                objects >>= 1;
+                object_bits >>= 1;
                 first = false;
             }
         }
@@ -356,7 +363,7 @@ pub(crate) fn text(bytes: &[u8]) -> Result<&str> {
     })
 }
 
-/// The keys found so far that have no field of their own.
+/// Detects repeats among the keys of an object that the parser has no field for.
 #[derive(Debug, Default)]
 pub(crate) struct KeySet(HashSet<String>);
 
@@ -367,7 +374,7 @@ impl KeySet {
     }
 }
 
-/// The value of an integer. Integers beyond 64 bits count as the nearest.
+/// Parses a scanned integer, and clamps it to the range of `i64`.
 pub(crate) fn saturating_i64(integer: &str) -> i64 {
     integer.parse().unwrap_or(if integer.starts_with('-') {
         i64::MIN

@@ -1,8 +1,10 @@
 //! The room that a store keeps with an event (STORE-A01).
 //!
-//! The stored form of such an event is its canonical JSON with one more field: `…,"sig":"…","audience":["room"]}`. An event that got its
-//! audience after it was stored also has its former offset there, and one that came before the event that it answers has `true` at the
-//! end: `["room",17,true]`.
+//! The stored form of such an event is its canonical JSON with one more field: `…,"sig":"…","audience":["room"]}`.
+//! Two optional elements can follow the room, as in `["room",17,true]`:
+//!
+//! - the event's former offset, if it got its audience after it was stored;
+//! - `true`, if the event is a reply that arrived before its parent.
 
 use std::borrow::Cow;
 
@@ -11,8 +13,8 @@ use bytes::Bytes;
 use super::Event;
 use crate::{Canonical, canonical::decode, escape};
 
-const FIELD: &str = ",\"audience\":[";
-const EARLY: &str = ",true";
+const FIELD_PREFIX: &str = ",\"audience\":[";
+const EARLY_SUFFIX: &str = ",true";
 
 #[derive(Clone)]
 pub(super) struct Audience {
@@ -32,15 +34,17 @@ pub(crate) struct Parts<'j> {
 impl<'j> Parts<'j> {
     pub(crate) fn of(stored: &'j [u8]) -> Option<Self> {
         let rest = stored.strip_suffix(b"]}")?;
-        // Within a string, the quotes would be escaped.
-        let (event, field) = rest.split_at(memchr::memmem::rfind(rest, FIELD.as_bytes())?);
-        let list = field[FIELD.len()..].strip_prefix(b"\"")?;
+        // The prefix cannot match inside a string, where its quotes would be escaped.
+        let (event, field) = rest.split_at(memchr::memmem::rfind(rest, FIELD_PREFIX.as_bytes())?);
+
+        let list = field[FIELD_PREFIX.len()..].strip_prefix(b"\"")?;
         let (room, after) = list.split_at(memchr::memrchr(b'"', list)?);
-        let after = after.strip_suffix(EARLY.as_bytes()).unwrap_or(after);
+        let after = after.strip_suffix(EARLY_SUFFIX.as_bytes()).unwrap_or(after);
         let former_offset = match after {
             b"\"" => None,
             _ => Some(str::from_utf8(after.strip_prefix(b"\",")?).ok()?.parse().ok()?),
         };
+
         Some(Self {
             event,
             room: decode(room)?,
@@ -55,21 +59,22 @@ impl<'j> Parts<'j> {
 
 #[doc(hidden)]
 impl Event {
-    /// The same event with an audience. `former_offset` is the one at which it was stored without any.
-    /// It `is_early` if the event that it answers was not stored when it came.
+    /// Returns a copy with an audience. `former_offset` is the offset at which the event was stored without one.
+    /// `is_early` marks a reply that arrived before its parent was stored.
     #[must_use]
     pub fn with_audience(&self, room: &str, former_offset: Option<i64>, is_early: bool) -> Self {
-        let mut stored = Vec::with_capacity(self.json.len() + FIELD.len() + room.len() + 24);
+        let mut stored = Vec::with_capacity(self.json.len() + FIELD_PREFIX.len() + room.len() + 24);
         stored.extend_from_slice(&self.json[..self.json.len() - 1]);
-        stored.extend_from_slice(FIELD.as_bytes());
+        stored.extend_from_slice(FIELD_PREFIX.as_bytes());
         escape::write_string(room, &mut stored);
         stored.extend(
             former_offset
                 .iter()
                 .flat_map(|offset| format!(",{offset}").into_bytes()),
         );
-        stored.extend(EARLY.bytes().filter(|_| is_early));
+        stored.extend(EARLY_SUFFIX.bytes().filter(|_| is_early));
         stored.extend_from_slice(b"]}");
+
         let audience = Audience {
             room: room.into(),
             former_offset,
@@ -90,12 +95,12 @@ impl Event {
         }
     }
 
-    /// The room of its audience.
+    /// The room of the event's audience.
     pub fn room(&self) -> Option<&str> {
         self.audience.as_ref().map(|audience| &*audience.room)
     }
 
-    /// The offset at which it was stored before it got its audience.
+    /// The offset at which the event was stored before it got its audience.
     pub fn former_offset(&self) -> Option<i64> {
         self.audience.as_ref()?.former_offset
     }
@@ -107,7 +112,7 @@ impl Event {
             .map_or(&self.json, |audience| &audience.stored)
     }
 
-    /// The canonical JSON in such bytes.
+    /// Extracts the canonical JSON from an event's [stored](Self::stored) bytes.
     pub fn without_audience(stored: Bytes) -> Bytes {
         Parts::of(&stored)
             .map(|parts| parts.canonical())
@@ -117,11 +122,12 @@ impl Event {
 
 #[doc(hidden)]
 impl Canonical<'_> {
-    /// Returns `true` for an answer that came before the event from which it has its audience. No rule of that room has seen it.
+    /// Returns `true` for a reply that arrived before the parent whose audience it inherits. Such a reply was not
+    /// checked against the room's rules.
     pub fn is_early(&self) -> bool {
         self.json()
             .strip_suffix(b"]}")
-            .is_some_and(|rest| rest.ends_with(EARLY.as_bytes()))
+            .is_some_and(|rest| rest.ends_with(EARLY_SUFFIX.as_bytes()))
     }
 }
 
@@ -130,10 +136,11 @@ pub(super) fn split(stored: Bytes) -> (Bytes, Option<Box<Audience>>) {
     let Some(parts) = Parts::of(&stored) else {
         return (stored, None);
     };
-    let (json, room, former_offset) = (parts.canonical(), parts.room.into(), parts.former_offset);
+
+    let json = parts.canonical();
     let audience = Audience {
-        room,
-        former_offset,
+        room: parts.room.into(),
+        former_offset: parts.former_offset,
         stored,
     };
     (json, Some(Box::new(audience)))

@@ -13,13 +13,13 @@ use crate::{
 
 const HEX_64: &str = "64 lowercase hex digits";
 const HEX_128: &str = "128 lowercase hex digits";
-const CREATED_AT: &str = "an integer from 0 to 9007199254740991";
-const KIND: &str = "an integer from 0 to 65535";
+const EXPECTED_CREATED_AT: &str = "an integer from 0 to 9007199254740991";
+const EXPECTED_KIND: &str = "an integer from 0 to 65535";
 
-/// The latest time of an event: JavaScript reads no larger integer exactly, so clients would compute another id.
-const LATEST: i64 = (1 << 53) - 1;
+/// The largest integer that JavaScript reads exactly. For a later time, clients would compute a different id.
+const CREATED_AT_MAX: i64 = (1 << 53) - 1;
 
-/// The fields of an event as they were found.
+/// The fields of an event that have been read so far. An integer has both its source text and its value.
 #[derive(Default)]
 struct Fields<'a> {
     id: Option<[u8; 32]>,
@@ -33,7 +33,7 @@ struct Fields<'a> {
 
 struct Tags<'a> {
     texts: TagTexts,
-    /// The list as it stands in the source, if it is canonical there.
+    /// The source text of the list, if it has no white space and no escapes, and so is already canonical.
     canonical: Option<&'a str>,
 }
 
@@ -48,14 +48,14 @@ impl Event {
         let fields = Fields::read(json)?;
         let id = fields.id.ok_or(EventError::Missing("id"))?;
         let pubkey = fields.pubkey.ok_or(EventError::Missing("pubkey"))?;
-        let created_at = fields.created_at.ok_or(EventError::Missing("created_at"))?;
-        let kind = fields.kind.ok_or(EventError::Missing("kind"))?;
+        let (created_at_text, created_at) = fields.created_at.ok_or(EventError::Missing("created_at"))?;
+        let (kind_text, kind) = fields.kind.ok_or(EventError::Missing("kind"))?;
         let tags = fields.tags.ok_or(EventError::Missing("tags"))?;
         let content = fields.content.ok_or(EventError::Missing("content"))?;
         let sig = fields.sig.ok_or(EventError::Missing("sig"))?;
 
         // The canonical form is never longer than its source.
-        let mut draft = Draft::new(json.len(), &id, &pubkey, created_at.0, kind.0);
+        let mut draft = Draft::new(json.len(), &id, &pubkey, created_at_text, kind_text);
         match tags.canonical {
             Some(canonical) => draft.json.extend_from_slice(canonical.as_bytes()),
             None => layout::write_tags(tags.texts.iter(), &mut draft.json),
@@ -70,14 +70,15 @@ impl Event {
         if hash.0 != id {
             return Err(EventError::Id(hash));
         }
+
         Ok(Self {
             id: hash,
             pubkey: PublicKey(pubkey),
-            created_at: created_at.1,
-            kind: kind.1,
+            created_at,
+            kind,
             content_start: draft.content_start(),
             tags: tags.texts,
-            // The copy has the exact size, so that white space and unknown fields cost no memory later.
+            // Shrink the buffer to fit, so that white space and unknown fields cost no memory later.
             json: Bytes::from(draft.json.into_boxed_slice()),
             audience: None,
         })
@@ -91,7 +92,9 @@ impl Event {
 
     fn read_canonical(stored: Bytes) -> Option<Self> {
         let (json, audience) = audience::split(stored);
+        // The offsets into the tags have 32 bits.
         u32::try_from(json.len()).ok()?;
+
         let mut scanner = Scanner::new(scan::text(&json).ok()?);
         scanner.literal("{\"id\":").ok()?;
         let id = hex::decode(scanner.fixed_string(64)?)?;
@@ -102,7 +105,7 @@ impl Event {
         scanner.literal(layout::BEFORE_KIND).ok()?;
         let kind = scanner.integer().ok()?.parse().ok()?;
         scanner.literal(layout::BEFORE_TAGS).ok()?;
-        let tags = tags(&mut scanner).ok()?;
+        let tags = read_tags(&mut scanner).ok()?;
         scanner.literal(layout::BEFORE_CONTENT).ok()?;
         let content_start = scanner.position();
         scanner.string().ok()?;
@@ -110,10 +113,10 @@ impl Event {
         if !hex::is_lowercase(scanner.fixed_string(128)?) || scanner.rest() != "}" {
             return None;
         }
-        let (id, pubkey) = (EventId(id), PublicKey(pubkey));
+
         Some(Self {
-            id,
-            pubkey,
+            id: EventId(id),
+            pubkey: PublicKey(pubkey),
             created_at,
             kind,
             content_start,
@@ -129,14 +132,16 @@ impl<'a> Fields<'a> {
         if u32::try_from(json.len()).is_err() {
             return Err(EventError::TooLarge);
         }
-        let mut scanner = Scanner::new(scan::text(json).map_err(within("event"))?);
+
+        let mut scanner = Scanner::new(scan::text(json).map_err(syntax_error("event"))?);
         let mut fields = Self::default();
-        let mut others = KeySet::default();
-        scanner.take(b'{', "an object").map_err(within("event"))?;
+        let mut unknown_keys = KeySet::default();
+
+        scanner.take(b'{', "an object").map_err(syntax_error("event"))?;
         let mut first = true;
-        while scanner.more(b'}', &mut first).map_err(within("event"))? {
-            let key = scanner.key().map_err(within("event"))?;
-            let new = match &*key {
+        while scanner.more(b'}', &mut first).map_err(syntax_error("event"))? {
+            let key = scanner.key().map_err(syntax_error("event"))?;
+            let is_new_key = match &*key {
                 "id" => fields
                     .id
                     .replace(hex_field(&mut scanner, "id", HEX_64)?)
@@ -150,15 +155,20 @@ impl<'a> Fields<'a> {
                     .replace(hex_field(&mut scanner, "sig", HEX_128)?)
                     .is_none(),
                 "created_at" => {
-                    let value = integer_field(&mut scanner, "created_at", CREATED_AT, 0..=LATEST)?;
+                    let value = integer_field(
+                        &mut scanner,
+                        "created_at",
+                        EXPECTED_CREATED_AT,
+                        0..=CREATED_AT_MAX,
+                    )?;
                     fields.created_at.replace(value).is_none()
                 }
                 "kind" => fields
                     .kind
-                    .replace(integer_field(&mut scanner, "kind", KIND, 0..=u16::MAX)?)
+                    .replace(integer_field(&mut scanner, "kind", EXPECTED_KIND, 0..=u16::MAX)?)
                     .is_none(),
                 "tags" => {
-                    let tags = tags(&mut scanner).map_err(within("tags"))?;
+                    let tags = read_tags(&mut scanner).map_err(syntax_error("tags"))?;
                     if tags.texts.has_empty_tag() {
                         return Err(EventError::Field {
                             field: "tags",
@@ -176,25 +186,26 @@ impl<'a> Fields<'a> {
                     }
                     fields
                         .content
-                        .replace(scanner.string().map_err(within("content"))?)
+                        .replace(scanner.string().map_err(syntax_error("content"))?)
                         .is_none()
                 }
                 other => {
-                    let new = others.insert(other.to_owned());
-                    scanner.skip().map_err(within("event"))?;
-                    new
+                    let is_new_key = unknown_keys.insert(other.to_owned());
+                    scanner.skip().map_err(syntax_error("event"))?;
+                    is_new_key
                 }
             };
-            if !new {
+            if !is_new_key {
                 return Err(EventError::Repeated(scan::cut(&key, 32).to_owned()));
             }
         }
-        scanner.end().map_err(within("event"))?;
+
+        scanner.end().map_err(syntax_error("event"))?;
         Ok(fields)
     }
 }
 
-fn within(field: &'static str) -> impl Fn(ScanError) -> EventError {
+fn syntax_error(field: &'static str) -> impl Fn(ScanError) -> EventError {
     move |ScanError { at, expected }| EventError::Syntax { field, expected, at }
 }
 
@@ -206,7 +217,7 @@ fn hex_field<const N: usize>(
     if scanner.peek() != Some(b'"') {
         return Err(EventError::Field { field, expected });
     }
-    let string = scanner.string().map_err(within(field))?;
+    let string = scanner.string().map_err(syntax_error(field))?;
     hex::decode(string.decode().as_bytes()).ok_or(EventError::Field { field, expected })
 }
 
@@ -225,43 +236,48 @@ fn integer_field<'a, T: std::str::FromStr + PartialOrd>(
         .ok_or(EventError::Field { field, expected })
 }
 
-fn tags<'a>(scanner: &mut Scanner<'a>) -> Result<Tags<'a>, ScanError> {
-    let (mut text, mut elements, mut tags) = (String::new(), Vec::new(), Vec::new());
+fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<Tags<'a>, ScanError> {
+    let mut text = String::new();
+    let mut element_ends = Vec::new();
+    let mut tag_ends = Vec::new();
+
     scanner.take(b'[', "a list of lists of strings")?;
     let start = scanner.position() - 1;
     // The length of the list without white space: brackets, commas, quotes and contents.
-    let mut compact = 2;
+    let mut compact_len = 2;
     let mut escaped = false;
     let mut first_tag = true;
     while scanner.more(b']', &mut first_tag)? {
         scanner.take(b'[', "a list of strings")?;
-        if tags.is_empty() {
-            // Enough for most events, so that the three grow once at most.
+        if tag_ends.is_empty() {
+            // These sizes suffice for most events, so each buffer is usually allocated once.
             text.reserve(512);
-            elements.reserve(32);
-            tags.reserve(16);
+            element_ends.reserve(32);
+            tag_ends.reserve(16);
         }
-        compact += 2 + usize::from(!tags.is_empty());
+        compact_len += 2 + usize::from(!tag_ends.is_empty());
+
         let mut first_element = true;
         while scanner.more(b']', &mut first_element)? {
-            let before_first = tags.last().copied().unwrap_or(0) as usize == elements.len();
+            let is_first_element = tag_ends.last().copied().unwrap_or(0) as usize == element_ends.len();
             let element = scanner.string()?;
             element.push_to(&mut text);
-            elements.push(offset(text.len()));
-            compact += 2 + element.raw.len() + usize::from(!before_first);
+            element_ends.push(offset(text.len()));
+            compact_len += 2 + element.raw.len() + usize::from(!is_first_element);
             escaped |= element.escaped;
         }
-        tags.push(offset(elements.len()));
+        tag_ends.push(offset(element_ends.len()));
     }
+
     let source = scanner.since(start);
     Ok(Tags {
         // Copying is cheaper than shrinking, and lets the allocator reuse the buffers for the next event.
         texts: TagTexts {
             text: text.as_str().into(),
-            elements: elements.as_slice().into(),
-            tags: tags.as_slice().into(),
+            elements: element_ends.as_slice().into(),
+            tags: tag_ends.as_slice().into(),
         },
-        canonical: Some(source).filter(|source| !escaped && source.len() == compact),
+        canonical: Some(source).filter(|source| !escaped && source.len() == compact_len),
     })
 }
 
@@ -321,7 +337,7 @@ pub fn peek_id(json: &[u8]) -> Option<EventId> {
     None
 }
 
-/// The end of the string whose contents begin at `at`, with its closing quote.
+/// Returns the offset after the closing quote of the string whose contents begin at `at`.
 fn string_end(json: &[u8], mut at: usize) -> Option<usize> {
     loop {
         at += memchr::memchr2(b'"', b'\\', json.get(at..)?)?;

@@ -17,33 +17,34 @@ impl Filter {
     /// F12). The same applies to the values of `#e` and `#p`; in `&e` or `&p`, one such value empties the list. A
     /// field that is neither one of [`Self::FIELDS`] nor a tag is an error.
     pub fn parse(json: &[u8]) -> Result<Self, FilterError> {
-        let mut scanner = Scanner::new(scan::text(json).map_err(within("filter"))?);
+        let mut scanner = Scanner::new(scan::text(json).map_err(syntax_error("filter"))?);
         let filter = Self::read(&mut scanner)?;
-        scanner.end().map_err(within("filter"))?;
+        scanner.end().map_err(syntax_error("filter"))?;
         Ok(filter)
     }
 
-    /// Reads one filter object, without the text after it.
+    /// Reads one filter object, and leaves the scanner right after it.
     pub(crate) fn read(scanner: &mut Scanner<'_>) -> Result<Self, FilterError> {
         let mut filter = Self::default();
-        let mut others = KeySet::default();
-        scanner.take(b'{', "an object").map_err(within("filter"))?;
+        let mut long_tag_keys = KeySet::default();
+
+        scanner.take(b'{', "an object").map_err(syntax_error("filter"))?;
         let mut first = true;
-        while scanner.more(b'}', &mut first).map_err(within("filter"))? {
-            let key = scanner.key().map_err(within("filter"))?;
-            if !filter.member(&key, scanner, &mut others)? {
+        while scanner.more(b'}', &mut first).map_err(syntax_error("filter"))? {
+            let key = scanner.key().map_err(syntax_error("filter"))?;
+            if !filter.read_member(&key, scanner, &mut long_tag_keys)? {
                 return Err(FilterError::Repeated(scan::cut(&key, 32).to_owned()));
             }
         }
         Ok(filter)
     }
 
-    /// Reads a member's value, and tells whether its key is new.
-    fn member(
+    /// Reads a member's value into the filter. Returns `false` if its key has occurred before.
+    fn read_member(
         &mut self,
         key: &str,
         scanner: &mut Scanner<'_>,
-        others: &mut KeySet,
+        long_tag_keys: &mut KeySet,
     ) -> Result<bool, FilterError> {
         Ok(match key {
             "ids" => self.ids.replace(hex_list(scanner, key, EventId)?).is_none(),
@@ -70,51 +71,59 @@ impl Filter {
                 if scanner.peek() != Some(b'"') {
                     return Err(field_error(key, "a string"));
                 }
-                let search = scanner.string().map_err(within(key))?;
+                let search = scanner.string().map_err(syntax_error(key))?;
                 self.search.replace(search.decode().into_owned()).is_none()
             }
             _ => {
                 if let Some((sign @ ("#" | "&"), name)) = key.split_at_checked(1) {
-                    return self.read_tag(key, sign == "&", name, scanner, others);
+                    return self.read_tag(key, sign == "&", name, scanner, long_tag_keys);
                 }
                 return Err(FilterError::Unknown(scan::cut(key, 32).to_owned()));
             }
         })
     }
 
+    /// Reads the values of `#name`, or of `&name` if `needs_all` is set. Returns `false` if the key has occurred before.
     fn read_tag(
         &mut self,
         key: &str,
-        all: bool,
+        needs_all: bool,
         name: &str,
         scanner: &mut Scanner<'_>,
-        others: &mut KeySet,
+        long_tag_keys: &mut KeySet,
     ) -> Result<bool, FilterError> {
-        // These are whole ids and keys (NIP-01), so other values match nothing.
+        // The values of `e` and `p` are whole ids and keys (NIP-01), so other values match nothing.
         let hex_only = matches!(name, "e" | "p");
-        let mut impossible = false;
+        let mut has_impossible_value = false;
         let values = string_list(scanner, key, |value| {
             let possible = !hex_only || hex::decode::<32>(value.as_bytes()).is_some();
-            impossible |= !possible;
+            has_impossible_value |= !possible;
             possible.then(|| Box::from(value))
         })?;
+
         let Some(name) = letter(name.as_bytes()) else {
-            self.add_long_tag(all, name, &values);
-            return Ok(others.insert(key.to_owned()));
+            self.add_long_tag(needs_all, name, &values);
+            return Ok(long_tag_keys.insert(key.to_owned()));
         };
-        let values = if all && impossible {
+
+        // Dropping a required value would widen the filter. An empty list matches nothing.
+        let values = if needs_all && has_impossible_value {
             SortedList::from_iter([])
         } else {
             values
         };
-        let conditions = if all { &mut self.tags_all } else { &mut self.tags };
-        let new = conditions.iter().all(|condition| condition.name != name);
+        let conditions = if needs_all {
+            &mut self.tags_all
+        } else {
+            &mut self.tags
+        };
+        let is_new_key = conditions.iter().all(|condition| condition.name != name);
         conditions.push(TagCondition { name, values });
-        Ok(new)
+        Ok(is_new_key)
     }
 }
 
-fn within(field: &str) -> impl Fn(ScanError) -> FilterError {
+fn syntax_error(field: &str) -> impl Fn(ScanError) -> FilterError {
     move |ScanError { at, expected }| FilterError::Syntax {
         field: scan::cut(field, 32).to_owned(),
         expected,
@@ -129,7 +138,7 @@ fn field_error(field: &str, expected: &'static str) -> FilterError {
     }
 }
 
-/// A list of the members that `read` keeps.
+/// Reads a list, and drops the members for which `read` returns `None`.
 fn list<'a, T: Ord>(
     scanner: &mut Scanner<'a>,
     field: &str,
@@ -139,9 +148,10 @@ fn list<'a, T: Ord>(
     scanner
         .take(b'[', expected)
         .map_err(|_| field_error(field, expected))?;
+
     let mut values = Vec::new();
     let mut first = true;
-    while scanner.more(b']', &mut first).map_err(within(field))? {
+    while scanner.more(b']', &mut first).map_err(syntax_error(field))? {
         values.extend(read(scanner)?);
     }
     Ok(SortedList::from_iter(values))
@@ -156,7 +166,7 @@ fn string_list<T: Ord>(
         if scanner.peek() != Some(b'"') {
             return Err(field_error(field, "a list of strings"));
         }
-        let value: Cow<'_, str> = scanner.string().map_err(within(field))?.decode();
+        let value: Cow<'_, str> = scanner.string().map_err(syntax_error(field))?.decode();
         Ok(keep(&value))
     })
 }
@@ -164,12 +174,14 @@ fn string_list<T: Ord>(
 fn hex_list<T: Ord>(
     scanner: &mut Scanner<'_>,
     field: &str,
-    of: impl Fn([u8; 32]) -> T,
+    from_bytes: impl Fn([u8; 32]) -> T,
 ) -> Result<SortedList<T>, FilterError> {
-    string_list(scanner, field, |value| hex::decode(value.as_bytes()).map(&of))
+    string_list(scanner, field, |value| {
+        hex::decode(value.as_bytes()).map(&from_bytes)
+    })
 }
 
-/// Unix seconds. Integers beyond 64 bits count as the nearest.
+/// Reads a time in unix seconds, and clamps it to the range of `i64`.
 fn time(scanner: &mut Scanner<'_>, field: &str) -> Result<i64, FilterError> {
     let value = scanner.integer().map_err(|_| field_error(field, "an integer"))?;
     Ok(scan::saturating_i64(value))

@@ -13,17 +13,19 @@ use crate::{
 impl<'a> ClientMessage<'a> {
     /// Parses one text frame (RELAY-01).
     pub fn parse(frame: &'a [u8]) -> Result<Self, MessageError> {
-        // A frame that is not UTF-8 is read too, because its refusal should carry an id.
+        // If a frame is not UTF-8, its valid prefix is still parsed, so that the refusal can carry an id.
         let (text, utf8_error) = match scan::text(frame) {
             Ok(text) => (text, None),
             Err(error) => (scan::text(&frame[..error.at]).unwrap_or_default(), Some(error)),
         };
+
         let mut reader = Reader {
             frame,
             scanner: Scanner::new(text),
             subject: Subject::None,
         };
         let message = reader.message();
+
         let reason = match (message, utf8_error) {
             // The event's bytes are checked later, when it is parsed.
             (Ok(message @ (Self::Event(_) | Self::Auth(_))), _) | (Ok(message), None) => return Ok(message),
@@ -37,7 +39,7 @@ impl<'a> ClientMessage<'a> {
     }
 }
 
-/// A refusal's text, with its prefix.
+/// The error is the text of a refusal, with its prefix.
 type Result<T, E = String> = std::result::Result<T, E>;
 
 fn invalid(text: impl std::fmt::Display) -> String {
@@ -61,10 +63,11 @@ impl<'a> Reader<'a> {
         if self.scanner.peek() != Some(b'"') {
             return Err(invalid("a message must begin with its type, a string"));
         }
-        let kind = self.scanner.string().map_err(malformed)?.decode();
+        let verb = self.scanner.string().map_err(malformed)?.decode();
+
         let subscription = |id: &str| Subject::Subscription(id.to_owned());
         let negentropy = |id: &str| Subject::Negentropy(id.to_owned());
-        match &*kind {
+        match &*verb {
             "EVENT" => self.event().map(ClientMessage::Event),
             "AUTH" => self.event().map(ClientMessage::Auth),
             "REQ" => {
@@ -77,7 +80,7 @@ impl<'a> Reader<'a> {
             }
             "CHANGES" => {
                 let id = self.id(|id| Subject::Changes(id.to_owned()))?;
-                self.next("an object")?;
+                self.expect_member("an object")?;
                 let query = self.object("what follows the id")?;
                 Ok(ClientMessage::Changes { id, query })
             }
@@ -87,7 +90,7 @@ impl<'a> Reader<'a> {
             }
             "NEG-OPEN" => {
                 let id = self.id(negentropy)?;
-                self.next("a filter")?;
+                self.expect_member("a filter")?;
                 let filter = Box::new(self.filter(1)?);
                 let message = self.hex()?;
                 self.end(ClientMessage::NegOpen { id, filter, message })
@@ -109,13 +112,13 @@ impl<'a> Reader<'a> {
     }
 
     fn event(&mut self) -> Result<&'a [u8]> {
-        self.next("an event")?;
+        self.expect_member("an event")?;
         let rest = trim(&self.frame[self.scanner.position()..]);
         self.subject = event::peek_id(rest).map_or(Subject::None, Subject::Event);
         self.object("the event")
     }
 
-    /// The member between here and the frame's last bracket: the bytes of an object.
+    /// Returns the unparsed bytes from here to the frame's closing bracket, which must start an object.
     fn object(&mut self, name: &str) -> Result<&'a [u8]> {
         let rest = trim(&self.frame[self.scanner.position()..]);
         let body = rest
@@ -129,17 +132,19 @@ impl<'a> Reader<'a> {
 
     /// Reads the next id, which becomes part of the subject.
     fn id(&mut self, subject: impl Fn(&str) -> Subject) -> Result<Cow<'a, str>> {
-        self.next("an id")?;
+        self.expect_member("an id")?;
         if self.scanner.peek() != Some(b'"') {
             return Err(invalid("the id must be a string"));
         }
         let id = self.scanner.string().map_err(malformed)?.decode();
-        let fitting = scan::cut(&id, MAX_ID_CHARACTERS);
-        self.subject = subject(fitting);
+
+        let truncated = scan::cut(&id, MAX_ID_CHARACTERS);
+        self.subject = subject(truncated);
+
         if id.is_empty() {
             return Err(invalid("the id must not be empty"));
         }
-        if fitting.len() < id.len() {
+        if truncated.len() < id.len() {
             return Err(invalid(format_args!(
                 "the id must have at most {MAX_ID_CHARACTERS} characters"
             )));
@@ -149,7 +154,7 @@ impl<'a> Reader<'a> {
 
     /// Reads filters to the end of the message.
     fn filters(&mut self) -> Result<Vec<Filter>> {
-        self.next("a filter")?;
+        self.expect_member("a filter")?;
         let mut filters = Vec::new();
         loop {
             if filters.len() == MAX_FILTERS {
@@ -166,7 +171,7 @@ impl<'a> Reader<'a> {
 
     fn filter(&mut self, number: usize) -> Result<Filter> {
         Filter::read(&mut self.scanner).map_err(|error| {
-            // A field of a later version of NIP-01 is well formed, but not known here.
+            // An unknown field may be valid in a later version of NIP-01.
             let prefix = match error {
                 FilterError::Unknown(_) => "unsupported",
                 _ => "invalid",
@@ -177,7 +182,7 @@ impl<'a> Reader<'a> {
 
     /// Reads the next hexadecimal string.
     fn hex(&mut self) -> Result<&'a str> {
-        self.next("a message in hex")?;
+        self.expect_member("a message in hex")?;
         let text = self.scanner.string().map_err(malformed)?.raw;
         if !text.len().is_multiple_of(2) || !hex::is_lowercase(text.as_bytes()) {
             return Err(invalid("the message must be lowercase hex"));
@@ -186,7 +191,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Moves to the next member, and fails if there is none.
-    fn next(&mut self, expected: &str) -> Result<()> {
+    fn expect_member(&mut self, expected: &str) -> Result<()> {
         if self.more()? {
             Ok(())
         } else {

@@ -38,26 +38,26 @@ pub struct Answer {
     pub need: Vec<EventId>,
 }
 
-/// The parts into which a range that differs is divided.
+/// The number of parts into which a range is divided if its fingerprints differ.
 const PARTS: u64 = 16;
 /// A range with fewer items is not divided: its ids are listed.
-const LISTED: u64 = 2 * PARTS;
-/// A range with more items is divided between runs, whose sums are known, instead of evenly.
-const EVEN: u64 = 4096;
-/// The runs whose items one answer reads, unless a single range needs more. One message can name thousands of ranges.
-const RUNS: usize = 128;
+const DIVIDE_MIN: u64 = 2 * PARTS;
+/// A range with more items is divided at the starts of runs instead of evenly, because the sums there are known.
+const EVEN_DIVISION_MAX: u64 = 4096;
+/// The most runs whose items one answer reads, unless its last range needs more. One message can name thousands of ranges.
+const RUNS_MAX: usize = 128;
 /// The most items that an initiator compares with a list. It divides a larger range.
-const COMPARED: u64 = 50_000;
-/// The room for the parts of one range, and for the fingerprint of the rest.
-const ROOM: usize = 1500;
+const COMPARE_MAX: u64 = 50_000;
+/// The space that an answer keeps free for the parts of one range, and for the fingerprint of the rest.
+const RESERVED_BYTES: usize = 1500;
 
 impl Set {
     /// Creates an initiator's first message. A `message` has at most `max` bytes, and `max` is at least
     /// [`MESSAGE_MIN`].
     pub fn begin(&self, max: usize) -> Step {
-        let mut answer = Answering::new(self, Role::Initiator, max);
+        let mut answer = AnswerBuilder::new(self, Role::Initiator, max);
         answer.divide(Item::START, Item::END);
-        answer.end()
+        answer.finish()
     }
 
     /// Answers a message from the other side.
@@ -74,14 +74,16 @@ impl Set {
             Some((0x60..=0x6F, _)) => return Err(NegentropyError("uses an unsupported protocol version")),
             _ => return Err(NegentropyError("has no version")),
         };
-        let mut answer = Answering::new(self, role, max);
+
+        let mut answer = AnswerBuilder::new(self, role, max);
         let mut reader = Reader::new(ranges);
         let mut lower = Item::START;
         while let Some((upper, claim)) = reader.next()? {
             if answer.is_full() {
-                answer.compare_rest(lower);
+                answer.fingerprint_rest(lower);
                 break;
             }
+
             match claim {
                 Claim::Skip => {}
                 Claim::Fingerprint(theirs) => {
@@ -92,19 +94,19 @@ impl Set {
                 Claim::Ids(theirs) if role == Role::Initiator => answer.compare(lower, upper, theirs),
                 Claim::Ids(_) => {
                     if let Some(end) = answer.list(lower, upper) {
-                        answer.compare_rest(end);
+                        answer.fingerprint_rest(end);
                         break;
                     }
                 }
             }
             lower = upper;
         }
-        Ok(answer.end())
+        Ok(answer.finish())
     }
 }
 
-/// An answer in the making.
-struct Answering<'s> {
+/// Builds an answer, range by range.
+struct AnswerBuilder<'s> {
     view: View<'s>,
     role: Role,
     max: usize,
@@ -113,7 +115,7 @@ struct Answering<'s> {
     need: Vec<EventId>,
 }
 
-impl<'s> Answering<'s> {
+impl<'s> AnswerBuilder<'s> {
     fn new(set: &'s Set, role: Role, max: usize) -> Self {
         Self {
             view: View::new(set),
@@ -127,15 +129,15 @@ impl<'s> Answering<'s> {
 
     /// True if the rest of the message must wait for the next round.
     fn is_full(&self) -> bool {
-        self.out.len() + ROOM > self.max || self.view.used.len() >= RUNS
+        self.out.len() + RESERVED_BYTES > self.max || self.view.used.len() >= RUNS_MAX
     }
 
     fn sum(&mut self, lower: Item, upper: Item) -> Sum {
         self.view.before(upper) - self.view.before(lower)
     }
 
-    /// Asks for everything from a bound on in one range.
-    fn compare_rest(&mut self, lower: Item) {
+    /// Writes one fingerprint for everything from `lower` on, which defers those ranges to the next round.
+    fn fingerprint_rest(&mut self, lower: Item) {
         if lower < Item::END {
             let sum = self.sum(lower, Item::END);
             self.out.fingerprint(lower, Item::END, sum.fingerprint());
@@ -144,16 +146,19 @@ impl<'s> Answering<'s> {
 
     /// Lists the ids of a range, or the fingerprints of its parts.
     fn divide(&mut self, lower: Item, upper: Item) {
-        let (first, last) = (self.view.before(lower), self.view.before(upper));
-        let count = (last - first).count;
-        if count < LISTED {
+        let before_lower = self.view.before(lower);
+        let before_upper = self.view.before(upper);
+        let count = (before_upper - before_lower).count;
+        if count < DIVIDE_MIN {
             let items = self.view.between(lower, upper, usize::MAX);
             return self.out.ids(lower, upper, items.iter().map(|item| item.id));
         }
-        let (mut start, mut before) = (lower, first);
+
+        let mut start = lower;
+        let mut before_start = before_lower;
         for part in 1..PARTS {
-            let rank = first.count + count / PARTS * part + count % PARTS * part / PARTS;
-            let bound = if count > EVEN {
+            let rank = before_lower.count + count / PARTS * part + count % PARTS * part / PARTS;
+            let bound = if count > EVEN_DIVISION_MAX {
                 self.view.start_after(rank)
             } else {
                 self.view.after(rank)
@@ -162,21 +167,25 @@ impl<'s> Answering<'s> {
                 && start < bound
                 && bound < upper
             {
-                self.out.fingerprint(start, bound, (sum - before).fingerprint());
-                (start, before) = (bound, sum);
+                self.out
+                    .fingerprint(start, bound, (sum - before_start).fingerprint());
+                start = bound;
+                before_start = sum;
             }
         }
-        self.out.fingerprint(start, upper, (last - before).fingerprint());
+        self.out
+            .fingerprint(start, upper, (before_upper - before_start).fingerprint());
     }
 
-    /// Lists the responder's ids of a range. If they do not fit, this gives the bound up to which they do.
+    /// Lists the responder's ids in a range. If only some of them fit, returns the bound at which the list ends.
     fn list(&mut self, lower: Item, upper: Item) -> Option<Item> {
-        let fitting = (self.max - self.out.len()).saturating_sub(ROOM / 2) / 32;
-        let mut items = self.view.between(lower, upper, fitting + 1);
-        let end = (items.len() > fitting).then(|| items.pop()).flatten();
-        let end = end
+        let ids_max = (self.max - self.out.len()).saturating_sub(RESERVED_BYTES / 2) / 32;
+        let mut items = self.view.between(lower, upper, ids_max + 1);
+        let first_omitted = (items.len() > ids_max).then(|| items.pop()).flatten();
+        let end = first_omitted
             .zip(items.last())
             .map(|(next, last)| Item::between(last, &next));
+
         let ids = items.iter().map(|item| item.id);
         self.out.ids(lower, end.unwrap_or(upper), ids);
         end
@@ -184,9 +193,10 @@ impl<'s> Answering<'s> {
 
     /// Compares the initiator's items of a range with the ids that the responder has there.
     fn compare(&mut self, lower: Item, upper: Item, theirs: &[[u8; 32]]) {
-        if self.sum(lower, upper).count > COMPARED {
+        if self.sum(lower, upper).count > COMPARE_MAX {
             return self.divide(lower, upper);
         }
+
         let ours = self.view.between(lower, upper, usize::MAX);
         let mut theirs: HashSet<_> = theirs.iter().copied().map(EventId).collect();
         let only_ours = ours.iter().filter(|item| !theirs.remove(&item.id));
@@ -194,11 +204,12 @@ impl<'s> Answering<'s> {
         self.need.extend(theirs);
     }
 
-    fn end(self) -> Step {
+    fn finish(self) -> Step {
         if !self.view.missing.is_empty() {
             return Step::Load(self.view.missing);
         }
-        // An initiator has nothing to ask if every range is skipped.
+
+        // If every range is skipped, the message has only its version byte, and an initiator has nothing left to ask.
         let is_over = self.role == Role::Initiator && self.out.len() == 1;
         Step::Done(Answer {
             message: (!is_over).then(|| self.out.finish()),

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::EventId;
 
-/// The answers after which a responder is taken to be faulty. Each should divide the range by 16.
-const ANSWERS: u32 = 64;
+/// A responder that needs more answers than this is considered faulty. Each answer should divide the range by 16.
+const ANSWERS_MAX: u32 = 64;
 
 /// An initiator's search for the beginning of the other side's set. A relay that caps its set keeps the newest events, so this tells
 /// how far back a reconciliation reaches.
@@ -19,8 +19,8 @@ pub struct Oldest {
     lower: Item,
     upper: Item,
     ids: Option<Vec<EventId>>,
-    /// The ranges that the responder has named beside it.
-    others: usize,
+    /// The number of ranges that followed the first one in the responder's answers. Each counts as at least one item.
+    later_ranges: usize,
     answers: u32,
 }
 
@@ -30,7 +30,7 @@ impl Default for Oldest {
             lower: Item::START,
             upper: Item::END,
             ids: None,
-            others: 0,
+            later_ranges: 0,
             answers: 0,
         }
     }
@@ -44,27 +44,33 @@ impl Oldest {
         self.ids.is_none().then(|| message.finish())
     }
 
-    /// Takes the responder's answer to that message.
+    /// Processes the responder's answer to the last [`message`](Self::message).
     pub fn take(&mut self, answer: &[u8]) -> Result<(), NegentropyError> {
         let Some((&VERSION, ranges)) = answer.split_first() else {
             return Err(NegentropyError("uses an unsupported protocol version"));
         };
         self.answers += 1;
-        let (mut reader, mut first) = (Reader::new(ranges), None);
+
+        let mut reader = Reader::new(ranges);
+        let mut first = None;
         while let Some((upper, claim)) = reader.next()? {
             match claim {
                 Claim::Skip => {}
-                _ if first.is_some() => self.others += 1,
+                _ if first.is_some() => self.later_ranges += 1,
                 claim => first = Some((upper, claim)),
             }
         }
-        match first.filter(|_| self.answers <= ANSWERS) {
+
+        match first.filter(|_| self.answers <= ANSWERS_MAX) {
             None => return Err(NegentropyError("does not lead to the oldest events")),
             Some((upper, Claim::Ids([]))) if upper < Item::END => {
-                (self.lower, self.upper) = (upper, Item::END);
+                // The first range is empty, so the oldest items come after it.
+                self.lower = upper;
+                self.upper = Item::END;
             }
             Some((upper, Claim::Ids(ids))) => {
-                (self.upper, self.ids) = (upper, Some(ids.iter().copied().map(EventId).collect()));
+                self.upper = upper;
+                self.ids = Some(ids.iter().copied().map(EventId).collect());
             }
             Some((upper, _)) => self.upper = upper,
         }
@@ -76,19 +82,19 @@ impl Oldest {
         self.ids.as_deref().unwrap_or_default()
     }
 
-    /// A time that none of those is after, unless they are the whole set.
+    /// An inclusive upper bound for the times of the [`ids`](Self::ids). `None` if they are the whole set.
     pub fn before(&self) -> Option<i64> {
         (self.upper < Item::END).then_some(self.upper.time)
     }
 
-    /// The size of the set, if those ids are all of it.
+    /// The size of the set, if the [`ids`](Self::ids) are the whole set.
     pub fn size(&self) -> Option<usize> {
         (self.upper == Item::END).then_some(self.ids().len())
     }
 
-    /// A number that the set's size is not below.
+    /// A lower bound for the size of the set.
     pub fn at_least(&self) -> usize {
-        self.ids().len() + self.others
+        self.ids().len() + self.later_ranges
     }
 }
 

@@ -12,9 +12,9 @@ pub struct Set {
     runs: Vec<Run>,
     /// The sum of all runs.
     total: Sum,
-    /// Only the items from here on …
+    /// The inclusive lower bound of the items that are reconciled.
     from: Item,
-    /// … and before this bound are reconciled.
+    /// The exclusive upper bound of the items that are reconciled.
     to: Item,
     /// Items that count as absent, though the stored sums contain them. They are sorted.
     hidden: Vec<Item>,
@@ -34,17 +34,18 @@ struct Run {
 #[derive(Debug, Clone)]
 struct Items {
     sorted: Box<[Item]>,
-    /// The sum of the items before every [`STEP`]th one.
+    /// Prefix sums: entry `n` is the sum of the first `n * SUM_INTERVAL` items.
     sums: Box<[Sum]>,
 }
 
-/// The number of items between two sums within a run. A message can ask for thousands of sums.
-const STEP: usize = 16;
+/// The number of items between two prefix sums of a run. They are precomputed because a message can ask for
+/// thousands of sums.
+const SUM_INTERVAL: usize = 16;
 
 impl Items {
     fn new(sorted: Box<[Item]>) -> Self {
         let mut total = Sum::default();
-        let sums = sorted.chunks(STEP).map(|items| {
+        let sums = sorted.chunks(SUM_INTERVAL).map(|items| {
             let before = total;
             total = total + sum(items);
             before
@@ -56,11 +57,11 @@ impl Items {
     }
 
     /// The sum of the first `count` items.
-    fn first(&self, count: usize) -> Sum {
-        // Without a sum, there is no item after the last step either.
-        let step = (count / STEP).min(self.sums.len().saturating_sub(1));
+    fn prefix_sum(&self, count: usize) -> Sum {
+        // No prefix sum covers the whole run, so a `count` at its end starts from the last one.
+        let step = (count / SUM_INTERVAL).min(self.sums.len().saturating_sub(1));
         let before = self.sums.get(step).copied().unwrap_or_default();
-        before + sum(&self.sorted[step * STEP..count])
+        before + sum(&self.sorted[step * SUM_INTERVAL..count])
     }
 }
 
@@ -72,7 +73,7 @@ impl Set {
     /// Creates a fully loaded set from these items. Items with a negative time are omitted.
     pub fn of_items(mut items: Vec<Item>) -> Self {
         items.retain(|item| (Item::START..Item::END).contains(item));
-        // A query gives the newest first, which leaves only each second to sort.
+        // A query returns the newest first. After reversing, only the items within each second need sorting.
         if items.is_sorted_by(|a, b| a.time >= b.time) {
             items.reverse();
             items
@@ -82,6 +83,7 @@ impl Set {
             items.sort_unstable();
         }
         items.dedup();
+
         let runs = cut(&items, RUN);
         let sums = runs.iter().map(|(start, items)| (*start, sum(items)));
         let mut set = Self::of_sums(sums, Vec::new());
@@ -97,10 +99,12 @@ impl Set {
         hidden.retain(|item| (Item::START..Item::END).contains(item));
         hidden.sort_unstable();
         hidden.dedup();
-        let (mut runs, mut total): (Vec<Run>, _) = (Vec::new(), Sum::default());
+
+        let mut runs: Vec<Run> = Vec::new();
+        let mut total = Sum::default();
         let mut to_subtract = hidden.iter().peekable();
         for (start, sum) in sums {
-            // Those before this run were in the one before.
+            // Hidden items before this run's start were counted in the previous run's sum.
             while let Some(item) = to_subtract.next_if(|item| **item < start) {
                 total = total - Sum::of(item.id);
             }
@@ -112,6 +116,7 @@ impl Set {
             total = total + sum;
         }
         total = to_subtract.fold(total, |total, item| total - Sum::of(item.id));
+
         Self {
             runs,
             total,
@@ -122,19 +127,22 @@ impl Set {
         }
     }
 
-    /// Adds items that its runs lack, before any run is loaded.
+    /// Adds items that the runs' sums do not include. Call this before loading any run.
     #[doc(hidden)]
     #[must_use]
     pub fn with(mut self, mut added: Vec<Item>) -> Self {
         added.retain(|item| (Item::START..Item::END).contains(item));
         added.sort_unstable();
-        let (mut rest, mut before) = (&added[..], Sum::default());
+
+        let mut rest = &added[..];
+        let mut added_before = Sum::default();
         for run in &mut self.runs {
             let (earlier, later) = rest.split_at(rest.partition_point(|item| *item < run.start));
-            (rest, before) = (later, before + sum(earlier));
-            run.before = run.before + before;
+            rest = later;
+            added_before = added_before + sum(earlier);
+            run.before = run.before + added_before;
         }
-        self.total = self.total + before + sum(rest);
+        self.total = self.total + added_before + sum(rest);
         Self { added, ..self }
     }
 
@@ -155,18 +163,23 @@ impl Set {
     /// Adds the items of a run, in any order.
     pub fn load(&mut self, run: usize, mut items: Vec<Item>) {
         items.retain(|item| self.hidden.binary_search(item).is_err());
+
         let (start, end) = self.bounds(run);
-        let [from, to] = [start, end].map(|bound| self.added.partition_point(|item| *item < bound));
+        let from = self.added.partition_point(|item| *item < start);
+        let to = self.added.partition_point(|item| *item < end);
         items.extend(&self.added[from..to]);
+
         items.sort_unstable();
         self.runs[run].items = Some(Items::new(items.into()));
     }
 
-    /// Does the same for items that may have changed since the run's sum was taken, and corrects that sum.
+    /// [Loads](Self::load) items that may have changed since the run's sum was computed, and corrects that sum.
     pub fn replace(&mut self, run: usize, items: Vec<Item>) {
         self.load(run, items);
+
         let Run { before, items, .. } = &self.runs[run];
-        let new = *before + items.iter().map(|items| items.first(items.sorted.len())).sum();
+        let run_sum = items.as_ref().map(|items| items.prefix_sum(items.sorted.len()));
+        let new = *before + run_sum.unwrap_or_default();
         let old = self.runs.get(run + 1).map_or(self.total, |next| next.before);
         if new != old {
             let later = self.runs[run + 1..].iter_mut().map(|run| &mut run.before);
@@ -181,24 +194,25 @@ impl Set {
         self.runs[run].items = None;
     }
 
-    /// Returns the set's memory use in bytes, excluding its hidden items.
+    /// Returns the set's memory use in bytes, excluding its lists of hidden and added items.
     pub fn memory(&self) -> usize {
         let items = self.runs.iter().filter_map(|run| run.items.as_ref());
         let items = items.map(|items| size_of_val(&*items.sorted) + size_of_val(&*items.sums));
         size_of_val(&self.runs[..]) + items.sum::<usize>()
     }
 
-    /// The bound, if the set may have items on both sides of it, or else the nearest such bound.
+    /// Clamps a bound to the range that is reconciled.
     fn clamp(&self, bound: Item) -> Item {
         bound.max(self.from).min(self.to)
     }
 }
 
-/// The items of a set that an answer looks at. It notes the runs whose items it lacks.
+/// Reads a set for one answer, and records which runs the answer needs.
 pub(super) struct View<'s> {
     set: &'s Set,
     /// The runs that were needed, loaded or not.
     pub(super) used: std::collections::BTreeSet<usize>,
+    /// The runs that were needed, but are not loaded.
     pub(super) missing: Vec<usize>,
 }
 
@@ -211,7 +225,8 @@ impl<'s> View<'s> {
         }
     }
 
-    /// The items of a run. Those of a missing one are empty, and the answer will be made again.
+    /// The items of a run. A run that is not loaded appears empty and is recorded as missing, so the answer is
+    /// computed again after loading it.
     fn items(&mut self, run: usize) -> &'s [Item] {
         let items = self.set.runs[run].items.as_ref();
         if self.used.insert(run) && items.is_none() {
@@ -220,10 +235,10 @@ impl<'s> View<'s> {
         items.map(|items| &*items.sorted).unwrap_or_default()
     }
 
-    /// The sum of the first items of a run.
-    fn first(&self, run: usize, count: usize) -> Sum {
+    /// The sum of the first `count` items of a run.
+    fn prefix_sum(&self, run: usize, count: usize) -> Sum {
         let items = self.set.runs[run].items.as_ref();
-        items.map(|items| items.first(count)).unwrap_or_default()
+        items.map(|items| items.prefix_sum(count)).unwrap_or_default()
     }
 
     /// The run that contains a bound; `None` if the bound is before all runs.
@@ -247,26 +262,29 @@ impl<'s> View<'s> {
         if start == bound {
             return before;
         }
+
         let items = self.items(run);
         let end = items.partition_point(|item| *item < bound);
-        before + self.first(run, end)
+        before + self.prefix_sum(run, end)
     }
 
-    /// The items between two bounds, `most` at most.
-    pub(super) fn between(&mut self, lower: Item, upper: Item, most: usize) -> Vec<Item> {
-        let (lower, upper) = (self.set.clamp(lower), self.set.clamp(upper));
+    /// Returns up to `limit` items between two bounds.
+    pub(super) fn between(&mut self, lower: Item, upper: Item, limit: usize) -> Vec<Item> {
+        let lower = self.set.clamp(lower);
+        let upper = self.set.clamp(upper);
+
         let mut found = Vec::new();
-        let first = self.run_of(lower).unwrap_or(0);
-        // A missing run gives nothing, but counts for about as many as it has.
+        let first_run = self.run_of(lower).unwrap_or(0);
+        // A missing run yields no items, but its size counts towards the limit, so that few extra runs are loaded.
         let mut counted = 0;
-        for run in first..self.set.runs.len() {
-            if self.set.runs[run].start >= upper || counted >= most {
+        for run in first_run..self.set.runs.len() {
+            if self.set.runs[run].start >= upper || counted >= limit {
                 break;
             }
             let items = self.items(run);
             let from = items.partition_point(|item| *item < lower);
             let to = items.partition_point(|item| *item < upper).max(from);
-            found.extend(items[from..to].iter().take(most - found.len()));
+            found.extend(items[from..to].iter().take(limit - found.len()));
             counted = if items.is_empty() {
                 counted + self.count(run)
             } else {
@@ -282,7 +300,7 @@ impl<'s> View<'s> {
         usize::try_from((end - runs[run].before).count).unwrap_or(usize::MAX)
     }
 
-    /// The first start of a run with at least `count` items before it, and their sum.
+    /// Finds the first run with at least `count` items before it. Returns its start, and the sum of those items.
     pub(super) fn start_after(&self, count: u64) -> Option<(Item, Sum)> {
         let run = self.set.runs.partition_point(|run| run.before.count < count);
         self.set.runs.get(run).map(|run| (run.start, run.before))
@@ -297,12 +315,13 @@ impl<'s> View<'s> {
             .checked_sub(1)?;
         let Run { start, before, .. } = self.set.runs[run];
         let items = self.items(run);
-        let inside = usize::try_from(count - before.count).ok()?;
-        let Some(last) = inside.checked_sub(1) else {
+
+        let count_in_run = usize::try_from(count - before.count).ok()?;
+        let Some(last) = count_in_run.checked_sub(1) else {
             return Some((start, before));
         };
-        let bound = Item::between(items.get(last)?, items.get(inside)?);
-        Some((bound, before + self.first(run, inside)))
+        let bound = Item::between(items.get(last)?, items.get(count_in_run)?);
+        Some((bound, before + self.prefix_sum(run, count_in_run)))
     }
 }
 
@@ -311,7 +330,8 @@ impl<'s> View<'s> {
 pub fn cut(items: &[Item], size: usize) -> Vec<(Item, &[Item])> {
     let same_key = |a: &Item, b: &Item| a.time == b.time && a.id.0[..8] == b.id.0[..8];
     let mut runs = Vec::with_capacity(items.len().div_ceil(size));
-    let (mut start, mut rest) = (Item::START, items);
+    let mut start = Item::START;
+    let mut rest = items;
     while !rest.is_empty() {
         let mut end = size.clamp(1, rest.len());
         while end < rest.len() && same_key(&rest[end - 1], &rest[end]) {
@@ -319,6 +339,7 @@ pub fn cut(items: &[Item], size: usize) -> Vec<(Item, &[Item])> {
         }
         let (run, after) = rest.split_at(end);
         runs.push((start, run));
+
         if let (Some(last), Some(next)) = (run.last(), after.first()) {
             start = Item::at(next.time);
             if last.time == next.time {

@@ -1,5 +1,5 @@
-//! The bytes of a message: a version, then ranges in ascending order. Each has its upper bound, and begins at the end of the
-//! one before.
+//! The wire format of a message: a version byte, then ranges in ascending order. A range states only its upper
+//! bound, and begins where the previous range ends.
 
 use super::{Item, NegentropyError};
 use crate::EventId;
@@ -10,7 +10,7 @@ pub(super) const VERSION: u8 = 0x61;
 /// What a message says about a range.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Claim<'m> {
-    /// Nothing, because it is compared already.
+    /// The range needs no further comparison.
     Skip,
     /// The fingerprint of the sender's items.
     Fingerprint([u8; 16]),
@@ -22,12 +22,12 @@ const SKIP: u64 = 0;
 const FINGERPRINT: u64 = 1;
 const IDS: u64 = 2;
 
-const CUT_OFF: NegentropyError = NegentropyError("is truncated");
+const TRUNCATED: NegentropyError = NegentropyError("is truncated");
 
 /// Reads the ranges of a message, without its version.
 pub(super) struct Reader<'m> {
     rest: &'m [u8],
-    /// The end of the range before.
+    /// The upper bound of the previous range.
     end: Item,
 }
 
@@ -44,39 +44,43 @@ impl<'m> Reader<'m> {
         if self.rest.is_empty() {
             return Ok(None);
         }
+
         let upper = self.bound()?;
         if upper < self.end {
             return Err(NegentropyError("has ranges that are not in ascending order"));
         }
         self.end = upper;
-        let claim = match self.number()? {
+
+        let claim = match self.varint()? {
             SKIP => Claim::Skip,
             FINGERPRINT => {
-                let (fingerprint, rest) = self.rest.split_first_chunk().ok_or(CUT_OFF)?;
+                let (fingerprint, rest) = self.rest.split_first_chunk().ok_or(TRUNCATED)?;
                 self.rest = rest;
                 Claim::Fingerprint(*fingerprint)
             }
             IDS => {
-                let length = usize::try_from(self.number()?)
+                let length = usize::try_from(self.varint()?)
                     .ok()
                     .and_then(|count| count.checked_mul(32));
-                Claim::Ids(self.take(length.ok_or(CUT_OFF)?)?.as_chunks().0)
+                Claim::Ids(self.take(length.ok_or(TRUNCATED)?)?.as_chunks().0)
             }
             _ => return Err(NegentropyError("has a range with an unknown mode")),
         };
         Ok(Some((upper, claim)))
     }
 
-    /// A bound: its time as the difference to the one before, plus one, and a prefix of an id. A 0 is the end of all time.
+    /// Reads a bound: a time and a prefix of an id. The time is encoded as one plus its distance from the previous
+    /// bound, and 0 means infinity.
     fn bound(&mut self) -> Result<Item, NegentropyError> {
-        let time = match self.number()? {
+        let time = match self.varint()? {
             0 => i64::MAX,
-            ahead => i64::try_from(ahead - 1).map_or(i64::MAX, |ahead| self.end.time.saturating_add(ahead)),
+            delta => i64::try_from(delta - 1).map_or(i64::MAX, |delta| self.end.time.saturating_add(delta)),
         };
-        let length = usize::try_from(self.number()?)
+        let length = usize::try_from(self.varint()?)
             .ok()
             .filter(|length| *length <= 32);
         let prefix = self.take(length.ok_or(NegentropyError("has a bound whose id is too long"))?)?;
+
         if time == i64::MAX {
             return Ok(Item::END);
         }
@@ -85,10 +89,10 @@ impl<'m> Reader<'m> {
         Ok(bound)
     }
 
-    fn number(&mut self) -> Result<u64, NegentropyError> {
+    fn varint(&mut self) -> Result<u64, NegentropyError> {
         let mut number = 0_u64;
         loop {
-            let (byte, rest) = self.rest.split_first().ok_or(CUT_OFF)?;
+            let (byte, rest) = self.rest.split_first().ok_or(TRUNCATED)?;
             self.rest = rest;
             if number > u64::MAX >> 7 {
                 return Err(NegentropyError("has a number larger than 64 bits"));
@@ -101,13 +105,13 @@ impl<'m> Reader<'m> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'m [u8], NegentropyError> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(CUT_OFF)?;
+        let (taken, rest) = self.rest.split_at_checked(length).ok_or(TRUNCATED)?;
         self.rest = rest;
         Ok(taken)
     }
 }
 
-/// Writes a number in groups of seven bits, the highest first.
+/// Writes a varint: groups of seven bits, the most significant first.
 pub(super) fn write_number(out: &mut Vec<u8>, number: u64) {
     let groups = (64 - number.leading_zeros()).div_ceil(7).max(1);
     for group in (0..groups).rev() {
@@ -152,7 +156,7 @@ impl Writer {
         }
     }
 
-    /// Begins a range. Whatever lies between it and the one before is skipped.
+    /// Begins a range. A gap after the previous range is written as a skipped range.
     fn range(&mut self, lower: Item, upper: Item, mode: u64) {
         if self.end < lower {
             self.bound(lower);
@@ -163,17 +167,19 @@ impl Writer {
     }
 
     fn bound(&mut self, bound: Item) {
-        let ahead = bound.time.abs_diff(self.end.time);
-        let time = if bound.time == i64::MAX { 0 } else { ahead + 1 };
+        let delta = bound.time.abs_diff(self.end.time);
+        let time = if bound.time == i64::MAX { 0 } else { delta + 1 };
         write_number(&mut self.out, time);
-        let length = bound
+
+        // The id's trailing zeros are omitted, because the reader pads the prefix with zeros.
+        let prefix_len = bound
             .id
             .0
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last + 1);
-        write_number(&mut self.out, length as u64);
-        self.out.extend(&bound.id.0[..length]);
+        write_number(&mut self.out, prefix_len as u64);
+        self.out.extend(&bound.id.0[..prefix_len]);
         self.end = bound;
     }
 }
