@@ -54,11 +54,11 @@ use crate::{
     protocol::{Phase, Relay},
 };
 
-/// The first bytes that a client of TLS sends.
+/// The first bytes of a TLS handshake.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 
-/// Answers a request for the relay of its host, or makes the connection a WebSocket, which runs in a task of its own. Both
-/// the request and the answer have a time limit, so that no client can keep a connection that it does not use.
+/// Serves an HTTP connection. A request goes to the relay of its host, and an upgraded WebSocket continues in a
+/// task of its own. Both the request and the response have a timeout, so no client can hold an unused connection.
 pub(crate) async fn serve(
     relay: Arc<Relay>,
     hosts: Arc<Hosts>,
@@ -76,12 +76,14 @@ pub(crate) async fn serve(
         is_inside: false,
         progress: Arc::clone(&progress),
     };
+
     let has_request = Arc::new(AtomicBool::new(false));
     let has_upload = Arc::new(AtomicBool::new(false));
-    let (began, uploads) = (Arc::clone(&has_request), Arc::clone(&has_upload));
+    let service_has_request = Arc::clone(&has_request);
+    let service_has_upload = Arc::clone(&has_upload);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        began.store(true, Ordering::Relaxed);
-        uploads.store(request.method() == Method::PUT, Ordering::Relaxed);
+        service_has_request.store(true, Ordering::Relaxed);
+        service_has_upload.store(request.method() == Method::PUT, Ordering::Relaxed);
         if is_encrypted {
             request
                 .headers_mut()
@@ -90,6 +92,7 @@ pub(crate) async fn serve(
         request.extensions_mut().insert(peer.clone());
         TowerToHyperService::new(hosts.routes(request.headers())).call(request)
     });
+
     let limits = &relay.limits;
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
@@ -98,6 +101,7 @@ pub(crate) async fn serve(
     let mut connection = http
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
+
     let exchange = async {
         tokio::select! {
             ended = &mut connection => ended,
@@ -114,6 +118,7 @@ pub(crate) async fn serve(
             }
         }
     };
+
     let mut is_answered = false;
     tokio::select! {
         ended = exchange => match ended {
@@ -123,16 +128,19 @@ pub(crate) async fn serve(
         () = progress.stalled(2 * limits.request_timeout()) => relay.node.counters.stalled.increment(),
         () = account.revoked() => relay.node.counters.over_memory.increment(),
     }
-    let Some(rest) = connection.into_parts() else {
+
+    let Some(parts) = connection.into_parts() else {
         return;
     };
+    // The client may still be sending a refused upload. Closing now would reset the socket before it reads why.
     if is_answered && has_upload.load(Ordering::Relaxed) {
         tokio::select! {
-            () = Box::pin(linger::close(&relay, rest.io.into_inner())) => {}
+            () = Box::pin(linger::close(&relay, parts.io.into_inner())) => {}
             () = account.revoked() => relay.node.counters.over_memory.increment(),
         }
     }
-    if rest.read_buf.starts_with(TLS_HANDSHAKE) && relay.node.counters.tls_warning.is_due(Instant::now()) {
+
+    if parts.read_buf.starts_with(TLS_HANDSHAKE) && relay.node.counters.tls_warning.is_due(Instant::now()) {
         tracing::warn!(
             "a client speaks TLS to the plain port; for wss://, configure `[tls]` or a reverse proxy, and connect to its port"
         );

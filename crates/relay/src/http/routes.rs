@@ -20,17 +20,17 @@ use crate::{client::Client, net::proxies::is_forwarded, url::Url};
 
 /// The routes of a server's relays.
 pub(crate) struct Hosts {
-    /// The routes for all hosts that no other relay has.
-    first: Router,
-    others: HashMap<String, Router>,
+    /// The routes of the first relay, which serves every host that no other relay claims.
+    fallback: Router,
+    by_host: HashMap<String, Router>,
 }
 
 impl Hosts {
     pub(crate) fn new(sites: &[Arc<Site>]) -> Self {
-        let mut others = HashMap::new();
+        let mut by_host = HashMap::new();
         for site in &sites[1..] {
             let routes = routes(site);
-            others.extend(
+            by_host.extend(
                 site.node
                     .settings()
                     .fixed
@@ -39,25 +39,26 @@ impl Hosts {
                     .map(|url| (url.host(), routes.clone())),
             );
         }
+
         Self {
-            first: routes(&sites[0]),
-            others,
+            fallback: routes(&sites[0]),
+            by_host,
         }
     }
 
-    /// The routes of the relay that a request is for. The port does not matter, since a proxy has one of its own.
+    /// The routes of the relay that a request is for. The port is ignored, since a proxy listens on a different one.
     pub(super) fn routes(&self, headers: &HeaderMap) -> Router {
-        if self.others.is_empty() {
-            return self.first.clone();
+        if self.by_host.is_empty() {
+            return self.fallback.clone();
         }
         let host = Url::of_request(headers);
-        let other = host.and_then(|host| self.others.get(&host.host()));
-        other.unwrap_or(&self.first).clone()
+        let matching = host.and_then(|host| self.by_host.get(&host.host()));
+        matching.unwrap_or(&self.fallback).clone()
     }
 }
 
-/// The routes of a relay. Whatever depends on the path of its URL is recognised before the routes, since that path may
-/// contain anything.
+/// Builds the routes of a relay. The path of the relay's URL may contain anything, so requests that depend on it
+/// are matched by middleware instead of by a route.
 fn routes(site: &Arc<Site>) -> Router {
     let mounted = site.surface.mounted.clone().fallback(response::not_served);
     Router::new()
@@ -81,20 +82,23 @@ fn routes(site: &Arc<Site>) -> Router {
         .with_state(Arc::clone(site))
 }
 
-/// Answers the requests that no route describes. It is one layer, because each layer clones all inner ones for every request.
+/// Identifies the client, and answers the requests that no route describes. All of this is in one layer, because
+/// each layer clones all inner ones for every request.
 async fn intercept(
     State(site): State<Arc<Site>>,
     Extension(peer): Extension<Peer>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let peer = match name_client(&site, peer, &request) {
+    let peer = match identify_client(&site, peer, &request) {
         Ok(peer) => peer,
         Err((status, reason)) => return response::refusal(request.uri(), status, reason),
     };
+
     if let Some(response) = upgrade::websocket(&site, &peer, &mut request) {
         return response;
     }
+
     request.extensions_mut().insert(peer);
     if let Some(front) = &site.surface.front {
         request = match Arc::clone(front).answer(&site, request) {
@@ -102,6 +106,7 @@ async fn intercept(
             Err(request) => *request,
         };
     }
+
     if management::is_call(&request) {
         return Box::pin(management::call(&site, request)).await;
     }
@@ -116,37 +121,39 @@ async fn endpoint(
     next: Next,
 ) -> Response {
     let settings = site.node.snapshot();
-    let rest = request.uri().path().strip_prefix(settings.fixed.urls.endpoint());
+    let subpath = request.uri().path().strip_prefix(settings.fixed.urls.endpoint());
     drop(settings);
-    match rest.filter(|_| matches!(*request.method(), Method::GET | Method::HEAD)) {
+
+    match subpath.filter(|_| matches!(*request.method(), Method::GET | Method::HEAD)) {
         Some("" | "/") => pages::landing(State(site)).await,
         Some("/changes") => changes::stream(&site, peer, &request.into_parts().0).await,
         _ => next.run(request).await,
     }
 }
 
-/// Finds out where the client is, from the header of a proxy if there is one (RELAY-22), and refuses blocked addresses.
-fn name_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (StatusCode, &'static str)> {
-    let behind = site
+/// Determines the client's IP address, from a proxy's header if there is one (RELAY-22). Refuses an address that
+/// is blocked, or has too many connections through the proxy.
+fn identify_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (StatusCode, &'static str)> {
+    let forwarded_address = site
         .proxies
         .client_behind(peer.client.address(), request.headers())
         .filter(|_| !peer.is_encrypted);
-    if behind.is_some_and(|address| peer.permit.count_for(address).is_err()) {
+    if forwarded_address.is_some_and(|address| peer.permit.count_for(address).is_err()) {
         return Err((
             StatusCode::TOO_MANY_REQUESTS,
             "too many connections from your IP address\n",
         ));
     }
-    let (settings, mut client) = (
-        site.node.snapshot(),
-        Client::new(behind.unwrap_or(peer.client.address())),
-    );
+
+    let settings = site.node.snapshot();
+    let mut client = Client::new(forwarded_address.unwrap_or(peer.client.address()));
     let address = client.address();
     let is_inside =
         !peer.is_encrypted && !is_forwarded(&site.proxies, request.headers()) && is_private(address);
     // A relay in a container sees the clients of its own machine at a private address.
     client.is_local = is_inside && (address.is_loopback() || settings.fixed.urls.is_empty());
-    // An operator who has blocked their own address could not take it back.
+
+    // Without this exception, an operator who blocks their own address could not undo it.
     let is_for_operators = console::has_path(request.uri().path()) || management::is_call(request);
     if !is_for_operators && settings.stored.blocks(address) {
         return Err((
@@ -154,6 +161,7 @@ fn name_client(site: &Site, peer: Peer, request: &Request) -> Result<Peer, (Stat
             "your IP address is blocked on this relay\n",
         ));
     }
+
     Ok(Peer {
         client: Arc::new(client),
         is_inside,

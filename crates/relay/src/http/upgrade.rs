@@ -36,7 +36,7 @@ pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) ->
             let agreed = handshake.deflate.as_ref();
             let deflate = agreed.map(|(agreement, _)| Deflating::new(Arc::clone(&site.deflate), *agreement));
             tokio::spawn(serve(Arc::clone(site), peer.clone(), upgrade, deflate));
-            switching(handshake)
+            switching_protocols(handshake)
         }
         Err(HandshakeError::Version) => {
             let mut response = plain(
@@ -53,13 +53,14 @@ pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) ->
     })
 }
 
-/// Takes the socket back from hyper once the response is sent, and serves the WebSocket until it ends. Nothing of
-/// the HTTP connection is left then.
+/// Takes the socket back from hyper once the response is sent, which frees the HTTP connection's state. Then
+/// serves the WebSocket until it ends.
 async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<Deflating>) {
     let Ok(upgraded) = upgrade.await else { return };
     let Ok(parts) = upgraded.downcast::<TokioIo<Socket>>() else {
         unreachable!("the socket is what this server gave to hyper");
     };
+
     let relay = Arc::clone(&site.relay);
     let settings = Settings {
         message_max: relay.limits.message_bytes,
@@ -68,14 +69,16 @@ async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<
         message: relay.limits.message_timeout(),
         account: Arc::clone(peer.permit.account()),
     };
+
     let (source, sink) = websocket::split(parts.io.into_inner(), parts.read_buf, settings);
     connection::run(relay, peer.client, peer.permit.account(), source, sink).await;
     drop(peer.permit);
 }
 
-fn switching(handshake: Handshake) -> Response {
+fn switching_protocols(handshake: Handshake) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+
     let headers = response.headers_mut();
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));

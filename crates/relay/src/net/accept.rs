@@ -22,8 +22,8 @@ use crate::{client::Client, counters::Counters, system, warning::Warning};
 /// The pause after a failed accept: without free descriptors it would fail again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The bytes that the system buffers of a client until the relay reads them. Linux doubles this number.
-const UNREAD_MAX: usize = 256 << 10;
+/// The size of each socket's receive buffer in the kernel. Linux doubles this number.
+const RECEIVE_BUFFER_BYTES: usize = 256 << 10;
 
 /// The protocol that a port expects.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(crate) enum Protocol {
     Tls,
 }
 
-/// Accepts connections and hands them to `serve`, without end.
+/// Accepts connections and hands them to `serve`. Never returns.
 pub(crate) async fn accept(
     listener: &TcpListener,
     protocol: Protocol,
@@ -42,26 +42,27 @@ pub(crate) async fn accept(
     counters: &Counters,
     serve: impl Fn(TcpStream, Client, ConnectionPermit),
 ) {
-    let mut reserve = Reserve::new();
+    let mut spare = SpareDescriptor::new();
     loop {
         let accepted = match listener.accept().await {
             Ok(accepted) => Some(accepted),
-            // A peer that gave up while it waited.
+            // The peer gave up while it waited in the backlog.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => None,
             Err(error) => {
                 counters.accept_errors.increment();
-                reserve.accept(listener, protocol, &error).await
+                spare.accept(listener, protocol, &error).await
             }
         };
         let Some((stream, peer)) = accepted else {
             continue;
         };
+
         let client = Client::new(peer.ip());
-        // A connection from a proxy counts for its client, once the request names it.
-        let counted = Some(client.address()).filter(|address| !proxies.has(*address));
-        match limit.acquire(counted) {
+        // A connection from a proxy counts towards its client's limit later, once the request names the client.
+        let counted_address = Some(client.address()).filter(|address| !proxies.has(*address));
+        match limit.acquire(counted_address) {
             Ok(permit) => {
-                prepare(&stream);
+                set_socket_options(&stream);
                 serve(stream, client, permit);
             }
             Err(reached) => reject(&stream, protocol, reached),
@@ -69,24 +70,24 @@ pub(crate) async fn accept(
     }
 }
 
-/// Sets the options of a new connection. An error is a peer that has left already, and the first read reports that too.
-fn prepare(stream: &TcpStream) {
+/// Errors are ignored: they mean that the peer has already left, which the first read reports too.
+fn set_socket_options(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let socket = socket2::SockRef::from(stream);
-    // By default the system buffers megabytes in both directions: for a client that does not read, and of one that sends
-    // more than the relay takes. The relay would go on with these long after the client has left.
-    let _ = socket.set_recv_buffer_size(UNREAD_MAX);
+    // By default, the kernel buffers megabytes in each direction if a client reads slowly or sends too fast.
+    // The relay would still be working through that data long after the client has left.
+    let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
     system::limit_unsent(&socket, UNSENT_MAX);
 }
 
 /// A file descriptor in reserve. When all others are in use, the relay gives it up for a moment to accept a connection
 /// and reject it. Otherwise the client would wait without an answer.
-struct Reserve {
+struct SpareDescriptor {
     socket: Option<TcpSocket>,
     warning: Warning,
 }
 
-impl Reserve {
+impl SpareDescriptor {
     fn new() -> Self {
         Self {
             socket: TcpSocket::new_v4().ok(),
@@ -94,8 +95,10 @@ impl Reserve {
         }
     }
 
-    /// Accepts a connection with the reserved descriptor after accepting failed. Returns it if descriptors are free again, and
-    /// otherwise rejects it. The system reports too many open files even if no connection waits.
+    /// Retries a failed accept with the spare descriptor. Returns the connection if descriptors are free again,
+    /// and otherwise rejects it.
+    ///
+    /// The retry has a timeout, because the system reports too many open files even if no connection waits.
     async fn accept(
         &mut self,
         listener: &TcpListener,
@@ -105,9 +108,11 @@ impl Reserve {
         if self.warning.is_due(Instant::now()) {
             tracing::warn!(%error, "cannot accept connections; is the open file limit too low?");
         }
+
         drop(self.socket.take());
         let accepted = timeout(ACCEPT_PAUSE, listener.accept()).await;
         self.socket = TcpSocket::new_v4().ok();
+
         match accepted {
             Ok(Ok(accepted)) if self.socket.is_some() => return Some(accepted),
             Ok(Ok((stream, _))) => {
@@ -115,20 +120,22 @@ impl Reserve {
                 drop(stream);
                 self.socket = TcpSocket::new_v4().ok();
             }
-            // Others took the descriptor.
+            // Another task took the freed descriptor.
             Ok(Err(_)) => sleep(ACCEPT_PAUSE).await,
-            // The peer has left.
+            // No connection is waiting.
             Err(_) => {}
         }
         None
     }
 }
 
-/// Answers that a limit is reached. The socket is new, so it takes these few bytes at once. TLS would need a handshake first.
+/// Tells the client that a limit is reached. The socket is new, so these few bytes fit into its buffer.
+/// A TLS client gets no response, because that would need a handshake first.
 fn reject(stream: &TcpStream, protocol: Protocol, reached: LimitReached) {
     if protocol != Protocol::Http {
         return;
     }
+
     let status = reached.status();
     let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     let _ = stream.try_write(response.as_bytes());

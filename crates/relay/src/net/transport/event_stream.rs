@@ -23,22 +23,22 @@ use tokio::{
 use super::{Incoming, Sink, Source, SourceError};
 use crate::{net::yield_budget::YieldBudget, reason::Reason};
 
-/// The beginning of the session's one message.
-const QUESTION: &str = "[\"CHANGES\",\"changes\",";
+/// The start of the session's one message, before the query.
+const REQUEST_PREFIX: &str = "[\"CHANGES\",\"changes\",";
 
-/// The beginning of an answer with an event, before the offset.
-const EVENT: &str = "[\"CHANGES\",\"changes\",\"EVENT\",";
+/// The start of a message that carries an event, before the offset.
+const EVENT_PREFIX: &str = "[\"CHANGES\",\"changes\",\"EVENT\",";
 
-/// The bytes that are gathered for one part of the response. A client must take one within the stall timeout.
-const PART: usize = 32 << 10;
+/// The size at which buffered records are sent as one chunk of the response.
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// The settings of a stream.
 pub(crate) struct Settings {
     /// The epoch of the store's offsets.
     pub(crate) epoch: u64,
-    /// New events follow the stored ones.
+    /// Whether live events follow the stored ones.
     pub(crate) is_live: bool,
-    /// The time in which a client must take a part.
+    /// The time within which a client must accept each chunk.
     pub(crate) stall: Duration,
 }
 
@@ -52,21 +52,22 @@ pub(crate) struct EventStream {
 }
 
 impl EventStream {
-    /// The stream that answers a CHANGES with this object.
-    pub(crate) fn new(question: &Value, settings: Settings, account: &Arc<Account>) -> Self {
-        let (parts, received) = mpsc::channel(1);
-        let (begins, begun) = oneshot::channel();
+    /// Creates the stream for a CHANGES message whose object is `query`.
+    pub(crate) fn new(query: &Value, settings: Settings, account: &Arc<Account>) -> Self {
+        let (chunks, chunk_receiver) = mpsc::channel(1);
+        let (begun_sender, begun) = oneshot::channel();
         let (open, gone) = oneshot::channel();
         let pings = Arc::new(Notify::new());
+
         Self {
             source: StreamSource {
-                question: Some(format!("{QUESTION}{question}]").into()),
+                request: Some(format!("{REQUEST_PREFIX}{query}]").into()),
                 pings: Arc::clone(&pings),
                 gone,
             },
             sink: StreamSink {
-                parts: Some(parts),
-                begins: Some(begins),
+                chunks: Some(chunks),
+                begun_sender: Some(begun_sender),
                 pings,
                 settings,
                 memory: Charge::new(account),
@@ -74,16 +75,17 @@ impl EventStream {
             },
             begun,
             body: StreamBody {
-                parts: received,
+                chunks: chunk_receiver,
                 _open: open,
             },
         }
     }
 }
 
-/// The messages of the client: the CHANGES, and a pong whenever it has taken a ping.
+/// Stands in for the client, which cannot send anything. It yields the CHANGES message, and then a pong
+/// whenever the sink has written a ping.
 pub(crate) struct StreamSource {
-    question: Option<Bytes>,
+    request: Option<Bytes>,
     pings: Arc<Notify>,
     /// Fails when the response has ended.
     gone: oneshot::Receiver<()>,
@@ -91,8 +93,8 @@ pub(crate) struct StreamSource {
 
 impl Source for StreamSource {
     async fn next(&mut self) -> Result<Incoming, SourceError> {
-        if let Some(question) = self.question.take() {
-            return Ok(Incoming::Text(question));
+        if let Some(request) = self.request.take() {
+            return Ok(Incoming::Text(request));
         }
         tokio::select! {
             _ = &mut self.gone => Err(SourceError::Gone),
@@ -105,53 +107,54 @@ impl Source for StreamSource {
     }
 }
 
-/// The records of the stream.
+/// Turns the session's messages into the records of the stream.
 pub(crate) struct StreamSink {
     /// `None` after the end.
-    parts: Option<mpsc::Sender<Bytes>>,
-    begins: Option<oneshot::Sender<Result<(), Reason>>>,
+    chunks: Option<mpsc::Sender<Bytes>>,
+    begun_sender: Option<oneshot::Sender<Result<(), Reason>>>,
     pings: Arc<Notify>,
     settings: Settings,
-    /// The parts that are on their way.
+    /// The charge for the chunks in flight.
     memory: Charge,
     budget: YieldBudget,
 }
 
 impl Sink for StreamSink {
     async fn send(&mut self, frames: &mut Vec<Frame>, _is_private: bool) -> io::Result<()> {
-        let mut part = Vec::new();
+        let mut chunk = Vec::new();
         let mut is_end = false;
         for frame in frames.drain(..) {
             self.budget.spend(frame.len());
             self.budget.yield_if_spent().await;
-            is_end |= self.write(&frame, &mut part);
-            if part.len() >= PART {
-                self.flush(&mut part).await?;
+            is_end |= self.write_record(&frame, &mut chunk);
+            if chunk.len() >= CHUNK_BYTES {
+                self.flush(&mut chunk).await?;
             }
         }
-        self.flush(&mut part).await?;
+
+        self.flush(&mut chunk).await?;
         if is_end {
-            self.parts = None;
+            self.chunks = None;
         }
         Ok(())
     }
 
     async fn close(&mut self, _: u16, _: &str) -> io::Result<()> {
-        self.parts = None;
+        self.chunks = None;
         Ok(())
     }
 }
 
 impl StreamSink {
-    /// Appends the record for a message. `true` if it is the last one.
-    fn write(&mut self, frame: &Frame, part: &mut Vec<u8>) -> bool {
+    /// Appends the record for a message, if it has one. Returns `true` if the message ends the stream.
+    fn write_record(&mut self, frame: &Frame, chunk: &mut Vec<u8>) -> bool {
         match frame {
             Frame::Event { head, body, .. } => {
-                let offset = head.strip_prefix(EVENT).unwrap_or_default();
-                self.write_id(offset.trim_end_matches(','), part);
-                part.extend_from_slice(b"data: ");
-                part.extend_from_slice(body);
-                part.extend_from_slice(b"\n\n");
+                let offset = head.strip_prefix(EVENT_PREFIX).unwrap_or_default();
+                self.write_id(offset.trim_end_matches(','), chunk);
+                chunk.extend_from_slice(b"data: ");
+                chunk.extend_from_slice(body);
+                chunk.extend_from_slice(b"\n\n");
                 false
             }
             Frame::Text(text) => {
@@ -160,21 +163,24 @@ impl StreamSink {
                     // A client without a WebSocket cannot answer.
                     return false;
                 }
+
                 if message[2] == "EOSE" {
-                    self.write_id(&message[3].to_string(), part);
-                    part.extend_from_slice(b"event: eose\ndata:\n\n");
+                    self.write_id(&message[3].to_string(), chunk);
+                    chunk.extend_from_slice(b"event: eose\ndata:\n\n");
                     return !self.settings.is_live;
                 }
-                if let Some(begins) = self.begins.take() {
+
+                // Any other message is an error. Its reason is passed on only if the response has not begun.
+                if let Some(begun_sender) = self.begun_sender.take() {
                     let reason = message[3].as_str().map(Reason::parse);
                     let reason = reason.unwrap_or_else(|| Reason::error("the relay gave no reason"));
-                    let _ = begins.send(Err(reason));
+                    let _ = begun_sender.send(Err(reason));
                 }
                 true
             }
             Frame::Ping(_) => {
-                // Clients ignore this line.
-                part.extend_from_slice(b":\n");
+                // A line that starts with a colon is a comment, which clients ignore.
+                chunk.extend_from_slice(b":\n");
                 self.pings.notify_one();
                 false
             }
@@ -182,25 +188,27 @@ impl StreamSink {
         }
     }
 
-    /// Appends the place at which a client continues after this record.
-    fn write_id(&self, offset: &str, part: &mut Vec<u8>) {
-        part.extend_from_slice(format!("id: {offset}@{:016x}\n", self.settings.epoch).as_bytes());
+    /// Appends the record's id: the position from which a client resumes after it reconnects.
+    fn write_id(&self, offset: &str, chunk: &mut Vec<u8>) {
+        chunk.extend_from_slice(format!("id: {offset}@{:016x}\n", self.settings.epoch).as_bytes());
     }
 
-    async fn flush(&mut self, part: &mut Vec<u8>) -> io::Result<()> {
-        if part.is_empty() {
+    async fn flush(&mut self, chunk: &mut Vec<u8>) -> io::Result<()> {
+        if chunk.is_empty() {
             return Ok(());
         }
-        if let Some(begins) = self.begins.take() {
-            let _ = begins.send(Ok(()));
+
+        if let Some(begun_sender) = self.begun_sender.take() {
+            let _ = begun_sender.send(Ok(()));
         }
-        // One part may be on the way already.
-        self.memory.set(2 * part.len());
-        let part = Bytes::from(std::mem::take(part));
-        let Some(parts) = &self.parts else {
+
+        // The previous chunk may still be in the channel.
+        self.memory.set(2 * chunk.len());
+        let chunk = Bytes::from(std::mem::take(chunk));
+        let Some(chunks) = &self.chunks else {
             return Err(io::ErrorKind::BrokenPipe.into());
         };
-        match timeout(self.settings.stall, parts.send(part)).await {
+        match timeout(self.settings.stall, chunks.send(chunk)).await {
             Ok(sent) => sent.map_err(|_| io::ErrorKind::BrokenPipe.into()),
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
@@ -209,7 +217,7 @@ impl StreamSink {
 
 /// The body of the response.
 pub(crate) struct StreamBody {
-    parts: mpsc::Receiver<Bytes>,
+    chunks: mpsc::Receiver<Bytes>,
     /// Tells the source when the response has ended.
     _open: oneshot::Sender<()>,
 }
@@ -222,7 +230,7 @@ impl Body for StreamBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<body::Frame<Bytes>, Infallible>>> {
-        let part = self.parts.poll_recv(context);
-        part.map(|part| part.map(|part| Ok(body::Frame::data(part))))
+        let chunk = self.chunks.poll_recv(context);
+        chunk.map(|chunk| chunk.map(|chunk| Ok(body::Frame::data(chunk))))
     }
 }

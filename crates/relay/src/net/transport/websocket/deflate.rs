@@ -1,10 +1,11 @@
 //! permessage-deflate (RFC 7692).
 //!
-//! A connection borrows a context from a pool for each message, and gets the same one again unless others have needed it since. So the
-//! answers of a burst repeat each other, and an idle connection keeps nothing. Clients keep no context for what they send.
+//! A connection borrows a compression context from a pool for each message. It gets the same context again
+//! unless another connection has taken it meanwhile. The messages of a burst can therefore refer back to each
+//! other, while an idle connection holds no context. Clients keep no context for what they send.
 //!
-//! The body of a live event is deflated once for all its receivers. What stands before and after it differs, and goes into blocks that
-//! are not compressed.
+//! The body of a live event is deflated once for all its receivers. The text around the body depends on the
+//! subscription, and goes into stored (uncompressed) blocks.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,19 +21,20 @@ use parking_lot::Mutex;
 
 use super::Violation;
 
-/// The number of idle states that are kept for each direction. So many connections can be in a burst at once.
+/// The most idle deflaters, and the most idle inflaters, that the pool keeps. This many connections can keep
+/// their context at once.
 const KEPT: usize = 32;
 
 /// The empty stored block at the end of each flush. RFC 7692 leaves it out of the message.
 const TAIL: [u8; 4] = [0x00, 0x00, 0xFF, 0xFF];
 
-/// The most bytes of live events that are kept together with their deflated form. The last one may have more.
+/// The most bytes of live events whose deflated form is cached. The newest event is cached whatever its size.
 const SHARED_BYTES: usize = 8 << 20;
 
 /// The compression parameters negotiated in the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Agreement {
-    /// The binary logarithm of the longest distance that it can look back, from 8 to 15.
+    /// The base-2 logarithm of the relay's window size, from 8 to 15.
     pub(crate) window_bits: u8,
     /// False if each message must stand alone.
     pub(crate) keeps_context: bool,
@@ -42,22 +44,22 @@ pub(crate) struct Agreement {
 #[derive(Default)]
 pub(crate) struct DeflatePool {
     /// The smallest message that is deflated, in bytes.
-    from: usize,
+    min_bytes: usize,
     is_thorough: bool,
     deflaters: Mutex<Deflaters>,
     inflaters: Mutex<Vec<Decompress>>,
-    shared: Mutex<Shared>,
+    shared: Mutex<SharedBodies>,
 }
 
-/// The deflated body of an event, once somebody needs it.
-type Deflated = Arc<OnceLock<Box<[u8]>>>;
+/// The deflated body of an event. The first connection that needs it fills it in.
+type DeflatedBody = Arc<OnceLock<Box<[u8]>>>;
 
-/// The latest live events.
+/// A cache of the latest live events, each with its deflated body.
 #[derive(Default)]
-struct Shared {
-    /// By the place of their bytes in memory, which stays theirs while they are kept here.
-    bodies: HashMap<(usize, usize), (Bytes, Deflated)>,
-    /// The same places, the oldest first.
+struct SharedBodies {
+    /// Keyed by the body's address and length. The entry keeps the body alive, so its address cannot be reused.
+    bodies: HashMap<(usize, usize), (Bytes, DeflatedBody)>,
+    /// The keys of `bodies`, oldest first.
     order: VecDeque<(usize, usize)>,
     bytes: usize,
 }
@@ -66,7 +68,7 @@ struct Shared {
 const STORED_MAX: usize = 65_535;
 
 /// Appends a block that is not compressed. It must begin at a whole byte.
-fn store(out: &mut Vec<u8>, bytes: &[u8]) {
+fn write_stored_block(out: &mut Vec<u8>, bytes: &[u8]) {
     let length = u16::try_from(bytes.len()).expect("the text beside an event's body is short");
     out.push(0);
     out.extend_from_slice(&length.to_le_bytes());
@@ -74,26 +76,26 @@ fn store(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// The idle deflaters, the one that is to be reused first in front.
+/// The idle deflaters. Those without a ticket are at the front, followed by the least recently used.
 #[derive(Default)]
 struct Deflaters {
     idle: VecDeque<Deflater>,
-    tickets: u64,
+    last_ticket: u64,
 }
 
 /// A context and the buffer that it fills.
 struct Deflater {
-    /// The number for which a connection gets it back as it has left it.
+    /// Identifies the context to the connection that used it last. `None` if no connection wants it back.
     ticket: Option<NonZeroU64>,
     context: Context,
     out: Vec<u8>,
 }
 
-/// The deflated messages to one client.
+/// Deflates the messages to one client.
 pub(crate) struct Deflating {
     pool: Arc<DeflatePool>,
     agreement: Agreement,
-    /// Set while the client's window ends with what a context has.
+    /// The ticket of the context whose history matches the end of the client's window, if there is one.
     ticket: Option<NonZeroU64>,
 }
 
@@ -110,12 +112,16 @@ impl Deflating {
         &self.pool
     }
 
-    /// Passes a text frame to `send` if deflating makes it smaller. `is_private` says that the client may get what others must not read.
+    /// Deflates a text frame, and passes the result to `send` if it is smaller. `is_private` says that the client
+    /// may get events that others must not read.
     pub(super) fn deflate(&mut self, frame: &Frame, is_private: bool, send: impl FnOnce(&[u8])) -> Sent {
-        let (len, window) = (frame.len(), 1 << self.agreement.window_bits);
-        if len < self.pool.from {
+        let len = frame.len();
+        let window = 1 << self.agreement.window_bits;
+        if len < self.pool.min_bytes {
             return Sent::Nothing;
         }
+
+        // A shared body enters the client's window but not our context, so sending one gives up the ticket.
         let ticket = self.ticket.take();
         if let Frame::Event {
             head,
@@ -129,11 +135,16 @@ impl Deflating {
             send(&deflated);
             return Sent::Shared;
         }
-        let deflater = self.pool.deflate_after(ticket, frame.parts(), window, is_private);
+
+        let deflater = self
+            .pool
+            .deflate_in_context(ticket, frame.parts(), window, is_private);
         let is_smaller = deflater.out.len() < len;
         if is_smaller {
             send(&deflater.out);
         }
+
+        // A message that is sent uncompressed never enters the client's window, so its context is useless.
         self.ticket = self
             .pool
             .give_back(deflater, is_smaller && self.agreement.keeps_context);
@@ -144,24 +155,26 @@ impl Deflating {
 /// What [`Deflating::deflate`] has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
+    /// The caller has to send the frame uncompressed.
     Nothing,
     /// A message whose body was deflated for all receivers.
     Shared,
+    /// A message that was deflated for this client alone.
     Own,
 }
 
 impl DeflatePool {
-    /// Messages from `from` bytes are deflated. A thorough pool takes more time for fewer bytes.
-    pub(crate) fn new(from: usize, is_thorough: bool) -> Self {
+    /// Creates a pool that deflates messages of at least `min_bytes`. A thorough pool is slower, and compresses better.
+    pub(crate) fn new(min_bytes: usize, is_thorough: bool) -> Self {
         Self {
-            from,
+            min_bytes,
             is_thorough,
             ..Self::default()
         }
     }
 
-    /// Deflates a message in the context of a ticket, or else in an empty one.
-    fn deflate_after(
+    /// Deflates a message in the ticket's context if the pool still has it, and otherwise in an empty context.
+    fn deflate_in_context(
         &self,
         ticket: Option<NonZeroU64>,
         parts: [&[u8]; 3],
@@ -170,9 +183,13 @@ impl DeflatePool {
     ) -> Deflater {
         let pooled = {
             let idle = &mut self.deflaters.lock().idle;
-            let own = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
-            let is_spare = idle.len() == KEPT || idle.front().is_some_and(|first| first.ticket.is_none());
-            own.or(is_spare.then_some(0)).and_then(|index| idle.remove(index))
+            let own_index = ticket.and_then(|_| idle.iter().rposition(|deflater| deflater.ticket == ticket));
+            // Another connection loses its context only if the pool is full.
+            let may_take_front =
+                idle.len() == KEPT || idle.front().is_some_and(|first| first.ticket.is_none());
+            own_index
+                .or(may_take_front.then_some(0))
+                .and_then(|index| idle.remove(index))
         };
         let mut deflater = pooled.unwrap_or_else(|| Deflater {
             ticket: None,
@@ -182,6 +199,7 @@ impl DeflatePool {
         if ticket.is_none() || deflater.ticket != ticket {
             deflater.context.clear();
         }
+
         let mut manner = Manner::new(window);
         manner.is_thorough = self.is_thorough;
         manner.is_private = is_private;
@@ -189,18 +207,20 @@ impl DeflatePool {
         deflater
     }
 
-    /// Returns a ticket if the context is wanted again.
-    fn give_back(&self, mut deflater: Deflater, is_wanted: bool) -> Option<NonZeroU64> {
+    /// Puts a deflater back into the pool. With `keeps_context`, returns the ticket that reclaims its context.
+    fn give_back(&self, mut deflater: Deflater, keeps_context: bool) -> Option<NonZeroU64> {
         deflater.out.clear();
         deflater.out.shrink_to(WINDOW_MAX);
-        let Deflaters { idle, tickets } = &mut *self.deflaters.lock();
-        *tickets += 1;
-        let ticket = NonZeroU64::new(*tickets).filter(|_| is_wanted);
+
+        let Deflaters { idle, last_ticket } = &mut *self.deflaters.lock();
+        *last_ticket += 1;
+        let ticket = NonZeroU64::new(*last_ticket).filter(|_| keeps_context);
         deflater.ticket = ticket;
+
         if idle.len() == KEPT {
             idle.pop_front();
         }
-        if is_wanted {
+        if keeps_context {
             idle.push_back(deflater);
         } else {
             idle.push_front(deflater);
@@ -210,40 +230,45 @@ impl DeflatePool {
 
     /// Deflates a message that stands alone, and passes the result to `take`.
     pub(super) fn deflate<R>(&self, message: &[u8], take: impl FnOnce(&[u8]) -> R) -> R {
-        let deflater = self.deflate_after(None, [b"", message, b""], WINDOW_MAX, false);
+        let deflater = self.deflate_in_context(None, [b"", message, b""], WINDOW_MAX, false);
         let result = take(&deflater.out);
         self.give_back(deflater, false);
         result
     }
 
-    /// Deflates the message of a live event, whose body other connections get too. `None` if the beginning is too long.
+    /// Deflates the message of a live event, whose body other connections get too. Returns `None` if `head` does
+    /// not fit into one stored block.
     fn deflate_shared(&self, head: &[u8], body: &Bytes, tail: &[u8]) -> Option<Vec<u8>> {
         if head.len() > STORED_MAX {
             return None;
         }
+
         let shared = self.shared(body);
-        // Others that need it wait for the first one.
+        // The first connection deflates the body, and the others wait for it.
         let body = shared.get_or_init(|| self.deflate(body, |deflated| [deflated, &TAIL].concat().into()));
+
         let mut out = Vec::with_capacity(head.len() + body.len() + tail.len() + 16);
-        store(&mut out, head);
+        write_stored_block(&mut out, head);
         out.extend_from_slice(body);
-        store(&mut out, tail);
-        // The last block is empty. Of it, only the first byte is part of the message.
+        write_stored_block(&mut out, tail);
+        // A message ends with an empty stored block, without its `TAIL`.
         out.push(0);
         Some(out)
     }
 
-    /// The place of a deflated body. The same bytes in memory are the same body.
-    fn shared(&self, body: &Bytes) -> Deflated {
-        let Shared { bodies, order, bytes } = &mut *self.shared.lock();
+    /// Returns the cache entry for a body, and adds an empty one if there is none.
+    fn shared(&self, body: &Bytes) -> DeflatedBody {
+        let SharedBodies { bodies, order, bytes } = &mut *self.shared.lock();
         let key = (body.as_ptr() as usize, body.len());
         if let Some((_, deflated)) = bodies.get(&key) {
             return Arc::clone(deflated);
         }
-        let deflated = Deflated::default();
+
+        let deflated = DeflatedBody::default();
         bodies.insert(key, (body.clone(), Arc::clone(&deflated)));
         order.push_back(key);
         *bytes += body.len();
+
         while *bytes > SHARED_BYTES && order.len() > 1 {
             let oldest = order.pop_front().and_then(|oldest| bodies.remove(&oldest));
             *bytes -= oldest.map_or(0, |(body, _)| body.len());
@@ -255,20 +280,21 @@ impl DeflatePool {
     /// so a deflate bomb ends there.
     pub(super) fn inflate(&self, message: &[u8], max: usize) -> Result<Vec<u8>, Violation> {
         let pooled = self.inflaters.lock().pop();
-        let mut state = pooled.unwrap_or_else(|| Decompress::new(false));
+        let mut inflater = pooled.unwrap_or_else(|| Decompress::new(false));
         let mut out = Vec::new();
         for part in [message, &TAIL] {
-            inflate_part(&mut state, part, &mut out, max)?;
+            inflate_part(&mut inflater, part, &mut out, max)?;
         }
-        // A state that failed was dropped above: its condition is undefined.
-        state.reset(false);
-        put_back(&self.inflaters, state);
+
+        // After an error, the inflater's state is undefined, so it is dropped above instead of being reused.
+        inflater.reset(false);
+        put_back(&self.inflaters, inflater);
         Ok(out)
     }
 }
 
 fn inflate_part(
-    state: &mut Decompress,
+    inflater: &mut Decompress,
     mut input: &[u8],
     out: &mut Vec<u8>,
     max: usize,
@@ -281,22 +307,27 @@ fn inflate_part(
             let growth = out.len().max((input.len() * 4).clamp(256, 1 << 16));
             out.reserve_exact(growth.min(max + 1 - out.len()));
         }
-        let (taken, given) = (state.total_in(), out.len());
-        let status = state
+
+        let total_in_before = inflater.total_in();
+        let len_before = out.len();
+        let status = inflater
             .decompress_vec(input, out, FlushDecompress::Sync)
             .map_err(|_| Violation::Payload("the message is not valid deflate data"))?;
-        let taken =
-            usize::try_from(state.total_in() - taken).expect("no more was taken than the slice holds");
-        input = &input[taken..];
-        let stuck = taken == 0 && out.len() == given && out.len() < out.capacity();
+        let consumed = usize::try_from(inflater.total_in() - total_in_before)
+            .expect("no more was taken than the slice holds");
+        input = &input[consumed..];
+
+        let is_stuck = consumed == 0 && out.len() == len_before && out.len() < out.capacity();
         match status {
             // A final block ends the stream, but another stream may follow in the same message (RFC 7692).
-            Status::StreamEnd => state.reset(false),
-            _ if stuck && !input.is_empty() => {
+            Status::StreamEnd => inflater.reset(false),
+            _ if is_stuck && !input.is_empty() => {
                 return Err(Violation::Payload("the message is not valid deflate data"));
             }
             _ => {}
         }
+
+        // If `out` is full, the inflater may have more output even though the input is used up.
         if input.is_empty() && out.len() < out.capacity() {
             return if out.len() > max {
                 Err(Violation::TooBig)

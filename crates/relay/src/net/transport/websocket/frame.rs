@@ -70,21 +70,24 @@ impl Header {
         let [first, second, rest @ ..] = input else {
             return Ok(None);
         };
+
         if first & 0x30 != 0 {
             return Err(Violation::Protocol("a reserved bit is set"));
         }
         let opcode = Opcode::from_bits(first & 0x0F)?;
-        let (fin, compressed) = (first & 0x80 != 0, first & 0x40 != 0);
+        let fin = first & 0x80 != 0;
+        let compressed = first & 0x40 != 0;
         if second & 0x80 == 0 {
             return Err(Violation::Protocol("a client's frame is not masked"));
         }
-        let short = second & 0x7F;
-        if opcode.is_control() && (!fin || compressed || usize::from(short) > CONTROL_MAX) {
+        let short_len = second & 0x7F;
+        if opcode.is_control() && (!fin || compressed || usize::from(short_len) > CONTROL_MAX) {
             return Err(Violation::Protocol(
                 "a control frame is fragmented, compressed or too long",
             ));
         }
-        let (len, rest, extended) = match short {
+
+        let (len, rest, extended_len_bytes) = match short_len {
             126 => {
                 let Some((len, rest)) = rest.split_first_chunk() else {
                     return Ok(None);
@@ -97,11 +100,12 @@ impl Header {
                 };
                 (u64::from_be_bytes(*len), rest, 8)
             }
-            short => (u64::from(short), rest, 0),
+            short_len => (u64::from(short_len), rest, 0),
         };
         if len >> 63 != 0 {
             return Err(Violation::Protocol("the frame length has its highest bit set"));
         }
+
         let Some(mask) = rest.first_chunk() else {
             return Ok(None);
         };
@@ -113,7 +117,7 @@ impl Header {
                 mask: *mask,
                 len,
             },
-            2 + extended + 4,
+            2 + extended_len_bytes + 4,
         )))
     }
 }
@@ -134,12 +138,12 @@ pub(super) fn write_header(out: &mut Vec<u8>, opcode: Opcode, compressed: bool, 
 
 /// Removes a client's mask, in place.
 pub(super) fn unmask(payload: &mut [u8], mask: [u8; 4]) {
-    let wide = u64::from_ne_bytes([
+    let word_mask = u64::from_ne_bytes([
         mask[0], mask[1], mask[2], mask[3], mask[0], mask[1], mask[2], mask[3],
     ]);
     let (words, rest) = payload.as_chunks_mut::<8>();
     for word in words {
-        *word = (u64::from_ne_bytes(*word) ^ wide).to_ne_bytes();
+        *word = (u64::from_ne_bytes(*word) ^ word_mask).to_ne_bytes();
     }
     for (byte, key) in rest.iter_mut().zip(mask.iter().cycle()) {
         *byte ^= key;

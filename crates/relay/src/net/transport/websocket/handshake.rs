@@ -21,14 +21,15 @@ const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 pub(crate) struct Handshake {
     /// The value of `Sec-WebSocket-Accept`.
     pub(crate) accept: String,
-    /// What was agreed on, and the value of `Sec-WebSocket-Extensions`, if the client offered permessage-deflate in a valid form.
+    /// The negotiated parameters and the value of `Sec-WebSocket-Extensions`, if the client made a valid offer
+    /// of permessage-deflate.
     pub(crate) deflate: Option<(Agreement, HeaderValue)>,
 }
 
 /// The reason for which an upgrade is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HandshakeError {
-    /// The client asks for another version. The answer is 426 with the supported one.
+    /// The client uses an unsupported version of HTTP or WebSocket. The answer is 426.
     Version,
     /// The request is malformed. The answer is 400.
     Malformed(&'static str),
@@ -59,6 +60,7 @@ impl Handshake {
             {
                 return Err(HandshakeError::Version);
             }
+
             let key = headers
                 .get(SEC_WEBSOCKET_KEY)
                 .filter(|key| STANDARD.decode(key.as_bytes()).is_ok_and(|key| key.len() == 16))
@@ -79,10 +81,10 @@ impl Handshake {
 
 /// Looks for a token in a comma-separated header, ignoring case.
 fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
-    items(headers, name).any(|item| item.eq_ignore_ascii_case(token))
+    header_items(headers, name).any(|item| item.eq_ignore_ascii_case(token))
 }
 
-fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+fn header_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     headers
         .get_all(name)
         .into_iter()
@@ -91,24 +93,27 @@ fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
         .map(str::trim)
 }
 
-/// Accepts the first valid offer of permessage-deflate, and returns the answer too.
+/// Accepts the first valid offer of permessage-deflate. Returns its parameters and the response header, which
+/// repeats the restrictions that the client puts on the relay.
 ///
-/// An offer with an unknown, repeated or invalid parameter is declined (RFC 7692, 7.1). The answer repeats what the client asks of the relay.
+/// An offer with an unknown, repeated or invalid parameter is declined (RFC 7692, 7.1).
 fn accept_deflate(headers: &HeaderMap) -> Option<(Agreement, HeaderValue)> {
-    items(headers, SEC_WEBSOCKET_EXTENSIONS).find_map(|offer| {
+    header_items(headers, SEC_WEBSOCKET_EXTENSIONS).find_map(|offer| {
         let mut parts = offer.split(';').map(str::trim);
         parts.next().filter(|name| *name == "permessage-deflate")?;
-        let (mut seen, mut window_bits) = (Vec::new(), None);
+
+        let mut seen = Vec::new();
+        let mut window_bits = None;
         for parameter in parts {
             let (name, value) = match parameter.split_once('=') {
                 Some((name, value)) => (name.trim(), Some(unquoted(value.trim()))),
                 None => (parameter, None),
             };
             let supported = match name {
-                "client_max_window_bits" => value.is_none_or(is_window),
+                "client_max_window_bits" => value.is_none_or(is_valid_window_bits),
                 "server_max_window_bits" => {
                     window_bits = value.and_then(|bits| bits.parse().ok());
-                    value.is_some_and(is_window)
+                    value.is_some_and(is_valid_window_bits)
                 }
                 "server_no_context_takeover" | "client_no_context_takeover" => value.is_none(),
                 _ => false,
@@ -118,24 +123,27 @@ fn accept_deflate(headers: &HeaderMap) -> Option<(Agreement, HeaderValue)> {
             }
             seen.push(name);
         }
+
         let agreement = Agreement {
             window_bits: window_bits.unwrap_or(15),
             keeps_context: !seen.contains(&"server_no_context_takeover"),
         };
-        let alone = if agreement.keeps_context {
+
+        let takeover_parameter = if agreement.keeps_context {
             ""
         } else {
             "; server_no_context_takeover"
         };
-        let window = window_bits
+        let window_parameter = window_bits
             .map(|bits| format!("; server_max_window_bits={bits}"))
             .unwrap_or_default();
-        let answer = format!("permessage-deflate{alone}; client_no_context_takeover{window}");
+        let answer =
+            format!("permessage-deflate{takeover_parameter}; client_no_context_takeover{window_parameter}");
         Some((agreement, answer.try_into().ok()?))
     })
 }
 
-/// The value of a parameter, which may stand in quotes.
+/// Removes the optional quotes around a parameter's value.
 fn unquoted(value: &str) -> &str {
     value
         .strip_prefix('"')
@@ -144,7 +152,7 @@ fn unquoted(value: &str) -> &str {
 }
 
 /// Checks a window size: 8 to 15, without leading zeros (RFC 7692, 7.1.2).
-fn is_window(bits: &str) -> bool {
+fn is_valid_window_bits(bits: &str) -> bool {
     matches!(bits, "8" | "9" | "10" | "11" | "12" | "13" | "14" | "15")
 }
 

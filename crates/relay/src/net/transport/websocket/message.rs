@@ -19,19 +19,19 @@ pub(super) struct Decoder {
     max: usize,
     /// Set when permessage-deflate was agreed on.
     deflate: Option<Arc<DeflatePool>>,
-    /// The header of a frame whose payload is incomplete. Its length and mask are those of the missing rest.
+    /// The header of a frame whose payload is incomplete. Its length and mask are adjusted to the missing bytes.
     frame: Option<Header>,
     /// The beginning of a message that is incomplete.
-    message: Option<Partial>,
+    message: Option<PartialMessage>,
 }
 
-struct Partial {
+struct PartialMessage {
     opcode: Opcode,
     compressed: bool,
     payload: Vec<u8>,
 }
 
-/// The least by which the payload of an incomplete message grows, in bytes, unless less is missing.
+/// The smallest step, in bytes, by which an incomplete message's buffer grows, unless fewer bytes are missing.
 const GROWTH_MIN: usize = 4 << 10;
 
 impl Decoder {
@@ -44,12 +44,13 @@ impl Decoder {
         }
     }
 
-    /// Removes the next message or control frame from the front of `input`. `None` if it needs more bytes. Then `input`
-    /// has at most an incomplete header or control frame.
+    /// Removes the next message or control frame from the front of `input`. Returns `None` if more bytes are
+    /// needed, in which case `input` holds at most an incomplete header or control frame.
     pub(super) fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Incoming>, Violation> {
         while let Some(header) = self.next_header(input)? {
             let len = usize::try_from(header.len).unwrap_or(usize::MAX);
             let has_arrived = input.len() >= len;
+
             if header.opcode.is_control() {
                 if !has_arrived {
                     self.frame = Some(header);
@@ -57,8 +58,9 @@ impl Decoder {
                 }
                 let mut payload = input.split_to(len);
                 unmask(&mut payload, header.mask);
-                return control(header.opcode, &payload).map(Some);
+                return parse_control(header.opcode, &payload).map(Some);
             }
+
             if has_arrived && header.fin && self.message.is_none() {
                 // The message is a slice of the input, without a copy.
                 let mut payload = input.split_to(len);
@@ -67,6 +69,7 @@ impl Decoder {
                     .complete(header.opcode, header.compressed, payload.freeze())
                     .map(Some);
             }
+
             if let Some(message) = self.append(header, input) {
                 return self
                     .complete(message.opcode, message.compressed, message.payload.into())
@@ -79,7 +82,7 @@ impl Decoder {
         Ok(None)
     }
 
-    /// `true` if no frame and no message is incomplete.
+    /// Returns `true` unless the decoder is in the middle of a frame or a message.
     pub(super) fn is_idle(&self) -> bool {
         self.frame.is_none() && self.message.is_none()
     }
@@ -96,11 +99,12 @@ impl Decoder {
         if let Some(header) = self.frame.take() {
             return Ok(Some(header));
         }
-        let Some((header, len)) = Header::parse(input)? else {
+
+        let Some((header, header_len)) = Header::parse(input)? else {
             return Ok(None);
         };
         self.check_header(&header)?;
-        let _ = input.split_to(len);
+        let _ = input.split_to(header_len);
         Ok(Some(header))
     }
 
@@ -109,7 +113,8 @@ impl Decoder {
         if header.opcode.is_control() {
             return Ok(());
         }
-        let before = match (&self.message, header.opcode) {
+
+        let received_bytes = match (&self.message, header.opcode) {
             (None, Opcode::Continuation) => return Err(Violation::Protocol("unexpected continuation frame")),
             (None, _) => 0,
             (Some(message), Opcode::Continuation) => message.payload.len(),
@@ -119,31 +124,35 @@ impl Decoder {
                 ));
             }
         };
+
         if header.compressed && (header.opcode == Opcode::Continuation || self.deflate.is_none()) {
             return Err(Violation::Protocol("a reserved bit is set"));
         }
-        if header.len > (self.max - before) as u64 {
+        if header.len > (self.max - received_bytes) as u64 {
             return Err(Violation::TooBig);
         }
         Ok(())
     }
 
     /// Adds the payload that has arrived to the message, and returns the message if it is complete.
-    fn append(&mut self, mut header: Header, input: &mut BytesMut) -> Option<Partial> {
-        let message = self.message.get_or_insert_with(|| Partial {
+    fn append(&mut self, mut header: Header, input: &mut BytesMut) -> Option<PartialMessage> {
+        let message = self.message.get_or_insert_with(|| PartialMessage {
             opcode: header.opcode,
             compressed: header.compressed,
             payload: Vec::new(),
         });
+
         let missing = usize::try_from(header.len).unwrap_or(usize::MAX);
         let mut piece = input.split_to(missing.min(input.len()));
         unmask(&mut piece, header.mask);
-        let most = if header.fin {
+
+        let remaining_max = if header.fin {
             missing
         } else {
             self.max - message.payload.len()
         };
-        message.append(&piece, most);
+        message.append(&piece, remaining_max);
+
         if piece.len() < missing {
             header.len -= piece.len() as u64;
             header.mask.rotate_left(piece.len() % 4);
@@ -160,6 +169,7 @@ impl Decoder {
         if opcode == Opcode::Binary {
             return Ok(Incoming::Binary);
         }
+
         let text = match &self.deflate {
             Some(pool) if compressed => pool.inflate(&payload, self.max)?.into(),
             _ => payload,
@@ -171,28 +181,29 @@ impl Decoder {
     }
 }
 
-impl Partial {
-    /// Appends a piece. The memory grows with the data that has arrived, not with the announced length, and not beyond
-    /// the `most` that is still to come.
-    fn append(&mut self, piece: &[u8], most: usize) {
+impl PartialMessage {
+    /// Appends a piece of the payload. At most `remaining_max` bytes are still to come, including this piece.
+    ///
+    /// The buffer grows with the data that has arrived, so a client cannot take memory by announcing a length.
+    fn append(&mut self, piece: &[u8], remaining_max: usize) {
         if self.payload.capacity() - self.payload.len() < piece.len() {
             let growth = self.payload.len().max(piece.len()).max(GROWTH_MIN);
-            self.payload.reserve_exact(growth.min(most));
+            self.payload.reserve_exact(growth.min(remaining_max));
         }
         self.payload.extend_from_slice(piece);
     }
 }
 
-fn control(opcode: Opcode, payload: &[u8]) -> Result<Incoming, Violation> {
+fn parse_control(opcode: Opcode, payload: &[u8]) -> Result<Incoming, Violation> {
     match opcode {
         Opcode::Ping => Ok(Incoming::Ping(Bytes::copy_from_slice(payload))),
         Opcode::Pong => Ok(Incoming::Pong),
-        _ => closing(payload),
+        _ => parse_close(payload),
     }
 }
 
 /// Reads the payload of a Close frame.
-fn closing(payload: &[u8]) -> Result<Incoming, Violation> {
+fn parse_close(payload: &[u8]) -> Result<Incoming, Violation> {
     debug_assert!(payload.len() <= CONTROL_MAX, "the header was checked");
     let Some((code, reason)) = payload.split_first_chunk() else {
         return if payload.is_empty() {
@@ -201,6 +212,7 @@ fn closing(payload: &[u8]) -> Result<Incoming, Violation> {
             Err(Violation::Protocol("the close code is truncated"))
         };
     };
+
     let code = u16::from_be_bytes(*code);
     if !matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999) {
         return Err(Violation::Protocol("the close code is not allowed"));
