@@ -21,7 +21,7 @@ use crate::{
 /// The time after which a handler is dropped, and its turn rolled back.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 
-/// The refusal of an event from another relay that a handler wants.
+/// The reason for refusing a mirrored event that a handler wants.
 pub(crate) const CLIENTS_ONLY: &str = "this relay takes such events only from its own clients";
 
 /// Any error of a handler. It rolls the turn back, and the events are answered with `error:`. After a [`Refused`], only the
@@ -31,11 +31,12 @@ pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 /// Decides about events inside a write turn. The decision sees every earlier commit of every node, and commits together with the
 /// events, state and jobs that the handler writes. `examples/handler.rs` has one.
 ///
-/// It gets the events that have passed the write policies, and those that hooks print. Mirrors refuse the events that it wants,
-/// and imports bypass it. All other writers wait for it, so it must not wait for anything but the turn. It has ten seconds.
+/// A handler gets the events that have passed the write policies, and those that hooks print. Mirrors refuse the
+/// events that it wants, and imports bypass it. All other writers wait for a handler, so it must not wait for
+/// anything but the turn. It times out after ten seconds.
 pub trait Handler: Send + Sync {
-    /// Returns `true` for the events that it decides about. The first handler that wants an event gets it. This is asked for every
-    /// event, and must not block.
+    /// Returns `true` if this handler decides about the event. The first handler that wants an event gets it.
+    /// The relay calls this for every event, so it must not block.
     fn wants(&self, node: &Node, event: &Event) -> bool;
 
     /// The most events that share a turn. A turn's queries do not see its own writes, so the default is 1.
@@ -43,8 +44,8 @@ pub trait Handler: Send + Sync {
         1
     }
 
-    /// Inserts the events that it accepts, and returns an answer for each event, in order. Everything that it has written
-    /// commits unless it returns an error.
+    /// Inserts the acceptable events, and returns an answer for each event, in order. All writes to the turn
+    /// commit unless this returns an error.
     fn handle<'a>(
         &'a self,
         node: &'a Node,
@@ -72,15 +73,15 @@ pub struct Incoming {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Handled {
-    /// It has inserted the event, with this outcome.
+    /// The handler inserted the event, with this outcome.
     Inserted(Outcome),
-    /// It has acted on the event without storing it.
+    /// The handler acted on the event without storing it.
     Accepted(Cow<'static, str>),
-    /// It refuses the event.
+    /// The handler refused the event.
     Refused(Cow<'static, str>),
 }
 
-/// The handlers of a relay: its own, then the added ones.
+/// The handlers of a relay, with the built-in ones first.
 pub(crate) struct Handlers {
     pub(crate) node: Arc<Node>,
     list: Vec<Arc<dyn Handler>>,
@@ -128,16 +129,20 @@ impl Handlers {
         handler: usize,
         events: &[Incoming],
     ) -> Result<Vec<Handled>, HandlerError> {
+        // Refresh `Node::was_full` now. Inside the turn, asking the store could wait for that same turn.
         self.node.is_full().await;
+
         let mut turn = self.node.begin().await?;
         let answers = self.handle(handler, &mut turn, events).await?;
         turn.commit().await?;
-        // The commit stands, whatever happens here.
+
+        // The turn has committed, so a panic or a timeout in this callback must not change the answers.
         let committed = AssertUnwindSafe(async { self.list[handler].committed(&self.node).await });
         let _ = timeout(TIME_LIMIT, committed.catch_unwind()).await;
         Ok(answers)
     }
 
+    /// Runs a handler. A timeout, a panic or a wrong number of answers becomes an error.
     async fn handle(
         &self,
         handler: usize,
@@ -145,10 +150,11 @@ impl Handlers {
         events: &[Incoming],
     ) -> Result<Vec<Handled>, HandlerError> {
         let work = AssertUnwindSafe(async { self.list[handler].handle(&self.node, turn, events).await });
-        let ended = timeout(TIME_LIMIT, work.catch_unwind()).await;
-        let answers = ended
+        let result = timeout(TIME_LIMIT, work.catch_unwind()).await;
+        let answers = result
             .map_err(|_| "a handler took too long")?
             .map_err(|_| "a handler panicked")??;
+
         if answers.len() != events.len() {
             return Err("a handler did not answer each event".into());
         }
@@ -161,9 +167,11 @@ impl Handlers {
         turn: &mut Turn<'_>,
         events: &[Arc<Event>],
     ) -> Result<Vec<Handled>, HandlerError> {
-        let wanted: Vec<_> = events.iter().map(|event| self.wanting(event)).collect();
-        let (node, mut answers) = (&*self.node, Vec::new());
-        let mut is_open = vec![true; events.len()];
+        let handler_of: Vec<_> = events.iter().map(|event| self.wanting(event)).collect();
+        let node = &*self.node;
+        let mut answers = Vec::new();
+
+        let mut is_admitted = vec![true; events.len()];
         for (index, event) in events.iter().enumerate() {
             let admitted = node
                 .extensions
@@ -172,42 +180,47 @@ impl Handlers {
             match admitted.await {
                 Err(AdmissionError::Refused(reason)) => {
                     answers.push((index, Handled::Refused(reason.into())));
-                    is_open[index] = false;
+                    is_admitted[index] = false;
                 }
                 other => other?,
             }
         }
+
+        // The events that no handler wants go first, and then those of each handler.
         for handler in [None].into_iter().chain((0..self.list.len()).map(Some)) {
             let indexes: Vec<_> = (0..events.len())
-                .filter(|index| is_open[*index] && wanted[*index] == handler)
+                .filter(|index| is_admitted[*index] && handler_of[*index] == handler)
                 .collect();
-            for part in indexes.chunks(handler.map_or(usize::MAX, |handler| self.batch(handler))) {
-                let own = part
+            for batch in indexes.chunks(handler.map_or(usize::MAX, |handler| self.batch(handler))) {
+                let marked_events = batch
                     .iter()
                     .map(|index| node.mark_reply(Arc::clone(&events[*index])));
                 let handled = match handler {
                     None => turn
-                        .insert_verified(own.collect())
+                        .insert_verified(marked_events.collect())
                         .await?
                         .into_iter()
                         .map(Handled::Inserted)
                         .collect(),
                     Some(handler) => {
-                        let incoming: Vec<_> = own.map(|event| Incoming { event, client: None }).collect();
+                        let incoming: Vec<_> = marked_events
+                            .map(|event| Incoming { event, client: None })
+                            .collect();
                         self.handle(handler, turn, &incoming).await?
                     }
                 };
-                answers.extend(part.iter().copied().zip(handled));
+                answers.extend(batch.iter().copied().zip(handled));
             }
         }
+
         answers.sort_by_key(|(index, _)| *index);
         Ok(answers.into_iter().map(|(_, answer)| answer).collect())
     }
 }
 
-/// The event that a handler's error blames, if it is one of so many.
-pub(crate) fn blamed(error: &HandlerError, events: usize) -> Option<&Refused> {
+/// Returns the refusal in a handler's error, if it names one of the batch's `event_count` events.
+pub(crate) fn blamed(error: &HandlerError, event_count: usize) -> Option<&Refused> {
     error
         .downcast_ref::<Refused>()
-        .filter(|refused| refused.index < events)
+        .filter(|refused| refused.index < event_count)
 }

@@ -1,7 +1,7 @@
 //! A program that decides about events, by the protocol of strfry's write policies (RELAY-23).
 //!
-//! It reads one question per line, and answers each with one line. The relay does not wait for an answer before it asks the next question,
-//! since a program reads its input in order anyway.
+//! The program reads one question per line, and answers each with one line. Questions are pipelined: the relay
+//! sends the next one without waiting for an answer.
 
 use std::{
     collections::VecDeque,
@@ -34,8 +34,8 @@ use crate::{
     reason::Reason,
 };
 
-/// The pause after a program that could not start or ended. Meanwhile events are refused.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The least time between a failure of the program and its next start. Questions are refused meanwhile.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// A policy that delegates its decisions to an external program.
 #[derive(Debug)]
@@ -43,42 +43,44 @@ pub struct Plugin(mpsc::UnboundedSender<Question>);
 
 #[derive(Debug)]
 struct Question {
-    /// The event's id in hexadecimal, or that of the question.
+    /// The id that the reply must repeat: the event's id in hexadecimal, or a random one for a read.
     id: String,
     line: String,
     answer: oneshot::Sender<Reply>,
 }
 
-/// The answers about reading that are remembered for a connection.
-const REMEMBERED: usize = 100;
+/// The most answers of a read policy that are cached for one connection.
+const CACHED_ANSWERS_MAX: usize = 100;
 
 impl Plugin {
     /// Starts a plugin for `command` on the current runtime. The shell runs the command, as it does for strfry. If the
     /// command is the path of a file, the program is restarted when that file changes. An event is refused if the
     /// program does not answer within `timeout`.
     pub fn start(command: &str, timeout: Duration) -> Arc<Self> {
-        let (questions, asked) = mpsc::unbounded_channel();
-        let program = Supervisor {
+        let (questions, receiver) = mpsc::unbounded_channel();
+        let supervisor = Supervisor {
             command: command.to_owned(),
             timeout,
             running: None,
             waiting: VecDeque::new(),
-            works_since: Instant::now(),
+            oldest_since: Instant::now(),
             unsent: BytesMut::new(),
             paused_until: None,
         };
+
         if command.starts_with(['/', '.'])
             && !command.contains([' ', '$', ';', '|', '*'])
-            && program.file().is_none()
+            && supervisor.file().is_none()
         {
             tracing::error!(command, "the plugin program was not found, so events are refused");
         }
-        tokio::spawn(program.answer(asked));
+
+        tokio::spawn(supervisor.run(receiver));
         Arc::new(Self(questions))
     }
 }
 
-/// The origin of an event, as the program is told.
+/// The origin of an event, as reported to the program.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
     /// A client at this address, with one of the keys that it has authenticated.
@@ -99,9 +101,10 @@ impl Policy for Plugin {
         let Some(client) = offered.client else {
             return Answer::ACCEPT;
         };
+
         let event = offered.event;
         let keys = client.keys();
-        // Older programs expect one key: if the author is among them, that is the one that matters.
+        // Older programs expect a single key, so prefer the author's if the client has authenticated it.
         let key = keys.iter().find(|key| **key == event.pubkey()).or(keys.first());
         let source = Source::Client(client.address(), key.copied());
         Answer::Pending(self.ask(event, &source))
@@ -109,10 +112,10 @@ impl Policy for Plugin {
 }
 
 impl Plugin {
-    /// Asks the program about an event. The question is in its queue when this returns.
+    /// Asks the program about an event. The question is queued at once, before the future is polled.
     pub(crate) fn ask(&self, event: &Event, source: &Source) -> BoxFuture<'static, Verdict> {
         let mut authed = String::new();
-        let (kind, origin) = match source {
+        let (source_type, source_info) = match source {
             Source::Client(address, key) => {
                 if let Some(key) = key {
                     authed = format!(",\"authed\":\"{key}\"");
@@ -123,59 +126,60 @@ impl Plugin {
             Source::Stored => ("Stored", String::new()),
         };
 
-        let origin = serde_json::Value::from(origin);
+        let source_info = serde_json::Value::from(source_info);
         let json = String::from_utf8_lossy(event.json());
         let now = Clock::system().now();
-        let (answer, decided) = oneshot::channel();
+        let (answer, pending_reply) = oneshot::channel();
         let question = Question {
             id: event.id().to_string(),
             line: format!(
-                "{{\"type\":\"new\",\"event\":{json},\"receivedAt\":{now},\"sourceType\":\"{kind}\",\
-                 \"sourceInfo\":{origin}{authed}}}\n"
+                "{{\"type\":\"new\",\"event\":{json},\"receivedAt\":{now},\"sourceType\":\"{source_type}\",\
+                 \"sourceInfo\":{source_info}{authed}}}\n"
             ),
             answer,
         };
 
-        // An error is a runtime that ends. The answer is lost then.
+        // Sending fails when the runtime shuts down. That drops the question, which refuses the event.
         let _ = self.0.send(question);
         Box::pin(async {
-            let Ok(reply) = decided.await else {
+            let Ok(reply) = pending_reply.await else {
                 let reason = Reason::error("the relay's write policy did not answer");
                 return Verdict::refuse(Refusal::Plugin, reason);
             };
-            reply.verdict()
+            reply.into_verdict()
         })
     }
 
-    /// Asks the program whether a client may read. `asked` has the fields with its filters and its keys.
-    async fn ask_to_read(&self, client: &Client, asked: String) -> ReadAnswer {
+    /// Asks the program whether a client may read, and caches an answer that has a `ttl`. `request_fields` holds
+    /// the JSON fields with the client's filters and keys, and is also the cache key.
+    async fn ask_to_read(&self, client: &Client, request_fields: String) -> ReadAnswer {
         let id = format!("{:032x}", fastrand::u128(..));
         let address = client.address();
-        let kind = if address.is_ipv4() { "IP4" } else { "IP6" };
-        let (answer, decided) = oneshot::channel();
+        let source_type = if address.is_ipv4() { "IP4" } else { "IP6" };
+        let (answer, pending_reply) = oneshot::channel();
         let question = Question {
             line: format!(
-                "{{\"type\":\"req\",\"id\":\"{id}\",{asked},\"sourceType\":\"{kind}\",\"sourceInfo\":\"{address}\"}}\n"
+                "{{\"type\":\"req\",\"id\":\"{id}\",{request_fields},\"sourceType\":\"{source_type}\",\"sourceInfo\":\"{address}\"}}\n"
             ),
             id,
             answer,
         };
 
         let _ = self.0.send(question);
-        let reply = decided
+        let reply = pending_reply
             .await
             .map_err(|_| Reason::error("the relay's read policy did not answer"))?;
 
-        let until = reply
+        let expires_at = reply
             .ttl
             .and_then(|ttl| Instant::now().checked_add(Duration::from_secs(ttl)));
-        let answer = reply.reading();
-        if let Some(until) = until {
+        let answer = reply.into_read_answer();
+        if let Some(expires_at) = expires_at {
             let mut answers = client.read_answers.lock();
-            if answers.len() >= REMEMBERED {
+            if answers.len() >= CACHED_ANSWERS_MAX {
                 answers.clear();
             }
-            answers.insert(asked, (until.into_std(), answer.clone()));
+            answers.insert(request_fields, (expires_at.into_std(), answer.clone()));
         }
         answer
     }
@@ -192,16 +196,17 @@ impl ReadPolicy for Plugin {
     ) -> BoxFuture<'a, ReadVerdict> {
         let filters: Vec<_> = filters.iter().map(ToString::to_string).collect();
         let keys: Vec<_> = keys.iter().map(|key| format!("\"{key}\"")).collect();
-        let asked = format!(
+        let request_fields = format!(
             "\"filters\":[{}],\"authed\":[{}]",
             filters.join(","),
             keys.join(",")
         );
-        let known = client.read_answers.lock().get(&asked).cloned();
+
+        let cached = client.read_answers.lock().get(&request_fields).cloned();
         Box::pin(async move {
-            let answer = match known.filter(|(until, _)| Instant::now().into_std() < *until) {
+            let answer = match cached.filter(|(expires_at, _)| Instant::now().into_std() < *expires_at) {
                 Some((_, answer)) => answer,
-                None => self.ask_to_read(client, asked).await,
+                None => self.ask_to_read(client, request_fields).await,
             };
             match answer {
                 Ok(None) => ReadVerdict::Accept,
@@ -219,10 +224,10 @@ struct Reply {
     action: Action,
     #[serde(default)]
     msg: String,
-    /// For `narrow`: the filters in place of those that were asked for.
+    /// For `narrow`: the filters that replace the client's.
     #[serde(default)]
     filters: Vec<Value>,
-    /// The seconds for which an answer about reading holds.
+    /// The number of seconds for which a read policy's answer may be cached.
     ttl: Option<u64>,
 }
 
@@ -236,7 +241,7 @@ enum Action {
 }
 
 impl Reply {
-    fn verdict(self) -> Verdict {
+    fn into_verdict(self) -> Verdict {
         let reason = match self.action {
             Action::Accept => return Verdict::Accept,
             Action::ShadowReject => return Verdict::refuse(Refusal::Hidden, ""),
@@ -247,7 +252,7 @@ impl Reply {
         Verdict::refuse(Refusal::Plugin, reason)
     }
 
-    fn reading(self) -> ReadAnswer {
+    fn into_read_answer(self) -> ReadAnswer {
         let parse = |filter: &Value| Filter::parse(filter.to_string().as_bytes());
         match self.action {
             Action::Accept => Ok(None),
@@ -258,7 +263,7 @@ impl Reply {
                     Err(Reason::error(detail).into())
                 }
             },
-            // There is nothing that it could pretend to have taken.
+            // A shadow rejection pretends to accept an event. A read has no event, so it is refused openly.
             Action::Reject | Action::ShadowReject if self.msg.is_empty() => {
                 Err(Reason::restricted("the relay's read policy refused this request").into())
             }
@@ -267,45 +272,46 @@ impl Reply {
     }
 }
 
-/// The program, and the questions that it has not answered.
+/// Starts and restarts the program, and matches its replies to the questions.
 struct Supervisor {
     command: String,
     timeout: Duration,
-    running: Option<Running>,
-    /// In the order in which they were asked.
+    running: Option<RunningProgram>,
+    /// The unanswered questions, oldest first.
     waiting: VecDeque<Question>,
-    /// The time since which the program works on the first of them.
-    works_since: Instant,
-    /// Questions that the program has not read yet.
+    /// When the first of `waiting` became the oldest question. The timeout counts from here.
+    oldest_since: Instant,
+    /// The bytes of questions that have not been written to the program's input yet.
     unsent: BytesMut,
     paused_until: Option<Instant>,
 }
 
-struct Running {
+struct RunningProgram {
     input: ChildStdin,
     answers: Lines<BufReader<ChildStdout>>,
-    changed: Option<SystemTime>,
+    /// The modification time that the program's file had at the start.
+    modified_at: Option<SystemTime>,
     /// Killed when this is dropped.
     _process: Program,
 }
 
 impl Supervisor {
-    async fn answer(mut self, mut questions: mpsc::UnboundedReceiver<Question>) {
+    async fn run(mut self, mut questions: mpsc::UnboundedReceiver<Question>) {
         loop {
-            let overdue = sleep_until(self.works_since + self.timeout);
+            let overdue = sleep_until(self.oldest_since + self.timeout);
             tokio::select! {
                 question = questions.recv() => match question {
                     Some(question) => self.ask(question),
                     None => return,
                 },
-                // Neither loses anything if the other ends first.
+                // `recv` and `step` are cancel safe, so no data is lost if another branch wins.
                 step = step(self.running.as_mut(), &self.unsent) => match step {
                     Ok(Step::Written(bytes)) => self.unsent.advance(bytes),
-                    Ok(Step::Answer(line)) => self.take(&line),
-                    Err(error) => self.end(&error),
+                    Ok(Step::Answer(line)) => self.deliver_reply(&line),
+                    Err(error) => self.fail(&error),
                 },
                 () = overdue, if !self.waiting.is_empty() => {
-                    self.end(&io::Error::from(io::ErrorKind::TimedOut));
+                    self.fail(&io::Error::from(io::ErrorKind::TimedOut));
                 }
             }
         }
@@ -313,7 +319,7 @@ impl Supervisor {
 
     fn ask(&mut self, question: Question) {
         if let Some(running) = &self.running
-            && running.changed != self.file().and_then(changed)
+            && running.modified_at != self.file().and_then(modified_at)
         {
             tracing::info!(
                 command = self.command,
@@ -325,6 +331,7 @@ impl Supervisor {
             let lines = self.waiting.iter().map(|question| question.line.as_bytes());
             lines.for_each(|line| self.unsent.extend_from_slice(line));
         }
+
         if self.running.is_none() {
             // A dropped question is refused.
             if self.paused_until.is_some_and(|until| Instant::now() < until) {
@@ -332,12 +339,13 @@ impl Supervisor {
             }
             match self.start() {
                 Ok(running) => self.running = Some(running),
-                Err(error) => return self.end(&error),
+                Err(error) => return self.fail(&error),
             }
         }
+
         self.unsent.extend_from_slice(question.line.as_bytes());
         if self.waiting.is_empty() {
-            self.works_since = Instant::now();
+            self.oldest_since = Instant::now();
         }
         self.waiting.push_back(question);
     }
@@ -349,48 +357,51 @@ impl Supervisor {
             .filter(|file| file.is_file())
     }
 
-    fn start(&self) -> io::Result<Running> {
+    fn start(&self) -> io::Result<RunningProgram> {
         let file = self.file();
         let mut command = file.as_deref().map_or_else(|| shell(&self.command), script);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
+
         let mut process = Program::start(&mut command, Scope::Contained)?;
         let (input, output) = process.take_pipes().ok_or(io::ErrorKind::BrokenPipe)?;
-        Ok(Running {
+        Ok(RunningProgram {
             input,
             answers: BufReader::new(output).lines(),
-            changed: file.and_then(changed),
+            modified_at: file.and_then(modified_at),
             _process: process,
         })
     }
 
-    /// Passes on an answer. Programs also print other lines, which mean nothing.
-    fn take(&mut self, line: &str) {
+    /// Passes a reply to the task that asked. Ignores any other line that the program prints.
+    fn deliver_reply(&mut self, line: &str) {
         let Ok(reply) = serde_json::from_str::<Reply>(line) else {
             return;
         };
-        let Some(place) = self.waiting.iter().position(|question| question.id == reply.id) else {
+        let Some(index) = self.waiting.iter().position(|question| question.id == reply.id) else {
             return;
         };
-        if place == 0 {
-            self.works_since = Instant::now();
+
+        if index == 0 {
+            self.oldest_since = Instant::now();
         }
-        if let Some(question) = self.waiting.remove(place) {
-            // An error is a client that has left.
+        if let Some(question) = self.waiting.remove(index) {
+            // Sending fails if nobody waits for the reply any more.
             let _ = question.answer.send(reply);
         }
     }
 
-    /// Gives the program up, and refuses what it has not answered. The next event starts it again.
-    fn end(&mut self, error: &io::Error) {
+    /// Kills the program, and refuses the unanswered questions. The first question after [`RESTART_DELAY`] starts
+    /// it again.
+    fn fail(&mut self, error: &io::Error) {
         tracing::error!(command = self.command, %error, "the write policy failed; events are refused until it answers");
         self.running = None;
         self.waiting.clear();
         self.unsent.clear();
-        self.paused_until = Some(Instant::now() + PAUSE);
+        self.paused_until = Some(Instant::now() + RESTART_DELAY);
     }
 }
 
-fn changed(file: PathBuf) -> Option<SystemTime> {
+fn modified_at(file: PathBuf) -> Option<SystemTime> {
     fs::metadata(file).and_then(|file| file.modified()).ok()
 }
 
@@ -400,8 +411,8 @@ enum Step {
 }
 
 /// Waits until the program reads or writes something.
-async fn step(running: Option<&mut Running>, unsent: &[u8]) -> io::Result<Step> {
-    let Some(Running { input, answers, .. }) = running else {
+async fn step(running: Option<&mut RunningProgram>, unsent: &[u8]) -> io::Result<Step> {
+    let Some(RunningProgram { input, answers, .. }) = running else {
         return std::future::pending().await;
     };
     tokio::select! {

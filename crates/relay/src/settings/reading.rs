@@ -16,13 +16,13 @@ impl Settings {
 
         let access = self.access(keys);
         let is_member = |key| matches!(self.standing(key), Standing::Member | Standing::Reader);
-        let demand = if self.limits_readers() {
+        let unmet_demand = if self.limits_readers() {
             (!keys.iter().any(is_member)).then_some("its members")
         } else {
             (self.rules.demands.auth_to_read && access.keys().is_empty()).then_some("authenticated clients")
         };
 
-        match demand {
+        match unmet_demand {
             Some(whom) if keys.is_empty() => Err(Reason::auth_required(format!(
                 "this relay serves only {whom} (NIP-42)"
             ))),
@@ -36,7 +36,7 @@ impl Settings {
         }
     }
 
-    /// The private events that the holder of these keys may see. A banned key counts for nothing.
+    /// Determines which private events the holder of these keys may see. Banned keys are ignored.
     pub(crate) fn access(&self, keys: &[PublicKey]) -> Access {
         let keys = keys.iter().filter(|key| self.standing(key) != Standing::Banned);
         Access(Reader {
@@ -47,13 +47,15 @@ impl Settings {
 
     pub(super) fn check_filter(&self, filter: &Filter) -> Result<(), Reason> {
         let demands = &self.rules.demands;
-        let (kinds, allowed) = (filter.kinds.as_deref().unwrap_or_default(), &demands.read_kinds);
+        let kinds = filter.kinds.as_deref().unwrap_or_default();
+        let allowed = &demands.read_kinds;
         if !allowed.is_empty() && (kinds.is_empty() || !kinds.iter().all(|kind| has(allowed, kind))) {
             return Err(Reason::restricted(format!(
                 "on this relay, a filter must specify kinds; allowed kinds: {}",
                 text::kinds(allowed)
             )));
         }
+
         let is_addressed = filter.ids.is_some() || filter.authors.is_some() || !filter.tags.is_empty();
         if demands.read_by_address && !is_addressed {
             return Err(Reason::restricted(
@@ -76,7 +78,7 @@ impl Settings {
 }
 
 impl Access {
-    /// The client's keys that count.
+    /// The client's authenticated keys, except banned ones.
     pub(crate) fn keys(&self) -> &SortedList<PublicKey> {
         &self.0.keys
     }
@@ -85,7 +87,8 @@ impl Access {
         &self.0
     }
 
-    /// Leaves the private events of others out of what a filter finds. A filter for other kinds stays as it is.
+    /// Restricts a filter so that it excludes other people's private events. A filter that cannot match a private
+    /// kind gets no restriction.
     pub(crate) fn restrict(&self, filter: &mut Filter) {
         let private = &self.0.private_kinds;
         let names_private = |kinds: &SortedList<u16>| kinds.iter().any(|kind| has(private, kind));
@@ -94,12 +97,13 @@ impl Access {
     }
 }
 
-/// True if a restricted filter asks for private events that another key would reveal. It is decided from the filter
-/// alone, since the answer would otherwise tell that such events exist.
+/// Returns `true` if a restricted filter asks for private events that another key would reveal. The result depends
+/// on the filter alone, because consulting the store would leak whether such events exist.
 pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
     let Some(Reader { keys, .. }) = &filter.reader else {
         return false;
     };
+
     let recipients = filter
         .tags
         .iter()
@@ -111,9 +115,10 @@ pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
     if filter.kinds.is_none() && recipients.is_empty() {
         return false;
     }
-    let mut named = recipients
+
+    let mut named_keys = recipients
         .iter()
         .chain(filter.authors.as_deref().unwrap_or_default())
         .peekable();
-    keys.is_empty() || named.peek().is_some() && !named.any(|key| has(keys, key))
+    keys.is_empty() || named_keys.peek().is_some() && !named_keys.any(|key| has(keys, key))
 }

@@ -20,7 +20,7 @@ pub(crate) enum Action<'a> {
     Look,
     /// See and change what belongs to others: the jobs of apps, the filters of clients, and the errors of services.
     Inspect,
-    /// Make a change. If it is about an event, that comes with it, if the relay has it.
+    /// Make a change. A change that targets an event comes with that event, if the relay has it.
     Change(&'a Change, Option<&'a Event>),
 }
 
@@ -30,7 +30,7 @@ const WORDS_MAX: usize = 1000;
 const FOR_ADMINS: &str = "only relay admins may do this";
 
 impl Settings {
-    /// Decides about an operator's action. The error says what stands in its way.
+    /// Decides whether an operator may take an action. The error is the reason for a refusal.
     pub(crate) fn may(&self, by: Operator, action: Action<'_>) -> Result<(), String> {
         if !self.is_operator(by) {
             return Err("this key is not an operator of this relay; ask an admin to give it a role".into());
@@ -38,19 +38,20 @@ impl Settings {
         if let Operator::Key(key) = by {
             self.check_readable(&[key])?;
         }
+
         match action {
             Action::Look => Ok(()),
             Action::Inspect => self.is_admin(by).then_some(()).ok_or_else(|| FOR_ADMINS.into()),
             Action::Change(change, event) => {
                 self.check_permission(by, change)?;
                 event.map_or(Ok(()), |event| self.check_removal(by, change, event))?;
-                self.check_sense(change)
+                self.check_validity(change)
             }
         }
     }
 
-    /// Returns `false` while a record of the settings cannot be read, unless one of these keys is an operator by the configuration.
-    /// The record may have taken any right away (RELAY-101).
+    /// Returns `false` while a record of the settings is unreadable, because that record may have revoked any
+    /// right (RELAY-101). Operators that the configuration names are exempt.
     pub(super) fn is_readable(&self, keys: &[PublicKey]) -> bool {
         self.stored.unreadable.is_empty() || keys.iter().any(|key| self.is_configured_operator(key))
     }
@@ -95,15 +96,15 @@ impl Settings {
 
     /// Decides whether a key may call a method at all. Whoever may invite may also list and delete their own invites.
     pub(crate) fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
-        let is_given = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.has(name)));
+        let is_granted = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.has(name)));
         match call {
             _ if !self.is_readable(operator.key().as_slice()) && operator != Operator::Local => false,
             _ if call.is_for_invites() => {
                 self.rules.has_members
-                    && (self.is_admin(operator) || is_given(name) || is_given(CREATE_CLAIM))
+                    && (self.is_admin(operator) || is_granted(name) || is_granted(CREATE_CLAIM))
             }
             Call::Methods => true,
-            _ => self.is_admin(operator) || call.reads() && self.is_operator(operator) || is_given(name),
+            _ => self.is_admin(operator) || call.reads() && self.is_operator(operator) || is_granted(name),
         }
     }
 
@@ -113,10 +114,10 @@ impl Settings {
         methods.map(|(name, _)| *name).collect()
     }
 
-    /// Checks that an operator may make changes of this sort, whether or not this one makes sense.
+    /// Checks that an operator may make changes of this type. Does not check that the change is valid.
     pub(crate) fn check_permission(&self, by: Operator, change: &Change) -> Result<(), String> {
-        let before = self.stored.get(change.subject, &change.entry);
-        match METHODS.iter().find(|(_, call)| call.makes(change, before)) {
+        let current = self.stored.get(change.subject, &change.entry);
+        match METHODS.iter().find(|(_, call)| call.makes(change, current)) {
             _ if self.is_admin(by) => Ok(()),
             Some(method) if self.may_call(by, method) => Ok(()),
             Some((name, _)) => Err(format!(
@@ -141,7 +142,7 @@ impl Settings {
     }
 
     /// Checks that a change can have the effect that it promises.
-    fn check_sense(&self, change: &Change) -> Result<(), String> {
+    fn check_validity(&self, change: &Change) -> Result<(), String> {
         let entry = &*change.entry;
         match (change.subject, Target::of(change)) {
             (_, Some(Target::Author(key))) if change.denies() => {
@@ -192,9 +193,11 @@ impl Settings {
             }
             Ok(_) => is_role || is_method(right),
             Err(_) if self.stored.get(Subject::Role, holder).is_some() => is_method(right),
+            // A name this long is probably a mistyped key, so say what is wrong with it.
             Err(invalid) if holder.len() > 40 => return Err(invalid),
             Err(_) => return Err(format!("`{holder}` is not a public key or an editable role")),
         };
+
         let refusal = || {
             format!(
                 "`{right}` is not a role or method that can be granted to `{holder}`; the roles are {}",
@@ -208,7 +211,8 @@ impl Settings {
         is_grantable.then_some(()).ok_or_else(refusal)
     }
 
-    /// Says why there is nothing to lift, if the configuration has an author or a word on one of its lists.
+    /// Explains why a change has nothing to lift, if its author or word is listed in the configuration.
+    /// `as_allowed` selects the list of allowed entries instead of the denied ones.
     pub(crate) fn listed_in_configuration(&self, change: &Change, as_allowed: bool) -> Option<String> {
         if change.subject == Subject::Word {
             let is_in_force = !as_allowed
@@ -216,6 +220,7 @@ impl Settings {
                 && self.stored.get(Subject::Word, &change.entry).is_none();
             return is_in_force.then(|| "the configuration has this word in `policy.denied_words`; remove it there, or allow it to override that".into());
         }
+
         let Target::Author(key) = Target::of(change)? else {
             return None;
         };
@@ -225,6 +230,7 @@ impl Settings {
         } else {
             (&lists.denied, "denied", "allow")
         };
+
         let is_in_force = has(list, &key) && self.stored.allows(Target::Author(key)) != Some(!as_allowed);
         is_in_force.then(|| {
             format!("the configuration has this key in `policy.{name}_authors`; remove it there, or {remedy} it to override that")

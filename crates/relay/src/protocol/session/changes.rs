@@ -1,4 +1,4 @@
-//! CHANGES: a client continues by the order of arrival, from the offset that it has reached (RELAY-15).
+//! CHANGES: a client reads events in their order of arrival, starting after an offset that it has saved (RELAY-15).
 
 use std::sync::{Arc, Weak};
 
@@ -18,34 +18,34 @@ use crate::{node::Visibility, reason::Reason};
 const OTHER_EPOCH: &str =
     "the offset is from another store, or from before this store was restored; start over with since 0";
 
-/// The place at which a client begins.
+/// The position in the change log at which a client starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Start {
-    /// Events with a greater offset follow.
+    /// The client gets the events with a greater offset.
     since: i64,
-    /// The epoch that the offset is of, if the client says so.
+    /// The epoch that `since` belongs to, if the client names it.
     epoch: Option<u64>,
-    /// Live events follow the stored ones.
+    /// Whether live events follow the stored ones.
     is_live: bool,
 }
 
-/// The rest of a CHANGES.
+/// The state of a CHANGES request between two pages.
 pub(super) struct ChangesRead {
     subscription: Arc<Subscription>,
     /// Resolves when the subscription is in force, if reading has to wait for that.
     ready: Option<oneshot::Receiver<()>>,
     matcher: Matcher,
     start: Start,
-    /// It has no position before the first page.
+    /// The reader of the change log. It has no position before the first page.
     tail: LogTail,
     /// The memory of the tail.
     memory: Charge,
 }
 
-/// A part of the log.
+/// The matching events in one page of the change log, with their offsets.
 struct Page {
     events: Vec<(i64, Bytes)>,
-    /// The offset of the end, if it was reached.
+    /// The offset of the log's end, if this page reached it.
     end: Option<i64>,
 }
 
@@ -76,8 +76,9 @@ impl Session {
 
         let filters: Filters = filters.into();
         let matcher = Matcher::new(Arc::clone(&filters), self.relay.node.store.has_search());
-        let (waiting, unflushed) = watch::channel(0);
-        let subscription = Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(waiting);
+        let (unflushed_sender, unflushed) = watch::channel(0);
+        let subscription =
+            Subscription::to_changes(id, Arc::clone(&self.outbound)).after_flushes(unflushed_sender);
         let tail = LogTail::new(Arc::clone(&self.relay.node.store), None).with_limits(self.page_limits());
         let tail = tail.only(&filters);
         let memory = self.charge(0);
@@ -95,10 +96,10 @@ impl Session {
             }))
         };
 
-        let bytes = filters::bytes(&filters);
+        let filter_bytes = filters::bytes(&filters);
         let settings = self.relay.node.snapshot();
         let group = self.group(&settings);
-        self.subscribe(subscription, admitted, group, &filters, bytes, read)
+        self.subscribe(subscription, admitted, group, &filters, filter_bytes, read)
             .await
     }
 
@@ -140,7 +141,7 @@ impl Session {
                     }
                     Refusal::Failed(error) => {
                         self.note_failure(&error);
-                        self.changes_error(subscription.id(), &Reason::error(error));
+                        self.send_changes_error(subscription.id(), &Reason::error(error));
                     }
                 }
             }
@@ -149,15 +150,16 @@ impl Session {
 
     pub(super) fn refuse_changes(&self, id: &str, reason: &Reason) {
         self.note_refusal(reason);
-        self.changes_error(id, reason);
+        self.send_changes_error(id, reason);
     }
 
-    fn changes_error(&self, id: &str, reason: &Reason) {
+    fn send_changes_error(&self, id: &str, reason: &Reason) {
         self.send(&RelayMessage::ChangesError(id, reason.message()));
     }
 }
 
-/// Lets live events through once they are durable. After a failed flush none follows, and the relay exits.
+/// Releases a subscription's live events once they are durable. After a failed flush, no further event is
+/// released, and the relay exits.
 async fn release_flushed(
     store: Arc<dyn EventStore>,
     subscription: Weak<Subscription>,
@@ -185,19 +187,22 @@ impl ChangesRead {
             if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
                 return Err(Refusal::OtherEpoch);
             }
-            // If a fail-over has lost this offset, all events since then have greater ones (STORE-L05).
+            // If a fail-over has lost this offset, all events stored after it have greater offsets (STORE-L05).
             self.tail
                 .seek(Some(LogPosition::new(end.epoch(), since).without_removals(end)));
         }
+
         let changes = match self.tail.read().await? {
             Tailed::Changes(changes) => changes,
             Tailed::WentBack => Vec::new(),
             _ => return Err(Refusal::OtherEpoch),
         };
         self.memory.set(self.tail.memory());
+
         if let Some(offset) = changes.last().and_then(Change::offset) {
             visibility.catch_up(offset).await?;
         }
+
         let events = changes.into_iter().filter_map(|change| match change {
             Change::Accepted(accepted)
                 if self.matcher.matches(&Candidate::new(&accepted.event))
@@ -228,6 +233,7 @@ fn parse(query: &[u8]) -> Result<(Filter, Start), Reason> {
     if fields.contains_key("limit") {
         return Err(Reason::invalid("`limit` is not supported in CHANGES"));
     }
+
     let start = Start {
         since: since
             .as_i64()
@@ -245,6 +251,7 @@ fn parse(query: &[u8]) -> Result<(Filter, Start), Reason> {
             .as_bool()
             .ok_or_else(|| Reason::invalid("`live` must be true or false"))?,
     };
+
     let filter = Filter::parse(Value::Object(fields).to_string().as_bytes()).map_err(Reason::invalid)?;
     Ok((filter, start))
 }

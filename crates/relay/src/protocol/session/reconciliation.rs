@@ -13,17 +13,17 @@ use super::{Session, filters, queries::PendingRead};
 use crate::reason::Reason;
 use matches::Matches;
 
-/// The most bytes of an answer. In hexadecimal it has twice as many.
+/// The maximum size of an answer in bytes, before hex encoding doubles it.
 const ANSWER_MAX: usize = 500_000;
 
-/// The most events of rooms that are read for each message, because the store's sums lack them.
-const BESIDE_SUMS: usize = 2_000;
+/// The most room events that one answer may read. They have to be read because the store's sums omit them.
+const ROOM_EVENTS_MAX: usize = 2_000;
 
-/// A client's open reconciliation, as its connection knows it.
+/// A connection's entry for an open reconciliation.
 pub(super) struct Open {
-    /// Tells it apart from others with the same id.
+    /// Distinguishes the reconciliation from earlier and later ones with the same id.
     number: u64,
-    /// The events that it has found.
+    /// The number of events that the reconciliation has found so far.
     events: usize,
     /// The reconciliation, while it waits for the client's next message.
     waiting: Option<Box<Reconciliation>>,
@@ -43,21 +43,21 @@ pub(super) struct Reconciliation {
 /// The events that a reconciliation covers.
 enum Events {
     /// All events of a range of time. The store has their sums, and nothing is kept between two messages.
-    Time {
+    TimeRange {
         since: Option<i64>,
         until: Option<i64>,
-        /// The query for them, in case the client sees too many events of rooms for that.
+        /// The fallback if an answer would need more than [`ROOM_EVENTS_MAX`] room events.
         query: Box<Query>,
     },
-    /// Those that matched another filter when the reconciliation began.
+    /// The events that matched the filter when the reconciliation began.
     Matches(Box<Matches>),
 }
 
 /// The reason why a reconciliation ends.
 enum Refusal {
-    /// The client has closed or replaced it.
+    /// The client has closed or replaced the reconciliation.
     Closed,
-    /// It covers more events than this.
+    /// The connection's reconciliations together cover more events than this limit.
     TooLarge(usize),
     Failed(Error),
 }
@@ -96,9 +96,10 @@ impl Session {
         let filter_bytes = filters::bytes(&filters);
         let query = Box::new(Query::new(filters).with_limits(self.page_limits()));
         let events = match time_range {
-            Some((since, until)) => Events::Time { since, until, query },
+            Some((since, until)) => Events::TimeRange { since, until, query },
             None => Events::Matches(Box::new(Matches::new(*query))),
         };
+
         let mut reconciliation = Box::new(Reconciliation {
             id: id.into(),
             number: 0,
@@ -107,6 +108,7 @@ impl Session {
             memory: self.charge(filter_bytes + message.len()),
             message,
         });
+
         {
             let mut state = self.lock();
             let max = self.relay.limits.reconciliations;
@@ -121,6 +123,7 @@ impl Session {
                 };
                 return self.refuse_reconciliation(id, &reason);
             }
+
             state.reconciliations_begun += 1;
             reconciliation.number = state.reconciliations_begun;
             let open = Open {
@@ -131,6 +134,7 @@ impl Session {
             state.reconciliations.insert(id.into(), open);
             state.reads.push_back(PendingRead::Reconciliation(reconciliation));
         }
+
         self.relay.node.counters.reconciliations.increment();
         self.work.notify_one();
     }
@@ -150,6 +154,7 @@ impl Session {
                 }
             }
         };
+
         self.neg_close(id);
         self.refuse_reconciliation(id, &reason);
     }
@@ -163,7 +168,7 @@ impl Session {
         }
     }
 
-    /// Answers the client's message, or reads the next events that this needs.
+    /// Answers the client's message. If the answer needs more events, reads a page and queues the reconciliation again.
     pub(super) async fn reconcile(&self, mut reconciliation: Box<Reconciliation>) {
         self.wait_for_capacity().await;
         match self.next_answer(&mut reconciliation).await {
@@ -174,8 +179,8 @@ impl Session {
             Ok(Some(answer)) => {
                 let message = hex::encode(&answer);
                 let id = reconciliation.id.clone();
-                // It must wait for the client before the client can answer.
-                if self.wait_for_message(reconciliation) {
+                // Park before sending, so that the client's next message finds the reconciliation waiting.
+                if self.park(reconciliation) {
                     self.send(&RelayMessage::NegMsg(&id, &message));
                 }
             }
@@ -184,13 +189,14 @@ impl Session {
         }
     }
 
-    /// Uses one query permit: for an answer, or for the next page of the events that it needs.
+    /// Does one step of work under one query permit. Returns `None` if the answer needs further steps.
     async fn next_answer(&self, reconciliation: &mut Reconciliation) -> Result<Option<Vec<u8>>, Refusal> {
         let max = ANSWER_MAX.min(self.page_limits().bytes / 2).max(MESSAGE_MIN);
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
+
         let message = &mut reconciliation.message;
         let answer = match &mut reconciliation.events {
-            Events::Time { since, until, query } => {
+            Events::TimeRange { since, until, query } => {
                 let step = Reconcile {
                     since: *since,
                     until: *until,
@@ -202,7 +208,7 @@ impl Session {
                 let answer = if self.relay.node.guards_events() {
                     self.visibility()
                         .store()
-                        .reconcile_by_sums(step, BESIDE_SUMS)
+                        .reconcile_by_sums(step, ROOM_EVENTS_MAX)
                         .await?
                 } else {
                     Some(self.store().reconcile(step).await?)
@@ -220,32 +226,36 @@ impl Session {
                 if answer.is_some() {
                     *message = Vec::new();
                 }
-                let (count, bytes) = (matches.count(), matches.memory() + message.len());
+                let count = matches.count();
+                let bytes = matches.memory() + message.len();
                 reconciliation.memory.set(reconciliation.filter_bytes + bytes);
-                self.hold(reconciliation, count)?;
+                self.update_event_count(reconciliation, count)?;
                 answer
             }
         };
+
         permit.complete();
         Ok(answer.map(|answer| answer.message.unwrap_or_default()))
     }
 
-    /// Notes how many events a reconciliation covers. All of a connection may cover a limited number.
-    fn hold(&self, reconciliation: &Reconciliation, events: usize) -> Result<(), Refusal> {
+    /// Records how many events a reconciliation covers. Fails if the connection's total exceeds its limit.
+    fn update_event_count(&self, reconciliation: &Reconciliation, events: usize) -> Result<(), Refusal> {
         let mut state = self.lock();
         let open = state.reconciliations.get_mut(&reconciliation.id);
         let open = open.filter(|open| open.number == reconciliation.number);
         open.ok_or(Refusal::Closed)?.events = events;
-        let held: usize = state.reconciliations.values().map(|open| open.events).sum();
+
+        let total: usize = state.reconciliations.values().map(|open| open.events).sum();
         let max = self.relay.limits.reconciliation_events;
-        if held > max {
+        if total > max {
             return Err(Refusal::TooLarge(max));
         }
         Ok(())
     }
 
-    /// Keeps a reconciliation until the client's next message. False if the client has closed it meanwhile.
-    fn wait_for_message(&self, reconciliation: Box<Reconciliation>) -> bool {
+    /// Keeps a reconciliation until the client's next message. Returns `false` if the client has closed or
+    /// replaced it meanwhile.
+    fn park(&self, reconciliation: Box<Reconciliation>) -> bool {
         let mut state = self.lock();
         match state.reconciliations.get_mut(&reconciliation.id) {
             Some(open) if open.number == reconciliation.number => {
@@ -269,6 +279,7 @@ impl Session {
             }
             state.reconciliations.remove(id);
         }
+
         match refusal {
             Refusal::Closed => {}
             Refusal::TooLarge(max) => {
@@ -284,22 +295,22 @@ impl Session {
             }
             Refusal::Failed(error) => {
                 self.note_failure(error);
-                self.neg_err(id, &Reason::error(error));
+                self.send_neg_err(id, &Reason::error(error));
             }
         }
     }
 
     pub(super) fn refuse_reconciliation(&self, id: &str, reason: &Reason) {
         self.note_refusal(reason);
-        self.neg_err(id, reason);
+        self.send_neg_err(id, reason);
     }
 
-    fn neg_err(&self, id: &str, reason: &Reason) {
+    fn send_neg_err(&self, id: &str, reason: &Reason) {
         self.send(&RelayMessage::NegErr(id, reason.message(), None));
     }
 }
 
-/// The bytes of a message. The parser has checked its digits.
+/// Decodes a message from hexadecimal. The parser has already checked its digits.
 fn decode(message: &str) -> Vec<u8> {
     hex::decode_all(message).unwrap_or_default()
 }

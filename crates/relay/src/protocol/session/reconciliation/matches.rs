@@ -1,7 +1,7 @@
 //! The events that matched a filter when a reconciliation began (RELAY-11).
 //!
-//! Most of a large set is the same on both sides, and its sums show that. So older runs keep only their sums, and are read again if a
-//! message asks about their events.
+//! Most of a large set is the same on both sides, which the sums alone can show. After a first pass over all events,
+//! older runs therefore keep only their sums. They are read again if a message asks about their events.
 
 use std::{collections::VecDeque, mem::take, ops::RangeInclusive, time::Duration};
 
@@ -11,27 +11,28 @@ use esker_nostr::{
     negentropy::{Answer, Item, RUN, Role, Set, Step, Sum, cut},
 };
 
-/// The time that each event adds to the budget of its query: a read from a disk. The number of events has a limit of its own.
-const EVENT_TIME: Duration = Duration::from_micros(200);
+/// The time that each event found adds to its query's budget: about one disk read. A separate limit bounds the
+/// number of events.
+const TIME_PER_EVENT: Duration = Duration::from_micros(200);
 
 pub(super) struct Matches {
     /// The query for all events, from its beginning.
     query: Query,
-    /// The next page of the query at work.
-    reading: Option<Query>,
-    /// Its events that are in no run yet, newest first.
+    /// The query for the next page, while a read is in progress.
+    next_page: Option<Query>,
+    /// The events that have been read but are not in a run yet, newest first.
     items: Vec<Item>,
-    /// The runs of the first reading, newest first, until they become the set.
+    /// The runs of the first pass, newest first, until they become the set.
     runs: Vec<Run>,
     set: Option<Set>,
-    /// The runs that the next answer lacks. The first are being read.
+    /// The ranges of runs that the next answer needs loaded. The first range is being read.
     missing: VecDeque<RangeInclusive<usize>>,
-    /// The runs that were read again, in that order.
+    /// The runs that were read again and are still loaded, in the order of reading.
     reread: VecDeque<usize>,
     count: usize,
-    /// So many of the newest runs keep their events, because the two sides mostly differ there.
+    /// How many of the newest runs stay loaded. The two sides usually differ there.
     keeps_newest: usize,
-    /// So many others keep theirs after an answer. The next message mostly asks about the same runs.
+    /// How many reread runs stay loaded after an answer. The next message usually asks about the same runs.
     keeps_reread: usize,
 }
 
@@ -44,7 +45,7 @@ struct Run {
 impl Matches {
     pub(super) fn new(query: Query) -> Self {
         Self {
-            reading: Some(query.clone()),
+            next_page: Some(query.clone()),
             query,
             items: Vec::new(),
             runs: Vec::new(),
@@ -62,41 +63,47 @@ impl Matches {
         self.count
     }
 
-    /// Its memory in bytes.
+    /// The memory in use, in bytes.
     pub(super) fn memory(&self) -> usize {
         let kept = self.runs.iter().filter_map(|run| run.items.as_ref());
         let items: usize = kept.chain([&self.items]).map(Vec::capacity).sum();
         items * size_of::<Item>() + size_of_val(&*self.runs) + self.set.as_ref().map_or(0, Set::memory)
     }
 
-    /// Answers a message with at most `max` bytes, or takes a step towards that, which reads at most one page.
+    /// Answers a message with at most `max` bytes. Each call reads at most one page, and returns `None` if the
+    /// caller has to call again.
     pub(super) async fn answer(
         &mut self,
         store: &dyn EventStore,
         message: &[u8],
         max: usize,
     ) -> Result<Option<Answer>, Error> {
-        if let Some(query) = self.reading.take() {
-            self.read(store, query).await?;
+        if let Some(query) = self.next_page.take() {
+            self.read_page(store, query).await?;
             return Ok(None);
         }
+
         let Some(set) = &mut self.set else {
-            // This can take a while, and a thread of the runtime serves many connections.
-            let (runs, oldest) = (take(&mut self.runs), take(&mut self.items));
-            let set = tokio::task::spawn_blocking(|| set_of(runs, oldest)).await;
+            // The first pass is complete. Building the set can take too long for a thread that serves connections.
+            let runs = take(&mut self.runs);
+            let oldest = take(&mut self.items);
+            let set = tokio::task::spawn_blocking(|| build_set(runs, oldest)).await;
             self.set = Some(set.map_err(|error| Error::Engine(Box::new(error)))?);
             return Ok(None);
         };
+
+        // No read is in progress, so `items` has all events of the first missing range.
         if let Some(runs) = self.missing.pop_front() {
             let items = take(&mut self.items);
             for run in runs {
                 let (start, end) = set.bounds(run);
-                let [from, to] =
-                    [end, start].map(|bound| items.partition_point(|item| item.time >= bound.time));
+                let from = items.partition_point(|item| item.time >= end.time);
+                let to = items.partition_point(|item| item.time >= start.time);
                 set.replace(run, items[from..to].to_vec());
                 self.reread.push_back(run);
             }
         }
+
         if self.missing.is_empty() {
             match set.answer(Role::Responder, message, max)? {
                 Step::Done(answer) => {
@@ -111,30 +118,34 @@ impl Matches {
                 }
             }
         }
-        self.reading = self.missing.front().map(|runs| {
-            let ((start, _), (_, end)) = (set.bounds(*runs.start()), set.bounds(*runs.end()));
+
+        self.next_page = self.missing.front().map(|runs| {
+            let (start, _) = set.bounds(*runs.start());
+            let (_, end) = set.bounds(*runs.end());
             within(&self.query, start.time, end.time - 1)
         });
         Ok(None)
     }
 
-    async fn read(&mut self, store: &dyn EventStore, query: Query) -> Result<(), Error> {
+    async fn read_page(&mut self, store: &dyn EventStore, query: Query) -> Result<(), Error> {
         let page = store.outline(query, Detail::Positions).await?;
         let found = page.offsets.len();
-        self.reading = page.next.map(|next| Query {
+        self.next_page = page.next.map(|next| Query {
             spent: next
                 .spent
-                .saturating_sub(EVENT_TIME * u32::try_from(found).unwrap_or(u32::MAX)),
+                .saturating_sub(TIME_PER_EVENT * u32::try_from(found).unwrap_or(u32::MAX)),
             ..next
         });
         self.query.as_of.get_or_insert(page.as_of);
-        let is_first = self.set.is_none();
-        if is_first {
+
+        let is_first_pass = self.set.is_none();
+        if is_first_pass {
             self.count += found;
         }
-        // A limit or a search would choose other events from a part of the time.
+
+        // With a limit or a search, rereading a narrower time range would select different events.
         let is_repeatable = |filter: &Filter| filter.limit.is_none() && filter.search.is_none();
-        let makes_runs = is_first && self.query.filters.iter().all(is_repeatable);
+        let makes_runs = is_first_pass && self.query.filters.iter().all(is_repeatable);
         let items = page.positions.into_iter().flatten().map(|position| Item {
             time: position.created_at,
             id: position.id,
@@ -152,9 +163,9 @@ impl Matches {
     }
 
     fn end_run(&mut self, start: Item) {
-        // A crowded second has several runs, and a query cannot ask for one of them.
+        // A crowded second is split into several runs. They stay loaded, as a query cannot select part of a second.
         if self.runs.len() < self.keeps_newest || self.items.len() > 2 * RUN {
-            self.runs.extend(kept_runs(start, take(&mut self.items)));
+            self.runs.extend(loaded_runs(start, take(&mut self.items)));
         } else {
             let sum = sum(&self.items);
             self.runs.push(Run {
@@ -171,8 +182,8 @@ fn sum(items: &[Item]) -> Sum {
     items.iter().map(|item| Sum::of(item.id)).sum()
 }
 
-/// The runs of the items from a bound on, newest first.
-fn kept_runs(from: Item, mut items: Vec<Item>) -> Vec<Run> {
+/// Splits items into runs that keep their items, newest run first. The oldest run starts at `from`.
+fn loaded_runs(from: Item, mut items: Vec<Item>) -> Vec<Run> {
     // This sort is fast for the long ordered stretches that a query gives.
     items.sort();
     let runs = cut(&items, 2 * RUN).into_iter().rev();
@@ -184,9 +195,10 @@ fn kept_runs(from: Item, mut items: Vec<Item>) -> Vec<Run> {
     .collect()
 }
 
-fn set_of(mut runs: Vec<Run>, oldest: Vec<Item>) -> Set {
-    runs.extend(kept_runs(Item::START, oldest));
+fn build_set(mut runs: Vec<Run>, oldest: Vec<Item>) -> Set {
+    runs.extend(loaded_runs(Item::START, oldest));
     runs.reverse();
+
     let mut set = Set::of_sums(runs.iter().map(|run| (run.start, run.sum)), Vec::new());
     for (number, run) in runs.into_iter().enumerate() {
         if let Some(items) = run.items {
@@ -196,7 +208,7 @@ fn set_of(mut runs: Vec<Run>, oldest: Vec<Item>) -> Set {
     set
 }
 
-/// The same query for some seconds only.
+/// Narrows a query to the seconds from `since` to `until`, inclusive.
 fn within(query: &Query, since: i64, until: i64) -> Query {
     let narrow = |filter: &Filter| Filter {
         since: filter.since.max(Some(since)),
