@@ -1,5 +1,5 @@
-//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). On PostgreSQL, only tags with long
-//! names are optional.
+//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). On
+//! PostgreSQL, only tags with long names are optional.
 
 use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{Indexes, indexes::IndexStates};
@@ -35,7 +35,7 @@ impl Writer {
         ))
     }
 
-    /// The same in a transaction that holds the lock of all writes.
+    /// Like [`index_states`](Self::index_states), but in a new transaction that excludes other writers.
     async fn lock_index_states(&self) -> Result<(HeldTransaction, IndexStates, i64), Error> {
         let mut transaction = self.database.begin_with(BY_INDEX).await?;
         let rows = transaction.query(&format!("{READ} FOR UPDATE"), &[]).await?;
@@ -47,7 +47,10 @@ impl Writer {
     }
 
     pub(crate) async fn choose_indexes(&self, wanted: Indexes) -> Result<(), Error> {
-        let (wanted, (states, newest)) = (wanted.author_tags(false), self.index_states().await?);
+        let wanted = wanted.author_tags(false);
+
+        // Most opens change nothing, and need not wait for the lock.
+        let (states, newest) = self.index_states().await?;
         if states.with(&wanted, newest) != states {
             let (transaction, states, newest) = self.lock_index_states().await?;
             transaction
@@ -65,15 +68,17 @@ impl Writer {
                 .await?;
             let events = stored::events(&found, &self.damage)?;
             let after = before.built_after(found.last().map_or(0, |row| row.get::<_, i64>(0) - 1));
+
             let mut added = Vec::new();
             for (seq, event) in &events {
-                let had = rows::of(event, *seq, (self.secret, &before), false);
+                let existing = rows::of(event, *seq, (self.secret, &before), false);
                 added.extend(
                     rows::of(event, *seq, (self.secret, &after), false)
                         .into_iter()
-                        .filter(|row| !had.contains(row)),
+                        .filter(|row| !existing.contains(row)),
                 );
             }
+
             let mut parameters = Parameters::default();
             let parts = rows::insert(&added, &mut parameters);
             if !parts.is_empty() {

@@ -14,8 +14,8 @@ use crate::{
     writing::{Writer, stored},
 };
 
-/// The columns of a [`State`], and whether the server has failed over since. A database that was restored from a dump has other
-/// table numbers.
+/// Selects the columns of a [`State`], and whether the server has failed over since the log was last resumed.
+/// The epoch includes the table's OID, which changes when a dump is restored.
 const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to, resumed_at, \
     (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
 
@@ -28,8 +28,11 @@ const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text A
 const EPHEMERAL: &str = "UNION ALL (SELECT seq, NULL::bytea, NULL::text, json, NULL::int FROM {schema}.ephemeral_events \
     WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4)";
 
-/// The next changes after the offset `$1`, with the removals after `$2`, up to `$3`: at most `$4`, and as many as it takes to
-/// reach `$5` bytes. The log's state is of the same moment. Without changes, it comes alone.
+/// Builds the query for the events after the offset `$1` and the removals after `$2`, up to `$3`. It returns
+/// at most `$4` changes, and stops once they reach `$5` bytes.
+///
+/// Each row also has the log's state, from the same snapshot. If there are no changes, a single row has only
+/// the state.
 fn next_changes(changes: &str) -> String {
     format!(
         "SELECT l.epoch # l.tableoid::bigint, l.last_offset, l.forgotten_to, c.seq, c.id, c.reason, c.json, c.checksum, l.resumed_at \
@@ -49,11 +52,11 @@ const ACCEPTED_AT: &str = "SELECT seq, json, checksum FROM (SELECT k.seq, e.json
 const POSITION_OF: &str = "SELECT position FROM {schema}.event_consumers WHERE name = $1";
 
 /// The row is locked before the saved position is compared.
-const SAVE: &str = "INSERT INTO {schema}.event_consumers (name, epoch, last_offset, position) VALUES ($1, $2, $3, $4) \
+const SAVE_POSITION: &str = "INSERT INTO {schema}.event_consumers (name, epoch, last_offset, position) VALUES ($1, $2, $3, $4) \
     ON CONFLICT (name) DO UPDATE SET epoch = excluded.epoch, last_offset = excluded.last_offset, position = excluded.position \
     WHERE event_consumers.epoch <> excluded.epoch OR event_consumers.last_offset < excluded.last_offset";
 
-const FORGET: &str = "DELETE FROM {schema}.event_consumers WHERE name = $1 RETURNING 1";
+const FORGET_CONSUMER: &str = "DELETE FROM {schema}.event_consumers WHERE name = $1 RETURNING 1";
 
 const STATE_OF: &str = "SELECT state FROM {schema}.event_reader_states WHERE name = $1";
 pub(crate) const SAVE_STATE: &str = "INSERT INTO {schema}.event_reader_states VALUES ($1, $2) \
@@ -86,13 +89,13 @@ pub(crate) async fn read_row(database: &Database, sql: &str) -> Result<Vec<Row>,
     database.read_planned(Planner::Any, Duration::MAX, sql, &[]).await
 }
 
-/// The row of the log in an answer.
+/// Returns the single row of a query of `event_log`.
 pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
     rows.first()
         .ok_or_else(|| Error::Damaged("the log has no row".to_owned()))
 }
 
-/// The state of the log. After a fail-over, the log is resumed first, so that its end is not behind any reader.
+/// Reads the log's state. After a fail-over, it first resumes the log, so that no reader is ahead of its end.
 pub(crate) async fn state(database: &Database) -> Result<State, Error> {
     let mut rows = read_row(database, STATE).await?;
     // A role that may only read leaves this to the next write.
@@ -107,27 +110,28 @@ pub(crate) async fn end(database: &Database) -> Result<LogPosition, Error> {
     Ok(state(database).await?.end)
 }
 
-/// The next changes, as the log has them.
+/// A page of changes, with the log's state from the same snapshot.
 pub(crate) struct Next {
     pub(crate) state: State,
     pub(crate) changes: Vec<Change>,
     /// The offset after which no change is missing. Earlier removals may be forgotten.
     pub(crate) after: i64,
-    /// The offset up to which these are all changes.
+    /// The offset up to which `changes` is complete.
     pub(crate) up_to: i64,
 }
 
 /// Reads the next changes up to an offset. Without `removals_after`, removals are left out.
-async fn next(
+async fn read_changes(
     Writer { database, damage, .. }: &Writer,
-    changes: &str,
+    changes_sql: &str,
     after: i64,
     removals_after: Option<i64>,
     until: i64,
     limits: PageLimits,
 ) -> Result<Next, Error> {
-    let most = |limit: usize| i64::try_from(limit.max(1)).unwrap_or(i64::MAX);
-    let (events, bytes) = (most(limits.events), most(limits.bytes));
+    let to_bigint = |limit: usize| i64::try_from(limit.max(1)).unwrap_or(i64::MAX);
+    let events = to_bigint(limits.events);
+    let bytes = to_bigint(limits.bytes);
     let parameters = [
         (&after as _, Type::INT8),
         (&removals_after as _, Type::INT8),
@@ -139,15 +143,17 @@ async fn next(
         .read_planned(
             Planner::ByIndex,
             Duration::MAX,
-            &next_changes(changes),
+            &next_changes(changes_sql),
             &parameters,
         )
         .await?;
+
     let state = State::of(&rows)?;
     let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(3).is_some());
     let changes = found
         .filter_map(|row| change(row, damage))
         .collect::<Result<Vec<_>, _>>()?;
+
     let is_full = rows.len() >= limits.events.max(1) || json_bytes(&rows) >= limits.bytes.max(1);
     let last = rows.last().and_then(|row| row.get("seq"));
     Ok(Next {
@@ -165,7 +171,8 @@ fn json_bytes(rows: &[Row]) -> usize {
         .sum()
 }
 
-/// `None` if it is damaged. A check reports that, and an unknown reason.
+/// Decodes a change, or returns `None` if it is damaged. Reporting a removal's damaged id or unknown reason
+/// is left to the store's check.
 fn change(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
     let Some(reason) = row.get(5) else {
         return accepted(row, damage);
@@ -194,8 +201,7 @@ pub(crate) async fn tell(writer: &Writer, after: i64, until: i64) -> Result<Next
         EPHEMERAL
     };
     let changes = format!("{ACCEPTED_AND_REMOVED} {ephemeral}");
-    let next = next(writer, &changes, after, Some(after), until, PageLimits::default());
-    next.await
+    read_changes(writer, &changes, after, Some(after), until, PageLimits::default()).await
 }
 
 /// Reads a page of the log for a reader at this position.
@@ -206,7 +212,7 @@ pub(crate) async fn page(
 ) -> Result<LogPage, Error> {
     let (offset, removals_after) =
         after.map_or((0, None), |after| (after.offset(), Some(after.removals_after())));
-    let next = next(
+    let next = read_changes(
         writer,
         ACCEPTED_AND_REMOVED,
         offset,
@@ -224,6 +230,7 @@ pub(crate) async fn page(
         up_to,
         ..
     } = next.await?;
+
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
     if position.epoch() != end.epoch()
         || position.removals_after() > end.offset()
@@ -235,6 +242,7 @@ pub(crate) async fn page(
     if position.removals_after() < forgotten_to {
         return Ok(LogPage::StartAgain(Gap::Forgotten));
     }
+
     Ok(LogPage::Changes {
         changes,
         next: position.at(up_to),
@@ -242,25 +250,29 @@ pub(crate) async fn page(
     })
 }
 
-/// The stored events at some offsets, until they have a number of bytes.
+/// Reads the stored events at `offsets`, and stops once their JSON reaches `bytes`.
 pub(crate) async fn accepted_at(
     writer: &Writer,
     mut offsets: Vec<i64>,
     bytes: usize,
 ) -> Result<Vec<Change>, Error> {
-    let (mut found, mut left) = (Vec::new(), bytes.max(1));
+    let mut found = Vec::new();
+    let mut bytes_left = bytes.max(1);
     loop {
-        let most = i64::try_from(left).unwrap_or(i64::MAX);
-        let parameters = [(&offsets as _, Type::INT8_ARRAY), (&most as _, Type::INT8)];
+        let max_bytes = i64::try_from(bytes_left).unwrap_or(i64::MAX);
+        let parameters = [(&offsets as _, Type::INT8_ARRAY), (&max_bytes as _, Type::INT8)];
         let rows = writer
             .database
             .read_planned(Planner::ByIndex, Duration::MAX, ACCEPTED_AT, &parameters)
             .await?;
         let intact = rows.iter().filter_map(|row| accepted(row, &writer.damage));
         let mut intact = intact.collect::<Result<Vec<_>, _>>()?;
-        // Damaged events do not count against the bytes.
-        left = left.saturating_sub(intact.iter().map(Change::json_bytes).sum());
-        let last = rows.last().filter(|_| intact.len() < rows.len() && left > 0);
+
+        // Damaged events do not count towards `bytes`, so another query makes up for them.
+        bytes_left = bytes_left.saturating_sub(intact.iter().map(Change::json_bytes).sum());
+        let last = rows
+            .last()
+            .filter(|_| intact.len() < rows.len() && bytes_left > 0);
         found.append(&mut intact);
         let Some(last) = last else { return Ok(found) };
         offsets.retain(|offset| *offset > last.get("seq"));
@@ -274,7 +286,9 @@ pub(crate) async fn position_of(database: &Database, consumer: &str) -> Result<O
     let damaged = |error| Error::Damaged(format!("the position of the consumer {consumer:?}: {error}"));
     let saved: Option<LogPosition> = rows.first().map(parse).transpose().map_err(damaged)?;
     let Some(saved) = saved else { return Ok(None) };
-    // A restored dump has what the consumer had done by then. Its epoch differs only by the number of a table.
+
+    // A position that was restored from a dump is valid for the restored log. Their epochs differ only by the
+    // table's OID, which is in the low 32 bits.
     let epoch = end(database).await?.epoch();
     Ok(Some(if (saved.epoch() ^ epoch) >> u32::BITS == 0 {
         saved.in_copy(epoch)
@@ -289,7 +303,8 @@ pub(crate) async fn save_position(
     consumer: &str,
     position: LogPosition,
 ) -> Result<(), Error> {
-    let (epoch, offset) = (position.epoch().cast_signed(), position.offset());
+    let epoch = position.epoch().cast_signed();
+    let offset = position.offset();
     let text = position.to_string();
     let parameters = [
         (&consumer as _, Type::TEXT),
@@ -297,12 +312,14 @@ pub(crate) async fn save_position(
         (&offset as _, Type::INT8),
         (&text as _, Type::TEXT),
     ];
-    transaction.query(SAVE, &parameters).await.map(drop)
+    transaction.query(SAVE_POSITION, &parameters).await.map(drop)
 }
 
-/// Forgets a consumer, and tells whether there was one.
+/// Forgets a consumer, and returns whether it existed.
 pub(crate) async fn forget_consumer(database: &Database, consumer: &str) -> Result<bool, Error> {
-    let forgotten = database.write(FORGET, &[(&consumer, Type::TEXT)]).await?;
+    let forgotten = database
+        .write(FORGET_CONSUMER, &[(&consumer, Type::TEXT)])
+        .await?;
     Ok(!forgotten.is_empty())
 }
 
@@ -312,7 +329,8 @@ pub(crate) async fn state_of(database: &Database, name: &str) -> Result<Option<V
     Ok(rows.first().map(|row| row.get(0)))
 }
 
-/// The next states whose names have a prefix. The database's collation may put others between them.
+/// Returns a page of the readers' states whose names start with `prefix` and sort after `after`. The prefix
+/// cannot be a range, because the database's collation may sort other names between them.
 pub(crate) async fn states_after(
     database: &Database,
     prefix: &str,

@@ -1,7 +1,7 @@
 //! Sums of ids over runs of events, and the reconciliations that they answer (STORE-N02).
 //!
-//! The statement that writes a batch adds its changes to the runs, and gives those that have become too large. The next turn
-//! cuts them.
+//! The statement that writes a batch also adds its changes to the sums, and returns the runs that have become
+//! too large. The next write turn cuts them.
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
 use esker_events_api::{
@@ -16,12 +16,12 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{BY_INDEX, parameters::Parameters};
 
-const ALL: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums ORDER BY time, id_prefix";
+const ALL_RUNS: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums ORDER BY time, id_prefix";
 
-/// The runs that are checked at once, and the next one.
-const FROM: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums \
+/// Selects [`RUNS_PER_CHECK`] runs, and one more that marks their end.
+const RUNS_FROM: &str = "SELECT time, id_prefix, events, total::text, private_events, private_total::text FROM {schema}.event_sums \
     WHERE (time, id_prefix) >= ($1, $2) ORDER BY time, id_prefix LIMIT 21";
-const CHECKED: usize = 20;
+const RUNS_PER_CHECK: usize = 20;
 
 const EXPIRED: &str =
     "SELECT kind, substring(json FOR 200) FROM {schema}.events WHERE expires <= $1 AND time >= 0";
@@ -36,7 +36,8 @@ const TOO_LARGE: &str = "SELECT s.time, s.id_prefix, n.time, n.id_prefix \
     WHERE (x.time, x.id_prefix) > (s.time, s.id_prefix) ORDER BY x.time, x.id_prefix LIMIT 1) n ON true \
     WHERE s.events > $3";
 
-/// The kinds and beginnings of the events between pairs of bounds, with the number of the pair. `id_order` is larger for lower ids.
+/// Selects the events in each of several ranges: the range's number from 1, the kind, and the start of the
+/// JSON. `id_order` is larger for lower ids, and `time + 0` selects the index `events_by_time`.
 const BETWEEN: &str = "SELECT r.number, e.kind, e.json FROM unnest($1, $2, $3, $4) WITH ORDINALITY \
     r (time, id_order, end_time, end_order, number) CROSS JOIN LATERAL (\
     SELECT kind, substring(json FOR 200) AS json FROM {schema}.events WHERE time + 0 = r.time AND r.time < r.end_time \
@@ -48,11 +49,11 @@ const BETWEEN: &str = "SELECT r.number, e.kind, e.json FROM unnest($1, $2, $3, $
 /// Sums are kept modulo 2²⁵⁶.
 const MODULUS: &str = "115792089237316195423570985008687907853269984665640564039457584007913129639936";
 
-/// The part of a statement that adds changes to the runs, and gives those that it has changed.
+/// Builds the part of a statement that adds `changes` to the sums, and returns the changed runs.
 pub(crate) fn update(changes: &SumChanges, parameters: &mut Parameters<'_>) -> Option<String> {
     let changes: Vec<_> = changes.iter().collect();
     (!changes.is_empty()).then(|| {
-        let changes = columns(&changes, parameters);
+        let changes = unnest_runs(&changes, parameters);
         format!(
             "UPDATE {{schema}}.event_sums s SET events = s.events + c.events, total = mod(s.total + c.total, {MODULUS}), \
              private_events = s.private_events + c.private_events, \
@@ -78,7 +79,7 @@ pub(crate) async fn newest_run(transaction: &mut HeldTransaction) -> Result<Opti
     }))
 }
 
-/// The columns that follow the RETURNING of a statement, for [`too_large`]. `part` is the name of its [`update`].
+/// Builds the `RETURNING` columns that [`too_large`] reads. `part` names the statement's [`update`] part.
 pub(crate) fn returning(part: &str) -> String {
     let column =
         |name| format!("ARRAY (SELECT {name} FROM {part} WHERE events > {RUN_MAX} ORDER BY time, id_prefix)");
@@ -90,28 +91,30 @@ pub(crate) fn too_large(rows: &[Row]) -> Vec<RunStart> {
     let Some(row) = rows.first().filter(|row| row.len() == 2) else {
         return Vec::new();
     };
-    let (times, prefixes): (Vec<i64>, Vec<i64>) = (row.get(0), row.get(1));
+
+    let times: Vec<i64> = row.get(0);
+    let prefixes: Vec<i64> = row.get(1);
     let starts = times.into_iter().zip(prefixes);
     starts
         .map(|(time, id_prefix)| RunStart { time, id_prefix })
         .collect()
 }
 
-fn columns(runs: &[(RunStart, RunSum)], parameters: &mut Parameters<'_>) -> String {
+/// Binds the runs as one array per column, and returns the `unnest` call that turns them into rows.
+fn unnest_runs(runs: &[(RunStart, RunSum)], parameters: &mut Parameters<'_>) -> String {
     let mut bigints =
         |value: fn(&(RunStart, RunSum)) -> i64| parameters.bigints(runs.iter().map(value).collect());
-    let (time, id_prefix) = (
-        bigints(|(start, _)| start.time),
-        bigints(|(start, _)| start.id_prefix),
-    );
-    let (events, private_events) = (
-        bigints(|(_, sum)| sum.all.count.cast_signed()),
-        bigints(|(_, sum)| sum.private.count.cast_signed()),
-    );
+    let time = bigints(|(start, _)| start.time);
+    let id_prefix = bigints(|(start, _)| start.id_prefix);
+    let events = bigints(|(_, sum)| sum.all.count.cast_signed());
+    let private_events = bigints(|(_, sum)| sum.private.count.cast_signed());
+
     let mut totals = |value: fn(&RunSum) -> &Sum| {
         parameters.texts(runs.iter().map(|(_, sum)| decimal(value(sum))).collect())
     };
-    let (total, private_total) = (totals(|sum| &sum.all), totals(|sum| &sum.private));
+    let total = totals(|sum| &sum.all);
+    let private_total = totals(|sum| &sum.private);
+
     format!(
         "unnest({time}, {id_prefix}, {events}, {total}::numeric[], {private_events}, {private_total}::numeric[])"
     )
@@ -121,13 +124,14 @@ fn columns(runs: &[(RunStart, RunSum)], parameters: &mut Parameters<'_>) -> Stri
 pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) -> Result<(), Error> {
     let times: Vec<i64> = runs.iter().map(|start| start.time).collect();
     let prefixes: Vec<i64> = runs.iter().map(|start| start.id_prefix).collect();
-    let most = i64::try_from(RUN_MAX).unwrap_or(i64::MAX);
+    let max_events = i64::try_from(RUN_MAX).unwrap_or(i64::MAX);
     let parameters = [
         (&times as _, Type::INT8_ARRAY),
         (&prefixes as _, Type::INT8_ARRAY),
-        (&most as _, Type::INT8),
+        (&max_events as _, Type::INT8),
     ];
     let found = transaction.query(TOO_LARGE, &parameters).await?;
+
     let start = |row: &Row, column| {
         let time: Option<i64> = row.get(column);
         time.map(|time| RunStart {
@@ -140,9 +144,10 @@ pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) ->
     if runs.is_empty() {
         return Ok(());
     }
+
     let end_of = |end: Option<RunStart>| end.unwrap_or(Item::END.into());
     let ranges: Vec<_> = runs.iter().map(|(start, end)| (*start, end_of(*end))).collect();
-    let events = between(transaction, &ranges).await?;
+    let events = read_events(transaction, &ranges).await?;
     let runs: Vec<_> = runs
         .into_iter()
         .zip(events)
@@ -153,7 +158,8 @@ pub(crate) async fn cut(transaction: &mut HeldTransaction, runs: &[RunStart]) ->
 
 /// Joins the runs that have lost many events.
 pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error> {
-    let (grown, gone) = sums::join(transaction.query(ALL, &[]).await?.iter().map(run));
+    let (grown, gone) = sums::join(transaction.query(ALL_RUNS, &[]).await?.iter().map(read_run));
+
     let (times, prefixes): (Vec<i64>, Vec<i64>) =
         gone.iter().map(|start| (start.time, start.id_prefix)).unzip();
     let delete = "DELETE FROM {schema}.event_sums WHERE (time, id_prefix) IN (SELECT * FROM unnest($1, $2))";
@@ -162,12 +168,13 @@ pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error>
         (&prefixes as _, Type::INT8_ARRAY),
     ];
     transaction.query(delete, &parameters).await?;
+
     put(transaction, &grown).await
 }
 
 async fn put(transaction: &mut HeldTransaction, runs: &[(RunStart, RunSum)]) -> Result<(), Error> {
     let mut parameters = Parameters::default();
-    let columns = columns(runs, &mut parameters);
+    let columns = unnest_runs(runs, &mut parameters);
     let sql = format!(
         "INSERT INTO {{schema}}.event_sums (time, id_prefix, events, total, private_events, private_total) \
          SELECT * FROM {columns} ON CONFLICT (time, id_prefix) DO UPDATE SET events = excluded.events, \
@@ -176,8 +183,8 @@ async fn put(transaction: &mut HeldTransaction, runs: &[(RunStart, RunSum)]) -> 
     transaction.query(&sql, &parameters.list()).await.map(drop)
 }
 
-/// Compares some runs with their events, from the one that begins at `start`, and writes those that are wrong if this is a repair.
-/// Gives the problems, and the beginning of the next run.
+/// Compares a page of runs with their events, beginning at `start`. With `repair`, it rewrites the wrong
+/// ones. Returns the problems, and the start of the next page.
 pub(crate) async fn check(
     transaction: &mut HeldTransaction,
     start: RunStart,
@@ -187,20 +194,26 @@ pub(crate) async fn check(
         (&start.time as _, Type::INT8),
         (&start.id_prefix as _, Type::INT8),
     ];
-    let found = transaction.query(FROM, &bounds).await?;
-    let mut runs: Vec<_> = found.iter().map(run).collect();
-    let next = (runs.len() > CHECKED).then(|| runs.remove(CHECKED).0);
+    let found = transaction.query(RUNS_FROM, &bounds).await?;
+    let mut runs: Vec<_> = found.iter().map(read_run).collect();
+    let next = (runs.len() > RUNS_PER_CHECK).then(|| runs.remove(RUNS_PER_CHECK).0);
     if start == FIRST && runs.first().is_none_or(|(first, _)| *first != FIRST) {
         runs.insert(0, (FIRST, RunSum::default()));
     }
+
     let starts = runs.iter().skip(1).map(|(start, _)| Some(*start));
     let ends: Vec<_> = starts.chain([next]).collect();
     let ranges = runs.iter().zip(&ends);
     let ranges: Vec<_> = ranges
         .map(|((start, _), end)| (*start, end.unwrap_or(Item::END.into())))
         .collect();
+
     let mut problems = Vec::new();
-    for (((start, sum), end), mut events) in runs.iter().zip(ends).zip(between(transaction, &ranges).await?) {
+    for (((start, sum), end), mut events) in runs
+        .iter()
+        .zip(ends)
+        .zip(read_events(transaction, &ranges).await?)
+    {
         if let Some(problem) = sums::problem(*start, sum, &mut events) {
             problems.push(problem);
             if repair {
@@ -211,7 +224,7 @@ pub(crate) async fn check(
     Ok((problems, next))
 }
 
-fn run(row: &Row) -> (RunStart, RunSum) {
+fn read_run(row: &Row) -> (RunStart, RunSum) {
     let start = RunStart {
         time: row.get(0),
         id_prefix: row.get(1),
@@ -224,7 +237,7 @@ fn run(row: &Row) -> (RunStart, RunSum) {
 }
 
 /// The events of each range.
-async fn between(
+async fn read_events(
     transaction: &mut HeldTransaction,
     ranges: &[(RunStart, RunStart)],
 ) -> Result<Vec<RunEvents>, Error> {
@@ -234,13 +247,14 @@ async fn between(
     parameters.bigints(column(|(start, _)| !start.id_prefix));
     parameters.bigints(column(|(_, end)| end.time));
     parameters.bigints(column(|(_, end)| !end.id_prefix));
+
     let mut runs = vec![RunEvents::default(); ranges.len()];
     for row in transaction.query(BETWEEN, &parameters.list()).await? {
         let range = usize::try_from(row.get::<_, i64>(0) - 1).ok();
         let Some(run) = range.and_then(|range| runs.get_mut(range)) else {
             continue;
         };
-        let item = item(&row, 2);
+        let item = read_item(&row, 2);
         run.all.push(item);
         if PRIVATE.map(i32::from).contains(&row.get(1)) {
             run.private.push(item);
@@ -249,12 +263,13 @@ async fn between(
     Ok(runs)
 }
 
-/// The event with this beginning.
-fn item(row: &Row, column: usize) -> Item {
+/// Reads an event's time and id from a column that has the start of its canonical JSON.
+fn read_item(row: &Row, column: usize) -> Item {
     Item::of(&Canonical::new(row.get(column)))
 }
 
-/// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums lack. Events that expire at `expired_by` or before are hidden.
+/// Answers a message of a reconciliation from one snapshot. `others` are events of rooms, which the sums
+/// lack. Events that expire at `expired_by` or before are hidden.
 pub(crate) async fn answer(
     database: &Database,
     step: &Reconcile,
@@ -262,50 +277,56 @@ pub(crate) async fn answer(
     expired_by: Option<i64>,
 ) -> Result<Result<Answer, NegentropyError>, Error> {
     let mut snapshot = database.snapshot_with(BY_INDEX).await?;
+
     let mut hidden = Vec::new();
     if let Some(now) = expired_by {
         let expired = snapshot.query(EXPIRED, &[(&now, Type::INT8)]).await?;
         let is_counted = |row: &&Row| u16::try_from(row.get::<_, i32>(0)).is_ok_and(|kind| step.counts(kind));
-        hidden.extend(expired.iter().filter(is_counted).map(|row| item(row, 1)));
+        hidden.extend(expired.iter().filter(is_counted).map(|row| read_item(row, 1)));
     }
+
     let left_out = step.without.iter().filter(|kind| step.counts(**kind));
     let kinds: Vec<i32> = left_out.map(|kind| i32::from(*kind)).collect();
     if !kinds.is_empty() {
-        let (since, until) = (step.since.unwrap_or(0).max(0), step.until.unwrap_or(i64::MAX));
+        let since = step.since.unwrap_or(0).max(0);
+        let until = step.until.unwrap_or(i64::MAX);
         let parameters = [
             (&kinds as _, Type::INT4_ARRAY),
             (&since as _, Type::INT8),
             (&until as _, Type::INT8),
         ];
         let left_out = snapshot.query(OF_KINDS, &parameters).await?;
-        hidden.extend(left_out.iter().map(|row| item(row, 0)));
+        hidden.extend(left_out.iter().map(|row| read_item(row, 0)));
     }
-    let runs = snapshot.query(ALL, &[]).await?;
+
+    let runs = snapshot.query(ALL_RUNS, &[]).await?;
     let sums = runs
         .iter()
-        .map(run)
+        .map(read_run)
         .map(|(start, sum)| (start.into(), step.sum(&sum)));
     let mut set = Set::of_sums(sums, hidden)
         .with(others)
         .within(step.since, step.until);
+
     let answer = loop {
         match step.step(&set) {
             Ok(Step::Done(answer)) => break Ok(answer),
             Ok(Step::Load(runs)) => {
                 let bounds = runs.iter().map(|run| set.bounds(*run));
                 let ranges: Vec<_> = bounds.map(|(start, end)| (start.into(), end.into())).collect();
-                for (run, events) in runs.into_iter().zip(between(&mut snapshot, &ranges).await?) {
+                for (run, events) in runs.into_iter().zip(read_events(&mut snapshot, &ranges).await?) {
                     set.load(run, step.items(events));
                 }
             }
             Err(error) => break Err(error),
         }
     };
+
     snapshot.rollback().await?;
     Ok(answer)
 }
 
-/// The digits of a decimal number that fit into 64 bits.
+/// The number of decimal digits that always fit into 64 bits.
 const DIGITS: usize = 19;
 const BASE: u128 = 10_u128.pow(19);
 
@@ -318,21 +339,24 @@ fn decimal(sum: &Sum) -> String {
         .iter()
         .map(|limb| u64::from_le_bytes(*limb))
         .collect();
+
+    // Each long division by `BASE` yields one group of digits, the least significant first.
     let mut groups = Vec::new();
     while limbs.iter().any(|limb| *limb > 0) {
-        let mut rest = 0;
+        let mut remainder = 0;
         for limb in limbs.iter_mut().rev() {
-            let part = rest << 64 | u128::from(*limb);
+            let part = remainder << 64 | u128::from(*limb);
             *limb = low_half(part / BASE);
-            rest = part % BASE;
+            remainder = part % BASE;
         }
-        groups.push(rest);
+        groups.push(remainder);
     }
+
     let groups = groups.iter().rev().map(|group| format!("{group:0DIGITS$}"));
     format!("0{}", groups.collect::<String>())
 }
 
-/// A sum from the columns of a row.
+/// Builds a sum from its count and its total, as [`decimal`] or the server writes it.
 fn sum(count: i64, decimal: &str) -> Sum {
     let mut limbs = [0_u64; 4];
     for group in decimal.as_bytes().rchunks(DIGITS).rev() {
@@ -345,6 +369,7 @@ fn sum(count: i64, decimal: &str) -> Sum {
             carry = part >> 64;
         }
     }
+
     let mut total = [0; 32];
     for (bytes, limb) in total.as_chunks_mut().0.iter_mut().zip(limbs) {
         *bytes = limb.to_le_bytes();

@@ -1,5 +1,5 @@
-//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). The tag index of an older version is
-//! built again in the same way (STORE-K09).
+//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). The tag index
+//! of an older version is built again in the same way (STORE-K09).
 
 use std::{mem, time::Duration};
 
@@ -19,10 +19,10 @@ use crate::{
     view::newest_offset,
 };
 
-/// The shards of the tag index that one write flushes.
-const FLUSHES: usize = 4;
-/// The rows that one read derives, or one write adds or deletes, about.
-const ROWS: usize = 8_000;
+/// The number of shards of the tag index that one write flushes.
+const SHARDS_PER_FLUSH: usize = 4;
+/// The approximate number of rows that one read derives, or one write adds or deletes.
+const SLICE_ROWS: usize = 8_000;
 
 pub(crate) fn read(sql: &Connection) -> Result<IndexStates, Error> {
     let mut statement = sql.prepare_cached("SELECT indexes FROM esker_event_store")?;
@@ -35,8 +35,8 @@ fn write(sql: &Connection, states: &IndexStates) -> Result<(), Error> {
     Ok(())
 }
 
-/// The states with these indexes, unless the store has them already.
-fn changed(sql: &Connection, wanted: &Indexes) -> Result<Option<IndexStates>, Error> {
+/// Returns the states that result from choosing `wanted`, or `None` if nothing would change.
+fn changed_states(sql: &Connection, wanted: &Indexes) -> Result<Option<IndexStates>, Error> {
     let states = read(sql)?;
     Ok(Some(states.with(wanted, newest_offset(sql)?)).filter(|next| *next != states))
 }
@@ -45,72 +45,82 @@ impl SqliteStore {
     pub(crate) async fn choose_indexes(&self, wanted: Indexes) -> Result<(), Error> {
         // Most opens change nothing, and must not wait for the disk.
         let asked = wanted.clone();
-        let look = move |snapshot: &mut Snapshot<'_>| changed(snapshot.connection(), &asked);
-        if self.database.read(Duration::MAX, look).await?.is_none() {
+        let read_states = move |snapshot: &mut Snapshot<'_>| changed_states(snapshot.connection(), &asked);
+        if self.database.read(Duration::MAX, read_states).await?.is_none() {
             return Ok(());
         }
+
         let change = move |savepoint: &mut Savepoint<'_>| {
             let sql = savepoint.connection();
-            changed(sql, &wanted)?.map_or(Ok(()), |states| write(sql, &states))
+            changed_states(sql, &wanted)?.map_or(Ok(()), |states| write(sql, &states))
         };
         self.database.write(change).await
     }
 
     pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
-        let look = |snapshot: &mut Snapshot<'_>| {
+        let read_states = |snapshot: &mut Snapshot<'_>| {
             Ok::<_, Error>((read(snapshot.connection())?, Shards::read(snapshot.connection())?))
         };
-        let (mut most, mut tenths) = (0, None);
+        let mut total = 0;
+        let mut logged_tenths = None;
         loop {
-            let (states, shards) = self.database.read(Duration::MAX, look).await?;
-            most = most.max(states.unbuilt());
-            let done = (most - states.unbuilt()).saturating_mul(10).checked_div(most);
-            if let Some(done) = done.filter(|done| tenths.replace(*done) != Some(*done)) {
-                tracing::info!(percent = done * 10, "building the tag index");
+            let (states, shards) = self.database.read(Duration::MAX, read_states).await?;
+
+            total = total.max(states.unbuilt());
+            let tenths = (total - states.unbuilt()).saturating_mul(10).checked_div(total);
+            if let Some(tenths) = tenths.filter(|tenths| logged_tenths.replace(*tenths) != Some(*tenths)) {
+                tracing::info!(percent = tenths * 10, "building the tag index");
             }
+
             if shards.least() < states.unbuilt() {
-                // The file has no row above the `seq` to which its shard is complete.
+                // The flush comes first, because a shard must have no row in the file above the `seq` up to
+                // which it is complete.
                 let writer = self.writer.clone();
-                let flush = move |savepoint: &mut Savepoint<'_>| writer.flush(savepoint, FLUSHES, usize::MAX);
+                let flush = move |savepoint: &mut Savepoint<'_>| {
+                    writer.flush(savepoint, SHARDS_PER_FLUSH, usize::MAX)
+                };
                 self.database.write(flush).await?;
             } else if states.unbuilt() > 0 {
-                self.build_some(states).await?;
+                self.build_slice(states).await?;
             } else {
                 let delete =
-                    |savepoint: &mut Savepoint<'_>| unpacked::delete_some(savepoint.connection(), ROWS);
+                    |savepoint: &mut Savepoint<'_>| unpacked::delete_some(savepoint.connection(), SLICE_ROWS);
                 while shards.has_unpacked && self.database.write(delete).await? {}
                 return Ok(());
             }
         }
     }
 
-    /// Adds the rows of the newest events that lack some. An interruption leaves rows that are written again, which does no harm.
-    async fn build_some(&self, states: IndexStates) -> Result<(), Error> {
+    /// Adds the missing rows of the newest unbuilt events. After an interruption, some rows are written
+    /// twice, which is harmless.
+    async fn build_slice(&self, states: IndexStates) -> Result<(), Error> {
         let secret = self.writer.secret;
-        let mut lacking = Lacking {
+        let mut missing = MissingRows {
             shards: vec![Vec::new(); SHARDS],
             rows: 0,
             after: states.unbuilt(),
             states,
         };
-        // Each shard gets a run, so they should not be tiny.
-        while lacking.after > 0 && lacking.rows < ROWS.max(self.writer.waiting_tag_rows / 4) {
-            let derive = move |snapshot: &mut Snapshot<'_>| lacking.derive(snapshot.connection(), secret);
-            lacking = self.database.read(Duration::MAX, derive).await?;
+        // Each shard gets a new run, so collect enough rows to avoid tiny runs.
+        while missing.after > 0 && missing.rows < SLICE_ROWS.max(self.writer.waiting_tag_rows / 4) {
+            let derive = move |snapshot: &mut Snapshot<'_>| missing.derive(snapshot.connection(), secret);
+            missing = self.database.read(Duration::MAX, derive).await?;
         }
+
         let mut rows = Vec::new();
-        while let Some(mut shard) = lacking.shards.pop() {
+        while let Some(mut shard) = missing.shards.pop() {
             rows.append(&mut shard);
-            if rows.len() >= ROWS {
+            if rows.len() >= SLICE_ROWS {
                 let rows = mem::take(&mut rows);
                 self.merge(move |compactor, _| compactor.add_all(rows)).await?;
             }
         }
+
         self.merge(move |compactor, sql| {
             compactor.add_all(rows)?;
-            // Another process may have added an index, or come further.
-            if read(sql)? == lacking.states {
-                write(sql, &lacking.states.built_after(lacking.after))?;
+            // Another process may have added an index or built more of one meanwhile.
+            if read(sql)? == missing.states {
+                write(sql, &missing.states.built_after(missing.after))?;
             }
             Ok(())
         })
@@ -118,46 +128,51 @@ impl SqliteStore {
     }
 }
 
-/// The rows that the events after a `seq` lack.
-struct Lacking {
+/// The tag rows that are missing for the events after the `seq` `after`, by shard.
+struct MissingRows {
     states: IndexStates,
     after: i64,
     shards: Vec<Vec<Row>>,
-    /// The number of all rows of those events.
+    /// The number of rows derived so far, including those that the index already has.
     rows: usize,
 }
 
-impl Lacking {
-    /// Adds those of some older events.
+impl MissingRows {
+    /// Derives the missing rows of the next older events, and moves `after` below them.
     fn derive(mut self, sql: &Connection, secret: Secret) -> Result<Self, Error> {
         let mut statement = sql.prepare_cached(
             "SELECT json, checksum, seq FROM esker_events WHERE seq <= ?1 ORDER BY seq DESC",
         )?;
         let mut events = statement.query([self.after])?;
-        let (complete, enough) = (self.states.built_after(0), self.rows + ROWS);
+
+        let complete = self.states.built_after(0);
+        let enough = self.rows + SLICE_ROWS;
         while self.rows < enough {
             let Some(row) = events.next()? else {
                 self.after = 0;
                 break;
             };
-            let (seq, (json, is_intact)) = (row.get(2)?, damage::read(row));
+            let seq = row.get(2)?;
+            let (json, is_intact) = damage::read(row);
             if !is_intact {
                 continue;
             }
+
             let event = Canonical::new(json);
-            let of = |states| TagRows::of(&event, seq, secret, states);
-            let (had, needs) = (
-                self.states.has_marks(seq).then(|| of(&self.states)),
-                of(&complete),
-            );
-            let lacks = |row: &Row| {
-                had.as_ref()
-                    .is_none_or(|had| had.tags.binary_search(&(row.tag, row.mark)).is_err())
+            let rows_with = |states| TagRows::of(&event, seq, secret, states);
+            let existing = self.states.has_marks(seq).then(|| rows_with(&self.states));
+            let needed = rows_with(&complete);
+            let is_missing = |row: &Row| {
+                existing
+                    .as_ref()
+                    .is_none_or(|existing| existing.tags.binary_search(&(row.tag, row.mark)).is_err())
             };
-            for row in needs.rows().filter(lacks) {
+            for row in needed.rows().filter(is_missing) {
                 self.shards[shard_of(row.tag)].push(row);
             }
-            (self.after, self.rows) = (seq - 1, self.rows + needs.tags.len());
+
+            self.after = seq - 1;
+            self.rows += needed.tags.len();
         }
         Ok(self)
     }

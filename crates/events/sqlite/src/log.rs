@@ -1,5 +1,5 @@
-//! The change log: the events themselves, and a row for each removal. Both take their offsets from the sequence of
-//! `esker_events`.
+//! The change log: the events themselves, and a row for each removal. Both take their offsets from the
+//! sequence of `esker_events`.
 
 use std::ops::ControlFlow;
 
@@ -18,7 +18,7 @@ use crate::{damage, vanishing::Vanishing, view::newest_offset, writing::remove::
 const NEXT_OFFSET: &str =
     "UPDATE sqlite_sequence SET seq = seq + 1 WHERE name = 'esker_events' RETURNING seq";
 
-/// Notes a removal, and gives its offset.
+/// Appends a removal to the log, and returns its offset.
 pub(crate) fn add_removal(
     sql: &Connection,
     (id, room): (EventId, Option<&str>),
@@ -35,18 +35,19 @@ pub(crate) fn add_removal(
     Ok(offset)
 }
 
-/// The ids that were removed after an offset. `None` if they are more than `most`, or if the log has forgotten some.
+/// Returns the ids that were removed after `offset`, or `None` if there are more than `limit` or the log has
+/// forgotten some.
 pub(crate) fn removals_after(
     sql: &Connection,
     offset: i64,
-    most: usize,
+    limit: usize,
 ) -> Result<Option<Vec<EventId>>, Error> {
     let ids: Vec<EventId> = sql
         .prepare_cached("SELECT id FROM esker_event_removals WHERE seq > ?1")?
         .query_map([offset], |row| row.get(0).map(EventId))?
-        .take(most + 1)
+        .take(limit + 1)
         .collect::<Result<_, _>>()?;
-    Ok((ids.len() <= most && forgotten_to(sql)? <= offset).then_some(ids))
+    Ok((ids.len() <= limit && forgotten_to(sql)? <= offset).then_some(ids))
 }
 
 /// The offset up to which removals are forgotten.
@@ -55,11 +56,12 @@ fn forgotten_to(sql: &Connection) -> Result<i64, Error> {
     Ok(statement.query_one([], |row| row.get(0))?)
 }
 
-/// The rows are deleted from the oldest on, so an earlier time than that of an older row waits for it.
+/// Removals are forgotten in offset order, so that `forgotten_to` covers them all. If the clock has gone
+/// back, an old removal therefore stays until those before it are old too.
 const FORGET: &str = "DELETE FROM esker_event_removals WHERE seq = ?1 AND time < ?2";
 const OLDEST: &str = "SELECT min(seq) FROM esker_event_removals";
 
-/// True if the oldest removal is older than a time.
+/// Returns `true` if the log's first removal is older than `before`.
 pub(crate) fn has_old_removals(sql: &Connection, before: i64) -> Result<bool, Error> {
     let has_old = "SELECT EXISTS (SELECT 1 FROM esker_event_removals \
         WHERE seq = (SELECT min(seq) FROM esker_event_removals) AND time < ?1)";
@@ -68,11 +70,13 @@ pub(crate) fn has_old_removals(sql: &Connection, before: i64) -> Result<bool, Er
         .query_one([before], |row| row.get(0))?)
 }
 
-/// Forgets up to `most` removals that are older than a time.
-pub(crate) fn forget_removals(sql: &Connection, before: i64, most: usize) -> Result<(), Error> {
-    let (mut oldest, mut forget) = (sql.prepare_cached(OLDEST)?, sql.prepare_cached(FORGET)?);
+/// Forgets up to `limit` removals that are older than `before`.
+pub(crate) fn forget_removals(sql: &Connection, before: i64, limit: usize) -> Result<(), Error> {
+    let mut oldest = sql.prepare_cached(OLDEST)?;
+    let mut forget = sql.prepare_cached(FORGET)?;
+
     let mut forgotten = None;
-    for _ in 0..most {
+    for _ in 0..limit {
         let seq: Option<i64> = oldest.query_one([], |row| row.get(0))?;
         let Some(seq) = seq else { break };
         if forget.execute([seq, before])? == 0 {
@@ -80,6 +84,7 @@ pub(crate) fn forget_removals(sql: &Connection, before: i64, most: usize) -> Res
         }
         forgotten = Some(seq);
     }
+
     if let Some(seq) = forgotten {
         sql.execute("UPDATE esker_event_store SET forgotten_to = ?1", [seq])?;
     }
@@ -93,14 +98,14 @@ const FORK: &str = "SELECT last_offset FROM esker_event_forks WHERE last_offset 
 /// The next changes of the log.
 pub(crate) struct Changes {
     pub(crate) list: Vec<Change>,
-    /// The offset up to which they are all.
+    /// The offset up to which `list` is complete.
     pub(crate) up_to: i64,
-    /// True if these were the newest.
+    /// True if `list` reaches the end of the log.
     pub(crate) is_end: bool,
 }
 
-/// Reads the accepted events after an offset, and the removals after another one. Vanished events that still have rows are
-/// left out.
+/// Merges the accepted events after `after` with the removals after `removals_after`, in offset order.
+/// Vanished events that still have rows are left out.
 pub(crate) fn changes(
     sql: &Connection,
     damage: &Damage,
@@ -108,14 +113,18 @@ pub(crate) fn changes(
     removals_after: i64,
     limits: PageLimits,
 ) -> Result<Changes, Error> {
-    let (newest, vanishing) = (newest_offset(sql)?, Vanishing::read(sql)?);
+    let newest = newest_offset(sql)?;
+    let vanishing = Vanishing::read(sql)?;
     let mut statement = sql.prepare_cached(REMOVALS)?;
     let mut removals = statement
-        .query_map([removals_after], removal)?
+        .query_map([removals_after], read_removal)?
         .filter_map(Result::transpose)
         .peekable();
-    let (mut list, mut up_to, mut bytes) = (Vec::new(), after, 0);
-    // Adds the removals before an offset, and the event there.
+
+    let mut list = Vec::new();
+    let mut up_to = after;
+    let mut bytes = 0;
+    // Adds the removals up to `seq`, and then its event, if any. Breaks if the page is full.
     let mut add = |seq: i64, mut json: Option<&[u8]>| loop {
         let removal = removals.next_if(|next| !next.as_ref().is_ok_and(|next| next.offset > seq));
         if removal.is_none() && json.is_none() {
@@ -124,6 +133,7 @@ pub(crate) fn changes(
         if list.len() >= limits.events.max(1) || bytes >= limits.bytes.max(1) {
             return Ok(ControlFlow::Break(()));
         }
+
         if let Some(removal) = removal.transpose()? {
             up_to = up_to.max(removal.offset);
             list.push(Change::Removed(removal));
@@ -135,8 +145,10 @@ pub(crate) fn changes(
             }
         }
     };
-    let is_end = !damage::scan(sql, damage, after, |seq, json| add(seq, Some(json)))?
-        && add(newest, None)?.is_continue();
+
+    let is_full = damage::scan(sql, damage, after, |seq, json| add(seq, Some(json)))?;
+    // More removals may follow the last event.
+    let is_end = !is_full && add(newest, None)?.is_continue();
     Ok(Changes {
         list,
         up_to: if is_end { newest } else { up_to },
@@ -144,16 +156,18 @@ pub(crate) fn changes(
     })
 }
 
-/// The stored events at some offsets, until they have a number of bytes.
+/// Reads the stored events at `offsets`, and stops once their JSON reaches `bytes`.
 pub(crate) fn accepted_at(sql: &Connection, offsets: &[i64], bytes: usize) -> Result<Vec<Change>, Error> {
-    let (vanishing, mut found, mut read) = (Vanishing::read(sql)?, Vec::new(), 0);
+    let vanishing = Vanishing::read(sql)?;
+    let mut found = Vec::new();
+    let mut bytes_read = 0;
     for &offset in offsets {
         let Some(json) = vanishing.stored(sql, offset)? else {
             continue;
         };
-        read += json.len();
+        bytes_read += json.len();
         found.push(accepted(offset, json)?);
-        if read >= bytes {
+        if bytes_read >= bytes {
             break;
         }
     }
@@ -167,9 +181,11 @@ fn accepted(offset: i64, json: Bytes) -> Result<Change, Error> {
     }))
 }
 
-/// `None` if its id is damaged. A check reports that, and an unknown reason.
-fn removal(row: &Row<'_>) -> rusqlite::Result<Option<Removal>> {
-    let (offset, reason) = (row.get(0)?, row.get_ref(2)?.as_str().ok().and_then(Reason::named));
+/// Decodes a row of [`REMOVALS`], or returns `None` if its id is damaged. Reporting a damaged id or an
+/// unknown reason is left to the store's check.
+fn read_removal(row: &Row<'_>) -> rusqlite::Result<Option<Removal>> {
+    let offset = row.get(0)?;
+    let reason = row.get_ref(2)?.as_str().ok().and_then(Reason::named);
     Ok(row.get(1).ok().map(|id| Removal {
         offset,
         id: EventId(id),
@@ -178,7 +194,7 @@ fn removal(row: &Row<'_>) -> rusqlite::Result<Option<Removal>> {
     }))
 }
 
-/// The last offset before the jump that has skipped this one, if there was such a jump.
+/// If a jump has skipped `offset`, returns the last offset before that jump.
 pub(crate) fn fork(sql: &Connection, offset: i64) -> Result<Option<i64>, Error> {
     Ok(sql
         .prepare_cached(FORK)?
@@ -186,7 +202,7 @@ pub(crate) fn fork(sql: &Connection, offset: i64) -> Result<Option<i64>, Error> 
         .optional()?)
 }
 
-/// Returns `true` if the offsets have jumped after one offset and up to another.
+/// Returns `true` if the log has jumped to an offset above `after` and not above `up_to`.
 pub(crate) fn has_jumped(sql: &Connection, after: i64, up_to: i64) -> Result<bool, Error> {
     let jumps = "SELECT 1 FROM esker_event_forks WHERE resumed_at > ?1 AND resumed_at <= ?2";
     Ok(sql.prepare_cached(jumps)?.exists([after, up_to])?)
@@ -211,6 +227,7 @@ pub(crate) fn page(
     if position.removals_after() < forgotten_to(sql)? {
         return Ok(LogPage::StartAgain(Gap::Forgotten));
     }
+
     let Changes {
         list: changes,
         up_to,
@@ -245,7 +262,7 @@ pub(crate) fn save_position(sql: &Connection, consumer: &str, position: LogPosit
     Ok(())
 }
 
-/// Forgets a consumer, and tells whether there was one.
+/// Forgets a consumer, and returns whether it existed.
 pub(crate) fn forget_consumer(sql: &Connection, consumer: &str) -> Result<bool, Error> {
     let forget = "DELETE FROM esker_event_consumers WHERE name = ?1";
     Ok(sql.prepare_cached(forget)?.execute([consumer])? > 0)
@@ -257,7 +274,7 @@ pub(crate) fn state_of(sql: &Connection, name: &str) -> Result<Option<Vec<u8>>, 
     Ok(select.query_one([name], |row| row.get(0)).optional()?)
 }
 
-/// The next states whose names have a prefix.
+/// Returns a page of the readers' states whose names start with `prefix` and sort after `after`.
 pub(crate) fn states_after(
     sql: &Connection,
     prefix: &str,

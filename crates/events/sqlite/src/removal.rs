@@ -17,19 +17,20 @@ use crate::{
 };
 
 impl SqliteStore {
-    /// Removes the events that a query finds and that pass a test. Gives the number of those that were stored until now.
+    /// Removes the events that match `query` and `should_remove`. Returns their number, without those that
+    /// had already vanished.
     pub(crate) async fn remove_found(
         &self,
         query: Query,
         scope: Scope,
         reason: Reason,
-        test: impl Fn(Canonical<'_>) -> bool + Copy + Send + 'static,
+        should_remove: impl Fn(Canonical<'_>) -> bool + Copy + Send + 'static,
     ) -> Result<u64, Error> {
         let mut removed = 0;
         let mut next = Some(query);
         while let Some(query) = next {
-            let find = move |found: &mut Vec<i64>, seq, json: Bytes| {
-                if test(Canonical::new(&json)) {
+            let collect = move |found: &mut Vec<i64>, seq, json: Bytes| {
+                if should_remove(Canonical::new(&json)) {
                     found.push(seq);
                 }
                 if found.len() < SLICE {
@@ -38,18 +39,22 @@ impl SqliteStore {
                     Take::Enough
                 }
             };
-            let time = PageLimits::default().time;
-            let ((found, _), rest, _) = self.run(query, scope, Some(time), (Vec::new(), find)).await?;
+            let time_limit = PageLimits::default().time;
+            let ((found, _), rest, _) = self
+                .run(query, scope, Some(time_limit), (Vec::new(), collect))
+                .await?;
+
             removed += self.remove_slice(found, reason).await?;
             next = rest;
         }
         Ok(removed)
     }
 
-    /// Removes the events that have expired by now, and gives their number.
+    /// Removes the events that have expired by now, and returns their number.
     pub(crate) async fn remove_expired(&self) -> Result<u64, Error> {
         let now = self.writer.options.clock.now();
-        let (mut removed, mut previous) = (0, Vec::new());
+        let mut removed = 0;
+        let mut previous = Vec::new();
         loop {
             let expired = self
                 .database
@@ -58,8 +63,9 @@ impl SqliteStore {
                 })
                 .await
                 .map_err(error)?;
+
             let is_last = expired.len() < SLICE;
-            // Damaged events stay until they are set aside.
+            // Damaged events stay until they are set aside, so a slice full of them would repeat forever.
             let is_stuck = mem::replace(&mut previous, expired.clone()) == expired;
             removed += self.remove_slice(expired, Reason::Expired).await?;
             if is_last || is_stuck {
@@ -68,7 +74,7 @@ impl SqliteStore {
         }
     }
 
-    /// Forgets the removals that are older than the change log keeps them, and ephemeral events that were delivered.
+    /// Forgets the removals that are past the change log's retention, and old ephemeral events.
     pub(crate) async fn trim_log(&self) -> Result<(), Error> {
         let now = self.writer.options.clock.now();
         let before = self.writer.options.forgets_before(now);
@@ -82,6 +88,7 @@ impl SqliteStore {
             observers::forget_ephemeral(savepoint.connection(), now)?;
             log::forget_removals(savepoint.connection(), before, SLICE)
         };
+
         while self.database.read(Duration::MAX, has_old).await.map_err(error)? {
             self.database.write(trim).await.map_err(error)?;
         }
@@ -98,6 +105,7 @@ impl SqliteStore {
                 request.removes(event)
             })
             .await?;
+
             let finish = move |savepoint: &mut Savepoint<'_>| {
                 let sql = savepoint.connection();
                 let is_last =
@@ -112,8 +120,8 @@ impl SqliteStore {
         Ok(())
     }
 
-    /// Runs [`remove_vanished`](Self::remove_vanished) on a thread of its own. Whatever it leaves after an error, the next
-    /// sweep removes.
+    /// Runs [`remove_vanished`](Self::remove_vanished) on its own thread. If it fails, the next sweep removes
+    /// the rest.
     pub(crate) fn remove_vanished_in_background(&self) {
         let store = self.clone();
         self.removing.start("esker-removal", async move || {

@@ -1,7 +1,8 @@
-//! The index tables, and the rows that an event has in them. Inserts, removals and checks use the same.
+//! The index tables, and the rows that an event has in them. Inserts, removals and checks all derive the rows
+//! here, so they agree.
 //!
-//! The rows of the tag index are written later, and only those of an older version have a table (see
-//! `tag_index.rs`).
+//! The tag index is written separately (see `tag_index.rs`). Its table here holds only the rows that an older
+//! version wrote.
 
 use std::sync::LazyLock;
 
@@ -54,7 +55,12 @@ const TABLES: [Table; 7] = [
     table("esker_vanishes", &["author"], &["author", "seq"]),
 ];
 
+// The positions of the tables in `TABLES`.
+const BY_TIME: usize = 0;
+const BY_KIND: usize = 1;
 pub(crate) const BY_TAG: usize = 2;
+const BY_ADDRESS: usize = 3;
+const BY_EXPIRY: usize = 4;
 pub(crate) const DELETIONS: usize = 5;
 pub(crate) const VANISHES: usize = 6;
 
@@ -69,7 +75,7 @@ pub(crate) const NAMES: [&str; TABLES.len()] = {
     names
 };
 
-/// The statements of a table. Their parameters are the columns, and last the `seq`.
+/// The statements of a table. Their parameters are the columns, followed by the `seq`.
 struct Statements {
     insert: String,
     delete: String,
@@ -80,8 +86,8 @@ struct Statements {
 static STATEMENTS: LazyLock<[Statements; TABLES.len()]> =
     LazyLock::new(|| TABLES.each_ref().map(Statements::of));
 
-/// The rows that are read at once.
-const PAGE: usize = 5_000;
+/// The most rows that [`next`] returns.
+const PAGE_ROWS: usize = 5_000;
 
 impl Statements {
     fn of(table: &Table) -> Self {
@@ -98,6 +104,7 @@ impl Statements {
                 .map(|column| format!("{column} = {}", parameter(column)));
             equal.collect::<Vec<_>>().join(" AND ")
         };
+
         let names = all.join(", ");
         let keys = key.join(", ");
         Self {
@@ -108,7 +115,7 @@ impl Statements {
             delete: format!("DELETE FROM {name} WHERE {}", equal(key)),
             find: format!("SELECT EXISTS (SELECT 1 FROM {name} WHERE {})", equal(&all)),
             next: format!(
-                "SELECT {names} FROM {name} WHERE ({keys}) > ({}) ORDER BY {keys} LIMIT {PAGE}",
+                "SELECT {names} FROM {name} WHERE ({keys}) > ({}) ORDER BY {keys} LIMIT {PAGE_ROWS}",
                 parameters(key)
             ),
         }
@@ -123,10 +130,18 @@ pub(crate) fn of(event: &Event, seq: i64, secret: Secret, is_honoured: bool) -> 
     let [first, second, third] = id_rest(event.id());
 
     let mut rows = Vec::with_capacity(TABLES.len());
-    rows.push(IndexRow::new(0, seq, [time, id_order, first, second, third]));
-    rows.push(IndexRow::new(1, seq, [kind, time, id_order, author]));
-    rows.extend(Address::of(event).map(|address| IndexRow::new(3, seq, [secret.address(&address)])));
-    rows.extend(event.expiration().map(|expires| IndexRow::new(4, seq, [expires])));
+    rows.push(IndexRow::new(
+        BY_TIME,
+        seq,
+        [time, id_order, first, second, third],
+    ));
+    rows.push(IndexRow::new(BY_KIND, seq, [kind, time, id_order, author]));
+    rows.extend(Address::of(event).map(|address| IndexRow::new(BY_ADDRESS, seq, [secret.address(&address)])));
+    rows.extend(
+        event
+            .expiration()
+            .map(|expires| IndexRow::new(BY_EXPIRY, seq, [expires])),
+    );
     rows.extend(
         secret
             .targets(event)
@@ -146,17 +161,17 @@ fn id_rest(id: EventId) -> [i64; 3] {
 }
 
 pub(crate) fn insert(sql: &Connection, row: &IndexRow) -> Result<(), Error> {
-    bound(sql, &STATEMENTS[row.table].insert, row)?.raw_execute()?;
+    bind_row(sql, &STATEMENTS[row.table].insert, row)?.raw_execute()?;
     Ok(())
 }
 
 pub(crate) fn delete(sql: &Connection, row: &IndexRow) -> Result<(), Error> {
-    bound(sql, &STATEMENTS[row.table].delete, row)?.raw_execute()?;
+    bind_row(sql, &STATEMENTS[row.table].delete, row)?.raw_execute()?;
     Ok(())
 }
 
 pub(crate) fn exists(sql: &Connection, row: &IndexRow) -> Result<bool, Error> {
-    let mut statement = bound(sql, &STATEMENTS[row.table].find, row)?;
+    let mut statement = bind_row(sql, &STATEMENTS[row.table].find, row)?;
     let mut found = statement.raw_query();
     Ok(match found.next()? {
         Some(row) => row.get(0)?,
@@ -167,16 +182,16 @@ pub(crate) fn exists(sql: &Connection, row: &IndexRow) -> Result<bool, Error> {
 /// The next rows of a table in the order of its key.
 pub(crate) fn next(sql: &Connection, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
     let after = after.unwrap_or(IndexRow::new(table, i64::MIN, [i64::MIN; 7]));
-    let mut statement = bound(sql, &STATEMENTS[table].next, &after)?;
+    let mut statement = bind_row(sql, &STATEMENTS[table].next, &after)?;
     let mut found = statement.raw_query();
     let mut rows = Vec::new();
     while let Some(row) = found.next()? {
-        rows.push(read(row, table)?);
+        rows.push(read_row(row, table)?);
     }
     Ok(rows)
 }
 
-fn read(row: &Row<'_>, table: usize) -> Result<IndexRow, Error> {
+fn read_row(row: &Row<'_>, table: usize) -> Result<IndexRow, Error> {
     let names = TABLES[table].columns;
     let mut columns = [0; 7];
     let mut next = 0;
@@ -199,8 +214,8 @@ fn read(row: &Row<'_>, table: usize) -> Result<IndexRow, Error> {
     })
 }
 
-/// A statement with the values of a row.
-fn bound<'c>(sql: &'c Connection, statement: &str, row: &IndexRow) -> Result<CachedStatement<'c>, Error> {
+/// Prepares a statement, and binds the row's columns and `seq` to it.
+fn bind_row<'c>(sql: &'c Connection, statement: &str, row: &IndexRow) -> Result<CachedStatement<'c>, Error> {
     let mut statement = sql.prepare_cached(statement)?;
     let mut columns = &row.columns[..];
     let names = TABLES[row.table].columns;

@@ -30,16 +30,16 @@ use crate::{
 };
 
 /// The run that contains a position.
-const AT: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums \
+const RUN_AT: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums \
     WHERE (time, id_prefix) <= (?1, ?2) ORDER BY time DESC, id_prefix DESC LIMIT 1";
-const NEXT: &str = "SELECT time, id_prefix FROM esker_event_sums \
+const NEXT_START: &str = "SELECT time, id_prefix FROM esker_event_sums \
     WHERE (time, id_prefix) > (?1, ?2) ORDER BY time, id_prefix LIMIT 1";
 const PUT: &str = "INSERT OR REPLACE INTO esker_event_sums \
     (time, id_prefix, events, total, private_events, private_total) VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 const DELETE: &str = "DELETE FROM esker_event_sums WHERE time = ?1 AND id_prefix = ?2";
-const FROM: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums \
+const RUNS_FROM: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums \
     WHERE (time, id_prefix) >= (?1, ?2) ORDER BY time, id_prefix LIMIT ?3";
-const ALL: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums ORDER BY time, id_prefix";
+const ALL_RUNS: &str = "SELECT time, id_prefix, events, total, private_events, private_total FROM esker_event_sums ORDER BY time, id_prefix";
 
 /// The ids between two bounds, in no order. `id_order` is larger for lower ids.
 const IDS: &str = "SELECT time, id_order, id_rest FROM esker_events_by_time WHERE time = ?1 AND id_order <= ?2 \
@@ -51,12 +51,13 @@ const IDS_OF_A_SECOND: &str = "SELECT time, id_order, id_rest FROM esker_events_
 pub(crate) const OF_KIND: &str = "SELECT t.time, t.id_order, t.id_rest FROM esker_events_by_kind k \
     CROSS JOIN esker_events_by_time t USING (time, id_order, seq) WHERE k.kind = ?1 AND k.time BETWEEN ?2 AND ?3";
 
-/// Writes the changes of a write, after its rows in the other tables.
+/// Adds a write's changes to the sums. The write's index rows must be up to date, because cutting a large run
+/// reads them.
 pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), DatabaseError> {
     let mut changes = changes.iter().peekable();
     while let Some((key, change)) = changes.next() {
         let Some((start, sum)) = sql
-            .prepare_cached(AT)?
+            .prepare_cached(RUN_AT)?
             .query_row(params![key.time, key.id_prefix], read_run)
             .optional()?
         else {
@@ -64,7 +65,7 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
             return Ok(());
         };
         let next = sql
-            .prepare_cached(NEXT)?
+            .prepare_cached(NEXT_START)?
             .query_row(params![start.time, start.id_prefix], read_start)
             .optional()?;
         let end = next.unwrap_or(Item::END.into());
@@ -75,7 +76,7 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
         }
 
         if sum.all.count > RUN_MAX {
-            for run in cut_run(start, events(sql, start, end)?, next.is_none()) {
+            for run in cut_run(start, read_events(sql, start, end)?, next.is_none()) {
                 put(sql, run)?;
             }
         } else if sum.all.count == 0 && start != Item::START.into() {
@@ -90,7 +91,7 @@ pub(crate) fn write(sql: &Connection, changes: &SumChanges) -> Result<(), Databa
 
 /// Joins the runs that have lost many events.
 pub(crate) fn join(sql: &Connection) -> Result<(), DatabaseError> {
-    let runs: Result<Vec<_>, _> = sql.prepare(ALL)?.query_map([], read_run)?.collect();
+    let runs: Result<Vec<_>, _> = sql.prepare(ALL_RUNS)?.query_map([], read_run)?.collect();
     let (grown, gone) = sums::join(runs?);
     for start in gone {
         sql.prepare_cached(DELETE)?
@@ -99,21 +100,21 @@ pub(crate) fn join(sql: &Connection) -> Result<(), DatabaseError> {
     grown.into_iter().try_for_each(|run| put(sql, run))
 }
 
-/// The runs that are checked at once.
-const CHECKED: usize = 20;
+/// The number of runs that one call of [`check`] covers.
+const RUNS_PER_CHECK: usize = 20;
 
-/// Compares some runs with their events, from the one that begins at `start`, and writes those that are wrong
-/// if this is a repair. Gives the problems, and the beginning of the next run.
+/// Compares a page of runs with their events, beginning at `start`. With `repair`, it rewrites the wrong
+/// ones. Returns the problems, and the start of the next page.
 pub(crate) fn check(
     sql: &Connection,
     start: RunStart,
     repair: bool,
 ) -> Result<(Vec<String>, Option<RunStart>), DatabaseError> {
-    let mut statement = sql.prepare_cached(FROM)?;
-    let most = i64::try_from(CHECKED + 1).unwrap_or(i64::MAX);
-    let found = statement.query_map(params![start.time, start.id_prefix, most], read_run)?;
+    let mut statement = sql.prepare_cached(RUNS_FROM)?;
+    let limit = i64::try_from(RUNS_PER_CHECK + 1).unwrap_or(i64::MAX);
+    let found = statement.query_map(params![start.time, start.id_prefix, limit], read_run)?;
     let mut runs: Vec<_> = found.collect::<Result<_, _>>()?;
-    let next = (runs.len() > CHECKED).then(|| runs.remove(CHECKED).0);
+    let next = (runs.len() > RUNS_PER_CHECK).then(|| runs.remove(RUNS_PER_CHECK).0);
     if start == FIRST && runs.first().is_none_or(|(first, _)| *first != FIRST) {
         runs.insert(0, (FIRST, RunSum::default()));
     }
@@ -121,7 +122,7 @@ pub(crate) fn check(
     let mut problems = Vec::new();
     for (index, (start, sum)) in runs.iter().enumerate() {
         let end = runs.get(index + 1).map(|(start, _)| *start).or(next);
-        let mut events = events(sql, *start, end.unwrap_or(Item::END.into()))?;
+        let mut events = read_events(sql, *start, end.unwrap_or(Item::END.into()))?;
         let Some(problem) = sums::problem(*start, sum, &mut events) else {
             continue;
         };
@@ -142,13 +143,14 @@ pub(crate) async fn ensure_built(database: &Database) -> Result<(), DatabaseErro
     });
     match found.await {
         Ok(false) => {}
-        // The events can still be read, and saved.
+        // The store must still open, so that its events can be rescued.
         Err(error) if error.is_damage() => return Ok(()),
         built => return built.map(drop),
     }
+
     let built = database.write(|savepoint: &mut Savepoint<'_>| build(savepoint.connection()));
     match built.await {
-        // Whoever opens the file for writing builds them.
+        // The next process that opens the file for writing builds the sums.
         Err(DatabaseError::ReadOnly) => Ok(()),
         other => other,
     }
@@ -160,17 +162,17 @@ fn build(sql: &Connection) -> Result<(), DatabaseError> {
         return Ok(());
     }
 
-    // The first time after as many events as fit into memory easily.
-    let mut ahead =
+    // The events are read in chunks to limit memory use. A chunk never splits a second.
+    let mut chunk_end =
         sql.prepare("SELECT time FROM esker_events_by_time WHERE time > ?1 ORDER BY time LIMIT 1 OFFSET ?2")?;
-    let many = i64::try_from(100 * RUN).unwrap_or(i64::MAX);
+    let chunk_events = i64::try_from(100 * RUN).unwrap_or(i64::MAX);
     let mut start = Item::START;
     while start < Item::END {
-        let end = ahead
-            .query_row(params![start.time, many], |row| row.get(0))
+        let end = chunk_end
+            .query_row(params![start.time, chunk_events], |row| row.get(0))
             .optional()?;
         let end = end.map_or(Item::END, Item::at);
-        for run in cut_run(start.into(), events(sql, start.into(), end.into())?, true) {
+        for run in cut_run(start.into(), read_events(sql, start.into(), end.into())?, true) {
             put(sql, run)?;
         }
         start = end;
@@ -210,8 +212,8 @@ fn read_run(row: &Row<'_>) -> Result<(RunStart, RunSum), esker_db_sqlite::rusqli
     Ok((read_start(row)?, sum))
 }
 
-/// The events from `start` up to `end`.
-fn events(sql: &Connection, start: RunStart, end: RunStart) -> Result<RunEvents, DatabaseError> {
+/// Reads the events from `start` up to, but not including, `end`.
+fn read_events(sql: &Connection, start: RunStart, end: RunStart) -> Result<RunEvents, DatabaseError> {
     let statement = if start.time == end.time {
         IDS_OF_A_SECOND
     } else {
@@ -222,16 +224,16 @@ fn events(sql: &Connection, start: RunStart, end: RunStart) -> Result<RunEvents,
 
     let mut events = RunEvents::default();
     while let Some(row) = rows.next()? {
-        events.all.push(item(row)?);
+        events.all.push(read_item(row)?);
     }
     for kind in PRIVATE {
-        of_kind(sql, kind, (start.time, end.time), &mut events.private)?;
+        collect_kind(sql, kind, (start.time, end.time), &mut events.private)?;
     }
     Ok(events)
 }
 
 /// Adds the events of a kind between two times, both included.
-fn of_kind(
+fn collect_kind(
     sql: &Connection,
     kind: u16,
     (since, until): (i64, i64),
@@ -240,12 +242,12 @@ fn of_kind(
     let mut statement = sql.prepare_cached(OF_KIND)?;
     let mut rows = statement.query(params![kind, since, until])?;
     while let Some(row) = rows.next()? {
-        items.push(item(row)?);
+        items.push(read_item(row)?);
     }
     Ok(())
 }
 
-fn item(row: &Row<'_>) -> Result<Item, DatabaseError> {
+fn read_item(row: &Row<'_>) -> Result<Item, DatabaseError> {
     Ok(Item {
         time: row.get(0)?,
         id: sums::id(row.get(1)?, blob(row, 2)?),
@@ -264,13 +266,14 @@ impl SqliteStore {
                 if !is_built(sql)? {
                     return Ok(None);
                 }
-                let Some(hidden) = hidden(sql, &writer, &step)? else {
+                let Some(hidden) = hidden_items(sql, &writer, &step)? else {
                     snapshot.refresh()?;
                     continue;
                 };
                 return answer(sql, &step, hidden, others).map(Some);
             }
         });
+
         match answer.await.map_err(error)? {
             Some(answer) => Ok(answer?),
             None => Err(Error::Engine(
@@ -282,13 +285,14 @@ impl SqliteStore {
     }
 }
 
+/// Computes the answer from the sums, and loads a run's ids only if the step asks for them.
 fn answer(
     sql: &Connection,
     step: &Reconcile,
     hidden: Vec<Item>,
     others: Vec<Item>,
 ) -> Result<Result<Answer, NegentropyError>, DatabaseError> {
-    let mut statement = sql.prepare_cached(ALL)?;
+    let mut statement = sql.prepare_cached(ALL_RUNS)?;
     let runs: Vec<_> = statement.query_map([], read_run)?.collect::<Result<_, _>>()?;
     let sums = runs
         .into_iter()
@@ -303,7 +307,7 @@ fn answer(
             Ok(Step::Load(runs)) => {
                 for run in runs {
                     let (start, end) = set.bounds(run);
-                    set.load(run, step.items(events(sql, start.into(), end.into())?));
+                    set.load(run, step.items(read_events(sql, start.into(), end.into())?));
                 }
             }
             Err(error) => return Ok(Err(error)),
@@ -314,7 +318,7 @@ fn answer(
 /// Lists the events that the sums contain but an answer must leave out: those of excluded kinds, expired ones
 /// if they are hidden (STORE-W05), and vanished ones (STORE-D07). Returns `None` if the snapshot is too old
 /// for the memtable.
-fn hidden(
+fn hidden_items(
     sql: &Connection,
     writer: &EventWriter,
     step: &Reconcile,
@@ -322,7 +326,7 @@ fn hidden(
     let mut hidden = Vec::new();
     let range = (step.since.unwrap_or(0).max(0), step.until.unwrap_or(i64::MAX));
     for kind in step.without.iter().filter(|kind| step.counts(**kind)) {
-        of_kind(sql, *kind, range, &mut hidden)?;
+        collect_kind(sql, *kind, range, &mut hidden)?;
     }
 
     let mut hide = |event: &Canonical<'_>| {

@@ -35,7 +35,7 @@ pub(crate) const EVENT: &str = "SELECT json, checksum, expires FROM esker_events
 /// its event.
 const MISSES: u32 = 8;
 
-/// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
+/// The most expired events that [`View::hidden`] lists.
 const MOST_EXPIRED: usize = 10_000;
 
 /// The most bytes of events that an operation keeps from its planning. Further events are read again.
@@ -44,7 +44,7 @@ const MAX_PREFETCHED_BYTES: usize = 1 << 20;
 /// The events that an operation sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// The events that queries give: expired ones may be hidden (STORE-W05).
+    /// The events that queries return: expired ones may be hidden (STORE-W05).
     Visible,
     /// All stored events.
     Stored,
@@ -62,7 +62,7 @@ pub(crate) struct View<'c> {
     /// Whether the operation may derive missing tag rows and extend its page's time. False on a thread that
     /// others wait for.
     pub(crate) may_run_long: bool,
-    /// The events among which each filter looks.
+    /// For each filter, the index halves and rooms that it searches.
     pub(crate) reach: &'c [Reach],
     has_audiences: Cell<Option<bool>>,
     /// The newest committed `seq`.
@@ -162,7 +162,8 @@ impl<'c> View<'c> {
             .cached
             .filter(|cached| !is_scanned || cached.wants_scanned(key))
         {
-            // The event's own key, which its removal finds even if the index row was damaged.
+            // The cache gets the event's own key, so that a removal evicts it even if the index row is
+            // damaged.
             cached.keep(Key::of(&Canonical::new(&stored.json), key.seq), &stored);
         }
         Ok(Some(stored.json))
@@ -201,7 +202,8 @@ impl<'c> View<'c> {
         })
     }
 
-    /// The hidden events, in ascending order of their `seq`. `None` if only the events themselves can tell.
+    /// Returns the `seq` of each hidden event, in ascending order. Returns `None` if too many have expired or
+    /// a request to vanish is unfinished. The caller must then check each event.
     pub(crate) fn hidden(&self) -> Result<Option<Vec<i64>>, Error> {
         let expired = self
             .expired_by
@@ -225,7 +227,7 @@ impl<'c> View<'c> {
         Ok(!has_expired && !self.vanishing.hides(self.sql, key.seq, Canonical::new(json))?)
     }
 
-    /// The key of an event that is in memory.
+    /// Returns an event's key if the event cache has it.
     pub(crate) fn known_key(&self, id: EventId) -> Option<Key> {
         self.cached?.key_of(id)
     }

@@ -21,11 +21,11 @@ pub(crate) struct MergeIterator<'c> {
     sources: Vec<Source>,
     /// `sources[..unread]` were not read yet. The last of them has the newest rows.
     unread: usize,
-    /// The row that each source gave last, with its number, in ascending order. A source that has ended has
-    /// none.
+    /// Each source's current row and its index in `sources`, in ascending order of the rows. Unread and
+    /// exhausted sources have no entry.
     heads: Vec<(Row, usize)>,
     /// The inclusive upper bound of the next row. `None` at the end.
-    most: Option<Row>,
+    ceiling: Option<Row>,
     last_tag: i64,
 }
 
@@ -38,8 +38,9 @@ struct Run {
     /// An upper bound of the times of the run's rows.
     newest: i64,
     parts: Parts,
-    /// The next block to read is at least this one: a part, and a block within it.
+    /// The first block that may be read next, as the index of a part and of a block within it.
     next: (usize, usize),
+    /// The current part's position in `parts`, and its block index.
     directory: Option<(usize, Arc<BlockIndex>)>,
     /// The current block, with its fence pointer.
     block: Option<(FencePointer, block::BlockDecoder)>,
@@ -83,14 +84,14 @@ impl<'c> MergeIterator<'c> {
             unread: sources.len(),
             heads: Vec::with_capacity(sources.len()),
             sources,
-            most: Some(first),
+            ceiling: Some(first),
             last_tag,
         })
     }
 
-    /// Skips the rows above this one.
-    pub(crate) fn seek(&mut self, most: Option<Row>) {
-        self.most = self.most.min(most);
+    /// Skips the rows above `ceiling`, or all rows if it is `None`.
+    pub(crate) fn seek(&mut self, ceiling: Option<Row>) {
+        self.ceiling = self.ceiling.min(ceiling);
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
@@ -110,32 +111,32 @@ impl<'c> MergeIterator<'c> {
 
     /// With `is_lazy`, a run stays unread while another has newer rows of the current tag and kind.
     fn next_row(&mut self, is_lazy: bool) -> Result<Option<Row>, Error> {
-        let Some(most) = self.most.filter(|most| most.tag >= self.last_tag) else {
+        let Some(ceiling) = self.ceiling.filter(|ceiling| ceiling.tag >= self.last_tag) else {
             return Ok(None);
         };
 
-        while let Some((_, number)) = self.heads.pop_if(|(row, _)| *row > most) {
-            self.advance(number, &most)?;
+        while let Some((_, number)) = self.heads.pop_if(|(row, _)| *row > ceiling) {
+            self.advance(number, &ceiling)?;
         }
 
         while let Some(bound) = self.unread_bound() {
-            let is_newer = |(row, _): &(Row, usize)| row.group() == most.group() && row.key > bound;
+            let is_newer = |(row, _): &(Row, usize)| row.group() == ceiling.group() && row.key > bound;
             if is_lazy && self.heads.last().is_some_and(is_newer) {
                 break;
             }
             self.unread -= 1;
-            self.advance(self.unread, &most)?;
+            self.advance(self.unread, &ceiling)?;
         }
 
         let next = self.heads.last().map(|(row, _)| *row);
-        self.most = next.and_then(Row::below);
+        self.ceiling = next.and_then(Row::below);
         Ok(next)
     }
 
-    fn advance(&mut self, number: usize, most: &Row) -> Result<(), Error> {
+    fn advance(&mut self, number: usize, ceiling: &Row) -> Result<(), Error> {
         let row = match &mut self.sources[number] {
-            Source::Run(run) => run.next(self.sql, self.cache, most)?,
-            Source::Unpacked(pages) => pages.next(self.sql, most, self.last_tag)?,
+            Source::Run(run) => run.next(self.sql, self.cache, ceiling)?,
+            Source::Unpacked(pages) => pages.next(self.sql, ceiling, self.last_tag)?,
         };
         if let Some(row) = row {
             self.add_head(row, number);
@@ -151,9 +152,9 @@ impl<'c> MergeIterator<'c> {
         }
     }
 
-    /// Reads on in the block of the last row, which often has the next rows too. `read` also gets the highest
-    /// row of the other sources, and returns the last row that it has read.
-    fn streak(
+    /// Continues in the block of the last row, which often has the next rows too. `read` also gets the
+    /// highest row of the other sources, and returns the last row that it has read.
+    fn continue_in_block(
         &mut self,
         read: impl FnOnce(&mut block::BlockDecoder, Option<&Row>) -> Result<Row, block::Malformed>,
     ) -> Result<Option<Row>, Error> {
@@ -174,24 +175,24 @@ impl<'c> MergeIterator<'c> {
         Ok(Some(last))
     }
 
-    /// Adds the next rows to `rows`, up to a number, and returns how many there were.
+    /// Appends up to `count` rows to `rows`, and returns their number.
     pub(super) fn take(&mut self, count: usize, rows: &mut Vec<Row>) -> Result<usize, Error> {
         let before = rows.len();
-        let most = rows.len() + count;
+        let max_len = rows.len() + count;
         let last_tag = self.last_tag;
-        while rows.len() < most
+        while rows.len() < max_len
             && let Some(row) = self.next()?
         {
             rows.push(row);
-            self.streak(|block, second| {
-                let second = second.copied().map(Row::at_most);
+            self.continue_in_block(|block, runner_up| {
+                let runner_up = runner_up.copied().map(Row::at_most);
                 block.extend(rows, |rows, row| {
-                    rows.len() < most
+                    rows.len() < max_len
                         && row.tag >= last_tag
-                        && second.as_ref().is_none_or(|second| row > second)
+                        && runner_up.as_ref().is_none_or(|runner_up| row > runner_up)
                 })
             })?;
-            self.most = rows.last().and_then(|row| row.below());
+            self.ceiling = rows.last().and_then(|row| row.below());
         }
         Ok(rows.len() - before)
     }
@@ -211,26 +212,29 @@ impl<'c> MergeIterator<'c> {
             && take(&row)
         {
             let floor = self.unread_bound().map_or(floor, |bound| floor.max(bound));
-            let last = self.streak(|block, second| {
-                let second = second.filter(|second| second.group() == group);
-                block.take_above(second.map_or(floor, |second| floor.max(second.key)), |row| {
-                    wants_more = take(row);
-                    wants_more
-                })
+            let last = self.continue_in_block(|block, runner_up| {
+                let runner_up = runner_up.filter(|runner_up| runner_up.group() == group);
+                block.take_above(
+                    runner_up.map_or(floor, |runner_up| floor.max(runner_up.key)),
+                    |row| {
+                        wants_more = take(row);
+                        wants_more
+                    },
+                )
             })?;
-            self.most = last.unwrap_or(row).below();
+            self.ceiling = last.unwrap_or(row).below();
         }
         Ok(())
     }
 }
 
 impl Run {
-    /// The next row that is not above `most`.
-    fn next(&mut self, sql: &Connection, cache: &RunCache, most: &Row) -> Result<Option<Row>, Error> {
-        let wanted = FencePointer::of(most);
+    /// The next row that is not above `ceiling`.
+    fn next(&mut self, sql: &Connection, cache: &RunCache, ceiling: &Row) -> Result<Option<Row>, Error> {
+        let wanted = FencePointer::of(ceiling);
         loop {
             if let Some((_, block)) = self.block.as_mut().filter(|(fence, _)| *fence <= wanted)
-                && let Some(row) = block.next(most).map_err(|_| damaged())?
+                && let Some(row) = block.next(ceiling).map_err(|_| damaged())?
             {
                 return Ok(Some(row));
             }
@@ -250,29 +254,29 @@ impl Run {
         self.next = self
             .next
             .max((self.parts.partition_point(|part| part.last > wanted), 0));
-        let (number, least) = self.next;
+        let (number, min_block) = self.next;
         let Some(part) = self.parts.get(number) else {
             return Ok(false);
         };
 
         let directory = match self.directory.take() {
-            Some((own, directory)) if own == number => directory,
+            Some((loaded, directory)) if loaded == number => directory,
             _ => cache.directory(sql, part)?,
         };
 
-        let place = directory
+        let block_number = directory
             .fences
             .partition_point(|fence| *fence > wanted)
-            .max(least);
+            .max(min_block);
         let (fence, block) = directory
             .fences
-            .get(place)
-            .zip(part.blocks.clone().nth(place))
+            .get(block_number)
+            .zip(part.blocks.clone().nth(block_number))
             .ok_or_else(damaged)?;
         self.block = Some((*fence, part::read_block(sql, block)?.ok_or_else(damaged)?));
 
-        self.next = if place + 1 < directory.fences.len() {
-            (number, place + 1)
+        self.next = if block_number + 1 < directory.fences.len() {
+            (number, block_number + 1)
         } else {
             (number + 1, 0)
         };
