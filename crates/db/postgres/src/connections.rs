@@ -1,4 +1,4 @@
-//! The connection pool, and the statements that run on it within the time of an operation.
+//! The connection pool, and the ways to run a statement on it within the operation timeout.
 
 use std::{
     sync::{
@@ -49,13 +49,13 @@ pub(crate) struct Connections {
     pub(crate) pool: Pool,
     /// `None` behind a pooler, which may run each statement on another server connection (CW-08).
     sessions: Option<Sessions>,
-    /// Permits for work that may wait for a held transaction, with the transactions themselves. There are fewer of them than
-    /// connections, so that other work always finds one.
-    waits: Arc<Semaphore>,
+    /// Permits for held transactions, and for work that may wait for one. There are fewer permits than
+    /// connections, so that other work can always get a connection.
+    wait_permits: Arc<Semaphore>,
     tls: Arc<Connector>,
     timeout: Duration,
     schema: Arc<SchemaName>,
-    /// Set when the database stores every letter. Others refuse names with letters that they do not know.
+    /// Set if the database's encoding is UTF-8. Other encodings reject names that they cannot represent.
     accepts_unicode: Arc<AtomicBool>,
     clock: Option<Clock>,
     stats: Arc<Counters>,
@@ -67,9 +67,11 @@ struct SchemaName {
     quoted: String,
 }
 
-/// The methods that other crates reach box their futures, so that the driver is compiled here, and not in each of those crates.
+/// The methods that other crates reach box their futures, so that the driver is compiled here, and not in
+/// each of those crates.
 impl Connections {
-    /// Makes the first connection, which tells whether a pooler is in between. If it fails, so do the next.
+    /// Creates the pool, and connects once to detect a pooler. A failure to connect is left for the first
+    /// operation to report.
     pub(crate) fn open<'a>(
         target: &'a Target,
         options: &'a Options,
@@ -84,6 +86,7 @@ impl Connections {
                 }
                 _ => false,
             };
+
             if is_refused {
                 Self::new(target, options, stats, None)
             } else {
@@ -100,12 +103,13 @@ impl Connections {
             .queue_mode(QueueMode::Lifo)
             .build()
             .expect("a pool without timeouts of its own needs no runtime");
+
         // The check of the options refuses names that would need more than quotes.
         let quoted = format!("\"{}\"", options.schema);
         Self {
             pool,
             sessions,
-            waits: Arc::new(Semaphore::new(options.pool_size - options.reserved())),
+            wait_permits: Arc::new(Semaphore::new(options.pool_size - options.reserved())),
             tls: target.tls.clone(),
             timeout: options.operation_timeout,
             schema: Arc::new(SchemaName {
@@ -149,16 +153,15 @@ impl Connections {
         self.connection_by(self.deadline()).await
     }
 
-    /// Takes a permit for work that may wait for a held transaction, before its connection.
+    /// Takes a permit for work that may wait for a held transaction. Call this before taking a connection.
     pub(crate) async fn permit_to_wait(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
-        match timeout_at(deadline, self.waits.clone().acquire_owned()).await {
+        match timeout_at(deadline, self.wait_permits.clone().acquire_owned()).await {
             Ok(permit) => permit.map_err(|_| Error::Closed),
             Err(_) => Err(self.timed_out(Phase::BeforeCommit)),
         }
     }
 
-    /// Takes a connection out of the pool for good, for a statement without a time limit. The pool makes another in its
-    /// place.
+    /// Detaches a connection from the pool, for a statement without a timeout. The pool replaces it.
     pub(crate) fn own_connection(&self) -> BoxFuture<'_, Result<ClientWrapper, Error>> {
         Box::pin(async move {
             let client = Object::take(self.connection().await?).client;
@@ -178,7 +181,7 @@ impl Connections {
     /// Returns `true` if the pool's next connection answers that it cannot write.
     pub(crate) async fn is_read_only(&self) -> bool {
         let deadline = self.deadline();
-        let Ok(connection) = self.planned(Planner::Any, deadline).await else {
+        let Ok(connection) = self.connection_with(Planner::Any, deadline).await else {
             return false;
         };
         if let Ok(Ok(answer)) = timeout_at(deadline, switch_over::is_read_only(&connection)).await {
@@ -188,7 +191,7 @@ impl Connections {
         false
     }
 
-    /// Runs a statement that no transaction may contain. It takes as long as it takes, on a connection of its own.
+    /// Runs a statement that cannot run inside a transaction, on its own connection and without a timeout.
     pub(crate) fn run_alone<'a>(&'a self, template: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let client = self.own_connection().await?;
@@ -199,7 +202,8 @@ impl Connections {
 
     /// Cancels the connection's running statement, and closes the connection.
     pub(crate) fn cancel(&self, client: ClientWrapper) {
-        let (maker, limit) = (self.tls.maker(), self.timeout);
+        let maker = self.tls.maker();
+        let limit = self.timeout;
         self.runtime.spawn(async move {
             match timeout(limit, client.cancel_token().cancel_query(maker)).await {
                 Ok(Ok(())) => {}
@@ -209,7 +213,7 @@ impl Connections {
         });
     }
 
-    /// Limits work on a connection outside the pool to the time of an operation.
+    /// Applies the operation timeout to work on a connection outside the pool.
     pub(crate) async fn in_time<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         timeout(self.timeout, work)
             .await
@@ -217,10 +221,11 @@ impl Connections {
     }
 
     pub(crate) fn connection_by(&self, deadline: Instant) -> BoxFuture<'_, Result<Object, Error>> {
-        Box::pin(async move { self.planned(Planner::Usual, deadline).await })
+        Box::pin(async move { self.connection_with(Planner::Usual, deadline).await })
     }
 
-    async fn planned(&self, planner: Planner, deadline: Instant) -> Result<Object, Error> {
+    /// Takes a connection from the pool, and sets its planner.
+    async fn connection_with(&self, planner: Planner, deadline: Instant) -> Result<Object, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
             let error = match timeout_at(deadline, Object::get(&self.pool)).await {
@@ -232,6 +237,7 @@ impl Connections {
                 Ok(Err(PoolError::Closed)) => return Err(Error::Closed),
                 Ok(Err(_)) | Err(_) => return Err(self.timed_out(Phase::BeforeCommit)),
             };
+
             // The server may allow fewer connections than the pool does. One in use will come back (DB-15).
             let pause = backoff.pause();
             if !error.is_connection_limit()
@@ -260,7 +266,8 @@ impl Connections {
         })
     }
 
-    /// As [`read`](Self::read), in a transaction with settings of its own, and cancelled after `limit`. It takes one round trip.
+    /// As [`read`](Self::read), in a transaction with settings of its own, and cancelled after `limit`. It
+    /// takes one round trip.
     pub(crate) async fn read_with(
         &self,
         settings: &str,
@@ -286,6 +293,8 @@ impl Connections {
                 .read_within(limit, (planner, None), template, parameters)
                 .await;
         }
+
+        // Behind a pooler, the session may change, so the setting needs a transaction.
         let settings = if planner == Planner::ByIndex { BY_INDEX } else { "" };
         self.read_with(settings, limit, template, parameters).await
     }
@@ -298,9 +307,9 @@ impl Connections {
         parameters: &'a [Parameter<'a>],
     ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
         Box::pin(async move {
-            let mut is_second = false;
+            let mut is_retry = false;
             loop {
-                let connection = self.planned(planner, self.deadline()).await?;
+                let connection = self.connection_with(planner, self.deadline()).await?;
                 let deadline = Instant::now() + limit.min(self.timeout);
                 let rows = self.run_on(
                     connection,
@@ -311,14 +320,14 @@ impl Connections {
                     Phase::BeforeCommit,
                 );
                 match rows.await {
-                    Err(error) if error.is_lost_connection() && !is_second => is_second = true,
+                    Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
                     other => return other,
                 }
             }
         })
     }
 
-    /// Runs a statement that commits by itself. It runs again after a deadlock.
+    /// Runs a statement that commits by itself, and retries it after a conflict such as a deadlock.
     pub(crate) fn write<'a>(
         &'a self,
         template: &'a str,
@@ -358,7 +367,7 @@ impl Connections {
             .await
     }
 
-    /// Runs a statement by itself, or in a transaction with this beginning.
+    /// Runs a statement by itself, or in a transaction that starts with the SQL in `begin`.
     async fn run_on(
         &self,
         connection: Object,
@@ -369,16 +378,20 @@ impl Connections {
         phase: Phase,
     ) -> Result<Vec<Row>, Error> {
         if let Some(begin) = begin {
-            return Box::pin(self.run_after(begin, connection, template, parameters, deadline, phase)).await;
+            return Box::pin(
+                self.run_in_transaction(begin, connection, template, parameters, deadline, phase),
+            )
+            .await;
         }
         match self.query(&connection, template, parameters, deadline).await {
-            Some(answer) => answer.map_err(|error| self.failed(connection, error, phase)),
+            Some(answer) => answer.map_err(|error| self.statement_error(connection, error, phase)),
             None => Err(self.give_up(connection, phase)),
         }
     }
 
-    /// Runs a statement between `begin` and a commit. All are sent at once, so a caller that goes away leaves no open transaction.
-    async fn run_after(
+    /// Runs a statement between `begin` and a commit. The three are pipelined, so dropping the future leaves
+    /// no open transaction.
+    async fn run_in_transaction(
         &self,
         begin: &str,
         connection: Object,
@@ -389,21 +402,23 @@ impl Connections {
     ) -> Result<Vec<Row>, Error> {
         let ready = match timeout_at(deadline, self.prepare(&connection, template, parameters)).await {
             Ok(Ok(ready)) => ready,
-            Ok(Err(error)) => return Err(self.failed(connection, error, Phase::BeforeCommit)),
+            Ok(Err(error)) => return Err(self.statement_error(connection, error, Phase::BeforeCommit)),
             Err(_) => return Err(self.give_up(connection, Phase::BeforeCommit)),
         };
+
         let begin = format!("{begin}{}", connection.timeouts);
-        let (_, rows, end) = join3(
+        let (_, rows, committed) = join3(
             timeout_at(deadline, connection.batch_execute(&begin)),
             self.send(&connection, &ready, parameters, deadline),
             timeout_at(deadline, connection.batch_execute("COMMIT")),
         )
         .await;
-        let (Some(rows), Ok(end)) = (rows, end) else {
+
+        let (Some(rows), Ok(committed)) = (rows, committed) else {
             return Err(self.give_up(connection, phase));
         };
-        rows.and_then(|rows| end.map(|()| rows))
-            .map_err(|error| self.failed(connection, error, phase))
+        rows.and_then(|rows| committed.map(|()| rows))
+            .map_err(|error| self.statement_error(connection, error, phase))
     }
 
     /// Runs a statement on this connection; `None` if the deadline passes.
@@ -467,7 +482,7 @@ impl Connections {
 
     /// The error of a statement. A lost connection leaves the pool now, because the driver may notice the
     /// loss only later.
-    fn failed(&self, connection: Object, error: tokio_postgres::Error, phase: Phase) -> Error {
+    fn statement_error(&self, connection: Object, error: tokio_postgres::Error, phase: Phase) -> Error {
         let error = Error::statement(error, phase);
         if error.is_lost_connection() {
             drop(Object::take(connection));
@@ -488,8 +503,8 @@ impl Connections {
         }
     }
 
-    /// Rolls back the connection's transaction, then returns the connection to the pool. This goes on if the handle of the
-    /// task is dropped.
+    /// Rolls back the connection's transaction, then returns the connection to the pool. The rollback
+    /// continues if the `JoinHandle` is dropped.
     pub(crate) fn roll_back(
         &self,
         connection: Object,
@@ -520,9 +535,9 @@ impl Connections {
         })
     }
 
-    /// Closes every connection; those in use when they are returned.
+    /// Closes the idle connections now, and the others when they return to the pool.
     pub(crate) fn close(&self) {
-        self.waits.close();
+        self.wait_permits.close();
         self.pool.close();
     }
 }

@@ -28,10 +28,11 @@ use crate::{
 const READ_COMMITTED: &str = "ISOLATION LEVEL READ COMMITTED";
 const SNAPSHOT: &str = "ISOLATION LEVEL REPEATABLE READ READ ONLY";
 
-/// A handle on one database, or rather on one schema in it; clones share it. It belongs to the tokio runtime in which it was
+/// A handle on one schema of a database. Clones share it. It belongs to the tokio runtime in which it was
 /// opened, and can be used from any thread.
 ///
-/// When the last clone is dropped, its listeners end. [`close`](Self::close) also waits for operations under way.
+/// When the last clone is dropped, its listeners end. [`close`](Self::close) also waits for operations under
+/// way.
 #[derive(Clone)]
 pub struct Database {
     handle: Arc<Handle>,
@@ -43,12 +44,12 @@ struct Handle {
 }
 
 impl Database {
-    /// Connects to a URL such as `postgres://user@host/database`, and brings the tables of `schemas` up to date, all in one
-    /// transaction. The URL means what it means to libpq, with the `PG*` variables and the password file (DB-11). It may also set some of
-    /// the [`Options`].
+    /// Connects to a URL such as `postgres://user@host/database`, and brings the tables of `schemas` up to
+    /// date in one transaction. The URL is read as libpq reads it, with the `PG*` variables and the password
+    /// file (DB-11). It may also set some of the [`Options`].
     ///
-    /// Many processes may open one new database at once. Refused (CX-09) are: a server older than Postgres 14, a schema with
-    /// tables of another program, tables newer than `schemas` knows.
+    /// Many processes may open one new database at once. Opening fails if the server is older than Postgres
+    /// 14, the schema has another program's tables, or the tables are newer than `schemas` (CX-09).
     pub async fn open(url: &str, options: Options, schemas: &[Schema]) -> Result<Self, Error> {
         Self::open_boxed(url, options, schemas).await
     }
@@ -63,11 +64,12 @@ impl Database {
             let main = Target::parse(url, &mut options, &process_environment)?;
             options.check()?;
             schema::use_preferred(&main, &mut options).await?;
-            let listener = match options.listener_url.clone() {
+            let listener_target = match options.listener_url.clone() {
                 // Options come from the main URL alone.
                 Some(url) => Target::parse(&url, &mut options.clone(), &process_environment)?,
                 None => main.clone(),
             };
+
             let stats = Arc::new(Counters::default());
             let connections = Connections::open(&main, &options, stats.clone()).await;
             if !main.migrates
@@ -82,17 +84,21 @@ impl Database {
                 return Err(Error::NotMigrated(options.schema));
             }
             schema::migrate(&connections, schemas, options.create && main.migrates).await?;
+
             let shared = Arc::new(Shared::new(connections, options, stats));
-            let listener = Listener::start(&shared, listener).await?;
-            let (runtime, stop) = (&shared.runtime, &shared.stop);
-            let deferred = schemas
+            let listener = Listener::start(&shared, listener_target).await?;
+
+            // The background tasks end with the handle.
+            let runtime = &shared.runtime;
+            let stop = &shared.stop;
+            let deferred_indexes = schemas
                 .iter()
                 .flat_map(|schema| schema.indexes)
                 .copied()
                 .collect();
             runtime.spawn(indexes::build(
                 shared.connections.clone(),
-                deferred,
+                deferred_indexes,
                 shared.stats.clone(),
                 stop.clone(),
             ));
@@ -108,6 +114,7 @@ impl Database {
                 shared.stats.clone(),
                 stop.clone(),
             ));
+
             Ok(Self {
                 handle: Arc::new(Handle { shared, listener }),
             })
@@ -119,8 +126,8 @@ impl Database {
         self.shared().connections.read(template, parameters).await
     }
 
-    /// As [`read`](Self::read), with `SET LOCAL` statements before it, and cancelled after `limit`. It still takes one round
-    /// trip. Waiting for a connection does not count.
+    /// As [`read`](Self::read), with `SET LOCAL` statements before it, and cancelled after `limit`. It still
+    /// takes one round trip. Waiting for a connection does not count towards `limit`.
     pub async fn read_with(
         &self,
         settings: &str,
@@ -132,7 +139,8 @@ impl Database {
         connections.read_with(settings, limit, template, parameters).await
     }
 
-    /// As [`read`](Self::read), with a choice of the planner, and cancelled after `limit`. Waiting for a connection does not count.
+    /// As [`read`](Self::read), with a choice of the planner, and cancelled after `limit`. Waiting for a
+    /// connection does not count towards `limit`.
     pub async fn read_planned(
         &self,
         planner: Planner,
@@ -151,8 +159,8 @@ impl Database {
         self.shared().connections.write(template, parameters).await
     }
 
-    /// As [`write`](Self::write), for a statement that may wait for a held transaction. Such statements and transactions leave
-    /// some connections to all other work.
+    /// As [`write`](Self::write), for a statement that may wait for a held transaction. Such statements and
+    /// transactions cannot take the whole pool: some connections are reserved for other work.
     pub async fn write_waiting(
         &self,
         template: &str,
@@ -164,15 +172,15 @@ impl Database {
             .await
     }
 
-    /// Begins a transaction that its caller holds for as long as the work needs. It sees each commit of others as it comes
-    /// (READ COMMITTED).
+    /// Begins a `READ COMMITTED` transaction that the caller may hold for as long as its work needs.
     pub async fn begin(&self) -> Result<HeldTransaction, Error> {
         let shared = &self.handle.shared;
         let permit = shared.connections.permit_to_wait(shared.connections.deadline());
         HeldTransaction::begin(shared, READ_COMMITTED, Some(permit.await?)).await
     }
 
-    /// As [`begin`](Self::begin), for a transaction that ends soon and waits for no held one. It always finds a connection.
+    /// As [`begin`](Self::begin), for a transaction that ends soon and waits for no held one. It may use the
+    /// pool's reserved connections.
     pub async fn begin_short(&self) -> Result<HeldTransaction, Error> {
         HeldTransaction::begin(&self.handle.shared, READ_COMMITTED, None).await
     }
@@ -211,8 +219,8 @@ impl Database {
         self.shared().wakes.wake(channels);
     }
 
-    /// Tells whether a transaction that is not this handle's should notify in its commit. When such transactions are many, that slows
-    /// all of them down, so use [`wake_after`](Self::wake_after) instead.
+    /// Returns whether a joined transaction should notify in its own commit. Many notifying commits slow each
+    /// other down, so under load this returns `false`. Use [`wake_after`](Self::wake_after) then.
     pub fn should_notify(&self) -> bool {
         self.shared().commits.should_notify()
     }
@@ -235,24 +243,26 @@ impl Database {
     /// Notifies a channel with a payload, which other programs receive by `LISTEN` (CW-04). Text is sent as it is, other bytes
     /// in Postgres's hexadecimal form.
     pub async fn notify(&self, channel: &Channel, payload: &[u8]) -> Result<(), Error> {
-        let arrives = self.wake_mode() == WakeMode::Listening;
+        let is_listening = self.wake_mode() == WakeMode::Listening;
         let name = self.shared().connections.channel_name(channel);
         let notification = Notification::new(name, payload)?;
         self.write(Notification::SQL, &notification.parameters()).await?;
-        if !arrives {
+
+        // A listening handle gets its own notification from the server.
+        if !is_listening {
             self.shared().wakes.hub.wake(channel);
         }
         Ok(())
     }
 
-    /// The notifications of a channel with this payload, for a transaction that is not this handle's: the parameters of
-    /// `pg_notify`.
+    /// Returns the arguments of the `pg_notify` calls with which a joined transaction sends this
+    /// notification.
     pub fn notifications(&self, channel: &Channel, payload: &[u8]) -> Result<Vec<[String; 2]>, Error> {
         let name = self.shared().connections.channel_name(channel);
         Ok(Notification::new(name, payload)?.into_calls())
     }
 
-    /// A statement in which `{schema}` became the schema's name.
+    /// Replaces `{schema}` in a statement with the schema's quoted name.
     pub fn sql(&self, template: &str) -> String {
         self.shared().connections.sql(template)
     }
@@ -269,12 +279,13 @@ impl Database {
         self.handle.listener.mode()
     }
 
-    /// Tells whether the server was a standby when the handle last looked. Such a handle can only read, and it polls.
+    /// Returns whether the server was a standby at the last check. On a standby, the handle can only read,
+    /// and polls for changes.
     pub fn is_standby(&self) -> bool {
         self.shared().is_standby.load(Relaxed)
     }
 
-    /// The payload of this handle's own wakes, by which it ignores them.
+    /// The payload that marks this handle's own wakes, so that its listener can ignore them.
     pub fn origin(&self) -> &str {
         &self.shared().wakes.origin
     }
@@ -299,7 +310,7 @@ impl Database {
         self.shared().connections.schema()
     }
 
-    /// The options, as the URL completed them.
+    /// The options, including those that the URL has set.
     pub fn options(&self) -> &Options {
         &self.shared().options
     }

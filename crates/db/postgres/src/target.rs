@@ -1,4 +1,4 @@
-//! The servers that a URL names, and a connection to the first one that suits (DB-11).
+//! Parses the servers that a URL names, and connects to the first suitable one (DB-11).
 
 use std::{future::poll_fn, net::IpAddr, sync::Arc, time::Duration};
 
@@ -23,14 +23,15 @@ pub(crate) type Connected = (
     Connection<Socket, <Maker as MakeTlsConnect<Socket>>::Stream>,
 );
 
-const ROLE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
+const ROLE_QUERY: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')::boolean";
 
 /// The servers and the database to connect to.
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
     servers: Vec<Server>,
-    /// The kinds of server that suit, in order of preference (`target_session_attrs`).
-    wanted: &'static [Role],
+    /// The acceptable roles of a server, in order of preference (`target_session_attrs`).
+    roles: &'static [Role],
+    /// True if the servers are tried in random order (`load_balance_hosts`).
     shuffles: bool,
     /// False if opening must not create or upgrade tables (DB-29).
     pub(crate) migrates: bool,
@@ -68,7 +69,7 @@ const ROLES: &[(&str, &[Role])] = &[
 ];
 
 impl Target {
-    /// Reads a URL with libpq's meaning. The handle's own `schema`, `pool_size` and `listener` are written to `options`.
+    /// Parses a URL as libpq does. Esker's own `schema`, `pool_size` and `listener` are written to `options`.
     pub(crate) fn parse(
         url: &str,
         options: &mut Options,
@@ -76,8 +77,12 @@ impl Target {
     ) -> Result<Self, Error> {
         let info = Conninfo::gather(url, options, environment)?;
         info.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
-        let (common, mode) = (common(&info, options)?, Verify::of(&info)?);
-        let (hosts, addresses, ports) = (info.list("host"), info.list("hostaddr"), info.list("port"));
+        let common = common_config(&info, options)?;
+        let mode = Verify::of(&info)?;
+
+        let hosts = info.list("host");
+        let addresses = info.list("hostaddr");
+        let ports = info.list("port");
         let count = hosts.len().max(addresses.len()).max(1);
         if ![0, count].contains(&hosts.len())
             || ![0, count].contains(&addresses.len())
@@ -87,6 +92,7 @@ impl Target {
                 "must have as many values for host, hostaddr and port, or a single port".into(),
             ));
         }
+
         let server = |index: usize| {
             let entry = |list: &[&str]| {
                 list.get(index)
@@ -103,6 +109,7 @@ impl Target {
             )
         };
         let servers = (0..count).map(server).collect::<Result<Vec<_>, _>>()?;
+
         let uses_tls = servers
             .iter()
             .any(|server| server.modes != (SslMode::Disable, None));
@@ -112,7 +119,7 @@ impl Target {
                 &info,
             )?),
             servers,
-            wanted: info
+            roles: info
                 .choice("target_session_attrs", ROLES)?
                 .unwrap_or(&[Role::Any]),
             preferred_schema: info.get("prefer_schema").map(str::to_owned),
@@ -134,21 +141,24 @@ impl Target {
         self
     }
 
-    /// Connects to the first server that suits.
+    /// Connects to the first server that has an acceptable role.
     pub(crate) async fn connect(&self) -> Result<Connected, Error> {
         let mut servers: Vec<_> = self.servers.iter().collect();
         if self.shuffles {
             fastrand::shuffle(&mut servers);
         }
-        let (mut refusal, mut reasons) = (None, Vec::new());
+
+        let mut refusal = None;
+        let mut reasons = Vec::new();
         let mut at_limit = None;
         for (role, server) in self
-            .wanted
+            .roles
             .iter()
             .flat_map(|role| servers.iter().map(move |server| (*role, server)))
             .collect::<Vec<_>>()
         {
-            // The driver's time limit ends with the network's handshake. A server that hangs must not keep us from the next.
+            // The driver's timeout covers only the TCP handshake. A server that hangs after it must not
+            // prevent the attempt on the next one.
             let limit = server.config.get_connect_timeout().filter(|_| servers.len() > 1);
             let reason = match timeout(
                 limit.copied().unwrap_or(Duration::MAX),
@@ -172,6 +182,7 @@ impl Target {
             };
             reasons.push(format!("{}: {reason}", server.name));
         }
+
         Err(refusal
             .or(at_limit)
             .unwrap_or_else(|| Error::NoServer(reasons.join("; "))))
@@ -185,7 +196,7 @@ impl Target {
 }
 
 /// The driver's options that all servers share.
-fn common(info: &Conninfo, options: &Options) -> Result<Config, Error> {
+fn common_config(info: &Conninfo, options: &Options) -> Result<Config, Error> {
     let mut config = Config::new();
     let user = info
         .get("user")
@@ -200,13 +211,15 @@ fn common(info: &Conninfo, options: &Options) -> Result<Config, Error> {
         .get("application_name")
         .or(info.get("fallback_application_name"));
     config.application_name(application.unwrap_or("esker"));
+
     let seconds = |name, default| {
         let given = info.duration(name, |seconds| Duration::from_secs(seconds.into()))?;
         Ok::<_, Error>(given.unwrap_or(default))
     };
     config.connect_timeout(seconds("connect_timeout", options.connect_timeout)?);
-    // By default the system notices a vanished peer after two hours. These settings make it half a minute, with and without
-    // data under way.
+
+    // By default, the system notices a dead peer after two hours. These settings reduce that to half a
+    // minute, whether or not data is in flight.
     config.tcp_user_timeout(
         info.duration("tcp_user_timeout", user_timeout)?
             .unwrap_or(Duration::from_secs(30)),
@@ -218,6 +231,7 @@ fn common(info: &Conninfo, options: &Options) -> Result<Config, Error> {
     config.keepalives_idle(seconds("keepalives_idle", 15 * second)?.clamp(second, longest));
     config.keepalives_interval(seconds("keepalives_interval", 5 * second)?.clamp(second, longest));
     config.keepalives_retries(info.number("keepalives_count")?.unwrap_or(3).min(127));
+
     let bindings = [
         ("disable", ChannelBinding::Disable),
         ("prefer", ChannelBinding::Prefer),
@@ -238,7 +252,8 @@ fn common(info: &Conninfo, options: &Options) -> Result<Config, Error> {
     Ok(config)
 }
 
-/// libpq counts milliseconds. Esker's releases counted seconds, so a value that is too small for milliseconds keeps that meaning.
+/// Interprets `tcp_user_timeout`. libpq counts milliseconds, but URLs written for earlier releases of Esker
+/// count seconds. A value below 1000 therefore means seconds.
 fn user_timeout(value: u32) -> Duration {
     if value < 1000 {
         Duration::from_secs(value.into())
@@ -265,6 +280,7 @@ impl Server {
                 .map_err(|_| Error::Url("has a hostaddr (or PGHOSTADDR) that is not an IP address".into()))?;
             config.hostaddr(address);
         }
+
         let host = match (host, address) {
             ("", "") => system::default_host(port),
             ("", _) => address,
@@ -277,14 +293,14 @@ impl Server {
             _ => host,
         };
         config.host(host);
-        let (database, user) = (
-            config.get_dbname().unwrap_or_default(),
-            config.get_user().unwrap_or_default(),
-        );
+
+        let database = config.get_dbname().unwrap_or_default();
+        let user = config.get_user().unwrap_or_default();
         let password_file = info.password_file([host, port, database, user]);
         if let Some(password) = info.get("password") {
             config.password(password);
         }
+
         let modes = match mode {
             // A socket file never has TLS.
             _ if host.starts_with('/') => (SslMode::Disable, None),
@@ -340,16 +356,18 @@ impl Server {
         if role == Role::Any {
             return Ok(Some((client, connection)));
         }
+
+        // No task drives the connection yet, so it must be polled here for the query to finish.
         let driving = async { while let Some(Ok(_)) = poll_fn(|cx| connection.poll_message(cx)).await {} };
         let row = tokio::select! {
-            row = client.query_typed_one(ROLE, &[]) => row?,
+            row = client.query_typed_one(ROLE_QUERY, &[]) => row?,
             () = driving => return Ok(None),
         };
-        let suits = match role {
+        let has_role = match role {
             Role::Primary | Role::Standby => row.get::<_, bool>(0) == (role == Role::Standby),
             _ => row.get::<_, bool>(1) == (role == Role::ReadOnly),
         };
-        Ok(suits.then_some((client, connection)))
+        Ok(has_role.then_some((client, connection)))
     }
 }
 

@@ -1,14 +1,15 @@
-//! The log mark: one byte after the last page of the database file, for as long as the write-ahead log has commits that the
-//! file lacks. A copy of the file alone has the byte too, and so an open notices that its log is missing (DB-02).
+//! The log mark is one extra byte after the last page of the database file. It is there while the write-ahead
+//! log has commits that the file lacks. A copy of the file alone has the byte too, so opening the copy
+//! reveals that its log is missing (DB-02).
 //!
-//! SQLite does not read the byte, because the log or the file's header has the number of pages. It cuts the byte off when a
-//! checkpoint has copied the whole log, in whichever process.
+//! SQLite ignores the byte, because it takes the number of pages from the log or the file's header. It
+//! truncates the byte when a checkpoint in any process has copied the whole log.
 //!
-//! The byte would damage a page that a checkpoint writes to the same place at that moment. So it is added only while no
-//! connection has anything to copy: by the first commit after a complete checkpoint, just before it commits.
+//! Adding the byte during a checkpoint could damage a page that is written to the same place. So it is added
+//! only while there is nothing to copy: just before the first commit after a complete checkpoint.
 //!
-//! A backup has two such bytes until its first complete checkpoint. It has everything, so a log beside it belongs to the file
-//! that it has replaced, unless a program has given it one (DB-08).
+//! A backup has two extra bytes until its first complete checkpoint. A backup needs no log, so a log beside
+//! it belongs to the file that it has replaced, unless a program has put the backup into WAL mode (DB-08).
 
 use std::{
     ffi::c_int,
@@ -32,10 +33,10 @@ use crate::{
 const SMALLEST_PAGE: u64 = 512;
 
 /// The time between two attempts to copy the log for the mark.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The longest time for which a writer may be between the mark and the log.
-const COMMIT: Duration = Duration::from_secs(1);
+/// The longest expected time between a writer's adding the mark and its writing to the log.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The size of a file, or 0 if there is none.
 pub(crate) fn size(file: &Path) -> u64 {
@@ -72,26 +73,29 @@ pub(crate) fn has_foreign_log(database: &Path) -> bool {
 pub(crate) struct LogMark {
     /// The data version at which the database file had every commit, and no mark.
     complete_at: Option<i64>,
-    /// SQLite's counter of changed rows at the begin of a transaction that adds the mark if it changes any.
+    /// SQLite's count of changed rows when the transaction began. It is set only if the transaction must add
+    /// the mark when it changes a row.
     unmarked_since: Option<u64>,
-    /// A reader keeps the log from being copied, so no commit adds the mark until then.
+    /// The time of the next attempt, if the log could not be copied completely. No commit adds the mark until
+    /// then.
     retry_at: Option<Instant>,
 }
 
 impl LogMark {
-    /// Looks whether the next transaction should add the mark. Usually the first one after a complete checkpoint does. If there
-    /// is no mark later, something has removed it without copying the whole log, and this copies the rest, unless
-    /// the log is being copied already.
+    /// Decides whether the next transaction should add the mark, which is safe only after a complete
+    /// checkpoint. If the mark is missing, this copies whatever is left of the log, unless it is being copied
+    /// already. Usually nothing is left.
     pub(crate) fn before_begin(&mut self, conn: &Connection, shared: &Shared, is_copying: bool) {
         self.complete_at = None;
         let now = Instant::now();
         if is_copying || is_in(size(&shared.location.path)) || self.retry_at.is_some_and(|at| now < at) {
             return;
         }
+
         let version = data_version(conn).ok();
         let complete = copy_log(conn, shared);
         self.complete_at = version.filter(|_| complete);
-        self.retry_at = (!complete).then(|| now + RETRY);
+        self.retry_at = (!complete).then(|| now + RETRY_INTERVAL);
     }
 
     /// Notes the data version of the transaction that has begun. Other processes may have committed meanwhile.
@@ -99,13 +103,15 @@ impl LogMark {
         self.unmarked_since = (self.complete_at == Some(data_version)).then(|| conn.total_changes());
     }
 
-    /// Adds the mark to the database file, which has this size. Returns whether it did.
+    /// Adds the mark if this transaction must. `size` is the database file's size. Returns whether the mark
+    /// was due, even if it was there already or could not be added.
     pub(crate) fn before_commit(&mut self, conn: &Connection, size: u64) -> bool {
         let due = self
             .unmarked_since
             .take()
             .is_some_and(|changes| changes != conn.total_changes());
-        // Another process may have added it for a transaction that wrote no page. Two would be the mark of a backup.
+        // Another process may have added the mark for a transaction that wrote no page. A second byte would
+        // mark the file as a backup.
         if due && size.is_multiple_of(SMALLEST_PAGE) {
             add(conn, size);
         }
@@ -114,17 +120,18 @@ impl LogMark {
 }
 
 fn add(conn: &Connection, size: u64) {
-    // SQLite extends a file to a size only if the file grows in chunks.
+    // SQLite ignores a size hint unless the file has a chunk size.
     let set_chunk = |mut bytes: c_int| conn.file_control(DEFAULT_NAME, FileControl::ChunkSize(&mut bytes));
-    let mut marked = i64::try_from(size + 1).unwrap_or(i64::MAX);
+    let mut marked_size = i64::try_from(size + 1).unwrap_or(i64::MAX);
     let added =
-        set_chunk(1).and_then(|()| conn.file_control(DEFAULT_NAME, FileControl::SizeHint(&mut marked)));
+        set_chunk(1).and_then(|()| conn.file_control(DEFAULT_NAME, FileControl::SizeHint(&mut marked_size)));
     if let Err(error) = added.and(set_chunk(0)) {
         tracing::debug!(%error, "cannot mark the database file as behind its write-ahead log");
     }
 }
 
-/// Copies what it can of the log to the database file, without waiting for anybody. Returns `true` if the file has everything.
+/// Copies as much of the log as possible without waiting. Returns `true` if the database file then has every
+/// commit.
 pub(crate) fn copy_log(conn: &Connection, shared: &Shared) -> bool {
     let done = shared.checkpoint(conn, CheckpointMode::PASSIVE);
     done.is_ok_and(|(pages, copied)| pages == copied)
@@ -138,7 +145,7 @@ pub(crate) fn try_copy(conn: &Connection, database: &Path, mode: CheckpointMode)
     }
 }
 
-/// Removes the mark of a missing log. SQLite does that after its next commit and checkpoint.
+/// Removes a stale mark. SQLite truncates the file only after a commit and a checkpoint, so this does both.
 pub(crate) fn remove(conn: &Connection, database: &Path) -> Result<(), Error> {
     write_header(conn)?;
     checkpoint::run(conn, database, CheckpointMode::TRUNCATE).map(drop)
@@ -150,31 +157,33 @@ pub(crate) fn write_header(conn: &Connection) -> rusqlite::Result<()> {
     conn.pragma_update(None, "user_version", version)
 }
 
-/// Returns `true` if the database file has the mark, but there is no log. The caller has found no log before it opened the
-/// connection, which has created an empty one.
+/// Returns `true` if the database file has the mark but its log is missing. Call this only if there was no
+/// log before `conn` was opened, which creates an empty one.
 pub(crate) fn lacks_log(conn: &Connection, database: &Path) -> rusqlite::Result<bool> {
     // Within this transaction, no other process can copy its log to the file and remove the mark.
     let reading = conn.unchecked_transaction()?;
     reading.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
-    let lacks = || is_in(size(database)) && size(&log_path(database)) == 0;
-    let seems_to = lacks();
+    let is_log_missing = || is_in(size(database)) && size(&log_path(database)) == 0;
+    let seems_missing = is_log_missing();
     reading.finish()?;
-    if !seems_to {
+    if !seems_missing {
         return Ok(false);
     }
-    // A writer adds the mark just before its first commit to the log. It has done both when this one may write.
+
+    // A writer adds the mark just before its first commit to the log. Once this connection has the write
+    // lock, that writer has done both.
     match Transaction::new_unchecked(conn, TransactionBehavior::Immediate) {
         Ok(writing) => {
-            let lacks = lacks();
+            let is_missing = is_log_missing();
             writing.finish()?;
-            Ok(lacks)
+            Ok(is_missing)
         }
         Err(error) if error.sqlite_error_code() == Some(ErrorCode::ReadOnly) => {
             let began = Instant::now();
-            while lacks() && began.elapsed() < COMMIT {
+            while is_log_missing() && began.elapsed() < COMMIT_TIMEOUT {
                 sleep(LOCK_POLL);
             }
-            Ok(lacks())
+            Ok(is_log_missing())
         }
         Err(error) => Err(error),
     }

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The longest time between a process's first lock on the database file and its lock on the log's index.
-const OPENING: Duration = Duration::from_secs(1);
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The writer's connection, and the values that its callbacks read.
 pub(crate) struct WriterConnection {
@@ -48,8 +48,10 @@ impl WriterConnection {
         let may_commit = Arc::new(AtomicBool::new(false));
         let gate = may_commit.clone();
         conn.commit_hook(Some(move || !gate.swap(false, Relaxed)))?;
+
         let logged = Arc::new(AtomicBool::new(false));
-        let (counters, grown) = (counters.clone(), logged.clone());
+        let counters = counters.clone();
+        let grown = logged.clone();
         // An adopted file may have pages of another size.
         let page_size = page_size(&conn)?;
         conn.wal_hook(Some(move |_: &mut _, pages: c_int| {
@@ -58,6 +60,7 @@ impl WriterConnection {
             grown.store(true, Relaxed);
             Ok(())
         }))?;
+
         Ok(Self {
             conn,
             may_commit,
@@ -76,12 +79,12 @@ impl WriterConnection {
 #[derive(Debug, Clone)]
 pub(crate) struct Location {
     pub(crate) path: PathBuf,
-    /// Nobody changes the file. SQLite then needs neither the log nor its index, which it cannot create on a read-only file
-    /// system.
+    /// True if SQLite may assume that the file never changes. It then needs neither the log nor its index,
+    /// which it cannot create on a read-only file system.
     immutable: bool,
 }
 
-/// An open file: the connection of the writer, the location for those of readers, and the files to check.
+/// An open file: the writer's connection, the location that readers connect to, and the files to check.
 pub(crate) struct Opened {
     pub(crate) writer: WriterConnection,
     pub(crate) location: Location,
@@ -90,15 +93,15 @@ pub(crate) struct Opened {
 
 /// The state of the log before the first connection changes it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Log {
+enum LogState {
     Missing,
     /// A process has the store open, or may have.
     InUse,
-    /// Its last process has not closed the store.
+    /// The last process exited without closing the store.
     Abandoned,
 }
 
-impl Log {
+impl LogState {
     fn of(database: &Path) -> Self {
         if !log_path(database).exists() {
             Self::Missing
@@ -130,6 +133,7 @@ fn follow_links(mut path: PathBuf) -> PathBuf {
             _ => break,
         }
     }
+
     let real_folder = path.parent().and_then(|folder| system::canonicalize(folder).ok());
     match (real_folder, path.file_name()) {
         (Some(folder), Some(name)) => folder.join(name),
@@ -137,8 +141,8 @@ fn follow_links(mut path: PathBuf) -> PathBuf {
     }
 }
 
-/// Opens the file at this absolute path. Unless the options ask for reading only, it creates the file and brings its tables
-/// up to date.
+/// Opens the file at this absolute path. Unless the options say `read_only`, it creates a missing file and
+/// brings its tables up to date.
 pub(crate) fn open(
     path: PathBuf,
     options: &Options,
@@ -149,20 +153,23 @@ pub(crate) fn open(
     path_check::check(&path)?;
     filesystem::check(&path)?;
     check_log(&path, options)?;
+
     let mut location = Location {
         path,
         immutable: false,
     };
     let opened = if options.read_only {
-        open_existing(&mut location, options, schemas, counters)
+        open_read_only(&mut location, options, schemas, counters)
     } else {
-        let log = Log::of(&location.path);
-        // SQLite gives the log the same permissions. If this fails, so does SQLite, and the reason is found then.
+        let log = LogState::of(&location.path);
+        // SQLite gives the log the file's permissions. If the file cannot be created, SQLite fails too, and
+        // `path_check::explain` finds the reason.
         let is_new = system::create_private(&location.path).is_ok();
         if is_new && history::note_path(&location.path).exists() {
             tracing::warn!(path = %location.path.display(), "there was a store here before; if it is lost, restore a backup");
         }
-        let prepared = prepare(&location, options, schemas, counters, log);
+
+        let prepared = open_writable(&location, options, schemas, counters, log);
         if prepared.is_err() && is_new && fs::metadata(&location.path).is_ok_and(|file| file.len() == 0) {
             // A failed start leaves no empty store.
             let _ = fs::remove_file(&location.path);
@@ -170,6 +177,7 @@ pub(crate) fn open(
         prepared
     };
     let writer = opened.map_err(|error| path_check::explain(&location.path, options.read_only, error))?;
+
     let files = if location.immutable {
         Files::default()
     } else {
@@ -193,12 +201,13 @@ fn check_log(path: &Path, options: &Options) -> Result<(), Error> {
     let began = Instant::now();
     while let Some(holders) = lock_holders::with_another_log(path) {
         // Another process may be opening the file at this moment.
-        if began.elapsed() >= options.busy_timeout.min(OPENING) {
+        if began.elapsed() >= options.busy_timeout.min(OPENING_TIMEOUT) {
             let path = path.to_owned();
             return Err(Error::OtherName { path, holders });
         }
         sleep(LOCK_POLL);
     }
+
     if log_mark::has_foreign_log(path) {
         return Err(Error::ForeignLog(path.to_owned()));
     }
@@ -221,12 +230,13 @@ fn is_closed_everywhere(path: &Path) -> rusqlite::Result<bool> {
     has_wal_mode(&probe)
 }
 
-fn prepare(
+/// Opens the writer's connection, and checks and migrates the file.
+fn open_writable(
     location: &Location,
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
-    log: Log,
+    log: LogState,
 ) -> Result<WriterConnection, Error> {
     let schemas = [&[wakes::SCHEMA, history::SCHEMA], schemas].concat();
     let create = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
@@ -247,51 +257,54 @@ fn prepare(
         }
     }
 
-    // The tables were written with the level that the options ask for. From here on, the flusher makes commits durable.
+    // The migration ran with the options' `synchronous` level. From here on, the flusher makes commits
+    // durable.
     conn.pragma_update(None, "synchronous", "normal")?;
     WriterConnection::new(conn, busy_timeout, counters)
 }
 
 /// Opens a file for reading only (DB-07).
-fn open_existing(
+fn open_read_only(
     location: &mut Location,
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
 ) -> Result<WriterConnection, Error> {
     let log_bytes = log_mark::size(&log_path(&location.path));
-    let opened = read_existing(location, options, schemas, Log::of(&location.path));
+    let opened = connect_and_check(location, options, schemas, LogState::of(&location.path));
     let conn = match opened {
         // SQLite cannot create the log or its index here. Without a log, it needs neither.
         Err(Error::Sqlite(cause)) if path_check::is_refusal(&cause) && log_bytes == 0 => {
             location.immutable = true;
-            read_existing(location, options, schemas, Log::InUse)?
+            connect_and_check(location, options, schemas, LogState::InUse)?
         }
         opened => opened?,
     };
     WriterConnection::new(conn, BusyTimeout::new(options.busy_timeout), counters)
 }
 
-fn read_existing(
+fn connect_and_check(
     location: &Location,
     options: &Options,
     schemas: &[Schema],
-    log: Log,
+    log: LogState,
 ) -> Result<Connection, Error> {
     // A connection that could write removes the log and its index when it is the last one.
     let conn = connect(location, OpenFlags::SQLITE_OPEN_READ_WRITE, options)?;
     conn.busy_timeout(options.busy_timeout)?;
     check_owner(&conn, &location.path, options)?;
+
     let path = &location.path;
-    if log == Log::Missing && log_mark::lacks_log(&conn, path)? {
+    if log == LogState::Missing && log_mark::lacks_log(&conn, path)? {
         warn_of_missing_log(path);
-    } else if log == Log::Abandoned && damaged_log::has_lost_commits(&conn, path) {
-        // The next writer needs the sign too.
+    } else if log == LogState::Abandoned && damaged_log::has_lost_commits(&conn, path) {
+        // The log must stay, so that the next writer detects the damage too.
         checkpoint::keep_log(&conn);
         Sign::DamagedLog.warn(path);
     } else if history::is_behind_note(&conn, path) {
         Sign::Note.warn(path);
     }
+
     schema::check(&conn, schemas)?;
     Ok(conn)
 }
@@ -304,8 +317,8 @@ pub(crate) fn open_reader(location: &Location, options: &Options) -> Result<Conn
     Ok(conn)
 }
 
-/// Opens a connection without reading the file. One thread uses it, so SQLite needs no mutex for it. A path that looks like
-/// a URI is none.
+/// Opens a connection without reading the file. One thread uses it, so SQLite needs no mutex for it. The
+/// location's path is always a file name, never a URI.
 pub(crate) fn connect(location: &Location, flags: OpenFlags, options: &Options) -> Result<Connection, Error> {
     let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let conn = if location.immutable {
@@ -314,6 +327,7 @@ pub(crate) fn connect(location: &Location, flags: OpenFlags, options: &Options) 
     } else {
         Connection::open_with_flags(&location.path, flags)?
     };
+
     conn.set_prepared_statement_cache_capacity(options.statement_cache);
     // Each statement is planned once, not again for other bound values.
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
@@ -345,7 +359,7 @@ pub(crate) fn set_cache(conn: &Connection, kib: u32) -> rusqlite::Result<()> {
     conn.pragma_update(None, "cache_size", -i64::from(kib))
 }
 
-/// Refuses a file of another program that is not to be adopted, and one that is no database.
+/// Refuses a file that is not a database, and another program's file unless the options adopt it.
 fn check_owner(conn: &Connection, path: &Path, options: &Options) -> Result<(), Error> {
     schema::is_ours(conn, path, options.adopt)
         .map(drop)
@@ -364,12 +378,13 @@ fn warn_of_missing_log(path: &Path) {
     );
 }
 
-/// Refuses a file that must not be written, and notes a sign that it has gone back. Preparing the file removes such signs.
+/// Refuses a file that must not be written, and sets `sign` if the file may have lost commits, as a restored
+/// copy has. This must run before [`prepare_file`], which removes the evidence.
 fn inspect(
     conn: &Connection,
     path: &Path,
     options: &Options,
-    log: Log,
+    log: LogState,
     sign: &mut Option<Sign>,
 ) -> Result<(), Error> {
     // This comes first: a foreign file must not be changed.
@@ -377,22 +392,24 @@ fn inspect(
     if conn.is_readonly(MAIN_DB)? {
         return Err(Error::NotWritable(path.to_owned()));
     }
-    if log == Log::Missing && log_mark::lacks_log(conn, path)? {
+
+    if log == LogState::Missing && log_mark::lacks_log(conn, path)? {
         if !options.accept_missing_log {
             return Err(Error::MissingLog(path.to_owned()));
         }
         warn_of_missing_log(path);
         *sign = Some(Sign::MissingLog);
         log_mark::remove(conn, path)?;
-    } else if log == Log::Abandoned && damaged_log::has_lost_commits(conn, path) {
+    } else if log == LogState::Abandoned && damaged_log::has_lost_commits(conn, path) {
         *sign = Some(Sign::DamagedLog);
     } else if history::exists(conn)? && !has_wal_mode(conn)? {
         *sign = Some(Sign::Copy);
     } else if log_mark::is_of_backup(log_mark::size(path)) && matches!(epoch::read(conn), Ok(None)) {
         *sign = Some(Sign::Backup);
     }
+
     // After a failed flush, the system's cache has frames that the disk lacks. No commit may follow them.
-    if log == Log::Abandoned || log == Log::InUse && !lock_holders::ARE_KNOWN {
+    if log == LogState::Abandoned || log == LogState::InUse && !lock_holders::ARE_KNOWN {
         log_mark::try_copy(conn, path, CheckpointMode::PASSIVE)?;
     }
     Ok(())
@@ -423,6 +440,7 @@ fn prepare_file(
             });
         }
     }
+
     set_cache(conn, options.writer_cache)?;
     let synchronous = match options.synchronous {
         Synchronous::Full => "full",
@@ -437,8 +455,10 @@ fn prepare_file(
     if let Some(pages) = options.max_pages {
         conn.query_row(&format!("PRAGMA max_page_count = {pages}"), [], |_| Ok(()))?;
     }
+
     schema::migrate(conn, path, options.adopt, schemas)?;
     history::resume(conn, path, sign)?;
+
     // This removes the mark of a backup, unless a reader is in the way.
     if log_mark::is_of_backup(log_mark::size(path)) {
         log_mark::write_header(conn)?;

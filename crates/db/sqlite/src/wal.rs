@@ -33,7 +33,7 @@ use crate::{
 const WAIT: Duration = Duration::from_millis(50);
 
 /// The time between two attempts while readers prevent the restart. It is long, so that writes keep their speed.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time that the last copy of a removed log waits for readers.
 const SAVE_WAIT: Duration = Duration::from_secs(5);
@@ -42,13 +42,13 @@ const SAVE_WAIT: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_mins(1);
 
 /// The limit of the log, in pages, while the disk has little space.
-const SMALL_LIMIT: u64 = 256;
+const LOW_SPACE_LIMIT: u64 = 256;
 
 /// The limit of the log, in pages, during work in the background.
-const SHORT_LIMIT: u64 = 1024;
+const BACKGROUND_LIMIT: u64 = 1024;
 
 /// The largest limit of the log, in bytes, during a bulk load.
-const LONG_LIMIT: u64 = 1 << 30;
+const MAX_BULK_LOAD_BYTES: u64 = 1 << 30;
 
 /// Decides when to checkpoint.
 pub(crate) struct Checkpoints {
@@ -61,11 +61,11 @@ pub(crate) struct Checkpoints {
     warn_at: u64,
     /// The time without commits after which the log is copied.
     idle: Duration,
-    /// The time at which the log is copied next. `None` if the database file has everything.
+    /// The time of the next idle checkpoint. `None` if the database file has every commit.
     copy_at: Option<Instant>,
-    /// The pause before that time.
+    /// The delay that `copy_at` was set with. It doubles after each incomplete copy.
     pause: Duration,
-    /// The copy of a long log that has nearly reached its limit.
+    /// The thread that copies a bulk load's log when it has nearly reached its limit.
     copier: Option<Copier>,
     others: OtherWriters,
     /// False for a handle that only reads, and after its log was removed.
@@ -121,11 +121,12 @@ impl Checkpoints {
         poll.into_iter().chain(self.pause()).min()
     }
 
-    /// Does the work whose time has come: a poll for others' commits, and the copy of an idle log.
+    /// Polls for other processes' commits and copies an idle log, if either is due.
     pub(crate) fn run_due(&mut self, db: &WriterConnection, shared: &Shared) {
         if self.is_active && self.others.pause().is_zero() {
             self.run_for_others(db, shared);
         }
+
         if self.pause() != Some(Duration::ZERO) {
             return;
         }
@@ -145,7 +146,7 @@ impl Checkpoints {
     /// (DB-02).
     pub(crate) fn copy(&mut self, db: &WriterConnection, shared: &Shared) {
         self.copier = None;
-        if log_mark::copy_log(&db.conn, shared) && Self::has_no_mark(db, shared) {
+        if log_mark::copy_log(&db.conn, shared) && Self::clear_stale_mark(db, shared) {
             // The next commit begins the log anew.
             shared.counters.wal_pages.set(0);
             self.copy_at = None;
@@ -155,8 +156,9 @@ impl Checkpoints {
         }
     }
 
-    /// Removes the mark of a commit that failed, or that ended with its process.
-    fn has_no_mark(db: &WriterConnection, shared: &Shared) -> bool {
+    /// Removes a log mark that a failed commit or a killed process has left. Returns `true` if the file has
+    /// no mark afterwards.
+    fn clear_stale_mark(db: &WriterConnection, shared: &Shared) -> bool {
         let is_marked = || log_mark::is_in(log_mark::size(&shared.location.path));
         if is_marked() {
             db.busy_timeout.set(Duration::ZERO);
@@ -173,22 +175,25 @@ impl Checkpoints {
         if shared.check_intact().is_err() {
             return;
         }
+
         let pages = shared.counters.wal_pages.get();
         let limit = if little_space {
-            self.limit.min(SMALL_LIMIT)
-        } else if let Some(long) = long_limit(shared) {
-            self.limit.max(long)
+            self.limit.min(LOW_SPACE_LIMIT)
+        } else if let Some(bulk_limit) = bulk_load_limit(shared) {
+            self.limit.max(bulk_limit)
         } else if shared.wants_short_log.load(Ordering::Relaxed) {
-            self.limit.min(SHORT_LIMIT)
+            self.limit.min(BACKGROUND_LIMIT)
         } else {
             self.limit
         };
+
         if pages < limit && !self.copier.as_ref().is_some_and(Copier::is_finished) {
             if pages >= self.limit.max(limit / 8 * 7) && self.held_up.is_none() {
                 self.copier.get_or_insert_with(|| Copier::start(shared));
             }
             return;
         }
+
         self.copier = None;
         shared.wants_short_log.store(false, Ordering::Relaxed);
         let is_due = self
@@ -196,11 +201,12 @@ impl Checkpoints {
             .as_ref()
             .is_none_or(|held_up| held_up.retry_at <= Instant::now());
         if is_due {
-            let kept = self.limit.max(limit) * u64::from(PAGE_SIZE);
+            let kept_bytes = self.limit.max(limit) * u64::from(PAGE_SIZE);
             // SQLite cuts a restarted log to this size. If this fails, the earlier size applies, which is harmless.
-            drop(db.conn.pragma_update(None, "journal_size_limit", kept));
+            drop(db.conn.pragma_update(None, "journal_size_limit", kept_bytes));
             self.restart(db, shared);
         }
+
         if let Some(held_up) = &self.held_up
             && pages >= self.warn_at.max(2 * limit)
         {
@@ -211,15 +217,16 @@ impl Checkpoints {
 
     fn restart(&mut self, db: &WriterConnection, shared: &Shared) {
         db.busy_timeout.set(WAIT.min(self.busy_timeout));
-        let done = shared
+        let restarted = shared
             .checkpoint(&db.conn, CheckpointMode::PASSIVE)
             .and_then(|_| shared.checkpoint(&db.conn, CheckpointMode::RESTART));
         db.busy_timeout.set(self.busy_timeout);
-        if let Err(error) = done {
+
+        if let Err(error) = restarted {
             shared.counters.checkpoints_held_up.increment();
             self.held_up = Some(HeldUp {
                 reason: error,
-                retry_at: Instant::now() + RETRY,
+                retry_at: Instant::now() + RETRY_INTERVAL,
             });
             return;
         }
@@ -241,7 +248,9 @@ impl Checkpoints {
         let has_commits = self.copy_at.take().is_some();
         self.copier = None;
         self.is_active = false;
-        // At its close, SQLite would remove the files that are in these places now, or repeat a failed flush.
+
+        // On close, SQLite would delete whichever files now have the paths of the log and its index, or
+        // repeat a failed flush.
         checkpoint::keep_log(&db.conn);
         db.busy_timeout.set(SAVE_WAIT.min(self.busy_timeout));
         match shared.check_intact() {
@@ -258,6 +267,7 @@ impl Checkpoints {
         let saved = shared.files.may_save_log()
             && (checkpoint(CheckpointMode::TRUNCATE).is_ok()
                 || checkpoint(CheckpointMode::PASSIVE).is_ok_and(|(pages, copied)| pages == copied));
+
         let path = shared.location.path.display();
         if saved {
             tracing::warn!(%path, "all commits were saved in the database file; open the store again");
@@ -268,13 +278,13 @@ impl Checkpoints {
 }
 
 /// The limit of the log, in pages, during a bulk load that has the file to itself.
-fn long_limit(shared: &Shared) -> Option<u64> {
+fn bulk_load_limit(shared: &Shared) -> Option<u64> {
     let path = &shared.location.path;
     if !shared.wants_long_log.load(Ordering::Relaxed) || lock_holders::others(path).is_some() {
         return None;
     }
     let free = system::disk(path).map_or(0, |disk| disk.free);
-    Some((log_mark::size(path) / 16).min(free / 4).min(LONG_LIMIT) / u64::from(PAGE_SIZE))
+    Some((log_mark::size(path) / 16).min(free / 4).min(MAX_BULK_LOAD_BYTES) / u64::from(PAGE_SIZE))
 }
 
 fn warn(error: &Error, pages: u64, shared: &Shared) {
