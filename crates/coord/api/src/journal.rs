@@ -59,8 +59,8 @@ impl Queue {
     /// Turns the queue's journal on or off for jobs that are enqueued from now on (CJ-15).
     ///
     /// Every change to a journaled job is appended to a stream in the same commit. The stream grows until you
-    /// [trim](Stream::trim_to) it, or give it a [retention](crate::SettingsChange::keep_journal_for). Call this at application startup; if the setting is unchanged, it costs one
-    /// read.
+    /// [trim](Stream::trim_to) it, or give it a [retention](crate::SettingsChange::keep_journal_for). Call
+    /// this at application startup; if the setting is unchanged, it costs one read.
     pub async fn keep_journal(&self, keep: bool) -> Result<()> {
         self.engine.keep_journal(self.name.clone(), keep).await
     }
@@ -86,12 +86,14 @@ impl Queue {
     /// Returns a job's changes, oldest first. The result is empty if the journal was off when the job was enqueued,
     /// or if the changes were trimmed.
     pub async fn history(&self, job: i64) -> Result<Vec<JobChange>> {
-        let (mut changes, mut after) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut after = 0;
         loop {
             let page = self.engine.job_changes(self.name.clone(), job, after).await?;
             let Some(last) = page.last() else {
                 return Ok(changes);
             };
+
             after = last.offset;
             for event in &page {
                 changes.push(event.payload_as()?);
@@ -104,9 +106,10 @@ impl Queue {
     ///
     /// Returns [`Error::InvalidOption`] if the job is not in the journal: see [`keep_journal`](Self::keep_journal).
     pub async fn outcome(&self, job: i64) -> Result<JobOutcome> {
-        // Listen before the first read, so that no end is missed between them.
+        // Listen before the first read, so that the job cannot end unnoticed in between.
         let wakes = self.engine.listen(channels::ended(job)).await?;
         let mut waiting = Waiting::new(self.engine.clone(), wakes);
+
         loop {
             let mut history = self.history(job).await?;
             if history.is_empty() {
@@ -119,6 +122,7 @@ impl Queue {
                     reason + ": call `keep_journal(true)` before the job is enqueued",
                 ));
             };
+
             match last.state {
                 ChangedTo::Done => {
                     let report = history.iter().rev().find_map(|change| change.report.clone());
@@ -128,13 +132,15 @@ impl Queue {
                 ChangedTo::Dead => return Ok(JobOutcome::Dead(last.error.clone().unwrap_or_default())),
                 ChangedTo::Pending | ChangedTo::Processing => {}
             }
+
             if waiting.wait(None).await == Woken::Closed {
                 return Err(Error::Closed);
             }
         }
     }
 
-    /// Stands in for the history of a job that is older than the journal's retention.
+    /// Builds a history of one change from the job's current state, for a job whose changes were trimmed from
+    /// the journal.
     async fn trimmed_history(&self, job: i64) -> Result<Vec<JobChange>> {
         let details = self.engine.job_details(self.name.clone(), job).await?;
         if let Some(found) = details.filter(|details| details.facts.in_journal) {
@@ -143,17 +149,17 @@ impl Queue {
             } else {
                 ChangedTo::Pending
             };
-            let (attempts, error) = (found.job.attempts, found.job.last_error);
             return Ok(vec![JobChange {
                 job,
                 state,
-                attempts,
+                attempts: found.job.attempts,
                 worker: None,
-                error,
+                error: found.job.last_error,
                 report: None,
             }]);
         }
-        // It may have ended meanwhile.
+
+        // The job may have ended since the caller's read, which adds a change to the journal.
         self.history(job).await
     }
 }

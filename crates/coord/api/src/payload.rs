@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{Error, Result};
 
 /// The deepest nesting of JSON that can be decoded again.
-const DEEPEST: usize = 127;
+const MAX_DEPTH: usize = 127;
 
 /// The bytes of a job, an event or a notification. The store returns exactly the bytes that it was given.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
@@ -22,7 +22,7 @@ impl Payload {
     /// `Option`. To preserve them, use another encoding and store its [bytes](Self::new).
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Self> {
         let bytes = serde_json::to_vec(value).map_err(|error| Error::Codec(error.into()))?;
-        if depth(&bytes) > DEEPEST {
+        if depth(&bytes) > MAX_DEPTH {
             return Err(Error::Codec(
                 "JSON nested more than 127 levels deep cannot be decoded".into(),
             ));
@@ -102,19 +102,23 @@ impl fmt::Debug for Payload {
     }
 }
 
-/// The deepest nesting of well-formed JSON.
+/// Returns the nesting depth of `json`, which must be well-formed.
 fn depth(json: &[u8]) -> usize {
-    let (mut depth, mut deepest, mut quoted, mut escaped) = (0_usize, 0, false, false);
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut in_string = false;
+    let mut escaped = false;
+
     for byte in json {
         match byte {
             _ if escaped => escaped = false,
             b'\\' => escaped = true,
-            b'"' => quoted = !quoted,
-            b'[' | b'{' if !quoted => {
+            b'"' => in_string = !in_string,
+            b'[' | b'{' if !in_string => {
                 depth += 1;
                 deepest = deepest.max(depth);
             }
-            b']' | b'}' if !quoted => depth = depth.saturating_sub(1),
+            b']' | b'}' if !in_string => depth = depth.saturating_sub(1),
             _ => {}
         }
     }

@@ -56,13 +56,16 @@ impl Queue {
         spec: &str,
         job: NewJob,
     ) -> Result<Schedule> {
-        let (name, spec) = (Name::new(name)?, spec.parse()?);
+        let name = Name::new(name)?;
+        let spec = spec.parse()?;
+
         let latest_only = job.latest_only;
         let FullJob { job, mut extras } = job.check(self.options())?;
         extras
             .refuse_idempotency_key("a schedule cannot have one, because its later jobs would be repeats")?;
         extras.latest_only = latest_only;
         extras.declared_by = apps;
+
         let schedule = CheckedSchedule {
             name: name.clone(),
             spec,
@@ -99,13 +102,14 @@ impl CheckedSchedule {
     /// Like [`fire`](Self::fire), with all options.
     #[doc(hidden)]
     pub fn fire_with(&self, extras: &JobExtras, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
-        let mut passed = self.spec.catch_up(next, now);
+        let mut catch_up = self.spec.catch_up(next, now);
         if extras.latest_only {
-            passed.fire = passed.fire.pop().into_iter().collect();
+            catch_up.fire = catch_up.fire.pop().into_iter().collect();
         }
-        let jobs = passed.fire.len();
+
+        let jobs = catch_up.fire.len();
         budget.spend(jobs, jobs.saturating_mul(self.job.payload.as_bytes().len()));
-        passed
+        catch_up
     }
 
     /// The job for this boundary.

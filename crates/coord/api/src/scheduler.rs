@@ -17,8 +17,8 @@ use crate::{
     wait::{Waiting, Woken},
 };
 
-/// After this time without a failure, the next one gets the shortest pause.
-const RECOVERED: Duration = Duration::from_mins(1);
+/// The time without a failure after which the backoff starts over.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_mins(1);
 
 /// Options for a schedule runner. [`Store::run_schedules_with`] rejects invalid values (CX-05).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Default for SchedulerOptions {
     }
 }
 
-/// Checks the options of a runner, and names it.
+/// Validates a runner's options, and generates its name as the owner of the leader lock.
 fn new_owner(options: SchedulerOptions) -> Result<LocalName> {
     renewable("ttl_s", options.ttl_s)?;
     LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))
@@ -42,17 +42,26 @@ fn new_owner(options: SchedulerOptions) -> Result<LocalName> {
 
 /// Fires the schedules that are due, unless a runner leads. This is for tests that move the clock.
 pub async fn fire_due_schedules(store: &Store) -> Result<()> {
-    let (name, options) = (Name::scheduler(), SchedulerOptions::default());
-    let asked = Instant::now();
+    let name = Name::scheduler();
+    let options = SchedulerOptions::default();
+
+    let requested_at = Instant::now();
     if let LockAttempt::Held { fence, until } = store
         .0
         .try_lock(name.clone(), new_owner(options)?, options.ttl_s)
         .await?
     {
         while let Firing::Fired { jobs: 1.., .. } = store.0.fire_schedules(name.clone(), fence).await? {}
-        Lock::new(store.0.clone(), name, fence, options.ttl_s, asked, until.wait)
-            .release()
-            .await?;
+        Lock::new(
+            store.0.clone(),
+            name,
+            fence,
+            options.ttl_s,
+            requested_at,
+            until.wait,
+        )
+        .release()
+        .await?;
     }
     Ok(())
 }
@@ -70,10 +79,10 @@ impl Store {
     /// Start one runner in each process. One runner becomes the leader and the others stand by. Another runner
     /// takes over as soon as the leader stops, or after the ttl if the leader died.
     ///
-    /// A runner keeps retrying while the database fails, and stands by again if it loses the lead. It returns `Ok` once stopped, and
-    /// [`Error::Closed`] if the store is closed.
+    /// A runner keeps retrying while the database fails, and stands by again if it loses the lead. It returns
+    /// `Ok` once stopped, and [`Error::Closed`] if the store is closed.
     pub async fn run_schedules_with(&self, options: SchedulerOptions, stop: CancellationToken) -> Result<()> {
-        // The name stays, so that a lock that could not be released is this runner's again at once.
+        // All attempts use one name, so that the runner can at once retake a lock that it failed to release.
         let owner = new_owner(options)?;
         let mut backoff = Backoff::default();
         while !stop.is_cancelled() {
@@ -87,7 +96,8 @@ impl Store {
                 }
                 ended => return ended,
             }
-            if began.elapsed() >= RECOVERED {
+
+            if began.elapsed() >= BACKOFF_RESET_AFTER {
                 backoff.reset();
             }
             stop.run_until_cancelled(backoff.wait()).await;
@@ -105,7 +115,7 @@ impl Store {
         self.lead(options, &new_owner(options)?, &stop).await
     }
 
-    /// Waits for the lead, and fires the schedules until the stop or an error.
+    /// Becomes the leader, and fires the schedules until `stop` is cancelled or an error occurs.
     async fn lead(
         &self,
         options: SchedulerOptions,
@@ -115,15 +125,20 @@ impl Store {
         // Listen before the first read, so that no change is missed between them.
         let wakes = self.0.listen(channels::schedules()).await?;
         let mut waiting = Waiting::new(self.0.clone(), wakes);
-        let Some(lock) = self.win(options.ttl_s, owner, &mut waiting, stop).await? else {
+        let Some(lock) = self
+            .acquire_leader_lock(options.ttl_s, owner, &mut waiting, stop)
+            .await?
+        else {
             return Ok(());
         };
-        let led = select_biased! {
+
+        let result = select_biased! {
             () = pin!(stop.cancelled().fuse()) => Ok(()),
             kept = pin!(lock.keep(options.ttl_s).fuse()) => kept.and(Err(Error::LeadershipLost)),
             fired = pin!(self.fire(&lock, &mut waiting).fuse()) => fired.map(|never| match never {}),
         };
-        if !matches!(led, Err(Error::LeadershipLost | Error::Closed))
+
+        if !matches!(result, Err(Error::LeadershipLost | Error::Closed))
             && let Err(error) = lock.release().await
         {
             tracing::warn!(
@@ -131,11 +146,11 @@ impl Store {
                 "could not release the scheduler's leader lock; it will expire"
             );
         }
-        led
+        result
     }
 
-    /// Waits until this runner leads. Returns `None` at the stop.
-    async fn win(
+    /// Waits until this runner has the leader lock. Returns `None` if `stop` is cancelled first.
+    async fn acquire_leader_lock(
         &self,
         ttl: i64,
         owner: &LocalName,
@@ -145,11 +160,11 @@ impl Store {
         let name = Name::scheduler();
         let mut backoff = Backoff::default();
         while !stop.is_cancelled() {
-            let asked = Instant::now();
-            // The stop does not interrupt this call. Otherwise the lock could be taken and never released.
+            let requested_at = Instant::now();
+            // `stop` must not interrupt this call, or the lock could be taken and never released.
             match self.0.try_lock(name.clone(), owner.clone(), ttl).await? {
                 LockAttempt::Held { fence, until } => {
-                    let lock = Lock::new(self.0.clone(), name, fence, ttl, asked, until.wait);
+                    let lock = Lock::new(self.0.clone(), name, fence, ttl, requested_at, until.wait);
                     return Ok(Some(lock));
                 }
                 // The lock is about to expire.
@@ -171,14 +186,15 @@ impl Store {
 
     /// Fires the schedules at each boundary while the lock is held.
     async fn fire(&self, lock: &Lock, waiting: &mut Waiting) -> Result<Infallible> {
-        let mut reported = Vec::new();
+        let mut logged_unknown = Vec::new();
         self.0.rewind_schedules().await?;
         loop {
             let fired = self.0.fire_schedules(lock.name.clone(), lock.fence()).await?;
             let Firing::Fired { jobs, next, unknown } = fired else {
                 return Err(Error::LeadershipLost);
             };
-            if unknown != reported {
+
+            if unknown != logged_unknown {
                 if !unknown.is_empty() {
                     tracing::warn!(
                         schedules = ?unknown,
@@ -186,8 +202,9 @@ impl Store {
                          another host becomes the leader"
                     );
                 }
-                reported = unknown;
+                logged_unknown = unknown;
             }
+
             if jobs > 0 {
                 waiting.found();
                 tracing::debug!(jobs, "schedules fired");

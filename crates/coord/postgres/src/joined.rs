@@ -24,7 +24,7 @@ use crate::{
     text::{escape, key, unescape},
 };
 
-/// Returns the ids of the jobs, and then that of the transaction.
+/// Returns the ids of the jobs, followed by the id of the transaction.
 const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
     || pg_current_xact_id()::text::bigint)::text";
 
@@ -34,7 +34,7 @@ const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT ar
         FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, \
     {schema}.ack($1::bigint, c.queues, c.ids, c.tokens, c.workers) AS a (rank)";
 
-/// The keys and the payloads of events in JSON.
+/// Appends a `FROM` clause that decodes the JSON events in `$3` into the arrays `e.keys` and `e.payloads`.
 macro_rules! with_events {
     ($select:literal) => {
         concat!(
@@ -62,8 +62,8 @@ const READ: &str = "SELECT coalesce(json_agg(json_build_object('offset', e.event
         'key', e.key, 'payload', encode(e.payload, 'hex'))), '[]')::text \
     FROM {schema}.read_own($1, $2::bigint, $3, $4, $5::bigint, $6::bigint) e";
 
-/// The query of a job with its parameters as text. Its columns have the names that [`StoredJob`] has.
-fn get_job() -> String {
+/// Builds the query for one job. It takes text parameters, and returns the JSON of a [`StoredJob`].
+fn get_job_sql() -> String {
     format!(
         "SELECT row_to_json(j)::text FROM (SELECT j.id, j.state, encode(j.payload, 'hex') AS payload, j.priority, j.run_at, \
             j.attempts, j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, \
@@ -88,7 +88,7 @@ impl<'t> Joined<'t> {
         }
     }
 
-    async fn ask(&mut self, template: &str, parameters: &[Option<&str>]) -> Result<Option<String>> {
+    async fn query(&mut self, template: &str, parameters: &[Option<&str>]) -> Result<Option<String>> {
         if self.database.is_closed() {
             return Err(Error::Closed);
         }
@@ -101,7 +101,7 @@ impl<'t> Joined<'t> {
         self.database.now().map(|now| now.to_string())
     }
 
-    /// Stores a plain job, if its queue exists.
+    /// Stores a plain job with a simpler statement. Returns `None` if its queue does not exist yet.
     async fn enqueue_plain(
         &mut self,
         queue: &Name,
@@ -121,7 +121,7 @@ impl<'t> Joined<'t> {
             job.trace_context.clone(),
             Some(notifies.to_string()),
         ];
-        self.ask(
+        self.query(
             single_row::ENQUEUE_JOINED,
             &parameters.each_ref().map(Option::as_deref),
         )
@@ -137,7 +137,7 @@ impl<'t> Joined<'t> {
         let now = self.now();
         let events = events_to_json(events, escape);
         let parameters = [now.as_deref(), Some(stream.as_str()), Some(&events)];
-        self.ask(template, &parameters).await
+        self.query(template, &parameters).await
     }
 }
 
@@ -158,7 +158,7 @@ impl EngineEffects for Joined<'_> {
                 let jobs = full_jobs_to_json(&jobs);
                 let notifies = notifies.to_string();
                 stored = self
-                    .ask(
+                    .query(
                         ENQUEUE,
                         &[now.as_deref(), Some(queue.as_str()), Some(&jobs), Some(&notifies)],
                     )
@@ -180,7 +180,7 @@ impl EngineEffects for Joined<'_> {
             let now = self.now();
             let json = claims_to_json(&claims, escape);
             let parameters = [now.as_deref(), Some(queue.as_str()), Some(&json)];
-            let ranks: Vec<usize> = from_json(self.ask(ACK, &parameters).await?)?;
+            let ranks: Vec<usize> = from_json(self.query(ACK, &parameters).await?)?;
             Ok((1..=claims.len()).map(|rank| ranks.contains(&rank)).collect())
         })
     }
@@ -201,7 +201,7 @@ impl EngineEffects for Joined<'_> {
             let channel = channels::notify(&channel);
             let calls = self.database.notifications(&channel, payload.as_bytes());
             for [channel, payload] in calls.map_err(EngineError::from)? {
-                self.ask(NOTIFY, &[Some(&channel), Some(&payload)]).await?;
+                self.query(NOTIFY, &[Some(&channel), Some(&payload)]).await?;
             }
             Ok(())
         })
@@ -226,7 +226,7 @@ impl EngineEffects for Joined<'_> {
                 Some(&lowest),
                 Some(&highest),
             ];
-            let answer: StoredOffset = from_json(self.ask(SAVE_OFFSET, &parameters).await?)?;
+            let answer: StoredOffset = from_json(self.query(SAVE_OFFSET, &parameters).await?)?;
             Ok(answer.answer(offset))
         })
     }
@@ -236,14 +236,14 @@ impl EngineEffects for Joined<'_> {
             let escaped = escape(consumer.as_str());
             let key = key(consumer.as_str()).0;
             let parameters = [Some(stream.as_str()), Some(&escaped), Some(&key)];
-            from_json(self.ask(GET_OFFSET, &parameters).await?)
+            from_json(self.query(GET_OFFSET, &parameters).await?)
         })
     }
 
     fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
         Box::pin(async move {
             let found = self
-                .ask(&get_job(), &[Some(queue.as_str()), Some(&id.to_string())])
+                .query(&get_job_sql(), &[Some(queue.as_str()), Some(&id.to_string())])
                 .await?;
             let Some(found) = found else { return Ok(None) };
 
@@ -278,7 +278,7 @@ impl EngineEffects for Joined<'_> {
                 Some(&bytes),
             ];
 
-            let events: Vec<StoredEvent> = from_json(self.ask(READ, &parameters).await?)?;
+            let events: Vec<StoredEvent> = from_json(self.query(READ, &parameters).await?)?;
             let event = |event: StoredEvent| {
                 let key = event.key.map(unescape);
                 StoredEvent { key, ..event }.into_event(&stream)
@@ -291,7 +291,7 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             let StepStatement(parameters) = StepStatement::new(self.database.now(), &call)?;
             StepReply::parse(
-                self.ask(StepStatement::SQL, &parameters.each_ref().map(Option::as_deref))
+                self.query(StepStatement::SQL, &parameters.each_ref().map(Option::as_deref))
                     .await?
                     .as_deref(),
             )

@@ -1,4 +1,4 @@
-//! Tells the app of each run that has failed, once that is stored (WORK-16).
+//! Reports each failed run to the app, after the failure is stored (WORK-16).
 
 use std::{
     sync::{Arc, OnceLock},
@@ -111,6 +111,7 @@ impl Drop for RunObserver {
                 (state, stored.attempt, cause, stored.error)
             }
         };
+
         let failure = Failure {
             id: self.id,
             queue: self.queue.to_string(),
@@ -123,7 +124,8 @@ impl Drop for RunObserver {
             trace_context: self.trace_context.take(),
             run: Some(RunChannel::tag(self.run)),
         };
-        // A report that finds no receiver logs itself.
+
+        // If the receiver is gone, the report is dropped, which logs it.
         let _stopped = self.reports.send(Report {
             failure,
             origin: self.process.clone(),
@@ -140,7 +142,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Sends it to the run's process, or to `another` if that has ended. There is no third try, because the app's hook may be what kills them.
+    /// Sends the report to the run's process, or to `another` if that process has ended. There is no third
+    /// attempt, because the app's hook may be what kills the processes.
     pub(super) async fn deliver(mut self, another: impl Future<Output = Option<Arc<Link>>>) {
         self.is_delivered = self.send_to(&self.origin.link).await;
         if !self.is_delivered
@@ -151,7 +154,7 @@ impl Report {
         }
     }
 
-    /// Returns `false` if the process has ended first.
+    /// Returns `false` if the process ends before it confirms the report. A timeout counts as delivery.
     async fn send_to(&self, link: &Arc<Link>) -> bool {
         let _in_use = link.keep_in_use();
         let (exchange, mut inbox) = link.open((), OnHang::Wait);

@@ -35,7 +35,8 @@ use crate::internal::WORKER;
 /// The time in which a process must say `hello`.
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The time in which a process must close its socket once Esker has, and again the time in which it must then exit.
+/// The time that a process has to close its socket after Esker has closed its own side. It then has the same
+/// time again to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The socket's descriptor with `--socket-fd`, and the variable that names it.
@@ -45,14 +46,14 @@ const SOCKET_FD_VARIABLE: &str = "ESKER_WORKER_FD";
 /// The way to start a worker's processes.
 #[derive(Clone, Copy)]
 pub enum Launch<'a> {
-    /// Esker starts them.
+    /// Esker starts the processes.
     Exec {
         /// The program and its arguments.
         command: &'a [OsString],
         /// Whether the socket is a descriptor of its own, instead of standard input.
         socket_fd: bool,
     },
-    /// The only one is the process that has started Esker.
+    /// The process that has started Esker is the only worker process.
     Parent,
 }
 
@@ -72,14 +73,14 @@ pub(super) struct Process<'a> {
 }
 
 impl<'a> Process<'a> {
-    /// Starts a process, which is told to exit when `over` is cancelled.
+    /// Starts a process, which is told to exit when `shutdown` is cancelled.
     pub(super) async fn start(
         launch: Launch<'a>,
         store: &'a Store,
-        over: &'a CancellationToken,
+        shutdown: &'a CancellationToken,
     ) -> anyhow::Result<(Self, Hello)> {
         let link = Arc::new(Link::default());
-        let (greeted, hello) = oneshot::channel();
+        let (hello_sender, hello) = oneshot::channel();
         let mut process = Self {
             link: Arc::clone(&link),
             running: maybe_done(Box::pin(async move {
@@ -90,18 +91,20 @@ impl<'a> Process<'a> {
                 };
                 let served = match launch {
                     Launch::Exec { command, socket_fd } => {
-                        serve_child(&session, command, socket_fd, greeted, over).await
+                        serve_child(&session, command, socket_fd, hello_sender, shutdown).await
                     }
-                    Launch::Parent => serve_parent(&session, greeted, over).await,
+                    Launch::Parent => serve_parent(&session, hello_sender, shutdown).await,
                 };
                 if let Err(error) = served {
                     link.end(error.to_string());
                 }
             })),
         };
+
         let reason = match process.during(timeout(START_TIMEOUT, hello)).await {
             Ok(Ok(Ok(hello))) => {
-                // The parent gets its answer once its queues are declared, so that it can wait for a worker that works.
+                // A parent is welcomed only after its queues are declared, so that the answer tells it that
+                // the worker is ready.
                 if let Launch::Exec { .. } = launch {
                     process.link.welcome(&hello);
                 }
@@ -136,38 +139,42 @@ impl Drop for Process<'_> {
     }
 }
 
+/// Starts a child process, serves its requests, and makes sure that it exits.
 async fn serve_child(
     session: &Session<'_>,
     command: &[OsString],
     socket_fd: bool,
-    greeted: oneshot::Sender<Parsed<Hello>>,
-    over: &CancellationToken,
+    hello_sender: oneshot::Sender<Parsed<Hello>>,
+    shutdown: &CancellationToken,
 ) -> io::Result<()> {
     let link = session.link;
     let (mut program, mut socket) = spawn(command, socket_fd)?;
     let (input, output) = socket.split();
     let mut serving = Box::pin(async {
-        // The last lines of a program that has gone are still to be read.
+        // A failed write must not end the reading: a program that has exited may have left unread lines.
         tokio::select! {
-            rest = session.take_requests(input, Some(greeted)) => Some(rest),
-            rest = link.write(output).then(|_| pending()) => rest,
+            cleanup = session.take_requests(input, Some(hello_sender)) => Some(cleanup),
+            cleanup = link.write(output).then(|_| pending()) => cleanup,
         }
     });
-    let mut rest = tokio::select! {
-        rest = &mut serving => rest,
+
+    let mut cleanup = tokio::select! {
+        cleanup = &mut serving => cleanup,
         _ = program.wait() => None,
-        () = over.cancelled() => None,
+        () = shutdown.cancelled() => None,
         () = link.is_stuck.cancelled() => None,
         () = link.retired() => None,
     };
+
     if link.is_stuck.is_cancelled() {
         program.signal(Signal::Kill);
     }
     link.close();
-    if rest.is_none() {
-        rest = timeout(EXIT_TIMEOUT, &mut serving).await.ok().flatten();
+    if cleanup.is_none() {
+        cleanup = timeout(EXIT_TIMEOUT, &mut serving).await.ok().flatten();
     }
-    let time_left = if rest.is_some() {
+
+    let time_left = if cleanup.is_some() {
         EXIT_TIMEOUT
     } else {
         Duration::from_secs(1)
@@ -177,16 +184,18 @@ async fn serve_child(
         Err(_) => program.stop(Duration::ZERO).await,
     };
     link.end(status.map_or_else(|error| error.to_string(), |status| status.to_string()));
-    if let Some(rest) = rest {
-        rest.await;
+
+    if let Some(cleanup) = cleanup {
+        cleanup.await;
     }
     Ok(())
 }
 
-/// The program's output stays free for `print`.
+/// Starts the program with a socket to Esker, so that its standard output stays free for `print`.
 fn spawn(words: &[OsString], socket_fd: bool) -> io::Result<(Program, tokio::net::UnixStream)> {
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_nonblocking(true)?;
+
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env(WORKER, "1");
     if socket_fd {
@@ -206,27 +215,30 @@ fn spawn(words: &[OsString], socket_fd: bool) -> io::Result<(Program, tokio::net
             .env_remove(SOCKET_FD_VARIABLE)
             .stdin(OwnedFd::from(theirs));
     }
+
     Ok((
         Program::start(&mut command, Scope::Contained)?,
         tokio::net::UnixStream::from_std(ours)?,
     ))
 }
 
-/// `tokio::io::stdin` would need a thread, which cannot be stopped while the parent keeps its side open.
+/// Serves the parent process on standard input and output. They are used as non-blocking pipes, because
+/// `tokio::io::stdin` needs a thread, which cannot be stopped while the parent keeps its side open.
 async fn serve_parent(
     session: &Session<'_>,
-    greeted: oneshot::Sender<Parsed<Hello>>,
-    over: &CancellationToken,
+    hello_sender: oneshot::Sender<Parsed<Hello>>,
+    shutdown: &CancellationToken,
 ) -> io::Result<()> {
     let input = pipe::Receiver::from_owned_fd_unchecked(nonblocking(io::stdin())?)?;
     let output = pipe::Sender::from_owned_fd_unchecked(nonblocking(io::stdout())?)?;
+
     let stopping = async {
-        over.cancelled().await;
+        shutdown.cancelled().await;
         session.link.end("the worker has stopped".to_owned());
         tokio::time::sleep(EXIT_TIMEOUT).await;
     };
     tokio::select! {
-        () = session.serve(input, output, Some(greeted)) => {}
+        () = session.serve(input, output, Some(hello_sender)) => {}
         () = stopping => {}
     }
     Ok(())

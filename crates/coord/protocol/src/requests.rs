@@ -1,4 +1,5 @@
-//! What a program asks of the store: jobs, streams, notifications and locks (WORK-05), and the test clock (WORK-06).
+//! Handles a program's requests: jobs, streams, notifications and locks (WORK-05), and the test clock
+//! (WORK-06).
 
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
@@ -26,8 +27,8 @@ use super::{
 /// The most requests that a program may have open.
 const MAX_REQUESTS: usize = 10_000;
 
-/// The longest time for which the requests of a program that has ended may go on.
-const LAST_REQUESTS: Duration = Duration::from_secs(5);
+/// The time that open requests have to finish after their program has ended.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One program, and the store that it uses.
 pub(crate) struct Session<'a> {
@@ -37,7 +38,8 @@ pub(crate) struct Session<'a> {
     pub(crate) clock: Option<&'a Clock>,
 }
 
-/// Serves a program on standard input and output until it closes its side. `clock` is the store's, if a test moves it.
+/// Serves a program on standard input and output until it closes its side. `clock` is the store's, if a test
+/// moves it.
 #[inline(never)]
 pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'a, ()> {
     Box::pin(async move {
@@ -53,27 +55,29 @@ impl Session<'_> {
         &self,
         input: impl AsyncRead + Unpin,
         output: impl AsyncWrite + Unpin,
-        greeted: Option<oneshot::Sender<Parsed<Hello>>>,
+        hello_sender: Option<oneshot::Sender<Parsed<Hello>>>,
     ) {
         let answering = async {
-            let rest = self.take_requests(input, greeted).await;
+            let cleanup = self.take_requests(input, hello_sender).await;
             self.link.end("it has closed its connection".to_owned());
-            rest.await;
+            cleanup.await;
             self.link.close();
         };
         let ((), _gone) = tokio::join!(answering, self.link.write(output));
     }
 
-    /// Reads until the program closes its side, or the link has ended. A `hello` goes to `greeted`. Returns a future that ends the open requests, and so
-    /// releases the program's locks.
+    /// Handles requests until the program closes its side or the link ends. With `hello_sender`, the first
+    /// request must be `hello`, and is sent there.
+    ///
+    /// Returns a future that finishes the open requests, which releases the program's locks.
     pub(super) async fn take_requests(
         &self,
         input: impl AsyncRead + Unpin,
-        mut greeted: Option<oneshot::Sender<Parsed<Hello>>>,
+        mut hello_sender: Option<oneshot::Sender<Parsed<Hello>>>,
     ) -> impl Future<Output = ()> {
         let (sender, mut requests) = mpsc::channel(64);
         let mut open = FuturesUnordered::new();
-        let mut closers = HashMap::<u64, CancellationToken>::new();
+        let mut close_tokens = HashMap::<u64, CancellationToken>::new();
         let mut lines = pin!(async {
             tokio::select! {
                 () = self.link.read(input, sender) => {}
@@ -90,7 +94,7 @@ impl Session<'_> {
                     continue;
                 }
                 Some(tag) = open.next() => {
-                    closers.remove(&tag);
+                    close_tokens.remove(&tag);
                     continue;
                 }
                 request = requests.recv() => match request {
@@ -99,8 +103,8 @@ impl Session<'_> {
                 },
             };
 
-            if let Some(greeted) = greeted.take() {
-                let _stopped = greeted.send(request.and_then(|request| match request {
+            if let Some(hello_sender) = hello_sender.take() {
+                let _stopped = hello_sender.send(request.and_then(|request| match request {
                     Request::Hello(body) => Hello::parse(tag, &body),
                     _ => Err("its first request is not `hello`".to_owned()),
                 }));
@@ -108,15 +112,15 @@ impl Session<'_> {
             }
 
             match request {
-                Ok(Request::Close {}) => closers.get(&tag).map_or((), CancellationToken::cancel),
-                Ok(_) if closers.contains_key(&tag) => {
+                Ok(Request::Close {}) => close_tokens.get(&tag).map_or((), CancellationToken::cancel),
+                Ok(_) if close_tokens.contains_key(&tag) => {
                     self.reply(tag, Err(anyhow::anyhow!("this request is open already")));
                 }
-                Ok(_) if closers.len() == MAX_REQUESTS => {
+                Ok(_) if close_tokens.len() == MAX_REQUESTS => {
                     self.reply(tag, Err(anyhow::anyhow!("{MAX_REQUESTS} requests are open")));
                 }
                 Ok(request) => {
-                    let closed = closers.entry(tag).or_default().clone();
+                    let closed = close_tokens.entry(tag).or_default().clone();
                     open.push(async move {
                         self.reply(tag, self.handle(tag, request, &closed).await);
                         tag
@@ -126,8 +130,8 @@ impl Session<'_> {
             }
         }
 
-        closers.values().for_each(CancellationToken::cancel);
-        async move { drop(timeout(LAST_REQUESTS, open.count()).await) }
+        close_tokens.values().for_each(CancellationToken::cancel);
+        async move { drop(timeout(CLEANUP_TIMEOUT, open.count()).await) }
     }
 
     fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
@@ -208,7 +212,7 @@ impl Session<'_> {
             Request::Notify { channel } => to_json(&store.notify(&channel, "").await?),
             Request::Listen { channel } => self.listen(tag, &channel, closed).await?,
             Request::Lock { name, ttl, seconds } => {
-                self.hold(tag, &name, duration(ttl), seconds, closed).await?
+                self.hold_lock(tag, &name, duration(ttl), seconds, closed).await?
             }
             Request::RemoveUndeclared { app, queues } => {
                 to_json(&remove_undeclared(store, app.as_deref(), &queues).await?)
@@ -244,7 +248,8 @@ impl Session<'_> {
         clear(&self.queue(queue)?).await
     }
 
-    /// Answers once it listens, and again at each wake, until the request is closed.
+    /// Listens to a channel. Replies when listening has begun, and again at each wake, until the request is
+    /// closed.
     async fn listen(&self, tag: u64, channel: &str, closed: &CancellationToken) -> anyhow::Result<Json> {
         let mut wakes = self.store.listen(channel).await?;
         self.reply(tag, Ok(to_json(&true)));
@@ -256,8 +261,9 @@ impl Session<'_> {
         Ok(to_json(&()))
     }
 
-    /// Answers with the fence, and keeps the lock until the request is closed. The last answer says whether it was held until then.
-    async fn hold(
+    /// Acquires a lock, replies with its fence, and renews it until the request is closed. The last reply
+    /// says whether the lock was held throughout, or is `null` if it was not acquired.
+    async fn hold_lock(
         &self,
         tag: u64,
         name: &str,
@@ -284,7 +290,8 @@ impl Session<'_> {
         Ok(to_json(&(!is_lost && lock.release().await?)))
     }
 
-    /// Fires the schedules that are due, and sends the program one job at a time until none is ready. Returns the number of runs.
+    /// Fires the schedules that are due, and sends the program one job at a time until none is ready. Returns
+    /// the number of runs.
     async fn run_ready(
         &self,
         app: Option<&str>,
@@ -317,7 +324,7 @@ impl Session<'_> {
     }
 }
 
-/// Returns the events after an offset, and waits so many seconds for the first.
+/// Returns the events after an offset. If there are none, it waits up to `seconds` for one.
 async fn read(
     stream: &Stream,
     after: i64,
@@ -327,9 +334,9 @@ async fn read(
 ) -> anyhow::Result<Json> {
     let mut events = stream.read_since(after, limit).await?;
     if events.is_empty() && seconds > 0.0 {
-        let mut later = stream.subscribe_after(after).await?;
+        let mut subscription = stream.subscribe_after(after).await?;
         closed
-            .run_until_cancelled(timeout(duration(seconds), later.recv()))
+            .run_until_cancelled(timeout(duration(seconds), subscription.recv()))
             .await;
         events = stream.read_since(after, limit).await?;
     }

@@ -32,7 +32,7 @@ const PROCESS_ENDED: &str = "the worker's process ended";
 /// Gives jobs to programs.
 pub(super) struct Forwarder<'a> {
     pub(super) store: &'a Store,
-    /// Takes the failed runs, if the program wants to hear of them.
+    /// Receives the reports of failed runs, if the program has asked for them.
     pub(super) reports: Option<&'a ReportSender>,
     pub(super) on_hang: OnHang,
 }
@@ -75,7 +75,7 @@ impl Forwarder<'_> {
             workflow: OnceCell::new(),
             answers: Cell::new(0),
             is_busy: Cell::new(false),
-            works: RefCell::default(),
+            running_steps: RefCell::default(),
         };
         if queue.workflow {
             run.begin_workflow(queue.strict_replay);
@@ -83,7 +83,7 @@ impl Forwarder<'_> {
 
         let ended = {
             let mut calls = Calls::new();
-            let mut events = Box::pin(async {
+            let mut cancelled = Box::pin(async {
                 let stopping = async {
                     job.stopping().cancelled().await;
                     run.channel.send(&Outgoing::Stopping {});
@@ -92,9 +92,11 @@ impl Forwarder<'_> {
                 job.cancellation().run_until_cancelled(stopping).await;
             });
             poll_fn(|cx| {
+                // Waiting for a message or for cancellation must not keep the job awake, so both use a waker
+                // that the sequencer does not count.
                 let waker = remote.waker(cx);
                 let mut passive = Context::from_waker(&waker);
-                if events.poll_unpin(&mut passive).is_ready() {
+                if cancelled.poll_unpin(&mut passive).is_ready() {
                     return Poll::Ready(Err(JobError::release()));
                 }
                 let polled = run.poll(&mut calls, &mut inbox, &mut passive, cx);
@@ -130,7 +132,8 @@ impl Forwarder<'_> {
     }
 }
 
-/// The open calls of a run. A `FuturesUnordered` would look like other work to the sequencer, and delay each sleep.
+/// The open calls of a run. A `FuturesUnordered` would look like other work to the sequencer, and delay each
+/// sleep.
 type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
 
 struct Run<'a> {
@@ -145,7 +148,7 @@ struct Run<'a> {
     /// True from a call or an answer until the program has dealt with it.
     is_busy: Cell<bool>,
     /// The steps whose work runs in the program.
-    works: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
+    running_steps: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
 }
 
 impl Run<'_> {
@@ -166,7 +169,7 @@ impl Run<'_> {
     ) -> Poll<Result<RunMessage, JobError>> {
         while let Poll::Ready(message) = inbox.poll_recv(passive) {
             let message = message.ok_or_else(|| self.lost_process())?;
-            if let Some(end) = self.take(message.map_err(broken)?, calls)? {
+            if let Some(end) = self.handle_message(message.map_err(protocol_error)?, calls)? {
                 return Poll::Ready(Ok(end));
             }
         }
@@ -275,8 +278,8 @@ impl Run<'_> {
         }
     }
 
-    /// Deals with a message, or gives it back if it ends the run.
-    fn take<'r>(
+    /// Handles a message, or returns it if it ends the run.
+    fn handle_message<'r>(
         &'r self,
         message: RunMessage,
         calls: &mut Calls<'r>,
@@ -315,7 +318,7 @@ impl Run<'_> {
                 },
             )?,
             RunMessage::Drop { call } => {
-                self.works.borrow_mut().remove(&call);
+                self.running_steps.borrow_mut().remove(&call);
                 calls.remove(&call);
                 self.is_busy.set(true);
             }
@@ -336,11 +339,11 @@ impl Run<'_> {
                 }
 
                 let answered = async move {
-                    self.answer(&self.answer_to(call, message).await?);
+                    self.send_answer(&self.answer_to(call, message).await?);
                     Ok(())
                 };
                 if calls.insert(call, answered.boxed_local()).is_some() {
-                    return Err(broken(format!("the call {call} is open already")));
+                    return Err(protocol_error(format!("the call {call} is open already")));
                 }
                 self.is_busy.set(true);
             }
@@ -389,7 +392,9 @@ impl Run<'_> {
                 fail_on_crash: false,
             } => self.step(call, &name).await?,
             RunMessage::Step { .. } => {
-                return Err(broken("only the steps of a workflow have their own attempts"));
+                return Err(protocol_error(
+                    "only the steps of a workflow have their own attempts",
+                ));
             }
             RunMessage::Saved { name, .. } => job.saved(&name).await?,
             RunMessage::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
@@ -426,7 +431,7 @@ impl Run<'_> {
                 .await?
                 .as_ref()
                 .map(to_json),
-            RunMessage::Children { name, .. } => Some(children(&job.children(&name).await?)),
+            RunMessage::Children { name, .. } => Some(children_to_json(&job.children(&name).await?)),
             RunMessage::Report { value, .. } => {
                 Some(to_json(&Remote::report_progress(job, value.get()).await?))
             }
@@ -434,7 +439,8 @@ impl Run<'_> {
         })
     }
 
-    /// `None` if the work has failed. The program then raises its own error.
+    /// Runs a step outside a workflow. Returns `None` if its work has failed, and the program then raises its
+    /// own error.
     async fn step(&self, call: u64, name: &str) -> Result<Option<Json>, JobError> {
         let has_failed = Cell::new(false);
         let work = async || match self.work(call, None).await {
@@ -454,26 +460,26 @@ impl Run<'_> {
     /// Lets the program do the work of a step.
     async fn work(&self, call: u64, attempt: Option<StepAttempt>) -> StepOutcome {
         let (sender, result) = oneshot::channel();
-        self.works.borrow_mut().insert(call, sender);
+        self.running_steps.borrow_mut().insert(call, sender);
 
         let attempt = attempt.as_ref().map(|attempt| AttemptFields {
             attempt: attempt.number,
             max_attempts: attempt.max_attempts,
             name: &attempt.stored_name,
         });
-        self.answer(&Outgoing::Run { call, attempt });
+        self.send_answer(&Outgoing::Run { call, attempt });
         result.await.expect("the sender is dropped only with its call")
     }
 
     fn end_work(&self, call: u64, value: StepOutcome) -> Result<(), JobError> {
-        let work = self.works.borrow_mut().remove(&call);
+        let work = self.running_steps.borrow_mut().remove(&call);
         let _dropped = work
-            .ok_or_else(|| broken(format!("the call {call} is no step that runs")))?
+            .ok_or_else(|| protocol_error(format!("the call {call} is no step that runs")))?
             .send(value);
         Ok(())
     }
 
-    fn answer(&self, message: &Outgoing<'_>) {
+    fn send_answer(&self, message: &Outgoing<'_>) {
         self.answers.update(|answers| answers + 1);
         self.is_busy.set(true);
         self.channel.send(message);
@@ -486,11 +492,11 @@ impl Drop for Run<'_> {
     }
 }
 
-fn broken(reason: impl std::fmt::Display) -> JobError {
+fn protocol_error(reason: impl std::fmt::Display) -> JobError {
     JobError::fail(format!("the worker's process broke the protocol: {reason}"))
 }
 
-fn children(all: &[esker_coord_api::Child]) -> Json {
+fn children_to_json(all: &[esker_coord_api::Child]) -> Json {
     #[derive(Serialize)]
     struct Child {
         id: i64,

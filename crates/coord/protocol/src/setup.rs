@@ -9,34 +9,37 @@ use esker_support::text::printable;
 
 use super::options::QueueSpec;
 
-/// Stores the settings and schedules of all of an app's queues, and warns of entries that are left from its earlier code.
+/// Stores the settings and schedules of an app's queues, and warns about stored entries that its code no
+/// longer declares.
 pub(super) async fn declare<'s>(
     store: &Store,
     app: Option<&str>,
     specs: &'s [QueueSpec],
 ) -> anyhow::Result<Vec<(&'s QueueSpec, Queue)>> {
-    let code = declarations(store, specs)?;
+    let in_code = declarations(store, specs)?;
     let stored = Declarations::read(store, app).await?;
+
     let mut queues = Vec::new();
-    for (spec, declared) in specs.iter().zip(&code) {
+    for (spec, declared) in specs.iter().zip(&in_code) {
         stored
             .declare(declared)
             .await
             .with_context(|| cannot_set_up(spec))?;
         queues.push((spec, store.queue(&spec.name, QueueOptions::default())?));
     }
+
     let advice = if app.is_some() {
         "run the app's deploy step `remove_undeclared` to remove it"
     } else {
         "use `schedule remove` or `queue configure` to remove it, or name your apps if it is another's"
     };
-    for entry in stored.undeclared(&code) {
+    for entry in stored.undeclared(&in_code) {
         tracing::warn!("{entry} is still in effect, but the code no longer declares it; {advice}");
     }
     Ok(queues)
 }
 
-/// Returns a description of each entry that was removed.
+/// Removes the stored entries that the app no longer declares, and returns a description of each.
 pub(super) async fn remove_undeclared(
     store: &Store,
     app: Option<&str>,
@@ -46,9 +49,10 @@ pub(super) async fn remove_undeclared(
         !specs.is_empty(),
         "the app has no tasks, so all of its entries would be removed; import the tasks first"
     );
-    let code = declarations(store, specs)?;
+
+    let in_code = declarations(store, specs)?;
     let stored = Declarations::read(store, app).await?;
-    let removed = stored.remove_undeclared(&code).await?;
+    let removed = stored.remove_undeclared(&in_code).await?;
     Ok(removed.iter().map(ToString::to_string).collect())
 }
 

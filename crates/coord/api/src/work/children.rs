@@ -1,4 +1,4 @@
-//! The children of a job, as its handler uses them (CP-05, CP-12).
+//! Lets a handler spawn child jobs and wait for them (CP-05, CP-12).
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -16,8 +16,11 @@ use crate::{
 };
 
 impl Attempt {
-    /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05). [`join`](Self::join) waits
-    /// for them. They can be in any queue, but have neither a unique key nor this job's serial key.
+    /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05).
+    /// [`join`](Self::join) waits for them.
+    ///
+    /// A child can be in any queue. It must not have a unique key or an idempotency key. In this job's queue,
+    /// it must not have this job's serial key either.
     pub async fn spawn(
         &self,
         name: &str,
@@ -25,7 +28,9 @@ impl Attempt {
         jobs: impl IntoIterator<Item = impl Into<NewJob>>,
     ) -> Result<(), JobError> {
         let (call, name) = self.begin_call(name)?;
-        let (reserved, jobs) = (self.reserve(&name)?, checked(queue, jobs)?);
+        let reserved = self.reserve(&name)?;
+        let jobs = check_children(queue, jobs)?;
+
         let body = async {
             match self.find(&call, &name).await? {
                 Some(step) if step.children.is_none() => return Err(other_use(&name)),
@@ -36,6 +41,7 @@ impl Attempt {
                 None => {
                     self.admit_new_step(&call, &name).await?;
                     call.wait_for_permit(Rank::Start).await;
+
                     let live = jobs.len() as u64;
                     let mut transaction =
                         Transaction::new(self.retrying(|| self.handle.engine.begin()).await?);
@@ -43,6 +49,7 @@ impl Attempt {
                         return Err(other_use(&name));
                     }
                     transaction.commit().await?;
+
                     let mut replay = self.replay();
                     let step = Step {
                         name: name.to_string(),
@@ -59,7 +66,8 @@ impl Attempt {
         finish(&call, body).await
     }
 
-    /// Like [`spawn`](Self::spawn), inside the handler's transaction. If that is rolled back, the handler may call this again.
+    /// Like [`spawn`](Self::spawn), inside the handler's transaction. If that is rolled back, the handler may
+    /// call this again.
     pub async fn spawn_in(
         &self,
         effects: &mut Effects<'_>,
@@ -69,11 +77,14 @@ impl Attempt {
     ) -> Result<(), JobError> {
         let (call, name) = self.begin_call(name)?;
         self.refuse_nesting(&call, &name)?;
-        let jobs = checked(queue, jobs)?;
+        let jobs = check_children(queue, jobs)?;
+
+        // If the step exists, the hash tells a retried call from another call that reuses the name.
         let mut hash = DefaultHasher::new();
         for job in &jobs {
             (&queue.name, &job.payload).hash(&mut hash);
         }
+
         let body = async {
             let is_new = self.spawn_checked(effects, &name, queue, jobs).await?;
             self.has_saved_in.fetch_or(is_new, Relaxed);
@@ -91,7 +102,7 @@ impl Attempt {
         call.run(body).await
     }
 
-    /// Returns `false` if the step exists.
+    /// Saves the step, and enqueues its children. Returns `false` if the step already exists.
     async fn spawn_checked(
         &self,
         effects: &mut Effects<'_>,
@@ -100,17 +111,19 @@ impl Attempt {
         jobs: Vec<FullJob>,
     ) -> Result<bool, JobError> {
         let spawn = StepAction::Spawn(self.handle.claim.clone());
-        let StepReply::Stored(own_key) = self.write_in(effects, name, spawn).await? else {
+        let StepReply::Stored(parent_key) = self.write_in(effects, name, spawn).await? else {
             return Ok(false);
         };
-        if own_key.is_some()
+
+        if parent_key.is_some()
             && queue.name == self.queue
-            && jobs.iter().any(|job| job.keys.serial_key == own_key)
+            && jobs.iter().any(|job| job.keys.serial_key == parent_key)
         {
             return Err(JobError::fail(
                 "a child must not have its parent's serial key, because each would wait for the other",
             ));
         }
+
         if !jobs.is_empty() {
             let ids = effects.engine().enqueue_full(queue.name.clone(), jobs).await?;
             held(
@@ -123,10 +136,11 @@ impl Attempt {
         Ok(true)
     }
 
-    /// Returns how the children with this name have ended, once each is done, dead or cancelled (CP-05). Meanwhile the job
-    /// [sleeps](Self::sleep).
+    /// Waits until each child with this name is done, dead or cancelled, and returns the counts (CP-05).
+    /// Meanwhile the job [sleeps](Self::sleep).
     ///
-    /// The counts are saved. If a dead child is redriven before this job has begun another step, its next run joins again.
+    /// The counts are saved. If a dead child is redriven before this job has begun another step, its next run
+    /// joins again.
     pub async fn join(&self, name: &str) -> Result<Joined, JobError> {
         let (call, name) = self.begin_call(name)?;
         let body = async {
@@ -140,6 +154,8 @@ impl Attempt {
                     name.as_str()
                 ))
             })?;
+
+            // A redriven child reopens the join, unless a later step may depend on the saved counts.
             if step.has_revived_children()
                 && step
                     .answer_order
@@ -150,15 +166,17 @@ impl Attempt {
                     self.write(self.step_call(name, StepAction::Reopen(self.handle.claim.clone())))
                         .await?;
                 }
-                (step.value, step.answer_order) = (None, None);
+                step.value = None;
+                step.answer_order = None;
             }
+
             Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
         };
         finish(&call, body).await
     }
 
-    /// Like [`join`](Self::join), but returns `None` if the children have not ended within so many seconds of the first call (CP-12).
-    /// They go on, and the job may cancel them or join them again.
+    /// Like [`join`](Self::join), but returns `None` if the children have not ended within `seconds` of the
+    /// first call (CP-12). They keep running, and the job may cancel them or join them again.
     pub async fn join_within(&self, name: &str, seconds: i64) -> Result<Option<Joined>, JobError> {
         let timer = self.next_timeout(step_name(name)?.as_str());
         self.within(&timer, seconds, self.join(name)).await
@@ -166,15 +184,16 @@ impl Attempt {
 
     /// Returns the children with this name in the order of their spawn, with their results (CP-12).
     ///
-    /// The list shows them as they are now. If a later run must see the same, call this inside a [`step`](Self::step).
+    /// The list is not saved. If a later run must see the same list, call this inside a [`step`](Self::step).
     pub async fn children(&self, name: &str) -> Result<Vec<Child>, JobError> {
-        let (call, name) = (self.sequencer.enter(), step_name(name)?);
+        let call = self.sequencer.enter();
+        let name = step_name(name)?;
         let read = || read_children(&*self.handle.engine, &self.queue, self.id, name.clone());
         Ok(call.run(self.retrying(read)).await?)
     }
 }
 
-fn checked(
+fn check_children(
     queue: &Queue,
     jobs: impl IntoIterator<Item = impl Into<NewJob>>,
 ) -> Result<Vec<FullJob>, JobError> {

@@ -1,8 +1,9 @@
-//! Decides in which order the concurrent steps of a handler go on, and when its job falls asleep (CP-07).
+//! Decides in which order a handler's concurrent steps continue, and when its job goes to sleep (CP-07).
 //!
-//! A handler may combine steps with `select!` and `join!`. Each step is a [`Call`], which takes a [permit](Call::wait_for_permit) before it returns an
-//! answer or starts work. The [`Driver`] polls the handler until it is idle, and then gives one permit, by [`Rank`]. Answers are numbered
-//! when the handler first gets them, so a replay gets them in the same order, and takes the same branches.
+//! A handler may combine steps with `select!` and `join!`. Each step is a [`Call`], which takes a
+//! [permit](Call::wait_for_permit) before it returns an answer or starts work. The [`Driver`] polls the
+//! handler until it is idle, and then gives one permit, by [`Rank`]. Answers are numbered when the handler
+//! first gets them, so a replay gets them in the same order, and takes the same branches.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,13 +27,14 @@ use crate::{BoxFuture, Name, Step, replay_notes::CHANGE_NOTE};
 /// How long a decision waits for a handler that awaits something other than steps.
 const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often waits look for their answers while a step runs.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often waiting calls check the store for their answers while the job stays awake.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The polls of a handler after which other futures of its task get a chance.
+/// The number of polls of a handler after which the driver yields to other futures.
 const POLLS_IN_A_ROW: usize = 64;
 
-/// The polls of a call, within one poll of its handler, which show that the handler blocks on it with an executor of its own.
+/// If a call is polled this often within one poll of its handler, the handler is blocking on it with its own
+/// executor. The driver cannot run then, so the call continues without a permit.
 const POLLS_WHEN_BLOCKING: u32 = 100;
 
 /// What a call wants its permit for. The lowest goes first.
@@ -65,11 +67,11 @@ impl Rank {
 
 #[derive(Debug, PartialEq)]
 enum State {
-    /// It talks to the store.
+    /// The call is active outside the step's work, for example in the store.
     Busy,
-    /// Its work runs.
+    /// The step's work is running.
     Running,
-    /// It wants a permit. If it then `fails`, the permit comes only when no work runs.
+    /// The call wants a permit. If it then `fails`, it gets the permit only when no work is running.
     Ready { rank: Rank, fails: bool },
     /// The step with this name has no answer.
     Waiting(Name),
@@ -81,9 +83,10 @@ struct Entry {
     /// The step whose work has made this call.
     parent: Option<u64>,
     waker: Option<Waker>,
-    /// True if it was woken and not polled, as happens to a pinned future outside of its `select!`. It then holds up nothing.
+    /// True if the call was woken but not polled, like a pinned future outside its `select!`. A stalled call
+    /// does not hold up the others.
     is_stalled: bool,
-    /// True from the start of its work on. Dropping it would repeat that work.
+    /// True once the step's work has started. If the call is dropped, a later run repeats that work.
     has_begun: bool,
 }
 
@@ -108,7 +111,7 @@ struct Calls {
     /// The order of the last step that earlier runs have begun.
     last_saved_order: Option<i64>,
     catch_up: ReplayProgress,
-    /// The waker of the task that runs the handler, once the handler has its own.
+    /// The waker of the task that runs the handler. It is set once the handler has a [`HandlerWaker`].
     task: Option<Waker>,
 }
 
@@ -121,7 +124,8 @@ impl Calls {
         })
     }
 
-    /// The call whose permit is next. A patch goes first if an earlier step may lie behind it.
+    /// Returns the call that gets the next permit. A patch goes first if the handler has not reached an
+    /// earlier saved step, because that step may be in the patch's branch.
     fn next(&self) -> Option<(Rank, u64, bool)> {
         let lowest = self.ready().min()?;
         let unreached = self.catch_up.unreached.first_order();
@@ -150,8 +154,8 @@ impl Calls {
             rank: Rank::Start,
             fails: false,
         };
-        for (own, entry) in &mut self.entries {
-            if *own == id || rank == Rank::Start && entry.state == starts {
+        for (entry_id, entry) in &mut self.entries {
+            if *entry_id == id || rank == Rank::Start && entry.state == starts {
                 entry.state = State::Busy;
                 entry.wake();
             }
@@ -170,13 +174,15 @@ pub(super) struct Sequencer {
 }
 
 impl Sequencer {
-    /// Begins a call, which is busy.
+    /// Registers a new call in the state [`State::Busy`].
     pub(super) fn enter(&self) -> Call<'_> {
         self.is_used.store(true, SeqCst);
         let mut calls = self.calls();
         calls.last_id += 1;
         calls.changes += 1;
-        let (id, parent) = (calls.last_id, calls.current);
+
+        let id = calls.last_id;
+        let parent = calls.current;
         calls.entries.insert(
             id,
             Entry {
@@ -264,7 +270,8 @@ pub(super) struct Call<'s> {
 }
 
 impl Call<'_> {
-    /// Runs the body of the call. It is boxed, or each level of nested steps would multiply the size of the handler.
+    /// Runs the body of the call. The body is boxed, because each level of nested steps would otherwise
+    /// multiply the size of the handler's future.
     pub(super) fn run<T>(&self, body: impl Future<Output = T>) -> impl Future<Output = T> {
         let mut body = Box::pin(body);
         poll_fn(move |cx| {
@@ -289,14 +296,14 @@ impl Call<'_> {
 
     /// Runs the work of a step.
     pub(super) async fn work<T>(&self, work: impl Future<Output = T>) -> T {
-        self.set(State::Running);
+        self.set_state(State::Running);
         self.sequencer
             .calls()
             .entries
             .entry(self.id)
             .and_modify(|entry| entry.has_begun = true);
         let result = work.await;
-        self.set(State::Busy);
+        self.set_state(State::Busy);
         result
     }
 
@@ -305,19 +312,23 @@ impl Call<'_> {
         self.park(State::Ready { rank, fails: false }).await;
     }
 
-    /// The same, and until no other step runs.
+    /// Like [`wait_for_permit`](Self::wait_for_permit), but also waits until no other step is running.
     pub(super) async fn wait_to_fail(&self, rank: Rank) {
         self.park(State::Ready { rank, fails: true }).await;
     }
 
-    /// Lets the job fall asleep on a step. Returns if the job stays awake, so that the caller can look for the answer again.
+    /// Lets the job sleep until this step has an answer. Returns only if the job stays awake, so that the
+    /// caller can check for the answer again.
     pub(super) async fn wait_for(&self, step: Name) {
         self.park(State::Waiting(step)).await;
     }
 
+    /// Enters `state`, and waits until the driver makes the call busy again.
     async fn park(&self, state: State) {
         let needs_permit = matches!(state, State::Ready { .. });
-        let (parked_in, mut polls) = (self.set(state), 0);
+        let parked_in = self.set_state(state);
+        let mut polls = 0;
+
         poll_fn(|cx| {
             let calls = self.sequencer.calls();
             let is_busy = calls
@@ -327,6 +338,8 @@ impl Call<'_> {
             if is_busy || polls == POLLS_WHEN_BLOCKING {
                 return Poll::Ready(());
             }
+
+            // A blocking executor polls again only after a wake: see `POLLS_WHEN_BLOCKING`.
             if needs_permit && calls.polls == parked_in {
                 polls += 1;
                 cx.waker().wake_by_ref();
@@ -334,11 +347,11 @@ impl Call<'_> {
             Poll::Pending
         })
         .await;
-        self.set(State::Busy);
+        self.set_state(State::Busy);
     }
 
-    /// Returns the number of the handler's current poll.
-    fn set(&self, state: State) -> u64 {
+    /// Sets the call's state, and returns the number of the handler's current poll.
+    fn set_state(&self, state: State) -> u64 {
         let mut calls = self.sequencer.calls();
         calls.changes += 1;
         calls
@@ -398,9 +411,9 @@ impl Wake for HandlerWaker {
 /// What the driver does about an idle handler.
 enum Decision {
     PollAgain,
-    /// Waits for a wake, or for so long.
+    /// Waits for a wake, with an optional timeout.
     Wait(Option<Duration>),
-    /// Waits for a step that runs while others have no answer.
+    /// Keeps the job awake, and lets the waiting calls check for their answers periodically.
     Watch,
     Sleep(Vec<Name>),
 }
@@ -414,11 +427,11 @@ pub(super) struct Driver<'s> {
     probed: Option<(u64, u64)>,
     /// The number of changes at which the wait for other futures began, and the time.
     waiting_since: Option<(u64, Instant)>,
-    /// How long the job stays awake for a step that has begun and is not polled, and since when it has.
+    /// How long the job stays awake for a step that has begun its work and then stalled.
     longest_stall: Duration,
     stalled_since: Option<Instant>,
     pause: Option<BoxFuture<'static, ()>>,
-    next_look: Option<BoxFuture<'static, ()>>,
+    recheck_timer: Option<BoxFuture<'static, ()>>,
 }
 
 impl<'s> Driver<'s> {
@@ -431,7 +444,7 @@ impl<'s> Driver<'s> {
             longest_stall,
             stalled_since: None,
             pause: None,
-            next_look: None,
+            recheck_timer: None,
         }
     }
 
@@ -447,13 +460,14 @@ impl<'s> Driver<'s> {
                 return polled.map(Ok);
             }
         }
-        let own = Arc::clone(self.waker.get_or_insert_default());
+
+        let handler_waker = Arc::clone(self.waker.get_or_insert_default());
         self.sequencer.calls().task = Some(cx.waker().clone());
-        let waker = Waker::from(Arc::clone(&own));
+        let waker = Waker::from(Arc::clone(&handler_waker));
         for _ in 0..POLLS_IN_A_ROW {
-            // The task is woken only while it is not here.
-            own.task.take();
-            own.is_woken.store(false, SeqCst);
+            // A wake during this poll need not wake the task, because the loop checks `is_woken`.
+            handler_waker.task.take();
+            handler_waker.is_woken.store(false, SeqCst);
             self.sequencer.calls().polls += 1;
             if let Poll::Ready(result) = handler.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Poll::Ready(Ok(result));
@@ -461,12 +475,14 @@ impl<'s> Driver<'s> {
             if !has_budget() {
                 break;
             }
+
             // A pending future keeps a clone of the waker, so clones that no call holds reveal other work.
             // The driver has three references itself.
-            let clones = Arc::strong_count(&own) - 3;
-            if own.is_woken.load(SeqCst) {
+            let clones = Arc::strong_count(&handler_waker) - 3;
+            if handler_waker.is_woken.load(SeqCst) {
                 continue;
             }
+
             let is_due = match self.decide(&waker, clones) {
                 Decision::PollAgain => true,
                 Decision::Sleep(steps) => return Poll::Ready(Err(steps)),
@@ -476,13 +492,14 @@ impl<'s> Driver<'s> {
                         .as_mut()
                         .is_some_and(|pause| pause.poll_unpin(cx).is_ready())
                 }
-                Decision::Watch => self.look_in_time(cx),
+                Decision::Watch => self.recheck_if_due(cx),
             };
-            own.task.register(cx.waker());
-            if !is_due && !own.is_woken.load(SeqCst) {
+            handler_waker.task.register(cx.waker());
+            if !is_due && !handler_waker.is_woken.load(SeqCst) {
                 return Poll::Pending;
             }
         }
+
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -524,18 +541,19 @@ impl<'s> Driver<'s> {
             return Decision::PollAgain;
         }
 
-        // Another branch may be on its way to a step: to any before the job sleeps, or to one that an earlier run had first.
+        // Another branch may still be on its way to a step. That matters if the job would sleep now, or if an
+        // earlier run got another answer before this call's turn.
         let is_early = next.is_none_or(|(rank, ..)| {
             !rank.is_decision()
                 && expected
                     .first()
                     .is_some_and(|first| Rank::Recorded(*first) < rank)
         });
-        let of_calls = entries
+        let call_wakers = entries
             .values()
             .flat_map(|entry| &entry.waker)
-            .filter(|own| own.data() == waker.data());
-        let has_other_futures = clones > of_calls.count();
+            .filter(|call_waker| call_waker.data() == waker.data());
+        let has_other_futures = clones > call_wakers.count();
         let work = self.sequencer.other_work(has_other_futures);
         if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {
             return Decision::Wait(Some(delay));
@@ -551,7 +569,7 @@ impl<'s> Driver<'s> {
                 .1
                 .elapsed();
             if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
-                // Nothing tells when a clone is dropped.
+                // Dropping a clone of the waker wakes nobody, so the driver polls, with growing pauses.
                 return Decision::Wait(Some(waited.min(left).max(Duration::from_millis(1))));
             }
             expected.clear();
@@ -571,18 +589,22 @@ impl<'s> Driver<'s> {
             });
             return Decision::Sleep(steps.collect());
         };
+
         self.stalled_since = None;
         calls.give_permit(rank, id, work);
         Decision::PollAgain
     }
 
-    /// Lets the waits look for their answers, if it is time for that. Returns whether it was.
-    fn look_in_time(&mut self, cx: &mut Context<'_>) -> bool {
-        let timer = self.next_look.get_or_insert_with(|| sleep(LOOK_INTERVAL).boxed());
+    /// Wakes the waiting calls if their next check is due, and returns whether it was.
+    fn recheck_if_due(&mut self, cx: &mut Context<'_>) -> bool {
+        let timer = self
+            .recheck_timer
+            .get_or_insert_with(|| sleep(RECHECK_INTERVAL).boxed());
         if timer.poll_unpin(cx).is_pending() {
             return false;
         }
-        self.next_look = None;
+
+        self.recheck_timer = None;
         for entry in self.sequencer.calls().entries.values_mut() {
             if matches!(entry.state, State::Waiting(_)) {
                 entry.state = State::Busy;
@@ -593,7 +615,7 @@ impl<'s> Driver<'s> {
     }
 }
 
-/// The first call in a state that is polled, and that does not wait for a call of its own.
+/// Returns the first call in `state` that is neither stalled nor waiting for a nested call.
 fn first_active(entries: &BTreeMap<u64, Entry>, state: &State) -> Option<u64> {
     let polled = || entries.iter().filter(|(_, entry)| !entry.is_stalled);
     let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
@@ -602,7 +624,8 @@ fn first_active(entries: &BTreeMap<u64, Entry>, state: &State) -> Option<u64> {
         .map(|(id, _)| *id)
 }
 
-/// False if tokio makes the task yield. Its `select!` then skips branches that are ready, so the handler only seems idle.
+/// Returns `false` if the task has spent tokio's cooperative budget. `select!` then skips branches that are
+/// ready, so the handler only seems idle.
 fn has_budget() -> bool {
     Semaphore::new(1).acquire().now_or_never().is_some()
 }

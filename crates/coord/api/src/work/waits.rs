@@ -13,8 +13,10 @@ use super::{
 use crate::{Name, Payload, Step, StepAction, StepReply, Timer, steps::timeout_of};
 
 impl Attempt {
-    /// Continues after so many seconds, counted from the first call (CP-03). Once no other step runs, the handler is dropped, and the job
-    /// holds no worker and uses no attempt. Later it runs again from the top.
+    /// Sleeps for `seconds`, counted from the first call (CP-03).
+    ///
+    /// Once no other step runs, the handler is dropped. The sleeping job occupies no worker and uses no
+    /// attempt. When it wakes, the handler runs again from the start.
     pub async fn sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
         self.count_call();
         self.run_sleep(name, seconds).await
@@ -24,17 +26,17 @@ impl Attempt {
     pub(super) async fn run_sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
-        self.awaited(&name, Some(reserved), seconds, Some(Timer::Sleep), |_| Ok(()))
+        self.wait_step(&name, Some(reserved), seconds, Some(Timer::Sleep), |_| Ok(()))
             .await
     }
 
-    /// Returns the value of the [signal](crate::Queue::signal) with this name, or `None` if none has come within so many seconds of the
-    /// first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
+    /// Returns the value of the [signal](crate::Queue::signal) with this name, or `None` if none arrives
+    /// within `seconds` of the first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
     pub async fn wait<T: DeserializeOwned>(&self, name: &str, seconds: i64) -> Result<Option<T>, JobError> {
         self.count_call();
         let name = step_name(name)?;
         let reserved = self.reserve(&name)?;
-        self.awaited(&name, Some(reserved), seconds, None, |value| {
+        self.wait_step(&name, Some(reserved), seconds, None, |value| {
             self.decode_unless_empty(&name, value)
         })
         .await
@@ -64,13 +66,15 @@ impl Attempt {
         self.count_call();
         let (slot, reserved) = self.reserve_next(step_name(name)?.as_str());
         let timer = self.next_timeout(name);
+
         let call = self.sequencer.enter();
         let found = call.run(self.find(&call, &slot)).await?;
         drop(call);
         let needs_timer =
             found.is_none_or(|step| step.value.is_none()) || self.replay().get(&timer).is_some();
+
         // The slot has no deadline, so that it is still there for the next call.
-        let value = self.awaited(&slot, Some(reserved), i64::MAX, None, |value| {
+        let value = self.wait_step(&slot, Some(reserved), i64::MAX, None, |value| {
             self.decode_unless_empty(&slot, value)
         });
         if needs_timer {
@@ -80,26 +84,28 @@ impl Attempt {
         }
     }
 
-    /// Each call has a timeout of its own, even if it is dropped.
+    /// Reserves the step name for a call's timeout. Each call gets a new name, even if the previous call was
+    /// dropped.
     pub(super) fn next_timeout(&self, name: &str) -> Name {
         self.replay().reserve_next(&timeout_of(name))
     }
 
-    /// Returns `None` if the answer has not come within so many seconds.
+    /// Races `answer` against the timeout step `timer`. Returns `None` if `seconds` pass first.
     pub(super) async fn within<T>(
         &self,
         timer: &Name,
         seconds: i64,
         answer: impl Future<Output = Result<T, JobError>>,
     ) -> Result<Option<T>, JobError> {
-        let timeout = self.awaited(timer, None, seconds, Some(Timer::Timeout), |_| Ok(()));
+        let timeout = self.wait_step(timer, None, seconds, Some(Timer::Timeout), |_| Ok(()));
         match select(pin!(answer), pin!(timeout)).await {
             Either::Left((answer, _)) => answer.map(Some),
-            Either::Right((over, _)) => over.map(|()| None),
+            Either::Right((elapsed, _)) => elapsed.map(|()| None),
         }
     }
 
-    async fn awaited<T>(
+    /// Runs a sleep, a timeout or a wait for a signal as one call, and decodes its answer.
+    async fn wait_step<T>(
         &self,
         name: &Name,
         reserved: Option<Reserved<'_>>,
@@ -120,6 +126,7 @@ impl Attempt {
             if step.children.is_some() {
                 return Err(other_use(name));
             }
+
             let value = self.answer(&call, step, seconds, timer).await?;
             if let Some(reserved) = reserved {
                 reserved.keep();
@@ -129,7 +136,7 @@ impl Attempt {
         finish(&call, body).await
     }
 
-    /// Returns the value of a step once it has its permit. The job sleeps until there is one.
+    /// Returns a step's value once the sequencer permits it. The job sleeps until the step has a value.
     pub(super) async fn answer(
         &self,
         call: &Call<'_>,
@@ -143,6 +150,7 @@ impl Attempt {
             self.sequencer.note_answer(step.begin_order, order);
             return Ok(value.clone());
         }
+
         loop {
             let rank = self.rank_of_answer(&step);
             match rank {
@@ -150,11 +158,15 @@ impl Attempt {
                 None if step.deadline.is_some() => call.wait_for(name.clone()).await,
                 None => {}
             }
+
             let order = self.replay().next_order();
             let mut wait = self.step_call(&name, StepAction::Wait(self.handle.claim.clone(), seconds));
-            (wait.order, wait.is_answer, wait.timer) = (Some(order), rank.is_some(), timer);
+            wait.order = Some(order);
+            wait.is_answer = rank.is_some();
+            wait.timer = timer;
             step.begin_order.get_or_insert(order);
             step.is_unreadable = false;
+
             if let StepReply::Value(value) = self.write(wait).await? {
                 step.value = Some(value.clone());
                 step.children = step.children.map(|_| (value.decode().unwrap_or_default(), 0));
@@ -165,19 +177,22 @@ impl Attempt {
                     return Ok(value);
                 }
             } else {
-                // The store has the real figures. These only say that the step is not due.
-                (step.value, step.deadline) = (None, Some(i64::MAX));
+                // The store has the real deadline and counts. These placeholders only make `rank_of_answer`
+                // treat the step as unanswered.
+                step.value = None;
+                step.deadline = Some(i64::MAX);
                 step.children = step.children.map(|(ended, live)| (ended, live.max(1)));
                 self.replay().remember(&name, step.clone());
             }
         }
     }
 
-    /// `None` if the step has no answer, as far as this run knows.
+    /// Returns the rank of the step's answer, or `None` if this run knows of no answer.
     fn rank_of_answer(&self, step: &Step) -> Option<Rank> {
         if let Some(order) = step.recorded_as() {
             return Some(Rank::Recorded(order));
         }
+
         let time = match (&step.value, step.children) {
             (_, Some((_, live))) => (live == 0 || step.value.is_some()).then_some(i64::MIN)?,
             (Some(_), None) => step.answered_at.unwrap_or(i64::MAX),
