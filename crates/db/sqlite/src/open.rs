@@ -271,12 +271,13 @@ fn open_read_only(
     counters: &Arc<Counters>,
 ) -> Result<WriterConnection, Error> {
     let log_bytes = log_mark::size(&log_path(&location.path));
-    let opened = connect_and_check(location, options, schemas, LogState::of(&location.path));
-    let conn = match opened {
+    let log = LogState::of(&location.path);
+
+    let conn = match connect_and_check(location, options, schemas, log) {
         // SQLite cannot create the log or its index here. Without a log, it needs neither.
         Err(Error::Sqlite(cause)) if path_check::is_refusal(&cause) && log_bytes == 0 => {
             location.immutable = true;
-            connect_and_check(location, options, schemas, LogState::InUse)?
+            connect_and_check(location, options, schemas, log)?
         }
         opened => opened?,
     };

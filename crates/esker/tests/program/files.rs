@@ -122,6 +122,30 @@ fn db_07_reading_commands_work_where_nothing_can_be_written() {
     );
 }
 
+#[test]
+fn db_02_an_incomplete_copy_in_a_read_only_folder_is_read_with_a_warning() {
+    let folder = Folder::new();
+    store_one(&folder);
+    let whole = fs::read(folder.path("esker.db")).unwrap();
+    let with_log_mark = [&whole[..], &[0]].concat();
+
+    let copies = folder.path("copies");
+    fs::create_dir(&copies).unwrap();
+    fs::write(copies.join("whole.db"), whole).unwrap();
+    fs::write(copies.join("incomplete.db"), with_log_mark).unwrap();
+    fs::set_permissions(&copies, fs::Permissions::from_mode(0o555)).unwrap();
+
+    for (store, warns) in [("copies/whole.db", false), ("copies/incomplete.db", true)] {
+        let command = folder.esker(["count", "--store", store]);
+        let done = without_privileges(&command).output().unwrap();
+        let log = String::from_utf8_lossy(&done.stderr);
+
+        assert_eq!(done.stdout, b"1\n", "{done:?}");
+        assert_eq!(log.contains("the newest writes are missing"), warns, "{done:?}");
+    }
+    fs::set_permissions(&copies, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
 /// The same command for a user who must obey the permissions of files, which root need not.
 fn without_privileges(command: &Command) -> Command {
     let mut obeying = Command::new("setpriv");
