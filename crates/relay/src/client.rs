@@ -1,19 +1,21 @@
 //! The client of a connection, as policies, queries and logs know it.
 
+mod reply_cache;
+
 use std::{
-    collections::HashMap,
     net::{IpAddr, Ipv6Addr},
     panic::RefUnwindSafe,
     sync::OnceLock,
-    time::Instant,
 };
 
 use esker_events_api::internal::ReasonPrefix;
 use esker_live::{Frame, Outbound};
-use esker_nostr::{Filter, PublicKey, RelayMessage, SortedList, hex};
+use esker_nostr::{PublicKey, RelayMessage, SortedList, hex};
 use parking_lot::{Mutex, RwLock};
 
 use crate::{identity::random, reason::Reason};
+pub(crate) use reply_cache::CacheKey;
+use reply_cache::ReplyCache;
 
 /// The most keys that a connection can authenticate.
 pub(crate) const KEYS_MAX: usize = 64;
@@ -27,14 +29,11 @@ pub struct Client {
     keys: RwLock<SortedList<PublicKey>>,
     /// True if the client is on the relay's machine, and so may name the relay by a loopback address.
     pub(crate) is_local: bool,
-    /// The cached answers of the read plugin, by question, each with its expiry time.
-    pub(crate) read_answers: Mutex<HashMap<String, (Instant, ReadAnswer)>>,
+    /// The replies of read plugins that have a `ttl`.
+    pub(crate) plugin_replies: Mutex<ReplyCache>,
 }
 
-/// The filters that replace those of the request, if any, or the text of a refusal.
-pub(crate) type ReadAnswer = Result<Option<Vec<Filter>>, String>;
-
-// No panic leaves the keys or the answers half changed.
+// No panic leaves the keys or the replies half changed.
 impl RefUnwindSafe for Client {}
 
 /// Returns the network that counts as one sender. In IPv6 it is a /64, since each customer has at least one.
@@ -54,7 +53,7 @@ impl Client {
             challenge: OnceLock::new(),
             keys: RwLock::default(),
             is_local: false,
-            read_answers: Mutex::default(),
+            plugin_replies: Mutex::default(),
         }
     }
 

@@ -29,7 +29,7 @@ use tokio::{
 
 use super::{Answer, OfferedEvent, Policy, ReadPolicy, ReadRequest, ReadVerdict, Stage, Verdict};
 use crate::{
-    client::{Client, ReadAnswer},
+    client::{CacheKey, Client},
     counters::Refusal,
     reason::Reason,
 };
@@ -39,7 +39,10 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// A policy that delegates its decisions to an external program.
 #[derive(Debug)]
-pub struct Plugin(mpsc::UnboundedSender<Question>);
+pub struct Plugin {
+    command: String,
+    questions: mpsc::UnboundedSender<Question>,
+}
 
 #[derive(Debug)]
 struct Question {
@@ -49,13 +52,12 @@ struct Question {
     answer: oneshot::Sender<Reply>,
 }
 
-/// The most answers of a read policy that are cached for one connection.
-const CACHED_ANSWERS_MAX: usize = 100;
-
 impl Plugin {
     /// Starts a plugin for `command` on the current runtime. The shell runs the command, as it does for strfry. If the
-    /// command is the path of a file, the program is restarted when that file changes. An event is refused if the
-    /// program does not answer within `timeout`.
+    /// command is the path of a file, the program is restarted when that file changes.
+    ///
+    /// The program starts at the first question. If a question stays the oldest unanswered one for `timeout`, the
+    /// program is killed, and all waiting events and reads are refused.
     pub fn start(command: &str, timeout: Duration) -> Arc<Self> {
         let (questions, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
@@ -72,11 +74,17 @@ impl Plugin {
             && !command.contains([' ', '$', ';', '|', '*'])
             && supervisor.file().is_none()
         {
-            tracing::error!(command, "the plugin program was not found, so events are refused");
+            tracing::error!(
+                command,
+                "the plugin program was not found, so whatever it checks is refused"
+            );
         }
 
         tokio::spawn(supervisor.run(receiver));
-        Arc::new(Self(questions))
+        Arc::new(Self {
+            command: command.to_owned(),
+            questions,
+        })
     }
 }
 
@@ -140,7 +148,7 @@ impl Plugin {
         };
 
         // Sending fails when the runtime shuts down. That drops the question, which refuses the event.
-        let _ = self.0.send(question);
+        let _ = self.questions.send(question);
         Box::pin(async {
             let Ok(reply) = pending_reply.await else {
                 let reason = Reason::error("the relay's write policy did not answer");
@@ -150,9 +158,15 @@ impl Plugin {
         })
     }
 
-    /// Asks the program whether a client may read, and caches an answer that has a `ttl`. `request_fields` holds
-    /// the JSON fields with the client's filters and keys, and is also the cache key.
-    async fn ask_to_read(&self, client: &Client, request_fields: String) -> ReadAnswer {
+    /// Asks the program whether a client may read, unless its reply is cached. `request_fields` holds the JSON fields
+    /// with the client's filters and keys.
+    async fn ask_to_read(&self, client: &Client, request_fields: String) -> ReadVerdict {
+        let cache_key = CacheKey::new(&self.command, &request_fields);
+        let cached = client.plugin_replies.lock().get(cache_key).and_then(Reply::parse);
+        if let Some(reply) = cached {
+            return reply.into_read_verdict();
+        }
+
         let id = format!("{:032x}", fastrand::u128(..));
         let address = client.address();
         let source_type = if address.is_ipv4() { "IP4" } else { "IP6" };
@@ -165,23 +179,21 @@ impl Plugin {
             answer,
         };
 
-        let _ = self.0.send(question);
-        let reply = pending_reply
-            .await
-            .map_err(|_| Reason::error("the relay's read policy did not answer"))?;
+        let _ = self.questions.send(question);
+        let Ok(reply) = pending_reply.await else {
+            return ReadVerdict::Refuse(Reason::error("the relay's read policy did not answer").into());
+        };
 
         let expires_at = reply
             .ttl
             .and_then(|ttl| Instant::now().checked_add(Duration::from_secs(ttl)));
-        let answer = reply.into_read_answer();
         if let Some(expires_at) = expires_at {
-            let mut answers = client.read_answers.lock();
-            if answers.len() >= CACHED_ANSWERS_MAX {
-                answers.clear();
-            }
-            answers.insert(request_fields, (expires_at.into_std(), answer.clone()));
+            client
+                .plugin_replies
+                .lock()
+                .insert(cache_key, &reply.line, expires_at);
         }
-        answer
+        reply.into_read_verdict()
     }
 }
 
@@ -202,18 +214,7 @@ impl ReadPolicy for Plugin {
             keys.join(",")
         );
 
-        let cached = client.read_answers.lock().get(&request_fields).cloned();
-        Box::pin(async move {
-            let answer = match cached.filter(|(expires_at, _)| Instant::now().into_std() < *expires_at) {
-                Some((_, answer)) => answer,
-                None => self.ask_to_read(client, request_fields).await,
-            };
-            match answer {
-                Ok(None) => ReadVerdict::Accept,
-                Ok(Some(narrowed)) => ReadVerdict::Narrow(narrowed),
-                Err(reason) => ReadVerdict::Refuse(reason),
-            }
-        })
+        Box::pin(self.ask_to_read(client, request_fields))
     }
 }
 
@@ -229,6 +230,9 @@ struct Reply {
     filters: Vec<Value>,
     /// The number of seconds for which a read policy's answer may be cached.
     ttl: Option<u64>,
+    /// The text from which the other fields were parsed.
+    #[serde(skip)]
+    line: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -241,6 +245,12 @@ enum Action {
 }
 
 impl Reply {
+    fn parse(line: &str) -> Option<Self> {
+        let mut reply: Self = serde_json::from_str(line).ok()?;
+        line.clone_into(&mut reply.line);
+        Some(reply)
+    }
+
     fn into_verdict(self) -> Verdict {
         let reason = match self.action {
             Action::Accept => return Verdict::Accept,
@@ -252,22 +262,22 @@ impl Reply {
         Verdict::refuse(Refusal::Plugin, reason)
     }
 
-    fn into_read_answer(self) -> ReadAnswer {
+    fn into_read_verdict(self) -> ReadVerdict {
         let parse = |filter: &Value| Filter::parse(filter.to_string().as_bytes());
         match self.action {
-            Action::Accept => Ok(None),
+            Action::Accept => ReadVerdict::Accept,
             Action::Narrow => match self.filters.iter().map(parse).collect() {
-                Ok(filters) => Ok(Some(filters)),
+                Ok(filters) => ReadVerdict::Narrow(filters),
                 Err(error) => {
                     let detail = format!("the relay's read policy returned an invalid filter: {error}");
-                    Err(Reason::error(detail).into())
+                    ReadVerdict::Refuse(Reason::error(detail).into())
                 }
             },
             // A shadow rejection pretends to accept an event. A read has no event, so it is refused openly.
             Action::Reject | Action::ShadowReject if self.msg.is_empty() => {
-                Err(Reason::restricted("the relay's read policy refused this request").into())
+                ReadVerdict::Refuse(Reason::restricted("the relay's read policy refused this request").into())
             }
-            Action::Reject | Action::ShadowReject => Err(self.msg),
+            Action::Reject | Action::ShadowReject => ReadVerdict::Refuse(self.msg),
         }
     }
 }
@@ -279,7 +289,7 @@ struct Supervisor {
     running: Option<RunningProgram>,
     /// The unanswered questions, oldest first.
     waiting: VecDeque<Question>,
-    /// When the first of `waiting` became the oldest question. The timeout counts from here.
+    /// When the first of `waiting` became the oldest question, or was sent again. The timeout counts from here.
     oldest_since: Instant,
     /// The bytes of questions that have not been written to the program's input yet.
     unsent: BytesMut,
@@ -321,12 +331,10 @@ impl Supervisor {
         if let Some(running) = &self.running
             && running.modified_at != self.file().and_then(modified_at)
         {
-            tracing::info!(
-                command = self.command,
-                "the write policy has changed; restarting it"
-            );
+            tracing::info!(command = self.command, "the plugin has changed; restarting it");
             self.running = None;
-            // The new program gets the questions that the old one has not answered.
+            // The new program gets the questions that the old one has not answered, and a full timeout for them.
+            self.oldest_since = Instant::now();
             self.unsent.clear();
             let lines = self.waiting.iter().map(|question| question.line.as_bytes());
             lines.for_each(|line| self.unsent.extend_from_slice(line));
@@ -372,9 +380,10 @@ impl Supervisor {
         })
     }
 
-    /// Passes a reply to the task that asked. Ignores any other line that the program prints.
+    /// Passes a reply to the task that asked. Ignores other lines, including a reply with an invalid field, whose
+    /// question then times out.
     fn deliver_reply(&mut self, line: &str) {
-        let Ok(reply) = serde_json::from_str::<Reply>(line) else {
+        let Some(reply) = Reply::parse(line) else {
             return;
         };
         let Some(index) = self.waiting.iter().position(|question| question.id == reply.id) else {
@@ -393,7 +402,7 @@ impl Supervisor {
     /// Kills the program, and refuses the unanswered questions. The first question after [`RESTART_DELAY`] starts
     /// it again.
     fn fail(&mut self, error: &io::Error) {
-        tracing::error!(command = self.command, %error, "the write policy failed; events are refused until it answers");
+        tracing::error!(command = self.command, %error, "the plugin failed; whatever it checks is refused until it answers");
         self.running = None;
         self.waiting.clear();
         self.unsent.clear();

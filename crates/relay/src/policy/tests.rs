@@ -400,3 +400,41 @@ fn relay_26_the_rate_counts_ipv6_networks_and_says_when_to_retry() {
     let refusal = ask("2001:db8::ffff:3");
     assert!(refusal.ends_with("; retry in 30000 ms"), "{refusal}");
 }
+
+#[cfg(unix)]
+#[tokio::test(start_paused = true)]
+async fn relay_23_only_a_changed_program_gets_a_new_timeout_for_the_waiting_events() {
+    use std::{
+        fs,
+        process::Command,
+        time::{Duration, SystemTime},
+    };
+
+    use super::plugin::{Plugin, Source};
+
+    let event = Keys::from_seed(1).sign(1, NOW, &[] as &[Vec<&str>], "");
+    for (is_changed, seconds_until_refusal) in [(false, 10), (true, 19)] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("silent");
+        // A child writes the file. Another test's fork could inherit this process's descriptor, and block the start.
+        let create = r#"printf '#!/bin/sh\nwhile read -r _; do :; done\n' >"$0" && chmod +x "$0""#;
+        let created = Command::new("sh").args(["-c", create]).arg(&path).status();
+        assert!(created.unwrap().success());
+        let plugin = Plugin::start(path.to_str().unwrap(), Duration::from_secs(10));
+
+        // The clock is paused, so these times are exact.
+        let began = tokio::time::Instant::now();
+        let first = plugin.ask(&event, &Source::Stored);
+        tokio::time::sleep(Duration::from_secs(9)).await;
+        if is_changed {
+            fs::File::open(&path)
+                .unwrap()
+                .set_modified(SystemTime::UNIX_EPOCH)
+                .unwrap();
+        }
+        let _second = plugin.ask(&event, &Source::Stored);
+
+        assert!(!matches!(first.await, Verdict::Accept));
+        assert_eq!(began.elapsed().as_secs(), seconds_until_refusal);
+    }
+}

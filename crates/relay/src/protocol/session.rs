@@ -79,6 +79,8 @@ struct State {
     revocations: u32,
     /// The number of those losses that have also ended its subscriptions for signers.
     signer_revocations: u32,
+    /// The memory of the replies that read plugins have cached for the client.
+    plugin_reply_memory: Option<Charge>,
     ended: bool,
 }
 

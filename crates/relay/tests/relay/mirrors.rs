@@ -10,7 +10,7 @@ use esker_relay::{
 
 use crate::{
     administration::{OPERATOR, coordination, send},
-    plugins::{PATIENT, PROGRAM, write},
+    plugins::{LONG_TIMEOUT, PROGRAM, write},
     support::{NOW, TestRelay, config, memory, note, until},
     work::sign_in,
 };
@@ -238,7 +238,7 @@ async fn relay_29_each_direction_has_its_plugin_also_after_a_restart() {
         let source = if name == "up" { "Stored" } else { "Stream" };
         let test = format!(r#"content === "{name}" && req.sourceType === "{source}""#);
         write(&path, &PROGRAM.replace(r#"content === "yes""#, &test));
-        Some(Plugin::start(&format!("node {}", path.display()), PATIENT))
+        Some(Plugin::start(&format!("node {}", path.display()), LONG_TIMEOUT))
     });
     let other = TestRelay::start();
     let config = with_mirror(Mirrored {

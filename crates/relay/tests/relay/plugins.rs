@@ -47,7 +47,7 @@ fn relay(command: &str, timeout: Duration) -> TestRelay {
     TestRelay::with_policies(esker_relay::Limits::default(), Arc::new(memory()), vec![plugin])
 }
 
-pub(crate) const PATIENT: Duration = Duration::from_mins(1);
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[tokio::test]
 #[ignore = "needs Node"]
@@ -57,7 +57,7 @@ async fn relay_23_a_program_for_strfry_decides_about_events() {
     write(&path, PROGRAM);
     // A path, and a line for the shell.
     for command in [path.display().to_string(), format!("exec {}", path.display())] {
-        let relay = relay(&command, PATIENT);
+        let relay = relay(&command, LONG_TIMEOUT);
         let mut client = relay.connect().await;
         assert_eq!(client.publish(&note(1, 0, "yes")).await, (true, String::new()));
         let refused = (false, "blocked: not on white-list".to_owned());
@@ -82,7 +82,7 @@ async fn relay_23_many_questions_are_on_their_way_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("policy");
     write(&path, PROGRAM);
-    let relay = relay(&path.display().to_string(), PATIENT);
+    let relay = relay(&path.display().to_string(), LONG_TIMEOUT);
     let mut client = relay.connect().await;
     let long = "x".repeat(1_000);
     let notes: Vec<_> = (0..500)
@@ -130,7 +130,7 @@ async fn relay_23_a_changed_program_is_started_again_and_loses_no_question() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("policy");
     write(&path, PROGRAM);
-    let relay = relay(&path.display().to_string(), PATIENT);
+    let relay = relay(&path.display().to_string(), LONG_TIMEOUT);
     let (mut client, mut other) = (relay.connect().await, relay.connect().await);
     assert!(client.publish(&note(1, 0, "yes")).await.0);
     let silence = format!("[\"EVENT\",{}]", text(&note(2, 0, "silence")));
@@ -174,7 +174,7 @@ async fn relay_31_a_program_decides_about_reading() {
     let path = folder.path().join("reader");
     write(&path, READER);
     let mut config = crate::support::config();
-    config.read_plugin = Some(Plugin::start(&path.display().to_string(), PATIENT));
+    config.read_plugin = Some(Plugin::start(&path.display().to_string(), LONG_TIMEOUT));
     let relay = TestRelay::with_config(config, Arc::new(memory()));
     let profile = esker_nostr::Keys::from_seed(1).sign(0, crate::support::NOW, &[] as &[Vec<&str>], "{}");
     relay.store(&[note(1, 0, "a note"), profile]).await;
@@ -207,7 +207,7 @@ async fn relay_31_an_answer_holds_for_its_ttl_in_seconds_and_for_one_connection(
     let path = folder.path().join("counter");
     write(&path, COUNTER);
     let mut config = crate::support::config();
-    config.read_plugin = Some(Plugin::start(&path.display().to_string(), PATIENT));
+    config.read_plugin = Some(Plugin::start(&path.display().to_string(), LONG_TIMEOUT));
     config.limits.ping_interval_ms = 3_600_000;
     config.limits.idle_timeout_ms = 7_200_000;
     let relay = TestRelay::with_config(config, Arc::new(memory()));
@@ -238,6 +238,6 @@ async fn relay_31_an_answer_holds_for_its_ttl_in_seconds_and_for_one_connection(
 async fn relay_23_the_shell_runs_a_command_without_spaces_too() {
     let folder = tempfile::tempdir().unwrap();
     write(&folder.path().join("policy"), PROGRAM);
-    let relay = relay(&format!("{}/pol*", folder.path().display()), PATIENT);
+    let relay = relay(&format!("{}/pol*", folder.path().display()), LONG_TIMEOUT);
     assert!(relay.connect().await.publish(&note(1, 0, "yes")).await.0);
 }

@@ -32,7 +32,7 @@ impl State {
 }
 
 impl Session {
-    /// Checks the filters of a request, and leaves out what this client may not read.
+    /// Admits a `COUNT`, `CHANGES` or `NEG-OPEN`, and narrows its filters to what this client may read.
     pub(super) async fn admit(&self, filters: &mut Vec<Filter>) -> Result<Admitted, Reason> {
         let admitted = self.admit_filters(filters, false).await?;
 
@@ -57,6 +57,16 @@ impl Session {
             self.relay.node.settings().may_read(&self.client.keys(), &[])?;
         }
         Ok(admitted)
+    }
+
+    /// Updates the charge for the client's cached plugin replies (RELAY-18).
+    fn charge_plugin_replies(&self) {
+        let bytes = self.client.plugin_replies.lock().bytes();
+        let mut state = self.lock();
+        state
+            .plugin_reply_memory
+            .get_or_insert_with(|| self.charge(0))
+            .set(bytes);
     }
 
     async fn admit_filters(&self, filters: &mut Vec<Filter>, is_req: bool) -> Result<Admitted, Reason> {
@@ -92,10 +102,12 @@ impl Session {
                 keys: access.keys(),
                 filters,
             };
-            match AssertUnwindSafe(async { policy.check(request).await })
+            let verdict = AssertUnwindSafe(async { policy.check(request).await })
                 .catch_unwind()
-                .await
-            {
+                .await;
+            self.charge_plugin_replies();
+
+            match verdict {
                 Ok(ReadVerdict::Accept) => {}
                 Ok(ReadVerdict::Narrow(narrowed)) => *filters = narrowed,
                 Ok(ReadVerdict::Refuse(text)) => return Err(Reason::parse(text)),

@@ -40,6 +40,18 @@ pub(super) struct Reconciliation {
     memory: Charge,
 }
 
+impl Reconciliation {
+    /// Charges the connection for everything that the reconciliation holds now (RELAY-18).
+    fn update_charge(&mut self) {
+        let event_bytes = match &self.events {
+            Events::TimeRange { .. } => 0,
+            Events::Matches(matches) => matches.memory(),
+        };
+        self.memory
+            .set(self.filter_bytes + event_bytes + self.message.len());
+    }
+}
+
 /// The events that a reconciliation covers.
 enum Events {
     /// All events of a range of time. The store has their sums, and nothing is kept between two messages.
@@ -84,7 +96,7 @@ impl Session {
             self.client.ensure_challenged(&self.outbound);
         }
 
-        // The store leaves out private kinds by itself.
+        // The reader does not matter to the sums: they omit all private events, even the client's own (RELAY-11).
         let time_range = match &filters[..] {
             [filter] => Reconcile::time_range(&Filter {
                 reader: None,
@@ -148,6 +160,7 @@ impl Session {
                 Some(None) => Reason::invalid("wait for the relay to answer the previous message"),
                 Some(Some(mut reconciliation)) => {
                     reconciliation.message = decode(message);
+                    reconciliation.update_charge();
                     state.reads.push_back(PendingRead::Reconciliation(reconciliation));
                     drop(state);
                     return self.work.notify_one();
@@ -194,7 +207,7 @@ impl Session {
         let max = ANSWER_MAX.min(self.page_limits().bytes / 2).max(MESSAGE_MIN);
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
 
-        let message = &mut reconciliation.message;
+        let message = &reconciliation.message;
         let answer = match &mut reconciliation.events {
             Events::TimeRange { since, until, query } => {
                 let step = Reconcile {
@@ -213,26 +226,23 @@ impl Session {
                 } else {
                     Some(self.store().reconcile(step).await?)
                 };
-                match answer {
-                    Some(_) => *message = Vec::new(),
-                    None => {
-                        reconciliation.events = Events::Matches(Box::new(Matches::new(Query::clone(query))));
-                    }
+                if answer.is_none() {
+                    reconciliation.events = Events::Matches(Box::new(Matches::new(Query::clone(query))));
                 }
                 answer
             }
             Events::Matches(matches) => {
                 let answer = matches.answer(&*self.store(), message, max).await?;
-                if answer.is_some() {
-                    *message = Vec::new();
-                }
                 let count = matches.count();
-                let bytes = matches.memory() + message.len();
-                reconciliation.memory.set(reconciliation.filter_bytes + bytes);
                 self.update_event_count(reconciliation, count)?;
                 answer
             }
         };
+
+        if answer.is_some() {
+            reconciliation.message = Vec::new();
+        }
+        reconciliation.update_charge();
 
         permit.complete();
         Ok(answer.map(|answer| answer.message.unwrap_or_default()))
