@@ -110,7 +110,7 @@ pub(crate) async fn serve(
                 if !has_request.load(Ordering::Relaxed) {
                     return Ok(());
                 }
-                Pin::new(&mut connection).graceful_shutdown();
+                std::pin::Pin::new(&mut connection).graceful_shutdown();
                 tokio::select! {
                     ended = &mut connection => ended,
                     () = relay.reached(Phase::Ended) => Ok(()),

@@ -145,7 +145,7 @@ struct Run<'a> {
     workflow: OnceCell<WorkflowRun>,
     /// The number of answers that were sent.
     answers: Cell<u64>,
-    /// True from a call or an answer until the program has dealt with it.
+    /// Set by each call and answer. Cleared when the program reports `idle` and has seen every answer.
     is_busy: Cell<bool>,
     /// The steps whose work runs in the program.
     running_steps: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,

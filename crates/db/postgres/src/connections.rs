@@ -1,4 +1,4 @@
-//! The connection pool, and the ways to run a statement on it within the operation timeout.
+//! The connection pool, and the ways to run a statement on it. Each attempt has its own operation timeout.
 
 use std::{
     sync::{
@@ -70,8 +70,8 @@ struct SchemaName {
 /// The methods that other crates reach box their futures, so that the driver is compiled here, and not in
 /// each of those crates.
 impl Connections {
-    /// Creates the pool, and connects once to detect a pooler. A failure to connect is left for the first
-    /// operation to report.
+    /// Creates the pool, and connects once to detect a pooler. A pooler's client limit, or a lasting refusal by the
+    /// server, also counts as a pooler. A failure to connect is left for the first operation to report.
     pub(crate) fn open<'a>(
         target: &'a Target,
         options: &'a Options,

@@ -1,4 +1,5 @@
-//! Pings a pooled connection that has been idle, before a statement is sent on it (DB-38).
+//! Pings a pooled connection that has been idle, before a statement is sent on it. Only a coordination store with
+//! its own pool enables this (DB-38).
 //!
 //! A frozen process, such as a serverless function, does not notice that its connections are closed. A write
 //! that fails on such a connection cannot be retried, because the same error can follow a commit.

@@ -41,7 +41,7 @@ impl Reconcile {
         (*filter == range).then_some((filter.since, filter.until))
     }
 
-    /// True unless all [`PRIVATE`] kinds are left out. The sums of a store's runs can then tell what is left.
+    /// True if the step includes any [`PRIVATE`] kind. Otherwise each run's private sum is subtracted.
     fn has_private(&self) -> bool {
         !PRIVATE.iter().all(|kind| self.without.contains(kind))
     }

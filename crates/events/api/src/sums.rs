@@ -44,7 +44,7 @@ impl Add for RunSum {
 pub struct RunEvents {
     /// All of them, in any order.
     pub all: Vec<Item>,
-    /// Those of [`PRIVATE`] kinds. Others than in `all` have no effect.
+    /// Those of [`PRIVATE`] kinds. Items that are not also in `all` are ignored.
     pub private: Vec<Item>,
 }
 

@@ -19,6 +19,8 @@ use crate::{
 const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to, resumed_at, \
     (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
 
+/// A fragment for [`next_changes`], in which `l` is the log's row. A null `$2` selects no removals.
+///
 /// Each part has a limit of its own. Otherwise the server would sort the whole rest of the log for each page.
 const ACCEPTED_AND_REMOVED: &str = "(SELECT seq, NULL::bytea AS id, NULL::text AS reason, json, checksum FROM {schema}.events \
     WHERE seq > $1 AND seq <= $3 ORDER BY seq LIMIT $4) \

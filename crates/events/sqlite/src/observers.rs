@@ -384,7 +384,7 @@ fn broadcast(sql: &Connection, follower: i64, now: i64, changes: &[Change]) -> R
     if any { forget_ephemeral(sql, now) } else { Ok(()) }
 }
 
-/// True if there are ephemeral events that every follower has read.
+/// Returns `true` if an ephemeral event is older than [`EPHEMERAL_KEPT`].
 pub(crate) fn has_old_ephemeral(sql: &Connection, now: i64) -> Result<bool, Error> {
     let oldest = "SELECT time FROM esker_ephemeral_events ORDER BY number LIMIT 1";
     let oldest: Option<i64> = sql
@@ -394,8 +394,8 @@ pub(crate) fn has_old_ephemeral(sql: &Connection, now: i64) -> Result<bool, Erro
     Ok(oldest.is_some_and(|time| time < now.saturating_sub(EPHEMERAL_KEPT)))
 }
 
-/// Deletes the ephemeral events that every follower has read. They are the first ones, so no others are
-/// looked at.
+/// Deletes the ephemeral events that are older than [`EPHEMERAL_KEPT`]. They are the table's first rows, so the
+/// scan stops at the first newer one.
 pub(crate) fn forget_ephemeral(sql: &Connection, now: i64) -> Result<(), Error> {
     let forget = "DELETE FROM esker_ephemeral_events WHERE number < coalesce(\
         (SELECT number FROM esker_ephemeral_events WHERE time >= ?1 ORDER BY number LIMIT 1), 9223372036854775807)";

@@ -279,7 +279,8 @@ impl Shared {
             .filter_map(|incoming| self.parse(incoming, now))
             .collect();
 
-        // One read finds the duplicates. An event with a lookup skips it, and comes back here afterwards.
+        // One read finds the duplicates. An event that needs a lookup before its signature check skips that read,
+        // and is queued again if the policies accept it.
         let decided = |checked: &Checked| checked.lookup.is_none();
         let ids: Vec<_> = parsed
             .iter()

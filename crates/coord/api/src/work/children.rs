@@ -79,7 +79,8 @@ impl Attempt {
         self.refuse_nesting(&call, &name)?;
         let jobs = check_children(queue, jobs)?;
 
-        // If the step exists, the hash tells a retried call from another call that reuses the name.
+        // If the step exists, the hash tells a retried call from another call in this run that reuses the
+        // name. It is not stored.
         let mut hash = DefaultHasher::new();
         for job in &jobs {
             (&queue.name, &job.payload).hash(&mut hash);

@@ -64,18 +64,18 @@ impl Attempt {
         seconds: i64,
     ) -> Result<Option<T>, JobError> {
         self.count_call();
-        let (slot, reserved) = self.reserve_next(step_name(name)?.as_str());
+        let (value_step, reserved) = self.reserve_next(step_name(name)?.as_str());
         let timer = self.next_timeout(name);
 
         let call = self.sequencer.enter();
-        let found = call.run(self.find(&call, &slot)).await?;
+        let found = call.run(self.find(&call, &value_step)).await?;
         drop(call);
         let needs_timer =
             found.is_none_or(|step| step.value.is_none()) || self.replay().get(&timer).is_some();
 
-        // The slot has no deadline, so that it is still there for the next call.
-        let value = self.wait_step(&slot, Some(reserved), i64::MAX, None, |value| {
-            self.decode_unless_empty(&slot, value)
+        // The step that receives the value never expires, so after a timeout the next call can wait on it.
+        let value = self.wait_step(&value_step, Some(reserved), i64::MAX, None, |value| {
+            self.decode_unless_empty(&value_step, value)
         });
         if needs_timer {
             Ok(self.within(&timer, seconds, value).await?.flatten())

@@ -223,8 +223,8 @@ impl ChangesRead {
     }
 }
 
-/// Reads the object of a CHANGES: the conditions of a filter, with an offset as `since`, and `epoch` and
-/// `live`.
+/// Reads the object of a CHANGES: a filter without `limit`, plus `epoch` and `live`. `since` is an offset, but
+/// `until` is still a time.
 fn parse(query: &[u8]) -> Result<(Filter, Start), Reason> {
     let mut fields: Map<String, Value> = serde_json::from_slice(query).map_err(Reason::invalid)?;
     let since = fields.remove("since").unwrap_or_else(|| 0.into());

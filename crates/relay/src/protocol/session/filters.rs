@@ -9,7 +9,7 @@ use crate::{
     reason::Reason,
 };
 
-/// Checks the filters of a REQ or COUNT.
+/// Checks a request's filters against the limits.
 pub(super) fn check(filters: &[Filter], limits: &Limits) -> Result<(), Reason> {
     let max = limits.filters;
     let sent = filters.len();
