@@ -1,6 +1,6 @@
 //! The programs that Esker runs end when they should, with their children (RELAY-90).
 
-use std::fs;
+use std::{fs, io::BufRead as _};
 
 use esker_testing::poll_while;
 use rustix::process::{Pid, Signal, kill_process};
@@ -55,6 +55,19 @@ async fn relay_90_a_hung_plugin_is_killed_with_its_children() {
     assert!(refusal.starts_with("error:"), "{refusal}");
     let child = Grandchild::of(&folder);
     poll_while!(child.runs());
+}
+
+#[tokio::test]
+async fn relay_23_the_log_of_a_failed_plugin_explains_its_invalid_reply() {
+    let folder = Folder::new();
+    let script = r#"read -r _; echo '{"id":"1","action":"allow"}'; echo 'other output'"#;
+    let (mut relay, mut client) = relay_with(&folder, script, "[policy]\nplugin = 'sh script'").await;
+
+    client.offer(&note(1, 1_700_000_000, "")).await.unwrap_err();
+
+    let mut log = (&mut relay.stderr).lines().map(Result::unwrap);
+    let failure = log.find(|line| line.contains("the plugin failed")).unwrap();
+    assert!(failure.contains("unknown variant `allow`"), "{failure}");
 }
 
 #[tokio::test]

@@ -68,6 +68,7 @@ impl Plugin {
             oldest_since: Instant::now(),
             unsent: BytesMut::new(),
             paused_until: None,
+            invalid_reply: None,
         };
 
         if command.starts_with(['/', '.'])
@@ -162,8 +163,8 @@ impl Plugin {
     /// with the client's filters and keys.
     async fn ask_to_read(&self, client: &Client, request_fields: String) -> ReadVerdict {
         let cache_key = CacheKey::new(&self.command, &request_fields);
-        let cached = client.plugin_replies.lock().get(cache_key).and_then(Reply::parse);
-        if let Some(reply) = cached {
+        let cached = client.plugin_replies.lock().get(cache_key).map(Reply::parse);
+        if let Some(Ok(reply)) = cached {
             return reply.into_read_verdict();
         }
 
@@ -245,10 +246,10 @@ enum Action {
 }
 
 impl Reply {
-    fn parse(line: &str) -> Option<Self> {
-        let mut reply: Self = serde_json::from_str(line).ok()?;
+    fn parse(line: &str) -> serde_json::Result<Self> {
+        let mut reply: Self = serde_json::from_str(line)?;
         line.clone_into(&mut reply.line);
-        Some(reply)
+        Ok(reply)
     }
 
     fn into_verdict(self) -> Verdict {
@@ -294,6 +295,8 @@ struct Supervisor {
     /// The bytes of questions that have not been written to the program's input yet.
     unsent: BytesMut,
     paused_until: Option<Instant>,
+    /// What was wrong with the last reply that could not be parsed. It explains the timeout that follows.
+    invalid_reply: Option<String>,
 }
 
 struct RunningProgram {
@@ -333,6 +336,7 @@ impl Supervisor {
         {
             tracing::info!(command = self.command, "the plugin has changed; restarting it");
             self.running = None;
+            self.invalid_reply = None;
             // The new program gets the questions that the old one has not answered, and a full timeout for them.
             self.oldest_since = Instant::now();
             self.unsent.clear();
@@ -383,8 +387,14 @@ impl Supervisor {
     /// Passes a reply to the task that asked. Ignores other lines, including a reply with an invalid field, whose
     /// question then times out.
     fn deliver_reply(&mut self, line: &str) {
-        let Some(reply) = Reply::parse(line) else {
-            return;
+        let reply = match Reply::parse(line) {
+            Ok(reply) => reply,
+            Err(error) => {
+                if line.contains("\"action\"") {
+                    self.invalid_reply = Some(error.to_string());
+                }
+                return;
+            }
         };
         let Some(index) = self.waiting.iter().position(|question| question.id == reply.id) else {
             return;
@@ -402,7 +412,14 @@ impl Supervisor {
     /// Kills the program, and refuses the unanswered questions. The first question after [`RESTART_DELAY`] starts
     /// it again.
     fn fail(&mut self, error: &io::Error) {
-        tracing::error!(command = self.command, %error, "the plugin failed; whatever it checks is refused until it answers");
+        let invalid_reply = self.invalid_reply.take();
+        tracing::error!(
+            command = self.command,
+            %error,
+            invalid_reply,
+            "the plugin failed; whatever it checks is refused until it answers"
+        );
+
         self.running = None;
         self.waiting.clear();
         self.unsent.clear();
