@@ -135,7 +135,7 @@ impl Session {
             Ok(message) => message,
             Err(error) => {
                 self.wait_for_capacity().await;
-                return self.refuse_malformed(&error);
+                return self.refuse_malformed(text, &error);
             }
         };
         self.relay.node.counters.received.add(message.verb(), 1);
@@ -149,6 +149,7 @@ impl Session {
             ClientMessage::Event(raw) => self.event(raw).await,
             ClientMessage::Req { id, filters } => {
                 if let Err(reason) = self.req(&id, filters).await {
+                    self.close(&id);
                     self.refuse(&id, &reason);
                 }
             }
@@ -489,14 +490,28 @@ impl Session {
         }
     }
 
-    fn refuse_malformed(&self, error: &MessageError) {
+    /// Refuses a message that cannot be parsed. The refusal tells the client that its id is closed, so it also ends
+    /// whatever is open under that id (RELAY-03, RELAY-11).
+    fn refuse_malformed(&self, text: &[u8], error: &MessageError) {
         let reason = Reason::parse(&*error.reason);
         match &error.subject {
             Subject::None => self.notice(&reason),
             Subject::Event(id) => self.refuse_event(*id, &reason),
-            Subject::Subscription(id) => self.refuse(id, &reason),
-            Subject::Changes(id) => self.refuse_changes(id, &reason),
-            Subject::Negentropy(id) => self.refuse_reconciliation(id, &reason),
+            Subject::Subscription(id) => {
+                // The id of a COUNT never names a subscription.
+                if message_type(text).as_deref() == Some("REQ") {
+                    self.close(id);
+                }
+                self.refuse(id, &reason);
+            }
+            Subject::Changes(id) => {
+                self.close(id);
+                self.refuse_changes(id, &reason);
+            }
+            Subject::Negentropy(id) => {
+                self.neg_close(id);
+                self.refuse_reconciliation(id, &reason);
+            }
         }
     }
 
@@ -561,6 +576,15 @@ impl State {
             !Arc::ptr_eq(subscription, ended)
         });
     }
+}
+
+/// Reads the type of a message, such as `REQ`, even if the rest is not valid JSON.
+fn message_type(text: &[u8]) -> Option<String> {
+    let members = text.trim_ascii_start().strip_prefix(b"[")?;
+    serde_json::Deserializer::from_slice(members)
+        .into_iter()
+        .next()?
+        .ok()
 }
 
 #[cfg(test)]

@@ -197,6 +197,23 @@ async fn relay_11_mistakes_get_neg_err_with_the_id() {
 }
 
 #[tokio::test]
+async fn relay_11_a_malformed_message_ends_only_its_own_reconciliation() {
+    let relay = TestRelay::start();
+    let mut client = relay.connect().await;
+    for id in ["broken", "other"] {
+        let answer = client.ask(format!(r#"["NEG-OPEN","{id}",{{}},"{EMPTY}"]"#)).await;
+        assert_eq!(answer[0], "NEG-MSG");
+    }
+
+    assert_eq!(client.ask(r#"["NEG-MSG","broken","xyz"]"#).await[0], "NEG-ERR");
+
+    for (id, expected) in [("broken", "NEG-ERR"), ("other", "NEG-MSG")] {
+        let answer = client.ask(format!(r#"["NEG-MSG","{id}","{EMPTY}"]"#)).await;
+        assert_eq!(answer[0], expected, "{id}");
+    }
+}
+
+#[tokio::test]
 async fn relay_11_a_message_waits_for_the_answer_to_the_one_before() {
     let store = Gated::new();
     let relay = TestRelay::with_store(Limits::default(), store.clone());

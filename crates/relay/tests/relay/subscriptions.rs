@@ -179,6 +179,52 @@ async fn relay_03_the_filters_of_a_connection_are_bounded_together() {
 }
 
 #[tokio::test]
+async fn relay_03_a_refused_replacement_ends_the_subscription_but_a_refused_count_does_not() {
+    for (refused, stays_open) in [
+        (r#"["REQ","s",{},{}]"#, false),
+        (r#"["REQ","s",{"kinds":[4]}]"#, false),
+        (r#"["REQ","s",{"kinds":1}]"#, false),
+        (r#" [ "\u0052EQ","s",{"#, false),
+        (r#"["CHANGES","s",{"limit":1}]"#, false),
+        (r#"["CHANGES","s"]"#, false),
+        (r#"["REQ","other",{},{}]"#, true),
+        (r#"["COUNT","s",{},{}]"#, true),
+        (r#"["COUNT","s",{"kinds":1}]"#, true),
+        (r#"["NEG-OPEN","s"]"#, true),
+    ] {
+        let relay = TestRelay::with_limits(Limits {
+            filters: 1,
+            ..Limits::default()
+        });
+        let mut client = relay.connect().await;
+        client.req("s", "{}").await;
+        client.req("marker", r#"{"kinds":[1],"limit":0}"#).await;
+
+        if client.ask(refused).await[0] == "AUTH" {
+            client.hear().await;
+        }
+        assert_eq!(relay.counters.messages_refused.get(), 1, "{refused}");
+        assert_eq!(
+            relay.counters.subscriptions_open.get(),
+            1 + u64::from(stays_open),
+            "{refused}"
+        );
+
+        // The second event arrives after all deliveries of the first.
+        relay.store(&[note(1, 0, "first"), note(1, 1, "second")]).await;
+        let mut is_delivered = false;
+        loop {
+            let message = client.hear().await;
+            if message[2]["content"] == "second" {
+                break;
+            }
+            is_delivered |= message[1] == "s";
+        }
+        assert_eq!(is_delivered, stays_open, "{refused}");
+    }
+}
+
+#[tokio::test]
 async fn relay_03_count_ids_are_names_of_their_own() {
     let relay = TestRelay::start();
     let (mut client, mut writer) = (relay.connect().await, relay.connect().await);

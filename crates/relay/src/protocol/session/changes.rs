@@ -62,9 +62,10 @@ impl From<Error> for Refusal {
 }
 
 impl Session {
-    /// Opens a subscription to changes. It replaces an open subscription with the same id.
+    /// Opens a subscription to changes. It replaces an open subscription with the same id, or ends that one if it is refused.
     pub(super) async fn changes(&self, id: &str, query: &[u8]) {
         if let Err(reason) = self.open_changes(id, query).await {
+            self.close(id);
             self.refuse_changes(id, &reason);
         }
     }
