@@ -1,6 +1,6 @@
 //! The programs that Esker runs end when they should, with their children (RELAY-90).
 
-use std::{fs, io::BufRead as _};
+use std::{fs, io};
 
 use esker_testing::poll_while;
 use rustix::process::{Pid, Signal, kill_process};
@@ -59,15 +59,34 @@ async fn relay_90_a_hung_plugin_is_killed_with_its_children() {
 
 #[tokio::test]
 async fn relay_23_the_log_of_a_failed_plugin_explains_its_invalid_reply() {
-    let folder = Folder::new();
-    let script = r#"read -r _; echo '{"id":"1","action":"allow"}'; echo 'other output'"#;
-    let (mut relay, mut client) = relay_with(&folder, script, "[policy]\nplugin = 'sh script'").await;
+    for (output, explanation) in [
+        (
+            "{\"id\":\"1\",\"action\":\"allow\"}\ndone\n",
+            "unknown variant `allow`",
+        ),
+        (
+            "{\"id\":\"1\",\"Action\":\"accept\"}\ndone\n",
+            "missing field `action`",
+        ),
+        (
+            "{\"id\":\"1\",\"action\":\"accept\"}\n",
+            "no question has this id",
+        ),
+        ("{'id': '1', 'action': 'accept'}\n", "key must be a string"),
+        ("started\naccept\n", "column 1: accept"),
+    ] {
+        let folder = Folder::new();
+        folder.write("output", output);
+        let script = "read -r _; cat output";
+        let (mut relay, mut client) = relay_with(&folder, script, "[policy]\nplugin = 'sh script'").await;
 
-    client.offer(&note(1, 1_700_000_000, "")).await.unwrap_err();
+        client.offer(&note(1, 1_700_000_000, "")).await.unwrap_err();
 
-    let mut log = (&mut relay.stderr).lines().map(Result::unwrap);
-    let failure = log.find(|line| line.contains("the plugin failed")).unwrap();
-    assert!(failure.contains("unknown variant `allow`"), "{failure}");
+        drop(client);
+        kill_process(Pid::from_child(&relay.process), Signal::TERM).unwrap();
+        let log = io::read_to_string(&mut relay.stderr).unwrap();
+        assert!(log.contains(explanation), "{log}");
+    }
 }
 
 #[tokio::test]

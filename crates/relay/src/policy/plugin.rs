@@ -68,7 +68,7 @@ impl Plugin {
             oldest_since: Instant::now(),
             unsent: BytesMut::new(),
             paused_until: None,
-            invalid_reply: None,
+            ignored_line: None,
         };
 
         if command.starts_with(['/', '.'])
@@ -187,7 +187,8 @@ impl Plugin {
 
         let expires_at = reply
             .ttl
-            .and_then(|ttl| Instant::now().checked_add(Duration::from_secs(ttl)));
+            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+            .and_then(|ttl| Instant::now().checked_add(ttl));
         if let Some(expires_at) = expires_at {
             client
                 .plugin_replies
@@ -224,13 +225,12 @@ impl ReadPolicy for Plugin {
 struct Reply {
     id: String,
     action: Action,
-    #[serde(default)]
-    msg: String,
+    msg: Option<String>,
     /// For `narrow`: the filters that replace the client's.
     #[serde(default)]
     filters: Vec<Value>,
     /// The number of seconds for which a read policy's answer may be cached.
-    ttl: Option<u64>,
+    ttl: Option<f64>,
     /// The text from which the other fields were parsed.
     #[serde(skip)]
     line: String,
@@ -253,10 +253,11 @@ impl Reply {
     }
 
     fn into_verdict(self) -> Verdict {
+        let message = self.msg.unwrap_or_default();
         let reason = match self.action {
             Action::Accept => return Verdict::Accept,
             Action::ShadowReject => return Verdict::refuse(Refusal::Hidden, ""),
-            Action::Reject if !self.msg.is_empty() => return Verdict::refuse(Refusal::Plugin, self.msg),
+            Action::Reject if !message.is_empty() => return Verdict::refuse(Refusal::Plugin, message),
             Action::Reject => Reason::blocked("the relay's write policy refused this event"),
             Action::Narrow => Reason::error("the relay's write policy answered as if it were a read policy"),
         };
@@ -264,6 +265,7 @@ impl Reply {
     }
 
     fn into_read_verdict(self) -> ReadVerdict {
+        let message = self.msg.unwrap_or_default();
         let parse = |filter: &Value| Filter::parse(filter.to_string().as_bytes());
         match self.action {
             Action::Accept => ReadVerdict::Accept,
@@ -275,10 +277,10 @@ impl Reply {
                 }
             },
             // A shadow rejection pretends to accept an event. A read has no event, so it is refused openly.
-            Action::Reject | Action::ShadowReject if self.msg.is_empty() => {
+            Action::Reject | Action::ShadowReject if message.is_empty() => {
                 ReadVerdict::Refuse(Reason::restricted("the relay's read policy refused this request").into())
             }
-            Action::Reject | Action::ShadowReject => ReadVerdict::Refuse(self.msg),
+            Action::Reject | Action::ShadowReject => ReadVerdict::Refuse(message),
         }
     }
 }
@@ -295,8 +297,8 @@ struct Supervisor {
     /// The bytes of questions that have not been written to the program's input yet.
     unsent: BytesMut,
     paused_until: Option<Instant>,
-    /// What was wrong with the last reply that could not be parsed. It explains the timeout that follows.
-    invalid_reply: Option<String>,
+    /// A line of the program that answered no question, with the reason. It explains the timeout that follows.
+    ignored_line: Option<String>,
 }
 
 struct RunningProgram {
@@ -336,7 +338,7 @@ impl Supervisor {
         {
             tracing::info!(command = self.command, "the plugin has changed; restarting it");
             self.running = None;
-            self.invalid_reply = None;
+            self.ignored_line = None;
             // The new program gets the questions that the old one has not answered, and a full timeout for them.
             self.oldest_since = Instant::now();
             self.unsent.clear();
@@ -389,15 +391,10 @@ impl Supervisor {
     fn deliver_reply(&mut self, line: &str) {
         let reply = match Reply::parse(line) {
             Ok(reply) => reply,
-            Err(error) => {
-                if line.contains("\"action\"") {
-                    self.invalid_reply = Some(error.to_string());
-                }
-                return;
-            }
+            Err(error) => return self.note_ignored(line, &error.to_string()),
         };
         let Some(index) = self.waiting.iter().position(|question| question.id == reply.id) else {
-            return;
+            return self.note_ignored(line, "no question has this id");
         };
 
         if index == 0 {
@@ -409,14 +406,23 @@ impl Supervisor {
         }
     }
 
+    /// Keeps the start of the latest ignored line for the log. Debug output does not displace a line that resembles a reply.
+    fn note_ignored(&mut self, line: &str, reason: &str) {
+        let resembles_reply = |text: &str| text.contains("action");
+        let note = format!("{reason}: {line:.200}");
+        if resembles_reply(&note) || !self.ignored_line.as_deref().is_some_and(resembles_reply) {
+            self.ignored_line = Some(note);
+        }
+    }
+
     /// Kills the program, and refuses the unanswered questions. The first question after [`RESTART_DELAY`] starts
     /// it again.
     fn fail(&mut self, error: &io::Error) {
-        let invalid_reply = self.invalid_reply.take();
+        let ignored_line = self.ignored_line.take();
         tracing::error!(
             command = self.command,
             %error,
-            invalid_reply,
+            ignored_line,
             "the plugin failed; whatever it checks is refused until it answers"
         );
 

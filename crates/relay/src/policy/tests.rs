@@ -438,3 +438,21 @@ async fn relay_23_only_a_changed_program_gets_a_new_timeout_for_the_waiting_even
         assert_eq!(began.elapsed().as_secs(), seconds_until_refusal);
     }
 }
+
+#[cfg(unix)]
+#[tokio::test]
+async fn relay_23_a_reply_may_have_a_null_msg_and_a_fractional_ttl() {
+    use esker_nostr::EventFields as _;
+
+    use super::plugin::{Plugin, Source};
+
+    let event = Keys::from_seed(1).sign(1, NOW, &[] as &[Vec<&str>], "");
+    for fields in [r#""msg":null"#, r#""ttl":60.0"#] {
+        let reply = format!(r#"{{"id":"{}","action":"accept",{fields}}}"#, event.id());
+        let command = format!("read -r _; echo '{reply}'");
+        let plugin = Plugin::start(&command, esker_testing::polling::MAX_WAIT);
+
+        let verdict = plugin.ask(&event, &Source::Stored).await;
+        assert!(matches!(verdict, Verdict::Accept), "{fields}");
+    }
+}
