@@ -288,6 +288,15 @@ pub fn is_writer_blocked(database: &Database) -> bool {
     database.shared().is_writer_blocked()
 }
 
+/// Fails if this read-only handle's file lacks its write-ahead log, so that opening it for writing would fail (DB-02).
+pub fn ensure_log_present(database: &Database) -> Result<(), Error> {
+    let shared = database.shared();
+    if shared.location.lacks_log && !shared.options.accept_missing_log {
+        return Err(Error::MissingLog(shared.location.path.clone()));
+    }
+    Ok(())
+}
+
 impl fmt::Debug for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Database")

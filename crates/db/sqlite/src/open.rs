@@ -82,6 +82,8 @@ pub(crate) struct Location {
     /// True if SQLite may assume that the file never changes. It then needs neither the log nor its index,
     /// which it cannot create on a read-only file system.
     immutable: bool,
+    /// True if the file was opened read-only although the log with its newest commits is missing (DB-02).
+    pub(crate) lacks_log: bool,
 }
 
 /// An open file: the writer's connection, the location that readers connect to, and the files to check.
@@ -157,6 +159,7 @@ pub(crate) fn open(
     let mut location = Location {
         path,
         immutable: false,
+        lacks_log: false,
     };
     let opened = if options.read_only {
         open_read_only(&mut location, options, schemas, counters)
@@ -285,7 +288,7 @@ fn open_read_only(
 }
 
 fn connect_and_check(
-    location: &Location,
+    location: &mut Location,
     options: &Options,
     schemas: &[Schema],
     log: LogState,
@@ -296,7 +299,8 @@ fn connect_and_check(
     check_owner(&conn, &location.path, options)?;
 
     let path = &location.path;
-    if log == LogState::Missing && log_mark::lacks_log(&conn, path)? {
+    location.lacks_log = log == LogState::Missing && log_mark::lacks_log(&conn, path)?;
+    if location.lacks_log {
         warn_of_missing_log(path);
     } else if log == LogState::Abandoned && damaged_log::has_lost_commits(&conn, path) {
         // The log must stay, so that the next writer detects the damage too.
@@ -478,6 +482,7 @@ mod tests {
         let location = Location {
             path: folder.path().join("a.db"),
             immutable: false,
+            lacks_log: false,
         };
         let conn = connect(&location, OpenFlags::default(), &Options::default()).unwrap();
         assert_eq!(conn.query_row("PRAGMA fullfsync", [], |row| row.get(0)), Ok(true));

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
+use esker_db_sqlite::internal::ensure_log_present;
 use esker_events_api::{Check, CheckReport, EventStore, Finding, Part, Reporter, check::found};
 use esker_support::format::counted;
 use indicatif::ProgressBar;
@@ -94,7 +95,17 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
         Err(_) if findings.parts.contains_key(&Part::File) => 0,
         stats => stats?.events,
     };
+
+    // This comes last, because an earlier finding about the file would end the other checks.
+    if let Some(Err(error)) = store.database().map(ensure_log_present) {
+        findings.note(CheckReport::Found(Finding {
+            part: Part::File,
+            text: error.to_string(),
+            is_mended: false,
+        }));
+    }
     store.close().await;
+
     let is_right = findings.parts.values().all(|(found, mended)| found == mended);
     if context.json {
         output::line(format_args!("{:#}", findings.to_json(events)))?;

@@ -146,6 +146,28 @@ fn db_02_an_incomplete_copy_in_a_read_only_folder_is_read_with_a_warning() {
     fs::set_permissions(&copies, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
+#[test]
+fn db_02_check_fails_for_an_incomplete_copy_unless_its_loss_is_accepted() {
+    let relay_folder = Folder::new();
+    store_one(&relay_folder);
+    let jobs_folder = Folder::new();
+    jobs_folder.ok(&["queue", "enqueue", "emails", "{}"]);
+
+    for folder in [relay_folder, jobs_folder] {
+        let whole = fs::read(folder.path("esker.db")).unwrap();
+        fs::write(folder.path("incomplete.db"), [&whole[..], &[0]].concat()).unwrap();
+        fs::write(folder.path("whole.db"), whole).unwrap();
+
+        let done = folder.run(&["check", "--store", "incomplete.db"]);
+        assert_eq!(done.code, Some(1), "{done:?}");
+        assert!(done.stdout.contains("file: the newest writes to"), "{done:?}");
+
+        let accept = "sqlite.accept_missing_log=true";
+        folder.ok(&["check", "--store", "incomplete.db", "--set", accept]);
+        folder.ok(&["check", "--store", "whole.db"]);
+    }
+}
+
 /// The same command for a user who must obey the permissions of files, which root need not.
 fn without_privileges(command: &Command) -> Command {
     let mut obeying = Command::new("setpriv");
