@@ -157,6 +157,15 @@ pub(crate) fn write_header(conn: &Connection) -> rusqlite::Result<()> {
     conn.pragma_update(None, "user_version", version)
 }
 
+/// Returns `true` if a crash came after the mark was added, but before its commit reached the log. No
+/// checkpoint removes such a mark, because there is nothing to copy.
+///
+/// An empty log does not count: a killed reader leaves one beside an incomplete copy too.
+pub(crate) fn is_stale(conn: &Connection, database: &Path) -> bool {
+    let count_frames = || conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get::<_, i64>(1));
+    is_in(size(database)) && size(&log_path(database)) > 0 && matches!(count_frames(), Ok(0))
+}
+
 /// Returns `true` if the database file has the mark but its log is missing. Call this only if there was no
 /// log before `conn` was opened, which creates an empty one.
 pub(crate) fn lacks_log(conn: &Connection, database: &Path) -> rusqlite::Result<bool> {

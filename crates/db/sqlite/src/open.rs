@@ -299,6 +299,11 @@ fn connect_and_check(
     check_owner(&conn, &location.path, options)?;
 
     let path = &location.path;
+    if log == LogState::Abandoned && log_mark::is_stale(&conn, path) {
+        // Without the log, the next writer would mistake the file for an incomplete copy.
+        checkpoint::keep_log(&conn);
+    }
+
     location.lacks_log = log == LogState::Missing && log_mark::lacks_log(&conn, path)?;
     if location.lacks_log {
         warn_of_missing_log(path);

@@ -168,6 +168,23 @@ fn db_02_check_fails_for_an_incomplete_copy_unless_its_loss_is_accepted() {
     }
 }
 
+#[test]
+fn db_02_a_crash_between_the_mark_and_its_commit_is_not_taken_for_a_missing_log() {
+    // A crashed writer leaves a log without a commit. An empty one may be a reader's.
+    for (log_bytes, opens) in [(0, false), (32, true), (9000, true)] {
+        let folder = Folder::new();
+        store_one(&folder);
+        folder.write("esker.db", [&folder.read("esker.db")[..], &[0]].concat());
+        folder.write("esker.db-wal", vec![0; log_bytes]);
+
+        assert_eq!(folder.ok(&["count"]).trim(), "1");
+        for command in [&["check"][..], &["delete", "{\"kinds\":[9]}"], &["check"]] {
+            let done = folder.run(command);
+            assert_eq!(done.code == Some(0), opens, "{log_bytes} bytes: {done:?}");
+        }
+    }
+}
+
 /// The same command for a user who must obey the permissions of files, which root need not.
 fn without_privileges(command: &Command) -> Command {
     let mut obeying = Command::new("setpriv");
