@@ -19,7 +19,7 @@ SUFFIX = {"python": "py", "node": "mjs"}
 ORDER_RESULT = [{"item": "thé", "price": 0.1 + 0.2}, [2, 3], "early"]
 
 
-@pytest.fixture(params=["ed196c27", "43dd9f44"])
+@pytest.fixture(params=["ed196c27", "43dd9f44", "16ba93e1"])
 def release(request):
     return FIXTURES / request.param
 
@@ -43,6 +43,10 @@ def install_app(world, language, packages, name="jobs"):
     (world.folder / "node_modules/esker").symlink_to(packages / "node")
     world.environment["PYTHONPATH"] = str(packages / "python/src")
     return [INTERPRETER[language], shutil.copy(FIXTURES / f"{name}.{SUFFIX[language]}", world.folder)]
+
+
+def job_ids(world, queue, state):
+    return sorted(job["id"] for job in json.loads(world.esker("queue", "jobs", queue, "--state", state, "--json")))
 
 
 def api(language, packages):
@@ -77,16 +81,12 @@ def test_rel_03_a_sleeping_job_of_a_release_finishes_without_repeating_a_step(wo
     assert job.status().attempts == 1
 
 
-@pytest.mark.parametrize("release", ["43dd9f44"], indirect=True)
+@pytest.mark.parametrize("release", ["43dd9f44", "16ba93e1"], indirect=True)
 def test_rel_03_the_workflows_of_a_release_continue_after_their_failed_steps(world, language, release):
     load_store(world, release)
     queue = f"{language}_trip"
-
-    def ids(state):
-        return sorted(job["id"] for job in json.loads(world.esker("queue", "jobs", queue, "--state", state, "--json")))
-
-    asleep, retrying = ids("scheduled")
-    [dead] = ids("dead")
+    asleep, retrying = job_ids(world, queue, "scheduled")
+    [dead] = job_ids(world, queue, "dead")
     world.touch("repaired")
     world.start(*install_app(world, language, PACKAGES, "workflows"), "work")
 
@@ -99,6 +99,70 @@ def test_rel_03_the_workflows_of_a_release_continue_after_their_failed_steps(wor
         world.esker("queue", command, queue, job)
         assert world.app.queue(queue).job(job).result(MAX_WAIT) == ["wallet", "confirm"]
         assert world.read() == before + steps
+
+
+@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+def test_rel_03_a_repeated_idempotency_key_returns_the_job_of_a_release(world, language, release):
+    load_store(world, release)
+    queue = f"{language}_receipt"
+    [done], [pending] = job_ids(world, queue, "done"), job_ids(world, queue, "ready")
+    app = install_app(world, language, PACKAGES, "receipts")
+
+    def enqueue(key):
+        return int(world.run(*app, "enqueue", key, "99", check=True).stdout)
+
+    assert [enqueue("order 1"), enqueue("order 2")] == [done, pending]
+    another = enqueue("order 3")
+    assert job_ids(world, queue, "ready") == [pending, another]
+    world.start(*app, "work")
+    assert [world.app.queue(queue).job(job).result(MAX_WAIT) for job in [done, pending, another]] == [10, 20, 99]
+
+
+@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+def test_rel_03_a_consumer_reads_from_the_offset_that_a_release_has_saved(world, language, release):
+    load_store(world, release)
+    app = install_app(world, language, PACKAGES, "receipts")
+    assert [event.payload for event in world.app.read(f"{language}_payments")] == [10, 20, 30]
+    assert json.loads(world.run(*app, "read", check=True).stdout) == [[3, 30]]
+
+
+@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+def test_rel_03_the_patched_workflows_of_a_release_keep_their_branches(world, language, release):
+    load_store(world, release)
+    queue = f"{language}_checkout"
+    undecided, skipped, taken = map(world.app.queue(queue).job, job_ids(world, queue, "scheduled"))
+    world.touch("deployed")
+    world.start(*install_app(world, language, PACKAGES, "patches"), "work")
+
+    for job, signals, saved_steps, new_steps in [
+        (undecided, ["rest", "stocked"], ["charge"], ["pack", "ship"]),
+        (skipped, ["rest"], ["charge", "pack"], ["ship"]),
+        (taken, ["rest"], ["check", "charge", "pack"], ["ship"]),
+    ]:
+        before = world.read()
+        assert all(job.signal(name) for name in signals)
+        assert job.result(MAX_WAIT) == saved_steps + new_steps
+        assert world.read() == before + new_steps
+
+
+@pytest.mark.parametrize("loser", ["reached", "unreached"])
+@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+def test_rel_03_a_strict_workflow_of_a_release_finishes_after_a_race(world, language, release, loser):
+    load_store(world, release)
+    queue = f"{language}_race"
+    winners = {"signal": "approved", "timer": "deadline", "early": "winner", "late": "winner", "overlap": "winner"}
+    jobs = dict(zip(winners, map(world.app.queue(queue).job, job_ids(world, queue, "scheduled")), strict=True))
+    if loser == "unreached":
+        world.touch("congested")
+        if language == "node":
+            # Esker sees no other work while these jobs await a step, so even 0.1.3 reports a change (CP-17).
+            del jobs["early"], jobs["late"]
+    world.start(*install_app(world, language, PACKAGES, "races"), "work")
+
+    assert all(job.signal("rest") for job in jobs.values())
+    for race, job in jobs.items():
+        assert job.result(MAX_WAIT) == [winners[race], "confirm"], race
+    assert sorted(world.read()) == sorted(f"{race} confirm" for race in jobs)
 
 
 def test_rel_04_a_package_keeps_the_api_of_a_release(language, released_packages):

@@ -2,6 +2,8 @@
 
 mod community;
 mod files;
+mod mirror;
+mod requests;
 mod steps;
 
 use std::fs;
@@ -22,8 +24,12 @@ fn fixture(name: &str) -> Vec<u8> {
 
 /// A database with the store that a release has written.
 pub(crate) async fn database_of(release: &str) -> Database {
+    restore(&format!("{release}/postgres.sql.zst")).await
+}
+
+async fn restore(dump: &str) -> Database {
     let database = Database::new();
-    let dump = String::from_utf8(fixture(&format!("{release}/postgres.sql.zst"))).unwrap();
+    let dump = String::from_utf8(fixture(dump)).unwrap();
     database.client().await.batch_execute(&dump).await.unwrap();
     database
 }
@@ -341,6 +347,50 @@ async fn rel_03_the_postgres_store_of_43dd9f44_opens_whole() {
     released.offsets_jump = true;
     released.check_all("43dd9f44", "postgres").await;
     community::check_hidden_events(&released.folder).await;
+}
+
+#[tokio::test]
+async fn rel_03_the_sqlite_store_of_16ba93e1_opens_whole() {
+    let released = Released::on_sqlite("16ba93e1");
+    released.check_all("16ba93e1", "sqlite").await;
+    community::check_hidden_events(&released.folder).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rel_03_the_postgres_store_of_16ba93e1_opens_whole() {
+    let mut released = Released::on_postgres("16ba93e1").await;
+    released.offsets_jump = true;
+    released.check_all("16ba93e1", "postgres").await;
+    community::check_hidden_events(&released.folder).await;
+}
+
+#[tokio::test]
+async fn rel_03_the_sqlite_store_of_16ba93e1_keeps_idempotency_keys_offsets_and_patches() {
+    let released = Released::on_sqlite("16ba93e1");
+    requests::check(&released.url).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rel_03_the_postgres_store_of_16ba93e1_keeps_idempotency_keys_offsets_and_patches() {
+    let released = Released::on_postgres("16ba93e1").await;
+    requests::check(&released.url).await;
+}
+
+#[tokio::test]
+async fn rel_03_a_client_mirror_of_16ba93e1_resumes_on_sqlite() {
+    let folder = Folder::new();
+    folder.write("client.db", fixture("16ba93e1/client.db.zst"));
+    mirror::check(&folder.path("client.db").display().to_string()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn rel_03_a_client_mirror_of_16ba93e1_resumes_on_postgres() {
+    let database = restore("16ba93e1/client.sql.zst").await;
+    mirror::undo_restore(&database).await;
+    mirror::check(&database.url()).await;
 }
 
 #[tokio::test]
