@@ -1,22 +1,17 @@
 //! The interface of an engine. The types of this crate check names, options and payloads before they call it.
 
-use std::{any::Any, ops::RangeInclusive, time::Duration};
+mod derived_calls;
+pub(crate) mod fallback;
+pub(crate) mod full;
 
+use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
+
+use self::full::FullEngine;
 use crate::{
-    BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Clock, Controls, DeadPage, Error,
+    BoxFuture, Channel, CheckedJob, CheckedSchedule, Claim, Claimed, Controls, DeadPage, Error,
     ForeignTransaction, Inspection, Job, JobPage, LocalName, Name, NewEvent, Outcome, Payload, QueueSettings,
     ReadFrom, Result, SettingsChange, Step, StepCall, StepReply, StreamEvent, WakeReceiver,
-    claim_end::{ClaimEnd, Crash},
-    details::{
-        ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList,
-        JobScan, MAX_SCANNED,
-    },
-    exchange::{Exchange, ExchangeReply, QueuePoll},
-    extras::{FullJob, JobExtras},
-    old_snapshot::HeldSnapshot,
-    owners::{Owners, SettingsEdit},
-    repair::StepReset,
-    slices::engine::SliceEngine,
+    queues::extras::FullJob,
 };
 
 /// The answer of an engine that was written before an operation existed.
@@ -31,23 +26,18 @@ fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
 /// its future is dropped (CX-10). An error's [`outcome`](crate::Error::outcome) says whether the work was rolled
 /// back.
 ///
-/// # Primary calls
+/// # Your own engine
 ///
-/// Some calls are special cases of a more general one. Esker's engines implement that primary call, and
-/// derive the special cases from it:
+/// Esker's engines have further calls, which are internal. An engine of your own lacks them, even if it only wraps
+/// one of Esker's. Streams, queues, locks, schedules and steps work on it, with these differences:
 ///
-/// | primary call | special cases |
-/// |---|---|
-/// | `enqueue_full` | `enqueue` |
-/// | `exchange` | `claim`, `claim_marked` |
-/// | `end_claim` | `retry`, `fail`, `release`, `snooze` |
-/// | `poll_queues` | `next_work` |
-/// | `redrive_from` | `redrive` |
-/// | `edit_settings` | `configure` |
-/// | `schedule_full` | `schedule` |
-///
-/// The primary calls are hidden, and may change in any release. Your own engine implements the special cases
-/// instead, and the store falls back on them.
+/// - Retention deletes nothing, and no worker or activity is recorded, so the dashboard shows neither.
+/// - A job with a tenant, an idempotency key or attempts per step is refused, and so is a schedule with `latest_only`.
+/// - Listing or cancelling children, `redrive_from`, `run_now`, searching jobs, deleting one dead job, and the
+///   declarations of Python and Node apps fail with an error.
+/// - A worker makes one call for each of its queues, and they take turns whatever their priorities are (CQ-20).
+/// - Crashes of processes are not stored (CJ-21), and a clock that is set back is not noticed (CX-14).
+/// - Bulk operations are one transaction each (CX-16), and the store cannot be copied (CX-15).
 pub trait Engine: Any + Send + Sync {
     /// The engine's name, as in URLs: `sqlite`, `postgres` or `memory`.
     fn kind(&self) -> &'static str;
@@ -107,7 +97,7 @@ pub trait Engine: Any + Send + Sync {
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>>;
 
     /// Ends a valid claim: the job is pending again and can be claimed after `delay` seconds. If no attempt is left,
-    /// it is dead, with this error or [`MAX_ATTEMPTS`](crate::last_error::MAX_ATTEMPTS) (CQ-03).
+    /// it is dead, with this error or [`MAX_ATTEMPTS`](crate::queues::last_error::MAX_ATTEMPTS) (CQ-03).
     fn retry(
         &self,
         queue: Name,
@@ -116,7 +106,7 @@ pub trait Engine: Any + Send + Sync {
         delay: i64,
     ) -> BoxFuture<'_, Result<bool>>;
 
-    /// Ends a valid claim: the job is dead, with this error or [`FAILED`](crate::last_error::FAILED) (CQ-03).
+    /// Ends a valid claim: the job is dead, with this error or [`FAILED`](crate::queues::last_error::FAILED) (CQ-03).
     fn fail(&self, queue: Name, claim: Claim, error: Option<String>) -> BoxFuture<'_, Result<bool>>;
 
     /// Ends a valid claim: the job is pending at its old `run_at`, and the attempt does not count.
@@ -125,7 +115,7 @@ pub trait Engine: Any + Send + Sync {
     /// Moves the deadline of a valid claim to `extend` seconds from now (CQ-03).
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>>;
 
-    /// Deletes a job that is not dead, claimed or not (CQ-06). Wakes [`channels::taken`](crate::channels::taken) if a worker
+    /// Deletes a job that is not dead, claimed or not (CQ-06). Wakes [`channels::taken`](crate::wakes::channels::taken) if a worker
     /// has claimed it.
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
 
@@ -134,7 +124,7 @@ pub trait Engine: Any + Send + Sync {
 
     /// Marks all of the queue's jobs as dead where a [reason](crate::death_reason) applies, and returns the count.
     /// Deletes dead jobs that are past their retention period (CQ-05, CQ-06). Wakes
-    /// [`channels::taken`](crate::channels::taken) if it marked any job.
+    /// [`channels::taken`](crate::wakes::channels::taken) if it marked any job.
     fn sweep_expired(&self, queue: Name) -> BoxFuture<'_, Result<u64>>;
 
     /// Turns the queue's journal on or off for jobs that are enqueued from now on (CJ-15).
@@ -175,15 +165,15 @@ pub trait Engine: Any + Send + Sync {
 
     /// Releases a lock, if it is still held under this fence (CL-01). The store remembers the fence.
     ///
-    /// Only the scheduler's lock wakes a [channel](crate::channels::released). Those who wait for others poll.
+    /// Only the scheduler's lock wakes a [channel](crate::wakes::channels::released). Those who wait for others poll.
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>>;
 
     /// Adds or changes a schedule (CD-01, CD-03), and returns its next boundary. Wakes
-    /// [`channels::schedules`](crate::channels::schedules).
+    /// [`channels::schedules`](crate::wakes::channels::schedules).
     fn schedule(&self, schedule: CheckedSchedule) -> BoxFuture<'_, Result<i64>>;
 
     /// Removes a schedule and returns whether it existed. Wakes
-    /// [`channels::schedules`](crate::channels::schedules).
+    /// [`channels::schedules`](crate::wakes::channels::schedules).
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>>;
 
     /// Enqueues a job for each boundary that has passed and advances the schedules, in one transaction (CD-03). Does
@@ -238,14 +228,14 @@ pub trait Engine: Any + Send + Sync {
         lacking("snooze jobs")
     }
 
-    /// Changes the [`Gate`](crate::Gate) of a queue, wakes the queue and [`channels::taken`](crate::channels::taken), and returns
+    /// Changes the [`Gate`](crate::Gate) of a queue, wakes the queue and [`channels::taken`](crate::wakes::channels::taken), and returns
     /// its settings (CQ-11).
     fn configure(&self, queue: Name, change: SettingsChange) -> BoxFuture<'_, Result<QueueSettings>> {
         let _ = (queue, change);
         lacking("configure queues")
     }
 
-    /// Pauses or resumes a schedule, and returns whether it exists (CD-04). Wakes [`channels::schedules`](crate::channels::schedules).
+    /// Pauses or resumes a schedule, and returns whether it exists (CD-04). Wakes [`channels::schedules`](crate::wakes::channels::schedules).
     fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
         let _ = (name, paused);
         lacking("pause schedules")
@@ -274,319 +264,9 @@ pub trait Engine: Any + Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
-    /// Deletes one dead job, and returns whether the queue had it.
+    /// Returns Esker's own engines with their internal calls.
     #[doc(hidden)]
-    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        let _ = (queue, id);
-        lacking("delete single dead jobs")
-    }
-
-    /// Cuts a queue's claims to their own lengths, if they began in the future (CX-14).
-    #[doc(hidden)]
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        let _ = queue;
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Gives the schedules that have fired in the future their next boundary from now (CX-14).
-    #[doc(hidden)]
-    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Like [`enqueue`](Self::enqueue), with all options.
-    #[doc(hidden)]
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        match jobs.into_iter().map(FullJob::into_plain).collect() {
-            Ok(jobs) => self.enqueue(queue, jobs),
-            Err(error) => Box::pin(async { Err(error) }),
-        }
-    }
-
-    /// Like [`schedule`](Self::schedule), with all options.
-    #[doc(hidden)]
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
-        match extras.ensure_none() {
-            Ok(()) => self.schedule(schedule),
-            Err(error) => Box::pin(async { Err(error) }),
-        }
-    }
-
-    /// Up to `limit` children of a step whose ids come after this one, ordered by id, within a [`Budget`](crate::Budget) (CP-12).
-    #[doc(hidden)]
-    fn children(
-        &self,
-        queue: Name,
-        job: i64,
-        step: Name,
-        after: i64,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Child>>> {
-        let _ = (queue, job, step, after, limit);
-        lacking("list children")
-    }
-
-    /// Like [`redrive`](Self::redrive). If the job is pending again, its steps change in the same transaction (CP-10).
-    #[doc(hidden)]
-    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
-        let _ = (queue, id, reset);
-        lacking("redrive from a step")
-    }
-
-    /// The calls for bulk operations in slices (CX-16). Without them, such an operation is one atomic call.
-    #[doc(hidden)]
-    fn slices(&self) -> Option<&dyn SliceEngine> {
-        None
-    }
-
-    /// Moves the start of a pending job from the future to now, and so the deadlines of the sleeps that it is in (CI-05).
-    #[doc(hidden)]
-    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        let _ = (queue, id);
-        lacking("move jobs up")
-    }
-
-    /// Cancels the live ones among a job and its descendants, and returns their number (CP-12).
-    #[doc(hidden)]
-    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        let _ = (queue, id);
-        lacking("cancel children")
-    }
-
-    /// Deletes some of what the queue's settings no longer keep, and returns when to call this again (CQ-17). It writes nothing if there
-    /// is nothing to delete.
-    #[doc(hidden)]
-    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
-        let _ = queue;
-        Box::pin(async { Ok(NextTime::new(i64::MAX, 0)) })
-    }
-
-    /// Deletes all idempotency keys of a queue (WORK-26).
-    #[doc(hidden)]
-    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        let _ = queue;
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Like [`prune`](Self::prune), for several queues.
-    #[doc(hidden)]
-    fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>> {
-        Box::pin(async move {
-            let mut times = Vec::new();
-            for queue in queues {
-                times.push(self.prune(queue).await?);
-            }
-            Ok(times)
-        })
-    }
-
-    /// Like [`next_work`](Self::next_work), for several queues and with their priorities (CQ-20).
-    #[doc(hidden)]
-    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
-        Box::pin(async move {
-            let mut polls = Vec::new();
-            for queue in queues {
-                polls.push(QueuePoll::new(self.next_work(queue).await?, None));
-            }
-            Ok(polls)
-        })
-    }
-
-    /// The number of jobs beyond which a claim gains nothing by taking them from one queue instead of several.
-    #[doc(hidden)]
-    fn longest_turn(&self) -> usize {
-        usize::MAX
-    }
-
-    /// Acknowledges jobs and claims others, in one transaction (CQ-20).
-    #[doc(hidden)]
-    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
-        Box::pin(exchange.run_in_parts(self))
-    }
-
-    /// Ends a valid claim without acknowledging its job. A job that stays live keeps `crash` until its next
-    /// claim ends, and every other way to end a claim clears it (CJ-21).
-    #[doc(hidden)]
-    fn end_claim(
-        &self,
-        queue: Name,
-        claim: Claim,
-        end: ClaimEnd,
-        crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
-        let _ = crash;
-        match end {
-            ClaimEnd::Retry { error, delay } => self.retry(queue, claim, error, delay),
-            ClaimEnd::Fail(error) => self.fail(queue, claim, error),
-            ClaimEnd::Release => self.release(queue, claim),
-            ClaimEnd::Snooze(delay) | ClaimEnd::Decline { delay, .. } => self.snooze(queue, claim, delay),
-        }
-    }
-
-    /// Sets the number of attempts that the job of a valid claim has used (CJ-21).
-    #[doc(hidden)]
-    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
-        let _ = (queue, claim, attempts);
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Gives the job of a valid claim the option `attempts_per_step`, unless it has it (CP-11).
-    #[doc(hidden)]
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        let _ = (queue, claim);
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Adds to the queue's activity in this minute.
-    #[doc(hidden)]
-    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
-        let _ = (queue, activity);
-        Box::pin(async { Ok(()) })
-    }
-
-    /// The minutes of the last day in which the queue was active, each as its distance from the current one.
-    #[doc(hidden)]
-    fn activity(&self, queue: Name) -> BoxFuture<'_, Result<Vec<(i64, Activity)>>> {
-        let found = self.recent_activity(vec![queue], ACTIVITY_MINUTES);
-        Box::pin(async { Ok(found.await?.into_values().next().unwrap_or_default()) })
-    }
-
-    /// Reads the last `minutes` of these queues' activity, from 1 up to a day, in one statement (CI-17).
-    #[doc(hidden)]
-    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
-        let _ = (queues, minutes);
-        Box::pin(async { Ok(ActivityByQueue::new()) })
-    }
-
-    /// Looks up a live, dead or done job (CI-06).
-    #[doc(hidden)]
-    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
-        Box::pin(async move {
-            let facts = JobFacts {
-                now: Clock::system().now(),
-                ..JobFacts::default()
-            };
-            Ok(self
-                .get_job(queue, id)
-                .await?
-                .map(|job| JobDetails::new(job, facts)))
-        })
-    }
-
-    /// Reads the start of a list, at a cost that does not grow with the number of jobs (CI-04).
-    #[doc(hidden)]
-    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
-        Box::pin(async move {
-            let limit = i64::try_from(MAX_SCANNED).unwrap_or(i64::MAX) + 1;
-            let jobs = match list {
-                JobList::Done => Vec::new(),
-                JobList::In(crate::Phase::Dead) => {
-                    self.dead_jobs(queue, DeadPage { after: 0, limit }).await?
-                }
-                JobList::In(phase) => {
-                    self.live_jobs(queue, JobPage::default().phase(phase).limit(limit))
-                        .await?
-                }
-            };
-            Ok(JobScan::of(
-                list,
-                jobs.iter().map(|job| (job.id, job.run_at)),
-                Clock::system().now(),
-            ))
-        })
-    }
-
-    /// Counts what [`scan_jobs`](Self::scan_jobs) finds: for each queue in turn, in each list of
-    /// [`JobList::ALL`] (CI-19).
-    #[doc(hidden)]
-    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
-        Box::pin(async move {
-            let mut counts = Vec::new();
-            for queue in queues {
-                for list in JobList::ALL {
-                    counts.push(self.scan_jobs(queue.clone(), list).await?.count());
-                }
-            }
-            Ok(counts)
-        })
-    }
-
-    /// Finds the jobs of all queues that have a text as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,
-    /// it reads only the job with that id and the newest live, dead and done jobs (CI-04).
-    #[doc(hidden)]
-    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
-        let _ = (text, is_thorough);
-        lacking("search jobs")
-    }
-
-    /// Like [`inspect`](Self::inspect), but may leave the numbers of jobs at 0.
-    #[doc(hidden)]
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.inspect()
-    }
-
-    /// Returns whether a job was cancelled under this claim (CJ-23). The engine may forget that once the claim has expired.
-    #[doc(hidden)]
-    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        let _ = claim;
-        Box::pin(async { Ok(false) })
-    }
-
-    /// Like [`report`](Self::report), but the value is not progress. Without a journal or a parent, nothing is written.
-    #[doc(hidden)]
-    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.report(queue, claim, result).await.map(drop) })
-    }
-
-    /// Adds a worker to the registry or renews its entry, and deletes the entries that are stale (CI-12).
-    #[doc(hidden)]
-    fn register_worker(&self, id: i64, description: String) -> BoxFuture<'_, Result<()>> {
-        let _ = (id, description);
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Deletes a worker's entry.
-    #[doc(hidden)]
-    fn unregister_worker(&self, id: i64) -> BoxFuture<'_, Result<()>> {
-        let _ = id;
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Returns the oldest snapshot that keeps the database from removing deleted rows (CI-20).
-    #[doc(hidden)]
-    fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
-        Box::pin(async { Ok(None) })
-    }
-
-    /// Returns the description and the start time of each worker whose entry is not stale.
-    #[doc(hidden)]
-    fn registered_workers(&self) -> BoxFuture<'_, Result<Vec<(String, i64)>>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
-
-    /// Like [`configure`](Self::configure), and changes the owners of the settings in the same transaction (CD-06).
-    #[doc(hidden)]
-    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
-        let _ = (queue, edit);
-        lacking("record the owners of settings")
-    }
-
-    /// Removes an app from the owners of a schedule. If it was the only one, removes the schedule and returns `true`.
-    #[doc(hidden)]
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
-        let _ = (name, app);
-        lacking("record the owners of schedules")
-    }
-
-    /// Returns all settings and schedules with their owners.
-    #[doc(hidden)]
-    fn owners(&self) -> BoxFuture<'_, Result<Owners>> {
-        Box::pin(async { Ok(Owners::default()) })
-    }
-
-    /// Returns the rows of the store, if it has any that can be copied (CX-15).
-    #[doc(hidden)]
-    fn tables(&self) -> Option<&dyn crate::internal::Tables> {
+    fn into_full(self: Arc<Self>) -> Option<Arc<dyn FullEngine>> {
         None
     }
 
@@ -597,16 +277,6 @@ pub trait Engine: Any + Send + Sync {
     fn safety_interval(&self) -> Option<Duration> {
         None
     }
-
-    /// Returns `true` if idle workers should leave a wake to one of them (CW-10).
-    #[doc(hidden)]
-    fn shares_wakes(&self) -> bool {
-        false
-    }
-
-    /// Wakes the listeners of other handles, if the engine shares wakes. All get them in the same order.
-    #[doc(hidden)]
-    fn wake_others(&self, _channel: Channel) {}
 
     /// Counts a lost wake: a read after the safety interval found something (CW-05).
     fn note_lost_wake(&self) {}

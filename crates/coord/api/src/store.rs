@@ -13,10 +13,11 @@ use futures_util::future::select;
 use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
     NextTime, Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver,
-    channels,
-    effects::Within,
-    lock::unique_owner,
-    options::{ceil_seconds, positive},
+    engine::{fallback::Fallback, full::FullEngine},
+    locks::lock::unique_owner,
+    queues::options::{ceil_seconds, positive},
+    transactions::effects::Within,
+    wakes::channels,
 };
 
 /// The longest time between two attempts to take a lock that another owner holds. A release wakes nobody.
@@ -31,12 +32,14 @@ const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
 /// [`InvalidName`](crate::Error::InvalidName), [`ReservedName`](crate::Error::ReservedName) or
 /// [`InvalidOption`](crate::Error::InvalidOption).
 #[derive(Clone)]
-pub struct Store(pub(crate) Arc<dyn Engine>);
+pub struct Store(pub(crate) Arc<dyn FullEngine>);
 
 impl Store {
     /// Creates a store backed by `engine`.
     pub fn new(engine: impl Engine) -> Self {
-        Self(Arc::new(engine))
+        let engine = Arc::new(engine);
+        let full = Arc::clone(&engine).into_full();
+        Self(full.unwrap_or_else(|| Arc::new(Fallback(engine))))
     }
 
     /// The engine's name: `sqlite`, `postgres` or `memory`.
@@ -46,7 +49,7 @@ impl Store {
 
     /// Returns the engine if it is of type `T`.
     pub fn engine<T: Engine>(&self) -> Option<&T> {
-        let engine: &dyn Any = &*self.0;
+        let engine: &dyn Any = self.0.released();
         engine.downcast_ref()
     }
 

@@ -272,11 +272,9 @@ fn every_name_of_the_api_is_in_this_crate() {
         .skip(1)
         .filter_map(|rest| rest.split(';').next())
     {
-        let names = exported.rsplit("::").next().unwrap_or(exported);
-        for name in names
-            .split(['{', '}', ',', ' ', '\n'])
-            .filter(|name| !name.is_empty())
-        {
+        let paths = exported.split(['{', '}', ',', ' ', '\n']);
+        let names = paths.filter_map(|path| path.rsplit("::").next());
+        for name in names.filter(|name| !name.is_empty()) {
             assert!(here.contains(&name), "{name}");
         }
     }

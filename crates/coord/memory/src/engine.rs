@@ -3,26 +3,23 @@
 use std::{any::Any, future::ready, ops::RangeInclusive, sync::Arc};
 
 use esker_coord_api::{
-    BoxFuture, ChangedTo, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine,
-    EngineTransaction, Error, Firing, Inspection, Job, JobChange, JobPage, JobState, LocalName, LockAttempt,
-    Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepCall,
-    StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
-    internal::{
-        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
-        JobExtras, JobList, JobScan, MAX_PRUNED, Owners, QueuePoll, SettingsEdit, StepReset, next_pruning,
-    },
+    BoxFuture, ChangedTo, Channel, Claim, Controls, DeadPage, Engine, EngineTransaction, Error, Firing,
+    Inspection, Job, JobChange, JobPage, JobState, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
+    ReadFrom, Result, SavedOffset, Step, StepCall, StepReply, StreamEvent, WakeHub, WakeReceiver, channels,
+    internal::{FullEngine, StepReset},
 };
-
 use tokio::sync::oneshot;
 
 use crate::{
     Options,
-    inspect::inspect,
-    jobs::Jobs,
-    lock_manager::{AfterWork, Resource},
+    admin::inspect::inspect,
+    queues::Jobs,
     state::{Shared, State},
-    steps,
-    transaction::{MemoryTransaction, keys},
+    transactions::{
+        lock_manager::{AfterWork, Resource},
+        transaction::MemoryTransaction,
+    },
+    workflows::steps,
 };
 
 /// A handle on a store in memory. The store lives until its last handle is dropped.
@@ -79,7 +76,7 @@ impl MemoryEngine {
 
     /// Runs an operation when no transaction holds these resources, also if the future is dropped (CX-10).
     /// Then it wakes the listeners of a channel.
-    fn write_holding<T: Send + 'static>(
+    pub(crate) fn write_holding<T: Send + 'static>(
         &self,
         resources: Vec<Resource>,
         wake: Option<Channel>,
@@ -106,7 +103,7 @@ impl MemoryEngine {
 
     /// Changes the job of a valid claim. `work` returns whether the queue's waiting workers may have to look earlier
     /// than they planned.
-    fn with_claim(
+    pub(crate) fn with_claim(
         &self,
         queue: &Name,
         claim: &Claim,
@@ -127,13 +124,13 @@ impl MemoryEngine {
 }
 
 /// Removes the job of a valid claim, and returns whether there was one.
-fn ack(jobs: &mut Jobs, queue: &Name, claim: &Claim, now: i64, wakes: &mut Vec<Channel>) -> bool {
+pub(crate) fn ack(jobs: &mut Jobs, queue: &Name, claim: &Claim, now: i64, wakes: &mut Vec<Channel>) -> bool {
     wakes.extend(jobs.is_awaited(claim.id).then(|| channels::queue(queue)));
     jobs.ack(queue, claim, now)
 }
 
 /// Removes a live job, and returns whether there was one.
-fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Channel>) -> bool {
+pub(crate) fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Channel>) -> bool {
     wakes.extend(jobs.is_awaited(id).then(|| channels::queue(queue)));
     let cancelled = jobs.cancel(queue, id);
     wakes.extend((cancelled == Some(JobState::Processing)).then(|| channels::taken(queue)));
@@ -141,7 +138,7 @@ fn cancel(jobs: &mut Jobs, queue: &Name, id: i64, wakes: &mut Vec<Channel>) -> b
 }
 
 /// Gives a report to the job's parent and journal, and returns whether the claim is valid.
-fn add_report(
+pub(crate) fn add_report(
     state: &mut State,
     queue: &Name,
     claim: &Claim,
@@ -172,6 +169,12 @@ fn add_report(
 impl Drop for MemoryEngine {
     fn drop(&mut self) {
         self.shared.detach(self.number);
+    }
+}
+
+impl FullEngine for MemoryEngine {
+    fn released(&self) -> &dyn Engine {
+        self
     }
 }
 
@@ -238,36 +241,6 @@ impl Engine for MemoryEngine {
         self.write(|state, _, _| state.streams.trim_to(&stream, horizon))
     }
 
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.write_holding(
-            keys(&queue, &jobs),
-            Some(channels::queue(&queue)),
-            move |state, now| {
-                let enqueue = |job| state.jobs.enqueue(&queue, job, now);
-                jobs.into_iter().map(enqueue).collect()
-            },
-        )
-    }
-
-    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
-        self.write(|state, now, wakes| {
-            let acked = exchange
-                .acks
-                .iter()
-                .map(|(queue, claim)| ack(&mut state.jobs, queue, claim, now, wakes))
-                .collect();
-            let claim = |request| state.jobs.claim(request, &exchange.worker, exchange.token, now);
-            ExchangeReply {
-                acked,
-                claims: exchange.claims.iter().map(claim).collect(),
-            }
-        })
-    }
-
-    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
-        self.view(|state, now| queues.iter().map(|queue| state.jobs.poll(queue, now)).collect())
-    }
-
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.write(|state, now, wakes| {
             claims
@@ -277,30 +250,6 @@ impl Engine for MemoryEngine {
         })
     }
 
-    fn end_claim(
-        &self,
-        queue: Name,
-        claim: Claim,
-        end: ClaimEnd,
-        crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
-        self.with_claim(&queue, &claim, |jobs, now| {
-            jobs.end_claim(claim.id, end, crash, now)
-        })
-    }
-
-    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| {
-            if let Some(job) = state.jobs.held(&queue, &claim, now) {
-                job.attempts = attempts;
-            }
-        })
-    }
-
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| state.jobs.count_attempts_per_step(&queue, &claim, now))
-    }
-
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
         self.with_claim(&queue, &claim, |jobs, now| {
             let deadline = now.saturating_add(extend);
@@ -308,38 +257,6 @@ impl Engine for MemoryEngine {
                 .held(&queue, &claim, now)
                 .and_then(|job| job.claim_expires_at.replace(deadline));
             before.is_some_and(|before| deadline < before)
-        })
-    }
-
-    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
-        self.write(|state, _, wakes| {
-            wakes.extend([channels::queue(&queue), channels::taken(&queue)]);
-            state.jobs.edit_settings(&queue, &edit)
-        })
-    }
-
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, _, wakes| {
-            let removed = state.schedules.retract(&name, &app);
-            wakes.extend(removed.then(channels::schedules));
-            removed
-        })
-    }
-
-    fn owners(&self) -> BoxFuture<'_, Result<Owners>> {
-        self.view(|state, _| {
-            let mut all = Owners::default();
-            for (queue, owners) in &state.jobs.owners {
-                all.queues.insert(
-                    queue.to_string(),
-                    (state.jobs.gate(queue).settings, owners.clone()),
-                );
-            }
-            for scheduled in state.schedules.all() {
-                all.schedules
-                    .insert(scheduled.schedule.name.to_string(), scheduled.extras.clone());
-            }
-            all
         })
     }
 
@@ -388,88 +305,6 @@ impl Engine for MemoryEngine {
         self.write(|state, _, wakes| cancel(&mut state.jobs, &queue, id, wakes))
     }
 
-    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        self.write(|state, _, wakes| {
-            let family = state.jobs.family(&queue, id).into_iter();
-            family
-                .map(|(queue, id)| u64::from(cancel(&mut state.jobs, &queue, id, wakes)))
-                .sum()
-        })
-    }
-
-    fn children(
-        &self,
-        queue: Name,
-        job: i64,
-        step: Name,
-        after: i64,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Child>>> {
-        self.view(|state, _| state.jobs.children(&queue, (job, &step), after, limit))
-    }
-
-    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, now, wakes| {
-            let is_redriven = state.jobs.redrive(&queue, now, &reset, |dead| dead == id) > 0;
-            if is_redriven {
-                wakes.push(channels::queue(&queue));
-            }
-            is_redriven
-        })
-    }
-
-    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, now, _| state.jobs.run_now(&queue, id, now))
-    }
-
-    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, _, _| state.jobs.idempotency_keys.forget(&queue))
-    }
-
-    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
-        self.write(|state, now, _| {
-            let (journal, kept) = (
-                Name::journal(&queue),
-                state.jobs.gate(&queue).settings.keep_journal_s,
-            );
-            let is_old =
-                |event: &&StreamEvent| kept.is_some_and(|kept| event.created_at.saturating_add(kept) <= now);
-            let old: Vec<_> = state
-                .streams
-                .after(&journal, 0)
-                .take(MAX_PRUNED)
-                .take_while(is_old)
-                .map(|event| event.offset)
-                .collect();
-            state.streams.trim_to(&journal, old.last().copied().unwrap_or(0));
-            next_pruning(state.jobs.prune(&queue, now).max(old.len()), now)
-        })
-    }
-
-    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| state.jobs.add_activity(queue, activity, now))
-    }
-
-    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
-        self.view(|state, now| state.jobs.recent_activity(&queues, minutes, now))
-    }
-
-    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
-        self.view(|state, now| state.jobs.details(&queue, id, now))
-    }
-
-    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
-        self.view(|state, now| state.jobs.scan(&queue, list, now))
-    }
-
-    fn search_jobs(&self, text: String, _is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
-        self.view(|state, _| state.jobs.search(&text))
-    }
-
-    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.view(|state, _| state.jobs.was_cancelled(&claim))
-    }
-
     fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
         self.view(|state, _| state.jobs.get(&queue, id).cloned())
     }
@@ -510,24 +345,6 @@ impl Engine for MemoryEngine {
         })
     }
 
-    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, wakes| {
-            add_report(state, &queue, &claim, &result, now, wakes);
-        })
-    }
-
-    fn register_worker(&self, id: i64, description: String) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| state.workers.register(id, description, now))
-    }
-
-    fn unregister_worker(&self, id: i64) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, _, _| state.workers.unregister(id))
-    }
-
-    fn registered_workers(&self) -> BoxFuture<'_, Result<Vec<(String, i64)>>> {
-        self.view(|state, now| state.workers.list(now))
-    }
-
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
         self.view(|state, now| {
             let at = state.jobs.next_ready(&queue, now)?;
@@ -537,10 +354,6 @@ impl Engine for MemoryEngine {
 
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {
         self.view(|state, _| state.jobs.dead(&queue, page))
-    }
-
-    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
-        Some(self)
     }
 
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
@@ -553,18 +366,6 @@ impl Engine for MemoryEngine {
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write(|state, _, _| state.jobs.purge(&queue))
-    }
-
-    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, _, _| state.jobs.delete_dead(&queue, id))
-    }
-
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| state.jobs.cut_leases(&queue, now))
-    }
-
-    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| state.schedules.rewind(now))
     }
 
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
@@ -580,13 +381,6 @@ impl Engine for MemoryEngine {
             let released = state.locks.release(&name, fence, now);
             wakes.extend(channels::released(&name).filter(|_| released));
             released
-        })
-    }
-
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
-        self.write(|state, now, wakes| {
-            wakes.push(channels::schedules());
-            state.schedules.set(schedule, extras, now)
         })
     }
 

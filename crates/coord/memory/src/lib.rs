@@ -25,18 +25,17 @@
 //! # }
 //! ```
 
+mod admin;
 mod engine;
-mod inspect;
-mod jobs;
-mod lock_manager;
 mod locks;
-mod presence;
+mod queues;
 mod schedules;
-mod slices;
 mod state;
-mod steps;
 mod streams;
-mod transaction;
+mod transactions;
+mod wakes;
+mod worker;
+mod workflows;
 
 use esker_coord_api::Clock;
 

@@ -1,5 +1,7 @@
 //! Schedules, and the next boundary of each.
 
+mod engine;
+
 use std::collections::BTreeMap;
 
 use esker_coord_api::{
@@ -7,7 +9,7 @@ use esker_coord_api::{
     internal::{FullJob, JobExtras, rewind_schedule},
 };
 
-use crate::jobs::Jobs;
+use crate::queues::Jobs;
 
 /// The schedules by name.
 #[derive(Clone, Default)]

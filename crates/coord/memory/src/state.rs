@@ -8,8 +8,8 @@ use std::{
 use esker_coord_api::{Channel, Clock, JobChange, Name, NewEvent, Payload, WakeHub, channels};
 
 use crate::{
-    jobs::Jobs, lock_manager::LockManager, locks::Locks, presence::Workers, schedules::Schedules,
-    streams::Streams,
+    locks::Locks, queues::Jobs, schedules::Schedules, streams::Streams,
+    transactions::lock_manager::LockManager, worker::presence::Workers,
 };
 
 /// All committed data. A clone is a snapshot.

@@ -14,7 +14,6 @@ impl Memory {
 }
 
 impl Engine for Memory {
-    type Inner = MemoryEngine;
     const WRITERS_WAIT: bool = false;
 
     async fn open(clock: Clock) -> Self {

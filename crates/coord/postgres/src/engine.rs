@@ -6,43 +6,35 @@
 use std::{any::Any, future::Future, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name,
-    NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepAction, StepCall,
-    StepReply, StreamEvent, WakeReceiver, channels,
-    internal::{
-        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob,
-        HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit,
-        StepReset,
-    },
-    sleep,
+    BoxFuture, Channel, Claim, Controls, DeadPage, Engine, EngineEffects, EngineTransaction, Firing,
+    ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
+    ReadFrom, Result, SavedOffset, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver,
+    channels, internal::FullEngine, sleep,
 };
-use esker_db_postgres::{Batcher, Call, Database, HeldTransaction, Options, WakeMode};
+use esker_db_postgres::{Batcher, Call, Database, HeldTransaction, Options};
 use tokio_postgres::types::Type;
 
 use crate::{
     Error, SCHEMA,
-    bookmarks::SnapshotWatch,
-    details,
-    exchange::{self, ExchangeCall},
-    inspect, job,
-    joined::Joined,
-    locks, maintenance, presence,
-    queues::{self, Ack, Enqueue},
-    repair, rewind, schedules, secrets, settings, snapshots,
-    step_batches::{Load, Save},
-    steps::{self, StepStatement},
+    admin::inspect,
+    locks,
+    queues::{self, Ack, Enqueue, bookmarks::SnapshotWatch, exchange::ExchangeCall, job, settings},
+    schedules, secrets,
     streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
-    transaction::PostgresTransaction,
+    transactions::{joined::Joined, transaction::PostgresTransaction},
+    workflows::{
+        step_batches::{Load, Save},
+        steps::StepStatement,
+    },
 };
 
 /// A coordination store on one Postgres schema, for many hosts. Consumers use it through [`esker_coord_api::Store`].
 pub struct PostgresEngine {
-    database: Database,
+    pub(crate) database: Database,
     publishes: Batcher<Publish>,
-    enqueues: Batcher<Enqueue>,
-    exchanges: Batcher<ExchangeCall>,
-    snapshots: Arc<SnapshotWatch>,
+    pub(crate) enqueues: Batcher<Enqueue>,
+    pub(crate) exchanges: Batcher<ExchangeCall>,
+    pub(crate) snapshots: Arc<SnapshotWatch>,
     acks: Batcher<Ack>,
     saves: Batcher<Save>,
     loads: Batcher<Load>,
@@ -90,8 +82,14 @@ impl PostgresEngine {
 }
 
 /// Lets an operation share a commit with others of its kind.
-fn share<C: Call>(batcher: &Batcher<C>, call: C) -> BoxFuture<'_, Result<C::Answer>> {
+pub(crate) fn share<C: Call>(batcher: &Batcher<C>, call: C) -> BoxFuture<'_, Result<C::Answer>> {
     Box::pin(async move { Ok(batcher.submit(call).await.map_err(Error::from)?) })
+}
+
+impl FullEngine for PostgresEngine {
+    fn released(&self) -> &dyn Engine {
+        self
+    }
 }
 
 impl Engine for PostgresEngine {
@@ -119,17 +117,6 @@ impl Engine for PostgresEngine {
 
     fn wake_here(&self, channel: &Channel) {
         self.database.wake_here(channel);
-    }
-
-    fn shares_wakes(&self) -> bool {
-        true
-    }
-
-    fn wake_others(&self, channel: Channel) {
-        // A worker that gets no notifications cannot answer for the wakes that it would cancel.
-        if self.database.wake_mode() != WakeMode::Polling {
-            self.database.wake_others(channel);
-        }
     }
 
     fn publish(&self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
@@ -174,44 +161,8 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { streams::trim(&database, &stream, horizon).await })
     }
 
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        share(&self.enqueues, Enqueue { queue, jobs })
-    }
-
-    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
-        let snapshots = Arc::clone(&self.snapshots);
-        share(&self.exchanges, ExchangeCall { exchange, snapshots })
-    }
-
-    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
-        let snapshots = Arc::clone(&self.snapshots);
-        self.run(move |database| async move { exchange::poll(&database, &snapshots, &queues).await })
-    }
-
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         share(&self.acks, Ack { queue, claims })
-    }
-
-    fn end_claim(
-        &self,
-        queue: Name,
-        claim: Claim,
-        end: ClaimEnd,
-        crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::end(&database, &queue, &claim, end, crash).await })
-    }
-
-    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
-        self.run(
-            move |database| async move { queues::set_attempts(&database, &queue, &claim, attempts).await },
-        )
-    }
-
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        self.run(
-            move |database| async move { queues::count_attempts_per_step(&database, &queue, &claim).await },
-        )
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
@@ -220,10 +171,6 @@ impl Engine for PostgresEngine {
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move { queues::cancel(&database, &queue, id).await })
-    }
-
-    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::was_cancelled(&database, &claim).await })
     }
 
     fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
@@ -253,44 +200,8 @@ impl Engine for PostgresEngine {
         })
     }
 
-    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move {
-            queues::report(&database, queues::REPORT_RESULT, &queue, &claim, &result)
-                .await
-                .map(drop)
-        })
-    }
-
-    fn register_worker(&self, id: i64, description: String) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { presence::register(&database, id, &description).await })
-    }
-
-    fn unregister_worker(&self, id: i64) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { presence::unregister(&database, id).await })
-    }
-
-    fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
-        self.run(move |database| async move { snapshots::oldest(&database).await })
-    }
-
-    fn registered_workers(&self) -> BoxFuture<'_, Result<Vec<(String, i64)>>> {
-        self.run(move |database| async move { presence::list(&database).await })
-    }
-
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
         self.run(move |database| async move { queues::next_ready(&database, &queue).await })
-    }
-
-    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
-        self.run(move |database| async move { settings::edit(&database, &queue, &edit).await })
-    }
-
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { schedules::retract(&database, &name, &app).await })
-    }
-
-    fn owners(&self) -> BoxFuture<'_, Result<Owners>> {
-        self.run(move |database| async move { settings::owners(&database).await })
     }
 
     fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
@@ -328,99 +239,12 @@ impl Engine for PostgresEngine {
         self.run(move |database| async move { queues::dead(&database, &queue, page).await })
     }
 
-    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
-        Some(self)
-    }
-
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.run(move |database| async move { queues::redrive_all(&database, &queue).await })
     }
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.run(move |database| async move { queues::purge(&database, &queue).await })
-    }
-
-    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { queues::delete_dead(&database, &queue, id).await })
-    }
-
-    fn children(
-        &self,
-        queue: Name,
-        job: i64,
-        step: Name,
-        after: i64,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Child>>> {
-        self.run(move |database| async move {
-            steps::children(&database, &queue, (job, &step), after, limit).await
-        })
-    }
-
-    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { repair::redrive_from(&database, &queue, id, &reset).await })
-    }
-
-    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.run(move |database| async move { repair::run_now(&database, &queue, id).await })
-    }
-
-    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        self.run(move |database| async move { repair::cancel_with_children(&database, &queue, id).await })
-    }
-
-    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { maintenance::forget_idempotency_keys(&database, &queue).await })
-    }
-
-    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
-        Box::pin(async move { Ok(self.prune_queues(vec![queue]).await?[0]) })
-    }
-
-    fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>> {
-        self.run(move |database| async move { maintenance::prune(&database, &queues).await })
-    }
-
-    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { maintenance::add_activity(&database, &queue, activity).await })
-    }
-
-    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
-        self.run(
-            move |database| async move { maintenance::recent_activity(&database, &queues, minutes).await },
-        )
-    }
-
-    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
-        self.run(move |database| async move { details::details(&database, &queue, id).await })
-    }
-
-    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
-        self.run(move |database| async move { details::scan(&database, &queue, list).await })
-    }
-
-    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
-        self.run(move |database| async move { details::count(&database, &queues).await })
-    }
-
-    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
-        self.run(move |database| async move { details::search(&database, &text, is_thorough).await })
-    }
-
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.run(move |database| async move { inspect::inspect(&database, false).await })
-    }
-
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { rewind::cut_leases(&database, &queue).await })
-    }
-
-    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
-        self.run(move |database| async move { rewind::rewind_schedules(&database).await })
-    }
-
-    fn tables(&self) -> Option<&dyn esker_coord_api::internal::Tables> {
-        Some(self)
     }
 
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
@@ -433,10 +257,6 @@ impl Engine for PostgresEngine {
 
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
         self.run(move |database| async move { locks::release(&database, &name, fence).await })
-    }
-
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
-        self.run(move |database| async move { schedules::set(&database, &schedule, &extras).await })
     }
 
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {

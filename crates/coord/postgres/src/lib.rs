@@ -24,51 +24,38 @@
 //!
 //! # Code map
 //!
-//! - `tables.sql`: the tables. `schema.rs` lists their upgrades and the functions.
-//! - `queues.rs`, `settings.rs`, `steps.rs`, `streams.rs`, `locks.rs` and `schedules.rs`: the statements of
-//!   each mechanism. The functions that they call are in the `.sql` files, such as `claims.sql`.
-//! - `exchange.rs`: a worker's acknowledgements and claims in one statement.
-//! - `maintenance.rs` and `repair.rs`: retention, and an operator's help for stuck jobs.
+//! The folders are the subjects of `esker-coord-api`. `engine.rs` has the released calls, and a subject's `engine.rs` the internal ones.
+//! The functions that their statements call are in the `.sql` files beside them.
+//!
+//! - `schema.rs`: the tables, their upgrades and the list of functions.
+//! - `queues/exchange.rs`: a worker's acknowledgements and claims in one statement.
 //! - `single_row.rs`: shorter statements for a batch of one.
-//! - `bookmarks.sql` and `bookmarks.rs`: claims and polls while an old snapshot blocks the vacuum.
-//! - `joined.rs`: effects in a transaction of the application.
-//! - `plain.sql`, `bulk.sql` and `workers.sql`: the SQL interface for other programs.
-//! - `keys.sql` and `journal.sql`: unique and serial keys, and journals. The statements that change a job
+//! - `queues/bookmarks.rs`: claims and polls while an old snapshot blocks the vacuum.
+//! - `transactions/joined.rs`: effects in a transaction of the application.
+//! - `schema/plain.sql`, `queues/bulk.sql` and `worker/workers.sql`: the SQL interface for other programs.
+//! - `queues/keys.sql` and `queues/journal.sql`: unique and serial keys, and journals. The statements that change a job
 //!   maintain them, where SQLite uses triggers.
 
-mod bookmarks;
+mod admin;
 mod deprecated;
-mod details;
 mod engine;
 mod error;
-mod exchange;
-mod inspect;
-mod job;
-mod joined;
 mod locks;
-mod maintenance;
-mod presence;
 mod queues;
 mod record;
-mod repair;
-mod rewind;
 mod schedules;
 mod schema;
 mod secrets;
-mod settings;
 mod single_row;
-mod slices;
-mod snapshots;
-mod step_batches;
-mod steps;
 mod streams;
-mod tables;
 mod text;
-mod transaction;
+mod transactions;
+mod wakes;
+mod worker;
+mod workflows;
 
 pub use engine::PostgresEngine;
 pub use error::Error;
 pub use esker_db_postgres::{Database, HeldTransaction, Options, Schema, Stats, WakeMode, tokio_postgres};
-pub use joined::Join;
 pub use schema::SCHEMA;
-pub use transaction::PostgresTransaction;
+pub use transactions::{joined::Join, transaction::PostgresTransaction};

@@ -4,6 +4,12 @@
 //! one statement. A call that an open transaction blocks moves to a separate queue, its lane, so that it does
 //! not delay the others. Claims are in `exchange.rs`.
 
+pub(crate) mod bookmarks;
+mod engine;
+pub(crate) mod exchange;
+pub(crate) mod job;
+pub(crate) mod settings;
+
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
@@ -13,10 +19,9 @@ use esker_coord_api::{
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
 
+use self::job::{NewJobs, dead_columns, live_columns, one, with_claim};
 use crate::{
-    Error,
-    job::{self, NewJobs, dead_columns, live_columns, one, with_claim},
-    single_row,
+    Error, single_row,
     streams::{BYTES_PER_ITEM, MAX_BYTES},
     text::escape,
 };

@@ -1,5 +1,7 @@
 //! Schedules: the leader enqueues the due jobs and advances the schedules in one transaction (CD-*).
 
+mod engine;
+
 use esker_coord_api::{
     Budget, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, Payload, QueueOptions, Spec,
     Start, channels,
@@ -10,8 +12,10 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{
     Error,
-    job::{NewJobs, one},
-    queues::next_time,
+    queues::{
+        job::{NewJobs, one},
+        next_time,
+    },
     streams::MAX_BYTES,
 };
 

@@ -13,7 +13,7 @@ use esker_db_postgres::{Database, Error};
 use tokio_postgres::types::Type;
 
 use crate::{
-    job::{self, one, with_claim},
+    queues::job::{self, one, with_claim},
     record::Record,
     text::escape,
 };

@@ -19,7 +19,7 @@ use tokio_postgres::{Row, types::Type};
 
 use crate::{
     Error,
-    job::one,
+    queues::job::one,
     single_row,
     text::{escape, key, unescape},
 };

@@ -3,14 +3,10 @@
 use std::{any::Any, ops::RangeInclusive, path::Path, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, Channel, CheckedSchedule, Child, Claim, Clock, Controls, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name,
-    NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepAction, StepCall,
-    StepReply, StreamEvent, WakeReceiver, channels,
-    internal::{
-        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobCount,
-        JobDetails, JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
-    },
+    BoxFuture, Channel, Claim, Clock, Controls, DeadPage, Engine, EngineEffects, EngineTransaction, Firing,
+    ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
+    ReadFrom, Result, SavedOffset, Step, StepAction, StepCall, StepReply, StreamEvent, WakeReceiver,
+    channels, internal::FullEngine,
 };
 use esker_db_sqlite::{
     Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration,
@@ -18,13 +14,16 @@ use esker_db_sqlite::{
 };
 
 use crate::{
-    Effects, Error, SCHEMA, SqliteTransaction, claims, dead, details,
-    effects::{CallerError, with_caller_error},
-    exchange::BusyQueues,
-    inspect,
-    joined::Joined,
-    journal, locks, maintenance, presence, queues, repair, rewind, schedules, secrets, settings, steps,
-    streams,
+    Effects, Error, SCHEMA, SqliteTransaction,
+    admin::inspect,
+    locks,
+    queues::{self, claims, dead, exchange::BusyQueues, journal, settings},
+    schedules, secrets, streams,
+    transactions::{
+        effects::{CallerError, with_caller_error},
+        joined::Joined,
+    },
+    workflows::steps,
 };
 
 /// The settings of a store that has a file of its own.
@@ -180,6 +179,12 @@ impl SqliteEngine {
     }
 }
 
+impl FullEngine for SqliteEngine {
+    fn released(&self) -> &dyn Engine {
+        self
+    }
+}
+
 impl Engine for SqliteEngine {
     esker_coord_api::derived_engine_calls!();
 
@@ -241,49 +246,8 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, _| streams::trim_to(tx.connection(), &stream, horizon))
     }
 
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
-    }
-
-    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
-        Box::pin(crate::exchange::run(self, exchange))
-    }
-
-    /// A claim from one more queue costs little on SQLite. Jobs are stored in the order of their enqueues, so
-    /// taking many from a single queue writes more pages.
-    fn longest_turn(&self) -> usize {
-        10
-    }
-
-    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
-        self.read_at(move |snapshot, now| {
-            queues
-                .iter()
-                .map(|queue| claims::poll(snapshot.connection(), queue, now))
-                .collect()
-        })
-    }
-
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
         self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
-    }
-
-    fn end_claim(
-        &self,
-        queue: Name,
-        claim: Claim,
-        end: ClaimEnd,
-        crash: Option<Crash>,
-    ) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| queues::end_claim(tx, &queue, &claim, end, crash, now))
-    }
-
-    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| queues::set_attempts(tx, &queue, &claim, attempts, now))
-    }
-
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| queues::count_attempts_per_step(tx, &queue, &claim, now))
     }
 
     fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
@@ -292,10 +256,6 @@ impl Engine for SqliteEngine {
 
     fn cancel(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         self.write_at(move |tx, now| queues::cancel(tx, &queue, id, now))
-    }
-
-    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
-        self.read_at(move |snapshot, _| queues::was_cancelled(snapshot.connection(), &claim))
     }
 
     fn get_job(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
@@ -326,47 +286,11 @@ impl Engine for SqliteEngine {
         self.write_at(move |tx, now| journal::report_progress(tx, &queue, &claim, &report, now))
     }
 
-    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let id = claim.id;
-            let has_reader = self.read_at(move |snapshot, _| journal::has_reader(snapshot.connection(), id));
-            if has_reader.await? {
-                self.write_at(move |tx, now| journal::report(tx, &queue, &claim, &result, now))
-                    .await?;
-            }
-            Ok(())
-        })
-    }
-
-    fn register_worker(&self, id: i64, description: String) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| presence::register(tx.connection(), id, &description, now))
-    }
-
-    fn unregister_worker(&self, id: i64) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, _| presence::unregister(tx.connection(), id))
-    }
-
-    fn registered_workers(&self) -> BoxFuture<'_, Result<Vec<(String, i64)>>> {
-        self.read_at(|snapshot, now| presence::list(snapshot.connection(), now))
-    }
-
     fn next_ready(&self, queue: Name) -> BoxFuture<'_, Result<Option<NextTime>>> {
         self.read_at(move |snapshot, now| {
             let next = claims::next_ready(snapshot.connection(), &queue, now)?;
             Ok(next.map(|at| NextTime::new(at, now)))
         })
-    }
-
-    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
-        self.write_at(move |tx, _| settings::edit(tx, &queue, &edit))
-    }
-
-    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, _| schedules::retract(tx, &name, &app))
-    }
-
-    fn owners(&self) -> BoxFuture<'_, Result<Owners>> {
-        self.read_at(|snapshot, _| settings::owners(snapshot.connection()))
     }
 
     fn pause_schedule(&self, name: Name, paused: bool) -> BoxFuture<'_, Result<bool>> {
@@ -401,115 +325,12 @@ impl Engine for SqliteEngine {
         self.read_at(move |snapshot, _| dead::page(snapshot.connection(), &queue, page))
     }
 
-    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
-        Some(self)
-    }
-
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write_alone_at(move |tx, now| dead::redrive(tx, &queue, &dead::ALL, None, now))
     }
 
     fn purge_dead(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.write_alone_at(move |tx, _| dead::purge(tx.connection(), &queue))
-    }
-
-    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, _| dead::delete_one(tx.connection(), &queue, id))
-    }
-
-    fn children(
-        &self,
-        queue: Name,
-        job: i64,
-        step: Name,
-        after: i64,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Child>>> {
-        self.read_at(move |snapshot, _| {
-            steps::children(snapshot.connection(), &queue, (job, &step), after, limit)
-        })
-    }
-
-    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| Ok(dead::redrive(tx, &queue, &(id..=id), Some(&reset), now)? > 0))
-    }
-
-    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write_at(move |tx, now| repair::run_now(tx, &queue, id, now))
-    }
-
-    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
-        self.write_alone_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
-    }
-
-    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, _| Ok(crate::idempotency::forget(tx.connection(), &queue)?))
-    }
-
-    fn prune(&self, queue: Name) -> BoxFuture<'_, Result<NextTime>> {
-        Box::pin(async move {
-            // A read comes first, so that a queue with nothing to delete takes no write lock.
-            let of = queue.clone();
-            let next =
-                self.read_at(move |snapshot, now| maintenance::next_if_tidy(snapshot.connection(), &of, now));
-            if let Some(next) = next.await? {
-                return Ok(next);
-            }
-
-            self.write_at(move |tx, now| maintenance::prune(tx.connection(), &queue, now))
-                .await
-        })
-    }
-
-    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| maintenance::add_activity(tx.connection(), &queue, activity, now))
-    }
-
-    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
-        self.read_at(move |snapshot, now| {
-            maintenance::recent_activity(snapshot.connection(), &queues, minutes, now)
-        })
-    }
-
-    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
-        self.read_at(move |snapshot, now| details::details(snapshot.connection(), &queue, id, now))
-    }
-
-    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
-        self.read_at(move |snapshot, now| details::scan(snapshot.connection(), &queue, list, now))
-    }
-
-    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
-        self.read_at(move |snapshot, now| details::count(snapshot.connection(), &queues, now))
-    }
-
-    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
-        self.read_at(move |snapshot, _| details::search(snapshot.connection(), &text, is_thorough))
-    }
-
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.read_at(|snapshot, now| inspect::outline(snapshot.connection(), now))
-    }
-
-    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let of = queue.clone();
-            let has_work =
-                self.read_at(move |snapshot, now| rewind::has_future_leases(snapshot.connection(), &of, now));
-            if has_work.await? {
-                self.write_at(move |tx, now| rewind::cut_leases(tx, &queue, now))
-                    .await?;
-            }
-            Ok(())
-        })
-    }
-
-    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
-        self.write_at(|tx, now| rewind::rewind_schedules(tx.connection(), now))
-    }
-
-    fn tables(&self) -> Option<&dyn esker_coord_api::internal::Tables> {
-        Some(self)
     }
 
     fn try_lock(&self, name: Name, owner: LocalName, ttl: i64) -> BoxFuture<'_, Result<LockAttempt>> {
@@ -535,10 +356,6 @@ impl Engine for SqliteEngine {
 
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
         self.write_at(move |tx, now| locks::release(tx, &name, fence, now))
-    }
-
-    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
-        self.write_at(move |tx, now| schedules::schedule(tx, &schedule, &extras, now))
     }
 
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {

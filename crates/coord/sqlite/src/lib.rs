@@ -34,53 +34,31 @@
 //!
 //! # Code map
 //!
-//! - `schema.rs`: the tables. `state.rs`: the states of a job in SQL.
-//! - `claims.rs`, `queues.rs`, `settings.rs`, `steps.rs`, `streams.rs`, `locks.rs` and `schedules.rs`: the
-//!   statements of each mechanism.
-//! - `exchange.rs`: a worker's acknowledgements and claims in one commit.
-//! - `dead.rs`, `maintenance.rs` and `repair.rs`: dead jobs, retention, and an operator's help for stuck jobs.
-//! - `joined.rs`: effects in a transaction of the application.
-//! - `plain.sql`, `ack.sql` and `steps.sql`: the SQL interface for other programs.
-//! - `keys.sql` and `journal.sql`: triggers that maintain unique and serial keys, and write journals.
+//! The folders are the subjects of `esker-coord-api`. `engine.rs` has the released calls, and a subject's `engine.rs` the internal ones.
+//!
+//! - `schema.rs`: the tables. `queues/state.rs`: the states of a job in SQL.
+//! - `queues/exchange.rs`: a worker's acknowledgements and claims in one commit.
+//! - `transactions/joined.rs`: effects in a transaction of the application.
+//! - `schema/plain.sql`, `queues/enqueue.sql`, `queues/ack.sql` and `workflows/steps.sql`: the SQL interface for other programs.
+//! - `queues/keys.sql` and `queues/journal.sql`: triggers that maintain unique and serial keys, and write journals.
 
-#[cfg(test)]
-mod claim_cost;
-mod claims;
-mod counters;
-mod dead;
+mod admin;
 mod deprecated;
-mod details;
-mod effects;
 mod engine;
 mod error;
-mod exchange;
-mod idempotency;
-mod inspect;
-mod jobs;
-mod joined;
-mod journal;
 mod locks;
-mod maintenance;
-mod presence;
-#[cfg(test)]
-mod query_plans;
 mod queues;
-mod repair;
-mod rewind;
 mod schedules;
 mod schema;
 mod secrets;
-mod settings;
-mod slices;
-mod state;
-mod steps;
 mod streams;
-mod tables;
-mod transaction;
+mod transactions;
+mod wakes;
+mod worker;
+mod workflows;
 
 #[expect(deprecated, reason = "older programs import it")]
 pub use deprecated::Transaction;
-pub use effects::Effects;
 pub use engine::{Settings, SqliteEngine};
 pub use error::Error;
 #[doc(hidden)]
@@ -88,6 +66,5 @@ pub use esker_coord_api::{Clock, Outcome};
 pub use esker_db_sqlite::{
     Database, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, Synchronous, rusqlite,
 };
-pub use joined::Join;
 pub use schema::SCHEMA;
-pub use transaction::SqliteTransaction;
+pub use transactions::{effects::Effects, joined::Join, transaction::SqliteTransaction};

@@ -1,5 +1,17 @@
 //! Queues: new jobs, and the operations on claimed ones (CQ-*).
 
+#[cfg(test)]
+mod claim_cost;
+pub(crate) mod claims;
+pub(crate) mod dead;
+mod engine;
+pub(crate) mod exchange;
+pub(crate) mod idempotency;
+pub(crate) mod jobs;
+pub(crate) mod journal;
+pub(crate) mod settings;
+pub(crate) mod state;
+
 use esker_coord_api::{
     Budget, Claim, Job, JobPage, Name, Phase, channels, clamp_limit,
     internal::{ClaimEnd, Crash, FullJob},
@@ -7,17 +19,15 @@ use esker_coord_api::{
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
-use crate::{
-    Error, Savepoint, idempotency,
+use self::{
     jobs::{
         DELETE_PAYLOAD, FeaturesInUse, claimed_state, delete, features_in_use, find_claimed, find_dead,
         find_live, find_queue, insert, leave_keys, live_jobs, move_to_dead, payload_bytes, read_live,
         rejoin_tenant, settle_job,
     },
-    settings,
     state::state,
-    steps,
 };
+use crate::{Error, Savepoint, workflows::steps};
 
 /// Deletes the job of a valid claim. It leaves a job with an idempotency key to [`idempotency::ack`], so that
 /// the others need only this statement.

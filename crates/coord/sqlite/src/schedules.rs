@@ -1,5 +1,7 @@
 //! Schedules, which are fired by the holder of a lock (CD-*).
 
+mod engine;
+
 use esker_coord_api::{
     Budget, CatchUp, CheckedJob, CheckedSchedule, Firing, JobKeys, MAX_FIRED, Name, NextTime, Payload,
     QueueOptions, Spec, Start, channels,

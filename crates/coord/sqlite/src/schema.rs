@@ -1,18 +1,21 @@
 //! The tables of the coordination store.
 
+#[cfg(test)]
+mod query_plans;
+
 use esker_db_sqlite::Schema;
 
 /// The last upgrade with the views. Those of earlier versions are not kept, so the next upgrade that changes a view takes them over.
 macro_rules! to_version_12 {
     () => {
         concat!(
-            include_str!("upgrades/11_to_12.sql"),
-            include_str!("keys.sql"),
-            include_str!("tenants.sql"),
-            include_str!("plain.sql"),
-            include_str!("ack.sql"),
-            include_str!("steps.sql"),
-            include_str!("changes.sql")
+            include_str!("schema/upgrades/11_to_12.sql"),
+            include_str!("queues/keys.sql"),
+            include_str!("queues/tenants.sql"),
+            include_str!("schema/plain.sql"),
+            include_str!("queues/ack.sql"),
+            include_str!("workflows/steps.sql"),
+            include_str!("queues/changes.sql")
         )
     };
 }
@@ -22,25 +25,31 @@ pub const SCHEMA: Schema = Schema {
     component: "coord",
     tables: TABLES,
     upgrades: &[
-        include_str!("upgrades/1_to_2.sql"),
-        include_str!("upgrades/2_to_3.sql"),
-        include_str!("upgrades/3_to_4.sql"),
-        concat!(include_str!("upgrades/4_to_5.sql"), include_str!("key_table.sql")),
+        include_str!("schema/upgrades/1_to_2.sql"),
+        include_str!("schema/upgrades/2_to_3.sql"),
+        include_str!("schema/upgrades/3_to_4.sql"),
+        concat!(
+            include_str!("schema/upgrades/4_to_5.sql"),
+            include_str!("queues/key_table.sql")
+        ),
         // Version 6 only had another view.
         "",
-        concat!(include_str!("secrets.sql"), include_str!("upgrades/6_to_7.sql")),
-        include_str!("upgrades/7_to_8.sql"),
+        concat!(
+            include_str!("schema/secrets.sql"),
+            include_str!("schema/upgrades/6_to_7.sql")
+        ),
+        include_str!("schema/upgrades/7_to_8.sql"),
         // So had version 9.
         "",
-        include_str!("upgrades/9_to_10.sql"),
-        include_str!("upgrades/10_to_11.sql"),
+        include_str!("schema/upgrades/9_to_10.sql"),
+        include_str!("schema/upgrades/10_to_11.sql"),
         to_version_12!(),
-        include_str!("upgrades/12_to_13.sql"),
-        include_str!("upgrades/13_to_14.sql"),
+        include_str!("schema/upgrades/12_to_13.sql"),
+        include_str!("schema/upgrades/13_to_14.sql"),
         concat!(
-            include_str!("upgrades/14_to_15.sql"),
-            include_str!("enqueue.sql"),
-            include_str!("idempotency.sql")
+            include_str!("schema/upgrades/14_to_15.sql"),
+            include_str!("queues/enqueue.sql"),
+            include_str!("queues/idempotency.sql")
         ),
     ],
 };
@@ -180,15 +189,15 @@ const TABLES: &str = concat!(
     ) STRICT;
     CREATE INDEX esker_schedules_next ON esker_schedules (next_at);
 ",
-    include_str!("key_table.sql"),
-    include_str!("secrets.sql"),
-    include_str!("upgrades/7_to_8.sql"),
-    include_str!("upgrades/9_to_10.sql"),
-    include_str!("upgrades/10_to_11.sql"),
+    include_str!("queues/key_table.sql"),
+    include_str!("schema/secrets.sql"),
+    include_str!("schema/upgrades/7_to_8.sql"),
+    include_str!("schema/upgrades/9_to_10.sql"),
+    include_str!("schema/upgrades/10_to_11.sql"),
     to_version_12!(),
-    include_str!("upgrades/12_to_13.sql"),
-    include_str!("upgrades/13_to_14.sql"),
-    include_str!("upgrades/14_to_15.sql"), include_str!("enqueue.sql"), include_str!("idempotency.sql")
+    include_str!("schema/upgrades/12_to_13.sql"),
+    include_str!("schema/upgrades/13_to_14.sql"),
+    include_str!("schema/upgrades/14_to_15.sql"), include_str!("queues/enqueue.sql"), include_str!("queues/idempotency.sql")
 );
 
 /// The tables in memory, with those of the database handle.

@@ -21,7 +21,6 @@ fn open(folder: &TempDir, clock: &Clock) -> Store {
 }
 
 impl Engine for Sqlite {
-    type Inner = SqliteEngine;
     const WRITERS_WAIT: bool = true;
 
     async fn open(clock: Clock) -> Self {

@@ -115,7 +115,6 @@ fn open(folder: &TempDir, clock: &Clock) -> Store {
 }
 
 impl Engine for InTheirs {
-    type Inner = Joining<SqliteEngine>;
     const WRITERS_WAIT: bool = true;
 
     async fn open(clock: Clock) -> Self {

@@ -10,9 +10,6 @@ use crate::World;
 
 /// An engine under test: one store and whatever keeps it alive, such as a temporary folder or a database.
 pub trait Engine: Sized + Send + Sync + 'static {
-    /// The engine of the store, for functions that no public type offers.
-    type Inner: esker_coord_api::Engine;
-
     /// `true` if an open transaction makes other writers wait (CT-05). If not, the tests let the others write first.
     const WRITERS_WAIT: bool;
 
@@ -51,7 +48,6 @@ pub fn run<E: Engine>(rule: fn(World) -> Test) {
 /// An engine without its type, so that the rules are compiled once for all engines.
 pub(crate) trait Subject: Send + Sync {
     fn store(&self) -> Store;
-    fn inner<'s>(&self, store: &'s Store) -> &'s dyn esker_coord_api::Engine;
     fn writers_wait(&self) -> bool;
     fn payload_limit(&self) -> Option<usize>;
     fn open_again(&self) -> BoxFuture<'_, Store>;
@@ -63,12 +59,6 @@ pub(crate) trait Subject: Send + Sync {
 impl<E: Engine> Subject for E {
     fn store(&self) -> Store {
         Engine::store(self)
-    }
-
-    fn inner<'s>(&self, store: &'s Store) -> &'s dyn esker_coord_api::Engine {
-        store
-            .engine::<E::Inner>()
-            .expect("the engine of the type `Inner`")
     }
 
     fn writers_wait(&self) -> bool {

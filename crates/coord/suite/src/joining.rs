@@ -10,8 +10,10 @@ use esker_coord_api::{
     QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply, Store,
     StreamEvent, WakeReceiver,
     internal::{
-        Activity, ActivityByQueue, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs, FullJob, JobDetails,
-        JobExtras, JobList, JobScan, Owners, QueuePoll, SettingsEdit, StepReset,
+        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs,
+        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, Owners,
+        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables, WakeEngine,
+        WorkerEngine, WorkflowEngine,
     },
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
@@ -194,13 +196,13 @@ impl EngineTransaction for Joined {
     }
 }
 
-impl<E: Engine> Engine for Joining<E> {
-    fn kind(&self) -> &'static str {
-        self.engine.kind()
+impl<E: Engine + FullEngine> Engine for Joining<E> {
+    fn into_full(self: Arc<Self>) -> Option<Arc<dyn FullEngine>> {
+        Some(self)
     }
 
-    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
-        self.engine.slices()
+    fn kind(&self) -> &'static str {
+        self.engine.kind()
     }
 
     fn secret(&self, name: Name, new: Vec<u8>) -> BoxFuture<'_, Result<Vec<u8>>> {
@@ -209,10 +211,6 @@ impl<E: Engine> Engine for Joining<E> {
 
     fn enqueue(&self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.within(move |transaction| transaction.enqueue(queue, jobs))
-    }
-
-    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        self.within(move |transaction| transaction.enqueue_full(queue, jobs))
     }
 
     fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
@@ -278,11 +276,6 @@ impl<E: Engine> Engine for Joining<E> {
         fire_schedules(lock: Name, fence: i64) -> Firing;
         inspect() -> Inspection;
         claim_marked(queue: Name, worker: LocalName, token: i64, n: usize) -> (Vec<Claimed>, bool);
-        end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool;
-        set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
-        count_attempts_per_step(queue: Name, claim: Claim) -> ();
-        exchange(exchange: Exchange) -> ExchangeReply;
-        poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
         next_work(queue: Name) -> Option<NextTime>;
         snooze(queue: Name, claim: Claim, delay: i64) -> bool;
         configure(queue: Name, change: SettingsChange) -> QueueSettings;
@@ -290,28 +283,6 @@ impl<E: Engine> Engine for Joining<E> {
         controls() -> Controls;
         live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
         steps(queue: Name, job: i64, after: String) -> Vec<Step>;
-        delete_dead(queue: Name, id: i64) -> bool;
-        cut_leases(queue: Name) -> ();
-        rewind_schedules() -> ();
-        schedule_full(schedule: CheckedSchedule, extras: JobExtras) -> i64;
-        children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
-        redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
-        run_now(queue: Name, id: i64) -> bool;
-        cancel_with_children(queue: Name, id: i64) -> u64;
-        prune(queue: Name) -> NextTime;
-        add_activity(queue: Name, activity: Activity) -> ();
-        recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
-        job_details(queue: Name, id: i64) -> Option<JobDetails>;
-        scan_jobs(queue: Name, list: JobList) -> JobScan;
-        search_jobs(text: String, is_thorough: bool) -> FoundJobs;
-        was_cancelled(claim: Claim) -> bool;
-        report_result(queue: Name, claim: Claim, result: String) -> ();
-        register_worker(id: i64, description: String) -> ();
-        unregister_worker(id: i64) -> ();
-        registered_workers() -> Vec<(String, i64)>;
-        edit_settings(queue: Name, edit: SettingsEdit) -> QueueSettings;
-        retract_schedule(name: Name, app: String) -> bool;
-        owners() -> Owners;
     }
 
     fn wake_here(&self, channel: &Channel) {
@@ -339,6 +310,94 @@ impl<E: Engine> Engine for Joining<E> {
             let _ended = self.running.write().await;
             self.engine.close().await;
         })
+    }
+}
+
+impl<E: Engine + FullEngine> FullEngine for Joining<E> {
+    fn released(&self) -> &dyn Engine {
+        self
+    }
+}
+
+impl<E: Engine + FullEngine> WakeEngine for Joining<E> {
+    fn shares_wakes(&self) -> bool {
+        self.engine.shares_wakes()
+    }
+
+    fn wake_others(&self, channel: Channel) {
+        self.engine.wake_others(channel);
+    }
+}
+
+impl<E: Engine + FullEngine> QueueEngine for Joining<E> {
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.within(move |transaction| transaction.enqueue_full(queue, jobs))
+    }
+
+    fn longest_turn(&self) -> usize {
+        self.engine.longest_turn()
+    }
+
+    forward! { engine:
+        edit_settings(queue: Name, edit: SettingsEdit) -> QueueSettings;
+        poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
+        exchange(exchange: Exchange) -> ExchangeReply;
+        end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool;
+        set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
+        was_cancelled(claim: Claim) -> bool;
+        report_result(queue: Name, claim: Claim, result: String) -> ();
+        cut_leases(queue: Name) -> ();
+        run_now(queue: Name, id: i64) -> bool;
+        delete_dead(queue: Name, id: i64) -> bool;
+        forget_idempotency_keys(queue: Name) -> ();
+    }
+}
+
+impl<E: Engine + FullEngine> ScheduleEngine for Joining<E> {
+    forward! { engine:
+        schedule_full(schedule: CheckedSchedule, extras: JobExtras) -> i64;
+        retract_schedule(name: Name, app: String) -> bool;
+        rewind_schedules() -> ();
+    }
+}
+
+impl<E: Engine + FullEngine> WorkerEngine for Joining<E> {
+    forward! { engine:
+        register_worker(id: i64, description: String) -> ();
+        unregister_worker(id: i64) -> ();
+        registered_workers() -> Vec<(String, i64)>;
+        add_activity(queue: Name, activity: Activity) -> ();
+        prune_queues(queues: Vec<Name>) -> Vec<NextTime>;
+    }
+}
+
+impl<E: Engine + FullEngine> WorkflowEngine for Joining<E> {
+    forward! { engine:
+        children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
+        redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
+        cancel_with_children(queue: Name, id: i64) -> u64;
+        count_attempts_per_step(queue: Name, claim: Claim) -> ();
+    }
+}
+
+impl<E: Engine + FullEngine> AdminEngine for Joining<E> {
+    fn slices(&self) -> Option<&dyn SliceEngine> {
+        self.engine.slices()
+    }
+
+    fn tables(&self) -> Option<&dyn Tables> {
+        self.engine.tables()
+    }
+
+    forward! { engine:
+        outline() -> Inspection;
+        owners() -> Owners;
+        job_details(queue: Name, id: i64) -> Option<JobDetails>;
+        scan_jobs(queue: Name, list: JobList) -> JobScan;
+        count_jobs(queues: Vec<Name>) -> Vec<JobCount>;
+        search_jobs(text: String, is_thorough: bool) -> FoundJobs;
+        recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
+        oldest_snapshot() -> Option<HeldSnapshot>;
     }
 }
 

@@ -15,7 +15,6 @@
 //! }
 //!
 //! impl esker_coord_suite::Engine for Memory {
-//!     type Inner = MemoryEngine;
 //!     const WRITERS_WAIT: bool = false;
 //!
 //!     async fn open(clock: Clock) -> Self {

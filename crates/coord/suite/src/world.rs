@@ -2,7 +2,8 @@
 
 use esker_coord_api::{
     Clock, DeadPage, Job, JobHandle, LocalName, Name, NewJob, Payload, Queue, QueueOptions, Start, Store,
-    Stream, StreamEvent, internal::JobDetails,
+    Stream, StreamEvent,
+    internal::{FullEngine, JobDetails, engine},
 };
 
 use crate::{Engine, engine::Subject};
@@ -45,13 +46,13 @@ impl World {
     }
 
     /// The engine of the store.
-    pub fn inner(&self) -> &dyn esker_coord_api::Engine {
+    pub fn inner(&self) -> &dyn FullEngine {
         self.inner_of(&self.store)
     }
 
     /// The engine of another handle.
-    pub fn inner_of<'s>(&self, store: &'s Store) -> &'s dyn esker_coord_api::Engine {
-        self.subject.inner(store)
+    pub fn inner_of<'s>(&self, store: &'s Store) -> &'s dyn FullEngine {
+        engine(store)
     }
 
     /// See [`Engine::WRITERS_WAIT`].

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use esker_coord_api::{Clock, Store};
-use esker_coord_postgres::{Options, PostgresEngine};
+use esker_coord_postgres::Options;
 
 use crate::{support::Database, wakes::NEVER};
 
@@ -36,7 +36,6 @@ pub(crate) fn options(clock: &Clock) -> Options {
 }
 
 impl esker_coord_suite::Engine for Postgres {
-    type Inner = PostgresEngine;
     const WRITERS_WAIT: bool = false;
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 

@@ -107,7 +107,6 @@ async fn open(database: &Arc<Database>, clock: &Clock, join: Join) -> Store {
 }
 
 impl esker_coord_suite::Engine for InTheirs {
-    type Inner = Joining<PostgresEngine>;
     const WRITERS_WAIT: bool = false;
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 

@@ -3,8 +3,9 @@
 use std::cell::Cell;
 
 use esker_coord_api::{
-    Attempt, CancellationToken, Clock, Engine as _, JobHandle, Name, NewJob, Queue, QueueOptions,
-    SettingsChange, Start, Store, WorkOptions, internal::QueuePoll,
+    Attempt, CancellationToken, Clock, JobHandle, Name, NewJob, Queue, QueueOptions, SettingsChange, Start,
+    Store, WorkOptions,
+    internal::{QueueEngine as _, QueuePoll},
 };
 use esker_testing::{poll_while, postgres::Server};
 use tokio_postgres::Client;

@@ -8,7 +8,7 @@ use esker_coord_api::{
     StepReply, Store, StreamEvent, foreign::from_json,
 };
 use esker_coord_postgres::PostgresEngine;
-use esker_coord_suite::{documented, joining::Joining};
+use esker_coord_suite::documented;
 use tokio_postgres::{Client, SimpleQueryMessage, types::Type};
 
 use crate::{joining::InTheirs, support::Database};
@@ -365,7 +365,6 @@ fn join(
 }
 
 impl esker_coord_suite::Engine for PlainSql {
-    type Inner = Joining<PostgresEngine>;
     const WRITERS_WAIT: bool = false;
     const PAYLOAD_LIMIT: Option<usize> = Some(7999);
 

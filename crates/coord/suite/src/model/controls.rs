@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
-    internal::{ClaimEnd, Crash, Timer},
+    internal::{ClaimEnd, Crash, FullEngine, Timer},
 };
 use esker_testing::random::Random;
 
@@ -172,7 +172,7 @@ fn told(answer: impl std::fmt::Display) -> StepReply {
 
 /// Returns the reply, and the ids of new jobs.
 async fn run(
-    engine: &dyn Engine,
+    engine: &dyn FullEngine,
     queue: &Name,
     claim: &Claim,
     step: &str,

@@ -1,6 +1,8 @@
 //! The run of a history on an engine and on memory, with a comparison of every answer.
 
-use esker_coord_api::{Claim, Claimed, Engine, Firing, LockAttempt, Name, ReadFrom, Store};
+use esker_coord_api::{
+    Claim, Claimed, Engine, Firing, LockAttempt, Name, ReadFrom, Store, internal::FullEngine,
+};
 use esker_coord_memory::{MemoryEngine, Options};
 
 use super::{
@@ -39,7 +41,7 @@ macro_rules! both {
     ($run:expr, $handle:expr, |$side:ident| $call:expr) => {{
         let $side = $run.engine($handle);
         let engine = answered("the engine", $call.await)?;
-        let $side: &dyn Engine = &$run.memory;
+        let $side: &dyn esker_coord_api::internal::FullEngine = &$run.memory;
         let memory = answered("memory", $call.await)?;
         (engine, memory)
     }};
@@ -53,7 +55,8 @@ macro_rules! equal {
     }};
 }
 
-pub(crate) use {both, equal};
+pub(crate) use both;
+pub(crate) use equal;
 
 /// Runs a history and returns the first difference.
 pub(crate) async fn run(open: Open, history: &History) -> Verdict {
@@ -100,7 +103,7 @@ impl Run {
         self.world.as_ref().expect("a world between steps")
     }
 
-    pub(crate) fn engine(&self, handle: usize) -> &dyn Engine {
+    pub(crate) fn engine(&self, handle: usize) -> &dyn FullEngine {
         let store = &self.handles[handle % self.handles.len()];
         self.world().inner_of(store)
     }

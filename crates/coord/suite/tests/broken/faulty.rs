@@ -135,7 +135,6 @@ impl<F: Fault> Faulty<F> {
 }
 
 impl<F: Fault> esker_coord_suite::Engine for Faulty<F> {
-    type Inner = Inner<F>;
     const WRITERS_WAIT: bool = false;
 
     async fn open(clock: Clock) -> Self {
@@ -286,10 +285,6 @@ impl<F: Fault> Engine for Inner<F> {
     fn redrive(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
         self.memory.redrive(queue, id)
     }
-    fn slices(&self) -> Option<&dyn esker_coord_api::internal::SliceEngine> {
-        self.memory.slices()
-    }
-
     fn redrive_all(&self, queue: Name) -> BoxFuture<'_, Result<u64>> {
         self.memory.redrive_all(queue)
     }

@@ -1,0 +1,450 @@
+//! What the dashboard and `esker queue show` know about jobs, and why a job waits (CI-04, CI-06).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Job, JobState, Phase, Queue, Result, Step, Timer,
+    engine::full::FullEngine,
+    queues::{claim_end::Crash, extras::JobExtras},
+    workflows::step_attempts::StepHistory,
+};
+
+/// The most jobs that one scan or one quick search reads from a table.
+pub const MAX_SCANNED: usize = 10_000;
+
+/// The most jobs that a search returns from each table.
+pub const MAX_FOUND: usize = 50;
+
+/// The minutes for which a queue remembers its [`Activity`].
+pub const ACTIVITY_MINUTES: i64 = 1440;
+
+/// A list of a queue's jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobList {
+    /// The live or dead jobs in a phase.
+    In(Phase),
+    /// The done jobs that the queue keeps.
+    Done,
+}
+
+impl JobList {
+    /// All of them.
+    pub const ALL: [Self; 5] = [
+        Self::In(Phase::Ready),
+        Self::In(Phase::Scheduled),
+        Self::In(Phase::Running),
+        Self::In(Phase::Dead),
+        Self::Done,
+    ];
+
+    /// Its name, in lower case.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::In(phase) => phase.as_str(),
+            Self::Done => "done",
+        }
+    }
+
+    /// The list with a [name](Self::as_str).
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|list| list.as_str() == name)
+    }
+}
+
+/// The start of a list, as far as [`MAX_SCANNED`] entries of the indexes show it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct JobScan {
+    /// The ids. Done jobs come newest first, and others in no order.
+    pub ids: Vec<i64>,
+    /// The age of the oldest job, if this is the list of ready ones.
+    pub oldest_ready_s: Option<i64>,
+    /// True if the list may be longer.
+    pub is_cut: bool,
+}
+
+/// A [`JobScan`] with the number of its jobs instead of their ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JobCount {
+    /// The number of jobs.
+    pub jobs: u64,
+    /// The age of the oldest job, if this is the list of ready ones.
+    pub oldest_ready_s: Option<i64>,
+    /// True if the list may be longer.
+    pub is_cut: bool,
+}
+
+impl JobScan {
+    /// Counts the jobs.
+    pub fn count(&self) -> JobCount {
+        JobCount {
+            jobs: self.ids.len() as u64,
+            oldest_ready_s: self.oldest_ready_s,
+            is_cut: self.is_cut,
+        }
+    }
+
+    /// Takes the jobs of a list from the entries that were read, each an id and a start. Those of ready and scheduled jobs may be mixed.
+    pub fn of(list: JobList, entries: impl IntoIterator<Item = (i64, i64)>, now: i64) -> Self {
+        let mut scan = Self::default();
+        for (read, (id, run_at)) in entries.into_iter().enumerate() {
+            if read == MAX_SCANNED {
+                scan.is_cut = true;
+                break;
+            }
+            match list {
+                JobList::In(Phase::Ready) if run_at > now => continue,
+                JobList::In(Phase::Scheduled) if run_at <= now => continue,
+                JobList::In(Phase::Ready) => {
+                    scan.oldest_ready_s = scan.oldest_ready_s.max(Some(now.saturating_sub(run_at)));
+                }
+                _ => {}
+            }
+            scan.ids.push(id);
+        }
+        scan
+    }
+
+    /// The ids that follow one in the list, or all if that is 0. Done jobs keep their order, and others are sorted.
+    pub fn after(&self, list: JobList, after: i64) -> Vec<i64> {
+        let mut ids = self.ids.clone();
+        if list != JobList::Done {
+            ids.retain(|id| *id > after);
+            ids.sort_unstable();
+        } else if after != 0 {
+            ids.drain(
+                ..ids
+                    .iter()
+                    .position(|id| *id == after)
+                    .map_or(ids.len(), |last| last + 1),
+            );
+        }
+        ids
+    }
+}
+
+/// The result of a search.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct FoundJobs {
+    /// The queue and the id of each job.
+    pub jobs: Vec<(String, i64)>,
+    /// True if older jobs were left out.
+    pub is_cut: bool,
+}
+
+/// What the workers of a queue have done in some time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Activity {
+    /// Jobs that are done.
+    pub done: i64,
+    /// Attempts that have failed.
+    pub failed: i64,
+    /// The longest time for which a job was ready before its claim.
+    pub longest_wait_s: i64,
+}
+
+impl Activity {
+    /// These figures.
+    pub fn new(done: i64, failed: i64, longest_wait_s: i64) -> Self {
+        Self {
+            done,
+            failed,
+            longest_wait_s,
+        }
+    }
+
+    /// Adds another time.
+    pub fn add(&mut self, other: Self) {
+        self.done += other.done;
+        self.failed += other.failed;
+        self.longest_wait_s = self.longest_wait_s.max(other.longest_wait_s);
+    }
+}
+
+/// For each queue's name, the minutes in which it was active, oldest first. A minute is given as its
+/// distance from the current one.
+pub type ActivityByQueue = BTreeMap<String, Vec<(i64, Activity)>>;
+
+/// The job that has spawned another.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Parent {
+    /// Its queue.
+    pub queue: String,
+    /// Its id.
+    pub id: i64,
+    /// The step that has the child.
+    pub step: String,
+}
+
+/// What an engine knows about a job besides the fields of [`Job`]. Databases answer with it in JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobFacts {
+    /// The store's time.
+    pub now: i64,
+    /// When it was acknowledged, if it is done.
+    pub done_at: Option<i64>,
+    /// Its unique key, also if it has given the key up.
+    pub unique_key: Option<String>,
+    /// Its serial key.
+    pub serial_key: Option<String>,
+    /// The limit of that key.
+    pub serial_limit: Option<i64>,
+    /// Its other options.
+    pub options: Option<JobExtras>,
+    /// True if its changes go into the journal.
+    pub in_journal: bool,
+    /// The steps on which it sleeps, one in each line.
+    pub sleeps_on: Option<String>,
+    /// Some jobs that have the places of its serial key, if it has none.
+    pub serial_holders: Option<Vec<i64>>,
+    /// The same for its tenant.
+    pub tenant_holders: Option<Vec<i64>>,
+    /// Its parent, if that is still stored.
+    pub parent: Option<Parent>,
+    /// Its latest report, as JSON (CJ-26).
+    pub progress: Option<String>,
+    /// The crash that was stored when its previous claim ended, if it is live (CJ-21).
+    pub crash: Option<Crash>,
+}
+
+impl JobFacts {
+    /// Reads the answer of a database.
+    pub fn from_json(json: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(json)
+    }
+}
+
+/// A live, dead or done job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobDetails {
+    /// The job. A done one has the fields of a dead one, without `died_at`.
+    pub job: Job,
+    /// The rest.
+    pub facts: JobFacts,
+}
+
+/// One reason why a job waits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Reason {
+    /// A word for programs: `signal`, `sleep`, `children`, `timeout`, `expired`, `retry`, `start`, `serial_key`, `tenant`, `paused`, `concurrency`, `rate`,
+    /// `claim` or `worker`.
+    pub kind: &'static str,
+    /// A sentence for people. The jobs follow it.
+    pub text: String,
+    /// The step that the job waits for.
+    pub step: Option<String>,
+    /// Jobs of the same queue that must end first.
+    pub jobs: Vec<i64>,
+}
+
+impl Reason {
+    fn new(kind: &'static str, text: impl Into<String>) -> Self {
+        Self {
+            kind,
+            text: text.into(),
+            step: None,
+            jobs: Vec::new(),
+        }
+    }
+
+    /// The text with its jobs.
+    pub fn sentence(&self) -> String {
+        let ids: Vec<_> = self.jobs.iter().map(i64::to_string).collect();
+        if ids.is_empty() {
+            self.text.clone()
+        } else {
+            format!("{} {}.", self.text, ids.join(", "))
+        }
+    }
+
+    /// Why a job sleeps on a step, unless the step has its answer.
+    fn of_step(step: &Step, histories: &[StepHistory]) -> Option<Self> {
+        let (name, until) = (&step.name, step.deadline.and_then(time));
+        let until = until.map(|time| format!(" until {time}")).unwrap_or_default();
+        let (kind, text) = match (&step.value, step.children, step.timer) {
+            (Some(_), ..) | (_, Some((_, 0)), _) => return None,
+            (_, Some((_, 1)), _) => ("children", format!("Waits for 1 child of {name:?}.")),
+            (_, Some((_, live)), _) => ("children", format!("Waits for {live} children of {name:?}.")),
+            (.., Some(Timer::Sleep)) => {
+                let text = backoff_text(step, histories);
+                (
+                    "sleep",
+                    text.unwrap_or_else(|| format!("Sleeps in {name:?}{until}.")),
+                )
+            }
+            (.., Some(Timer::Timeout)) => ("timeout", format!("Waits at most{until}.")),
+            (.., None) => ("signal", format!("Waits for the signal {name:?}{until}.")),
+        };
+        Some(Self {
+            step: Some(name.clone()),
+            ..Self::new(kind, text)
+        })
+    }
+}
+
+/// Describes a sleep if it is the back-off between two attempts of a step.
+fn backoff_text(sleep: &Step, histories: &[StepHistory]) -> Option<String> {
+    let retried = histories.iter().find(|history| {
+        let failure = history.current_failure();
+        failure.is_some_and(|failure| failure.backoff.as_ref() == Some(sleep))
+    })?;
+
+    let name = &retried.name;
+    let times = match retried.failures.len() {
+        1 => "once".to_owned(),
+        count => format!("{count} times"),
+    };
+    let at = sleep.deadline.and_then(time);
+    let at = at.as_deref().unwrap_or("the end of time");
+    Some(format!(
+        "The step {name:?} has failed {times}, and runs again at {at}."
+    ))
+}
+
+impl JobDetails {
+    /// Combines both parts.
+    pub fn new(job: Job, facts: JobFacts) -> Self {
+        Self { job, facts }
+    }
+
+    /// The list that has the job.
+    pub fn list(&self) -> JobList {
+        match self.facts.done_at {
+            Some(_) => JobList::Done,
+            None => JobList::In(Phase::of(&self.job, self.facts.now)),
+        }
+    }
+
+    /// True if the job is neither dead nor done.
+    pub fn is_live(&self) -> bool {
+        self.job.died_at.is_none() && self.facts.done_at.is_none()
+    }
+
+    /// True if the job sleeps on a step with this name.
+    pub fn sleeps_on(&self, step: &str) -> bool {
+        let names = self.facts.sleeps_on.as_deref().unwrap_or_default();
+        self.list() == JobList::In(Phase::Scheduled) && names.split('\n').any(|name| name == step)
+    }
+
+    /// Why the job waits. `of_queue` is the result of [`queue_reasons`].
+    pub fn reasons(&self, steps: &[Step], of_queue: &[Reason]) -> Vec<Reason> {
+        let (job, facts) = (&self.job, &self.facts);
+        if job.state != JobState::Pending {
+            let is_lost = crate::is_claim_expired(job, facts.now);
+            let lost = Reason::new(
+                "claim",
+                "Its claim has expired, so its worker is gone. The next worker with a free slot takes it over, or marks it as dead if it has no attempts left.",
+            );
+            return is_lost
+                .then_some(lost)
+                .into_iter()
+                .chain(of_queue.iter().filter(|_| is_lost).cloned())
+                .collect();
+        }
+        if job.expires_at.is_some_and(|at| at <= facts.now) {
+            return vec![Reason::new(
+                "expired",
+                "Has expired, so the next claim makes it dead.",
+            )];
+        }
+        let mut reasons = self.own_reasons(steps);
+        let tenant = facts.options.as_ref().and_then(|options| options.tenant.as_ref());
+        let keys = [
+            (
+                "serial_key",
+                "serial key",
+                facts.serial_key.as_ref(),
+                &facts.serial_holders,
+            ),
+            ("tenant", "tenant", tenant, &facts.tenant_holders),
+        ];
+        let is_due = reasons.is_empty();
+        for (kind, noun, key, holders) in keys {
+            if let (true, Some(key), Some(holders)) = (is_due, key, holders) {
+                let behind = [".", ", behind job", ", behind jobs"][holders.len().min(2)];
+                let text = format!("Waits for a place of the {noun} {key:?}{behind}");
+                reasons.push(Reason {
+                    jobs: holders.clone(),
+                    ..Reason::new(kind, text)
+                });
+            }
+        }
+        reasons.extend(
+            of_queue
+                .iter()
+                .filter(|reason| is_due || reason.kind == "paused")
+                .cloned(),
+        );
+        if reasons.is_empty() {
+            reasons.push(Reason::new("worker", "Waits for a free worker."));
+        }
+        reasons
+    }
+
+    /// Why the start of a pending job has not come.
+    fn own_reasons(&self, steps: &[Step]) -> Vec<Reason> {
+        let job = &self.job;
+        if job.run_at <= self.facts.now {
+            return Vec::new();
+        }
+        let awaited: Vec<_> = steps.iter().filter(|step| self.sleeps_on(&step.name)).collect();
+        if !awaited.is_empty() {
+            let histories = StepHistory::group(steps.to_vec());
+            // On PostgreSQL, only the next claim wakes a job that has an answer.
+            let reasons: Option<Vec<_>> = awaited
+                .into_iter()
+                .map(|step| Reason::of_step(step, &histories))
+                .collect();
+            return reasons.unwrap_or_default();
+        }
+        let at = time(job.run_at).unwrap_or_else(|| "the end of time".to_owned());
+        vec![if job.attempts > 0 {
+            Reason::new("retry", format!("Has failed, and runs again at {at}."))
+        } else {
+            Reason::new("start", format!("Starts at {at}."))
+        }]
+    }
+}
+
+/// Why a queue holds back jobs that are ready.
+pub async fn queue_reasons(queue: &Queue) -> Result<Vec<Reason>> {
+    let settings = queue.settings().await?;
+    if settings.paused {
+        return Ok(vec![Reason::new("paused", "The queue is paused.")]);
+    }
+    let mut reasons = Vec::new();
+    if let Some(most) = settings.concurrency {
+        let running = queue
+            .engine
+            .scan_jobs(queue.name.clone(), JobList::In(Phase::Running));
+        if running.await?.ids.len() >= crate::clamp_limit(most) {
+            let text = format!("The queue runs {most} at a time, and all places are taken.");
+            reasons.push(Reason::new("concurrency", text));
+        }
+    }
+    if let Some(rate) = settings.rate {
+        let text = format!("The queue starts at most {} in {} s.", rate.jobs, rate.seconds);
+        reasons.push(Reason::new("rate", text));
+    }
+    Ok(reasons)
+}
+
+/// Returns the engine behind a queue, and the name that it has there.
+pub fn engine_of(queue: &Queue) -> (&dyn FullEngine, crate::Name) {
+    (&*queue.engine, queue.name.clone())
+}
+
+fn time(seconds: i64) -> Option<String> {
+    let time = jiff::Timestamp::from_second(seconds).ok()?;
+    Some(time.strftime("%F %T UTC").to_string())
+}

@@ -1,0 +1,47 @@
+//! The internal calls of an engine for the dashboard and the commands.
+
+use crate::{
+    BoxFuture, Inspection, Name, Result,
+    admin::{
+        details::{ActivityByQueue, FoundJobs, JobCount, JobDetails, JobList, JobScan},
+        old_snapshot::HeldSnapshot,
+        slices::engine::SliceEngine,
+        tables::Tables,
+    },
+    queues::owners::Owners,
+};
+
+/// The part of a [`FullEngine`](crate::internal::FullEngine) for the dashboard and the commands.
+pub trait AdminEngine: Send + Sync {
+    /// Like [`inspect`](crate::Engine::inspect), but may leave the numbers of jobs at 0.
+    fn outline(&self) -> BoxFuture<'_, Result<Inspection>>;
+
+    /// Returns all settings and schedules with their owners.
+    fn owners(&self) -> BoxFuture<'_, Result<Owners>>;
+
+    /// Looks up a live, dead or done job (CI-06).
+    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>>;
+
+    /// Reads the start of a list, at a cost that does not grow with the number of jobs (CI-04).
+    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>>;
+
+    /// Counts what [`scan_jobs`](Self::scan_jobs) finds: for each queue in turn, in each list of
+    /// [`JobList::ALL`] (CI-19).
+    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>>;
+
+    /// Finds the jobs of all queues that have a text as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,
+    /// it reads only the job with that id and the newest live, dead and done jobs (CI-04).
+    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>>;
+
+    /// Reads the last `minutes` of these queues' activity, from 1 up to a day, in one statement (CI-17).
+    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>>;
+
+    /// Returns the oldest snapshot that keeps the database from removing deleted rows (CI-20).
+    fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>>;
+
+    /// The calls for bulk operations in slices (CX-16). Without them, such an operation is one atomic call.
+    fn slices(&self) -> Option<&dyn SliceEngine>;
+
+    /// Returns the rows of the store, if it has any that can be copied (CX-15).
+    fn tables(&self) -> Option<&dyn Tables>;
+}

@@ -1,0 +1,258 @@
+//! Bulk operations that commit in slices, so that other writers get in between (CX-16, CX-17).
+//!
+//! An operation selects its jobs once, and keeps their ids. It then reads the sizes of the next jobs, and
+//! hands the engine as many as fit into a slice. Only that last call writes.
+
+pub(crate) mod engine;
+mod pacer;
+
+use std::{collections::VecDeque, fmt, sync::Arc};
+
+use self::{
+    engine::{BulkAction, ItemSize, JobSlice, SliceEngine},
+    pacer::Pacer,
+};
+use crate::{Name, Queue, Result, Stream, engine::full::FullEngine};
+
+/// The most jobs in a slice.
+const MAX_JOBS: usize = 250;
+
+/// The most events in a slice, or the most steps and children of its jobs.
+const MAX_ROWS: u32 = 5000;
+
+/// The most bytes of payloads, errors and results in a slice.
+const MAX_BYTES: u64 = 4 << 20;
+
+/// A redrive, purge, sweep or trim that commits in slices, so that it does not hold up other writers (CX-16).
+///
+/// It covers the jobs or events that qualified when it was created, and handles each of them once. Call
+/// [`finish`](Self::finish), or [`next_slice`](Self::next_slice) in a loop to show progress. If you drop it
+/// early, the finished slices stay committed.
+#[must_use = "nothing changes until you call `finish` or `next_slice`"]
+pub struct BulkOperation {
+    engine: Arc<dyn FullEngine>,
+    /// The queue or the stream.
+    name: Name,
+    target: Target,
+    /// The next jobs or events, whose sizes are known.
+    measured: VecDeque<ItemSize>,
+    pacer: Pacer,
+    changed: u64,
+    blocked: u64,
+    is_finished: bool,
+}
+
+/// What an operation has not measured yet.
+enum Target {
+    Jobs {
+        action: BulkAction,
+        ids: VecDeque<i64>,
+        selected_at: i64,
+    },
+    Events {
+        after: i64,
+        horizon: i64,
+    },
+}
+
+impl Queue {
+    /// Prepares a [`redrive_all`](Self::redrive_all) that lets other writers in (CX-16).
+    pub async fn redrive_in_slices(&self) -> Result<BulkOperation> {
+        self.select_for(BulkAction::Redrive).await
+    }
+
+    /// Prepares a [`purge_dead`](Self::purge_dead) that lets other writers in (CX-16).
+    pub async fn purge_in_slices(&self) -> Result<BulkOperation> {
+        self.select_for(BulkAction::Purge).await
+    }
+
+    /// Prepares a [`sweep_expired`](Self::sweep_expired) that lets other writers in (CX-16).
+    pub async fn sweep_in_slices(&self) -> Result<BulkOperation> {
+        self.select_for(BulkAction::Sweep).await
+    }
+
+    async fn select_for(&self, action: BulkAction) -> Result<BulkOperation> {
+        let (mut ids, selected_at) = match self.engine.slices() {
+            Some(engine) => engine.select_jobs(self.name.clone(), action).await?,
+            None => (Vec::new(), 0),
+        };
+        ids.sort_unstable();
+        ids.dedup();
+
+        let target = Target::Jobs {
+            action,
+            ids: ids.into(),
+            selected_at,
+        };
+        Ok(BulkOperation::new(&self.engine, &self.name, target))
+    }
+}
+
+impl Stream {
+    /// Prepares a [`trim_to`](Self::trim_to) that lets other writers in (CX-16). Events that are published
+    /// after this call stay, whatever the horizon is.
+    pub async fn trim_in_slices(&self, horizon: i64) -> Result<BulkOperation> {
+        let horizon = match self.engine.slices() {
+            Some(engine) => horizon.min(engine.last_offset(self.name.clone()).await?),
+            None => horizon,
+        };
+
+        let target = Target::Events { after: 0, horizon };
+        Ok(BulkOperation::new(&self.engine, &self.name, target))
+    }
+}
+
+impl BulkOperation {
+    fn new(engine: &Arc<dyn FullEngine>, name: &Name, target: Target) -> Self {
+        Self {
+            engine: Arc::clone(engine),
+            name: name.clone(),
+            target,
+            measured: VecDeque::new(),
+            pacer: Pacer::default(),
+            changed: 0,
+            blocked: 0,
+            is_finished: false,
+        }
+    }
+
+    /// Commits all remaining slices, and returns the final value of [`changed`](Self::changed).
+    pub async fn finish(&mut self) -> Result<u64> {
+        while self.next_slice().await? {}
+        Ok(self.changed)
+    }
+
+    /// Commits the next slice, or returns `false` if none is left. On SQLite, it may pause first.
+    ///
+    /// After an error or a dropped future, the next call repeats the slice. If that slice was committed
+    /// after all (CX-07, CX-10), the counts lack it.
+    pub async fn next_slice(&mut self) -> Result<bool> {
+        if self.is_finished {
+            return Ok(false);
+        }
+        let engine = Arc::clone(&self.engine);
+        let Some(engine) = engine.slices() else {
+            self.changed = self.run_atomically().await?;
+            self.is_finished = true;
+            return Ok(true);
+        };
+
+        if self.measured.is_empty() {
+            self.measured = self.measure_next(engine).await?.into();
+        }
+        let keys = fitting_keys(&self.measured);
+        if keys.is_empty() {
+            self.is_finished = true;
+            return Ok(false);
+        }
+
+        if engine.has_single_writer() {
+            self.pacer.wait().await;
+        }
+        let length = keys.len();
+        self.commit(engine, keys).await?;
+        self.measured.drain(..length);
+        Ok(true)
+    }
+
+    /// The number of jobs or events that were redriven or deleted so far. For a sweep, it is the number of
+    /// jobs that were marked as dead.
+    pub fn changed(&self) -> u64 {
+        self.changed
+    }
+
+    /// The number of jobs that a redrive has left dead so far, because other jobs have their unique keys.
+    pub fn blocked(&self) -> u64 {
+        self.blocked
+    }
+
+    /// The number of jobs that are still to be handled. It is `None` if unknown, as it is for a trim.
+    pub fn remaining(&self) -> Option<u64> {
+        self.engine.slices()?;
+        match &self.target {
+            Target::Jobs { ids, .. } => Some((ids.len() + self.measured.len()) as u64),
+            Target::Events { .. } => None,
+        }
+    }
+
+    async fn measure_next(&mut self, engine: &dyn SliceEngine) -> Result<Vec<ItemSize>> {
+        match &mut self.target {
+            Target::Jobs { ids, .. } if ids.is_empty() => Ok(Vec::new()),
+            Target::Jobs { action, ids, .. } => {
+                let next = ids.iter().copied().take(MAX_JOBS).collect();
+                let sizes = engine.job_sizes(*action, next).await?;
+                ids.drain(..sizes.len());
+                Ok(sizes)
+            }
+            Target::Events { after, horizon } => {
+                let stream = self.name.clone();
+                let sizes = engine.event_sizes(stream, *after, *horizon, MAX_ROWS).await?;
+                *after = sizes.last().map_or(*after, |last| last.key);
+                Ok(sizes)
+            }
+        }
+    }
+
+    async fn commit(&mut self, engine: &dyn SliceEngine, keys: Vec<i64>) -> Result<()> {
+        match self.target {
+            Target::Jobs {
+                action, selected_at, ..
+            } => {
+                let slice = JobSlice {
+                    queue: self.name.clone(),
+                    action,
+                    ids: keys,
+                    selected_at,
+                };
+                let counts = engine.change_jobs(slice).await?;
+                self.changed += counts.changed;
+                self.blocked += counts.blocked;
+            }
+            Target::Events { .. } => {
+                let offsets = keys[0]..=keys[keys.len() - 1];
+                self.changed += engine.trim_slice(self.name.clone(), offsets).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// An application's own engine has only the atomic calls.
+    async fn run_atomically(&self) -> Result<u64> {
+        let name = self.name.clone();
+        match self.target {
+            Target::Jobs { action, .. } => match action {
+                BulkAction::Redrive => self.engine.redrive_all(name).await,
+                BulkAction::Purge => self.engine.purge_dead(name).await,
+                BulkAction::Sweep => self.engine.sweep_expired(name).await,
+            },
+            Target::Events { horizon, .. } => self.engine.trim_to(name, horizon).await,
+        }
+    }
+}
+
+impl fmt::Debug for BulkOperation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BulkOperation")
+            .field("name", &self.name)
+            .field("changed", &self.changed)
+            .field("remaining", &self.remaining())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns the keys of the first items that fit into a slice. An item that is too large goes alone.
+fn fitting_keys(items: &VecDeque<ItemSize>) -> Vec<i64> {
+    let mut keys = Vec::new();
+    let mut rows = 0;
+    let mut bytes = 0;
+
+    for item in items {
+        rows += item.rows;
+        bytes += item.bytes;
+        if !keys.is_empty() && (rows > u64::from(MAX_ROWS) || bytes > MAX_BYTES) {
+            break;
+        }
+        keys.push(item.key);
+    }
+    keys
+}

@@ -1,0 +1,330 @@
+//! Adapts an application's own [`Engine`] to the internal traits. It makes each internal call from the
+//! released ones where it can. The documentation of [`Engine`] lists what is lost.
+
+use std::sync::Arc;
+
+use super::{full::FullEngine, lacking};
+use crate::{
+    BoxFuture, Channel, CheckedSchedule, Child, Claim, Clock, DeadPage, Engine, Error, Inspection, JobPage,
+    Name, NextTime, Outcome, QueueSettings, Result,
+    admin::{
+        details::{
+            Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
+            MAX_SCANNED,
+        },
+        engine::AdminEngine,
+        old_snapshot::HeldSnapshot,
+        slices::engine::SliceEngine,
+        tables::Tables,
+    },
+    queues::{
+        claim_end::{ClaimEnd, Crash},
+        engine::QueueEngine,
+        exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
+        extras::{FullJob, JobExtras},
+        owners::{Owners, SettingsEdit},
+    },
+    schedules::engine::ScheduleEngine,
+    wakes::engine::WakeEngine,
+    worker::engine::WorkerEngine,
+    workflows::{engine::WorkflowEngine, repair::StepReset},
+};
+
+pub(crate) struct Fallback(pub(crate) Arc<dyn Engine>);
+
+impl FullEngine for Fallback {
+    fn released(&self) -> &dyn Engine {
+        &*self.0
+    }
+}
+
+impl WakeEngine for Fallback {
+    fn shares_wakes(&self) -> bool {
+        false
+    }
+
+    fn wake_others(&self, _channel: Channel) {}
+}
+
+impl QueueEngine for Fallback {
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        match jobs.into_iter().map(FullJob::into_plain).collect() {
+            Ok(jobs) => self.0.enqueue(queue, jobs),
+            Err(error) => Box::pin(async { Err(error) }),
+        }
+    }
+
+    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
+        let _ = (queue, edit);
+        lacking("record the owners of settings")
+    }
+
+    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
+        Box::pin(async move {
+            let mut polls = Vec::new();
+            for queue in queues {
+                polls.push(QueuePoll::new(self.0.next_work(queue).await?, None));
+            }
+            Ok(polls)
+        })
+    }
+
+    fn longest_turn(&self) -> usize {
+        usize::MAX
+    }
+
+    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
+        Box::pin(exchange_in_parts(&*self.0, exchange))
+    }
+
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        let _ = crash;
+        match end {
+            ClaimEnd::Retry { error, delay } => self.0.retry(queue, claim, error, delay),
+            ClaimEnd::Fail(error) => self.0.fail(queue, claim, error),
+            ClaimEnd::Release => self.0.release(queue, claim),
+            ClaimEnd::Snooze(delay) | ClaimEnd::Decline { delay, .. } => self.0.snooze(queue, claim, delay),
+        }
+    }
+
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        let _ = (queue, claim, attempts);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
+        let _ = claim;
+        Box::pin(async { Ok(false) })
+    }
+
+    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.0.report(queue, claim, result).await.map(drop) })
+    }
+
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        let _ = queue;
+        Box::pin(async { Ok(()) })
+    }
+
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        let _ = (queue, id);
+        lacking("move jobs up")
+    }
+
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        let _ = (queue, id);
+        lacking("delete single dead jobs")
+    }
+
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        let _ = queue;
+        Box::pin(async { Ok(()) })
+    }
+}
+
+impl ScheduleEngine for Fallback {
+    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
+        match extras.ensure_none() {
+            Ok(()) => self.0.schedule(schedule),
+            Err(error) => Box::pin(async { Err(error) }),
+        }
+    }
+
+    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
+        let _ = (name, app);
+        lacking("record the owners of schedules")
+    }
+
+    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+impl WorkerEngine for Fallback {
+    fn register_worker(&self, id: i64, description: String) -> BoxFuture<'_, Result<()>> {
+        let _ = (id, description);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn unregister_worker(&self, id: i64) -> BoxFuture<'_, Result<()>> {
+        let _ = id;
+        Box::pin(async { Ok(()) })
+    }
+
+    fn registered_workers(&self) -> BoxFuture<'_, Result<Vec<(String, i64)>>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>> {
+        let _ = (queue, activity);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>> {
+        Box::pin(async move { Ok(vec![NextTime::new(i64::MAX, 0); queues.len()]) })
+    }
+}
+
+impl WorkflowEngine for Fallback {
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        let _ = (queue, job, step, after, limit);
+        lacking("list children")
+    }
+
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        let _ = (queue, id, reset);
+        lacking("redrive from a step")
+    }
+
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        let _ = (queue, id);
+        lacking("cancel children")
+    }
+
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        let _ = (queue, claim);
+        Box::pin(async { Ok(()) })
+    }
+}
+
+impl AdminEngine for Fallback {
+    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
+        self.0.inspect()
+    }
+
+    fn owners(&self) -> BoxFuture<'_, Result<Owners>> {
+        Box::pin(async { Ok(Owners::default()) })
+    }
+
+    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
+        Box::pin(async move {
+            let facts = JobFacts {
+                now: Clock::system().now(),
+                ..JobFacts::default()
+            };
+            Ok(self
+                .0
+                .get_job(queue, id)
+                .await?
+                .map(|job| JobDetails::new(job, facts)))
+        })
+    }
+
+    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
+        Box::pin(async move {
+            let limit = i64::try_from(MAX_SCANNED).unwrap_or(i64::MAX) + 1;
+            let jobs = match list {
+                JobList::Done => Vec::new(),
+                JobList::In(crate::Phase::Dead) => {
+                    self.0.dead_jobs(queue, DeadPage { after: 0, limit }).await?
+                }
+                JobList::In(phase) => {
+                    self.0
+                        .live_jobs(queue, JobPage::default().phase(phase).limit(limit))
+                        .await?
+                }
+            };
+            Ok(JobScan::of(
+                list,
+                jobs.iter().map(|job| (job.id, job.run_at)),
+                Clock::system().now(),
+            ))
+        })
+    }
+
+    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
+        Box::pin(async move {
+            let mut counts = Vec::new();
+            for queue in queues {
+                for list in JobList::ALL {
+                    counts.push(self.scan_jobs(queue.clone(), list).await?.count());
+                }
+            }
+            Ok(counts)
+        })
+    }
+
+    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
+        let _ = (text, is_thorough);
+        lacking("search jobs")
+    }
+
+    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
+        let _ = (queues, minutes);
+        Box::pin(async { Ok(ActivityByQueue::new()) })
+    }
+
+    fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn slices(&self) -> Option<&dyn SliceEngine> {
+        None
+    }
+
+    fn tables(&self) -> Option<&dyn Tables> {
+        None
+    }
+}
+
+/// Makes one call for each part. It cannot leave jobs out of a claim.
+async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<ExchangeReply> {
+    let mut reply = ExchangeReply::default();
+    let acks: Vec<_> = exchange.acks_by_queue().collect();
+    for (queue, claims) in acks {
+        match engine.ack(queue.clone(), claims).await {
+            Ok(acked) => reply.acked.extend(acked),
+            Err(error) if reply.acked.is_empty() => return Err(error),
+            Err(error) => return Err(Error::database(error, Outcome::Unknown)),
+        }
+    }
+
+    let mut has_suspect = false;
+    for ClaimRequest {
+        queue,
+        count,
+        admission,
+        ..
+    } in exchange.claims
+    {
+        let worker = exchange.worker.clone();
+        let claimed = if has_suspect {
+            Ok((Vec::new(), false))
+        } else if admission == Admission::All {
+            engine
+                .claim(queue, worker, exchange.token, count)
+                .await
+                .map(|jobs| (jobs, false))
+        } else {
+            engine.claim_marked(queue, worker, exchange.token, count).await
+        };
+        let (jobs, ends_with_suspect) = match claimed {
+            Err(error) if reply.acked.is_empty() && reply.claims.is_empty() => return Err(error),
+            // The earlier parts are committed, so their answers must not be lost.
+            claimed => claimed.unwrap_or_default(),
+        };
+
+        has_suspect |= ends_with_suspect;
+        let risky = jobs.last().filter(|_| ends_with_suspect).map(|last| RiskyJob {
+            is_suspect: true,
+            is_claimed: true,
+            visibility_timeout_s: last.job.options.visibility_timeout_s,
+        });
+        reply.claims.push(ClaimReply { jobs, risky });
+    }
+
+    Ok(reply)
+}

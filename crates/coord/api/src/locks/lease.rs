@@ -1,0 +1,391 @@
+//! Leases: the renewal of a lock or of a job's claim, and the moment at which to give it up.
+
+use std::{
+    collections::BTreeMap,
+    future::{pending, poll_fn},
+    pin::{Pin, pin},
+    sync::{Mutex, PoisonError},
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+use esker_db_api::{Backoff, LONGEST_SLEEP, sleep};
+use futures_util::{FutureExt as _, future::Shared, select_biased};
+use tokio::sync::watch;
+
+use crate::{BoxFuture, Error, Outcome, Result};
+
+/// A lock or a claim as its holder sees it, by this process's clock.
+pub(crate) struct Lease {
+    term: Mutex<Term>,
+    /// The time from a renewal to the earliest moment at which another can get the lock or the job.
+    window: Duration,
+    /// The time that the holder has to stop before that moment.
+    margin: Duration,
+    /// The time until the first renewal.
+    first: Duration,
+    /// The time from one renewal to the next.
+    interval: Duration,
+    /// Changes when the lease may have been lost, so that it is renewed at once.
+    renewal_triggers: Option<watch::Receiver<()>>,
+    /// Stands in for the timer of the first renewal.
+    shared_timer: Option<SharedTimer>,
+}
+
+type SharedTimer = Shared<BoxFuture<'static, ()>>;
+
+/// The timers for the first renewals of jobs that were claimed together. A timer of its own would be much of the cost of a short job.
+#[derive(Default)]
+pub(crate) struct FirstRenewals(Mutex<BTreeMap<Duration, SharedTimer>>);
+
+/// The time until which a lease lasts. Each renewal begins a new term.
+#[derive(Clone, Copy)]
+struct Term {
+    /// The moment at which the holder stops.
+    end: Instant,
+    /// The earliest moment at which another can get the lock or the job.
+    expiry: Instant,
+}
+
+impl Term {
+    /// The margin is at most a third of the time that is left.
+    fn new(expiry: Instant, now: Instant, margin: Duration) -> Self {
+        let left = expiry.saturating_duration_since(now);
+        Self {
+            end: expiry.checked_sub(margin.min(left / 3)).unwrap_or(expiry),
+            expiry,
+        }
+    }
+}
+
+/// The time for which a process that was suspended past the end of a term may still try to renew it, if the lease has not
+/// expired.
+const LATE_RENEWAL: Duration = Duration::from_secs(1);
+
+impl Lease {
+    /// A lease that another can get at `expiry`, or `window` after a renewal. The holder stops earlier, by `margin`.
+    pub(crate) fn new(expiry: Instant, window: Duration, margin: Duration, interval: Duration) -> Self {
+        let interval = interval.min(LONGEST_SLEEP);
+        Self {
+            term: Mutex::new(Term::new(expiry, Instant::now(), margin)),
+            window: window.min(LONGEST_SLEEP),
+            margin,
+            first: interval,
+            interval,
+            renewal_triggers: None,
+            shared_timer: None,
+        }
+    }
+
+    /// The lease of a claim that was requested at `asked`.
+    ///
+    /// A claim is still valid in the second of its deadline, so it lasts at least as long as its visibility timeout.
+    pub(crate) fn of_claim(asked: Instant, visibility_timeout_s: i64, heartbeats: u32) -> Self {
+        let window = Duration::from_secs(u64::try_from(visibility_timeout_s).unwrap_or(0)).min(LONGEST_SLEEP);
+        // Dropping a handler takes a moment, and a timer can be late.
+        let margin = (window / 10).min(Duration::from_secs(1));
+        Self::new(asked + window, window, margin, window / heartbeats)
+    }
+
+    /// Renews for the first time at once, because the current term may end before the interval.
+    pub(crate) fn at_once(self) -> Self {
+        Self {
+            first: Duration::ZERO,
+            ..self
+        }
+    }
+
+    /// Renews at once when `renewal_triggers` changes.
+    pub(crate) fn renewed_early_by(self, renewal_triggers: Option<watch::Receiver<()>>) -> Self {
+        Self {
+            renewal_triggers,
+            ..self
+        }
+    }
+
+    /// Shares the timer of the first renewal with other leases.
+    pub(crate) fn timed_by(self, timers: Option<&FirstRenewals>) -> Self {
+        let shared_timer = timers.map(|timers| {
+            let mut timers = timers.0.lock().unwrap_or_else(PoisonError::into_inner);
+            timers
+                .entry(self.first)
+                .or_insert_with(|| sleep(self.first).boxed().shared())
+                .clone()
+        });
+        Self { shared_timer, ..self }
+    }
+
+    /// Resolves at the end of the current term.
+    pub(crate) async fn ended(&self) {
+        sleep(self.term().end.saturating_duration_since(Instant::now())).await;
+    }
+
+    /// Returns `true` if the lease has ended.
+    pub(crate) fn has_ended(&self) -> bool {
+        Instant::now() >= self.term().end
+    }
+
+    /// Runs `work` until the lease ends. `None` means that it has ended. The work is never polled after that, not even if
+    /// the process was suspended.
+    ///
+    /// This does not wake by itself at the end. [`keep`](Self::keep) does, which must run beside it.
+    pub(crate) async fn during<W: Future>(&self, mut work: Pin<&mut W>) -> Option<W::Output> {
+        poll_fn(|cx| {
+            if self.has_ended() {
+                return Poll::Ready(None);
+            }
+            work.as_mut().poll(cx).map(Some)
+        })
+        .await
+    }
+
+    /// Renews the lease at each interval, and sooner after a failure or a trigger.
+    ///
+    /// Returns `Ok` when the lock or claim is lost. Returns the last error when the lease ends without a renewal,
+    /// even if the store does not answer.
+    pub(crate) async fn keep<F: Future<Output = Result<bool>>>(
+        &self,
+        renew: impl Fn() -> F,
+        failed: impl Fn(&Error),
+    ) -> Result<()> {
+        self.keep_by(&RealTime, renew, failed).await
+    }
+
+    async fn keep_by<F: Future<Output = Result<bool>>>(
+        &self,
+        time: &impl Time,
+        renew: impl Fn() -> F,
+        failed: impl Fn(&Error),
+    ) -> Result<()> {
+        let mut wait = self.first;
+        let mut renewal_triggers = self.renewal_triggers.clone();
+        let mut shared_timer = self.shared_timer.clone();
+
+        loop {
+            // Even a timer of zero length would delay the renewal.
+            if !wait.is_zero() {
+                let timer = match shared_timer.take() {
+                    Some(shared) => shared.left_future(),
+                    None => time.sleep(wait).right_future(),
+                };
+                select_biased! {
+                    () = pin!(triggered(&mut renewal_triggers).fuse()) => {}
+                    () = pin!(timer.fuse()) => {}
+                }
+            }
+
+            let now = time.now();
+            let Term { end, expiry } = self.term();
+            if now >= expiry {
+                return Ok(());
+            }
+
+            let late = now + LATE_RENEWAL.min(self.interval / 2);
+            let until = end.max(late.min(expiry));
+            match renewed(time, until, self.interval, &renew, &failed).await? {
+                Some(asked) => self.set_term(Term::new(asked + self.window, asked, self.margin)),
+                None => return Ok(()),
+            }
+            wait = self.interval;
+        }
+    }
+
+    fn term(&self) -> Term {
+        *self.term.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_term(&self, term: Term) {
+        *self.term.lock().unwrap_or_else(PoisonError::into_inner) = term;
+    }
+}
+
+/// Renews once, with retries until `until`. Returns the moment of the request, or `None` if the lock or claim is
+/// lost.
+async fn renewed<F: Future<Output = Result<bool>>>(
+    time: &impl Time,
+    until: Instant,
+    interval: Duration,
+    renew: &impl Fn() -> F,
+    failed: &impl Fn(&Error),
+) -> Result<Option<Instant>> {
+    let mut backoff = Backoff::default();
+    let mut last = Error::database("no answer in time", Outcome::Unknown);
+
+    loop {
+        let asked = time.now();
+        let left = until.saturating_duration_since(asked);
+        let renewal = select_biased! {
+            renewal = pin!(renew().fuse()) => renewal,
+            () = pin!(time.sleep(left).fuse()) => return Err(last),
+        };
+
+        match renewal {
+            Ok(held) => return Ok(held.then_some(asked)),
+            Err(error) if error.is_transient() => {
+                failed(&error);
+                last = error;
+            }
+            Err(error) => return Err(error),
+        }
+
+        let left = until.saturating_duration_since(time.now());
+        if left.is_zero() {
+            return Err(last);
+        }
+        time.sleep(backoff.pause().min(interval).min(left)).await;
+    }
+}
+
+/// Resolves at the next change. Never if there can be none.
+async fn triggered(renewal_triggers: &mut Option<watch::Receiver<()>>) {
+    let changed = match renewal_triggers {
+        Some(renewal_triggers) => renewal_triggers.changed().await.is_ok(),
+        None => false,
+    };
+    if !changed {
+        pending::<()>().await;
+    }
+}
+
+/// The clock and the timer, which tests replace.
+trait Time {
+    fn now(&self) -> Instant;
+    fn sleep(&self, length: Duration) -> impl Future<Output = ()> + Send;
+}
+
+struct RealTime;
+
+impl Time for RealTime {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn sleep(&self, length: Duration) -> impl Future<Output = ()> + Send {
+        sleep(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready, sync::Mutex};
+
+    use futures_util::future::Either;
+
+    use super::*;
+
+    /// A clock that moves only while something sleeps.
+    struct ManualTime(Mutex<Instant>);
+
+    impl Time for ManualTime {
+        fn now(&self) -> Instant {
+            *self.0.lock().unwrap()
+        }
+
+        async fn sleep(&self, length: Duration) {
+            *self.0.lock().unwrap() += length;
+        }
+    }
+
+    /// Keeps a lease with these answers of the store, where `None` is no answer. Returns the result and the time that
+    /// passed.
+    fn keep(
+        lease: &Lease,
+        begun: Instant,
+        answer: impl Fn(u32) -> Option<Result<bool>>,
+    ) -> (Result<()>, Duration) {
+        let time = ManualTime(Mutex::new(begun));
+        let asked = Cell::new(0);
+        let renew = || {
+            asked.set(asked.get() + 1);
+            match answer(asked.get()) {
+                Some(answer) => Either::Left(ready(answer)),
+                None => Either::Right(pending()),
+            }
+        };
+        let kept = lease.keep_by(&time, renew, |_| ()).now_or_never();
+        (kept.expect("no sleep takes time"), time.now() - begun)
+    }
+
+    const THIRD: Duration = Duration::from_secs(10);
+
+    /// Keeps a lock with a ttl of 30 s, which is renewed every 10 s.
+    fn kept(answer: impl Fn(u32) -> Option<Result<bool>>) -> (Result<()>, Duration) {
+        let begun = Instant::now();
+        let lease = Lease::new(begun + 3 * THIRD, 3 * THIRD, THIRD, THIRD).at_once();
+        keep(&lease, begun, answer)
+    }
+
+    fn failure() -> Result<bool> {
+        Err(Error::database("scripted", Outcome::Aborted))
+    }
+
+    #[test]
+    fn cl_02_a_failing_lease_ends_after_two_thirds_of_the_ttl() {
+        let (ended, after) = kept(|_| Some(failure()));
+        assert!(matches!(ended, Err(Error::Database { .. })));
+        assert_eq!(after.as_secs(), 20);
+    }
+
+    #[test]
+    fn cl_02_a_lease_without_an_answer_ends_after_two_thirds_of_the_ttl() {
+        for failures in [0, 3, 5, 10] {
+            let (ended, after) = kept(|asked| (asked <= failures).then(failure));
+            assert!(matches!(ended, Err(Error::Database { .. })));
+            assert_eq!(after.as_secs(), 20, "{failures}");
+        }
+    }
+
+    #[test]
+    fn cl_02_each_renewal_starts_the_lease_again() {
+        let (ended, after) = kept(|asked| match asked {
+            1..=10 | 15 => Some(Ok(true)),
+            11..=14 => Some(failure()),
+            _ => Some(Ok(false)),
+        });
+        ended.unwrap();
+        // Once at the start, then every 10 s. The retries take little time.
+        assert_eq!(after.as_secs(), 11 * 10);
+    }
+
+    #[test]
+    fn cl_02_a_lease_is_renewed_late_but_not_for_long_and_not_after_its_expiry() {
+        let begun = Instant::now();
+        let lease = Lease::new(begun + 3 * THIRD, 3 * THIRD, THIRD, THIRD).at_once();
+        for (suspended, waits) in [(20, 1000), (29, 1000), (30, 0), (1000, 0)] {
+            let now = begun + Duration::from_secs(suspended);
+            let (ended, after) = keep(&lease, now, |_| None);
+            assert_eq!(
+                (ended.is_err(), after.as_millis()),
+                (waits > 0, waits),
+                "{suspended}"
+            );
+        }
+    }
+
+    #[test]
+    fn cq_03_a_handler_stops_before_another_worker_can_have_its_job() {
+        for timeout in [1, 2, 60, 300, i64::MAX] {
+            for heartbeats in [2, 3, 100] {
+                for renewals in [0, 5] {
+                    let begun = Instant::now();
+                    let lease = Lease::of_claim(begun, timeout, heartbeats);
+                    let (ended, after) = keep(&lease, begun, |asked| (asked <= renewals).then_some(Ok(true)));
+                    ended.unwrap_err();
+                    let window = lease.window;
+                    let expires = window + window / heartbeats * renewals;
+                    assert!(after < expires, "{after:?} of {expires:?}");
+                    assert!(after + window / 5 > expires, "{after:?} of {expires:?}");
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn cq_03_a_handler_does_not_go_on_after_its_claim_has_ended() {
+        let mut work = pin!(async { panic!("polled") });
+        let lease = Lease::of_claim(Instant::now(), 0, 3);
+        assert_eq!(lease.during(work.as_mut()).await, None::<()>);
+        let lease = Lease::of_claim(Instant::now(), 300, 3);
+        assert_eq!(lease.during(pin!(async { 7 })).await, Some(7));
+    }
+}

@@ -1,0 +1,28 @@
+//! Queues and outboxes: jobs, their options and their claims (CQ-*, CO-*).
+//!
+//! - `queue.rs`, `outbox.rs` and `task.rs`: the handles. `new_job.rs` and `job.rs`: a job before and after its enqueue.
+//! - `extras.rs`: the options of a job that share one column.
+//! - `settings.rs`: queue settings, and the limiter (`Gate`) that decides how many jobs a claim gets.
+//! - `exchange.rs` and `claim_end.rs`: how a worker's claims begin and end.
+
+pub(crate) mod backoff;
+pub(crate) mod claim_end;
+pub(crate) mod engine;
+pub(crate) mod exchange;
+pub(crate) mod extras;
+pub(crate) mod idempotency;
+pub(crate) mod job;
+pub(crate) mod job_keys;
+pub(crate) mod journal;
+pub mod last_error;
+pub(crate) mod listing;
+pub(crate) mod new_job;
+pub(crate) mod options;
+pub(crate) mod outbox;
+pub(crate) mod owners;
+pub(crate) mod queue;
+mod serialize;
+pub(crate) mod settings;
+pub(crate) mod task;
+#[cfg(feature = "opentelemetry")]
+pub(crate) mod telemetry;

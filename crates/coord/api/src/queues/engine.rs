@@ -1,0 +1,60 @@
+//! The internal calls of an engine for queues and their claims.
+
+use crate::{
+    BoxFuture, Claim, Name, QueueSettings, Result,
+    queues::{
+        claim_end::{ClaimEnd, Crash},
+        exchange::{Exchange, ExchangeReply, QueuePoll},
+        extras::FullJob,
+        owners::SettingsEdit,
+    },
+};
+
+/// The part of a [`FullEngine`](crate::internal::FullEngine) for queues and their claims.
+pub trait QueueEngine: Send + Sync {
+    /// Like [`enqueue`](crate::Engine::enqueue), with all options.
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
+
+    /// Like [`configure`](crate::Engine::configure), and changes the owners of the settings in the same transaction (CD-06).
+    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>>;
+
+    /// Like [`next_work`](crate::Engine::next_work), for several queues and with their priorities (CQ-20).
+    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>>;
+
+    /// The number of jobs beyond which a claim gains nothing by taking them from one queue instead of several.
+    fn longest_turn(&self) -> usize;
+
+    /// Acknowledges jobs and claims others, in one transaction (CQ-20).
+    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>>;
+
+    /// Ends a valid claim without acknowledging its job. A job that stays live keeps `crash` until its next
+    /// claim ends, and every other way to end a claim clears it (CJ-21).
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>>;
+
+    /// Sets the number of attempts that the job of a valid claim has used (CJ-21).
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>>;
+
+    /// Returns whether a job was cancelled under this claim (CJ-23). The engine may forget that once the claim has expired.
+    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>>;
+
+    /// Like [`report`](crate::Engine::report), but the value is not progress. Without a journal or a parent, nothing is written.
+    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>>;
+
+    /// Cuts a queue's claims to their own lengths, if they began in the future (CX-14).
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>>;
+
+    /// Moves the start of a pending job from the future to now, and so the deadlines of the sleeps that it is in (CI-05).
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
+
+    /// Deletes one dead job, and returns whether the queue had it.
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>>;
+
+    /// Deletes all idempotency keys of a queue (WORK-26).
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>>;
+}

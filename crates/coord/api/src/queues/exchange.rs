@@ -1,0 +1,196 @@
+//! What a dispatcher asks of an engine: to poll many queues at once, and to exchange finished jobs for new ones (CQ-18 to CQ-20).
+
+use std::time::Duration;
+
+use esker_db_api::LONGEST_SLEEP;
+
+use super::claim_end::Crash;
+use crate::{Claim, Claimed, Job, LocalName, Name, NextTime, is_suspect};
+
+/// The result of polling a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QueuePoll {
+    /// A claim has work now.
+    Ready {
+        /// No ready job has a higher priority. It is `i64::MAX` if only a claim can tell.
+        priority: i64,
+        /// The time of the store's clock.
+        now: i64,
+    },
+    /// A claim has no work before this time, or before the queue's next wake.
+    Idle(Option<NextTime>),
+}
+
+impl QueuePoll {
+    /// Combines the result of [`Engine::next_work`] with the highest priority of a ready job, if that is known.
+    pub fn new(next_work: Option<NextTime>, priority: Option<i64>) -> Self {
+        match next_work {
+            Some(time) if time.wait.is_zero() => Self::Ready {
+                priority: priority.unwrap_or(i64::MAX),
+                now: time.at,
+            },
+            later => Self::Idle(later),
+        }
+    }
+
+    /// Returns the result of [`Engine::next_work`].
+    pub fn next_work(self) -> Option<NextTime> {
+        match self {
+            Self::Ready { now, .. } => Some(NextTime::new(now, now)),
+            Self::Idle(time) => time,
+        }
+    }
+}
+
+/// The jobs that a claim may take. A suspect is a last attempt that follows an expired claim or a
+/// stored [`Crash::Worker`] (CJ-21).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// Any job.
+    All,
+    /// The claim ends with the first suspect, as in [`Engine::claim_marked`].
+    UpToSuspect,
+    /// The claim ends before the first suspect.
+    NoSuspects,
+    /// The claim ends before the first last attempt.
+    NoLastAttempts,
+}
+
+/// The job at which its [`Admission`] has ended a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RiskyJob {
+    /// True if it must run alone. Otherwise it is a last attempt that must not run beside such a job.
+    pub is_suspect: bool,
+    /// True if it is the last of the claimed jobs.
+    pub is_claimed: bool,
+    /// Its visibility timeout, which bounds its wait for other workers.
+    pub visibility_timeout_s: i64,
+}
+
+impl RiskyJob {
+    /// A handler may itself wait for this job, so the job's wait for other handlers must end.
+    pub(crate) fn longest_wait(self) -> Duration {
+        Duration::from_secs(self.visibility_timeout_s.unsigned_abs()).min(LONGEST_SLEEP)
+    }
+}
+
+/// A request for the first jobs of a queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimRequest {
+    /// The queue.
+    pub queue: Name,
+    /// The most jobs.
+    pub count: usize,
+    /// Jobs with a lower priority stay, because another queue has more urgent ones.
+    pub min_priority: i64,
+    /// Which last attempts may be claimed.
+    pub admission: Admission,
+}
+
+impl ClaimRequest {
+    /// A request for jobs of any priority.
+    pub fn new(queue: Name, count: usize, admission: Admission) -> Self {
+        Self {
+            queue,
+            count,
+            min_priority: i64::MIN,
+            admission,
+        }
+    }
+
+    /// Returns how many of the queue's first ready jobs to claim. Each comes with its stored crash, and
+    /// `isolate` is the queue's setting.
+    pub fn select<'j>(
+        &self,
+        ready: impl Iterator<Item = (&'j Job, Option<Crash>)>,
+        isolate: bool,
+    ) -> (usize, Option<RiskyJob>) {
+        let mut count = 0;
+        for (job, crash) in ready.take_while(|(job, _)| job.priority >= self.min_priority) {
+            let is_last_attempt = job.attempts + 1 >= job.options.max_attempts;
+            let follows_stored_crash = is_last_attempt && crash == Some(Crash::Worker);
+            let risky = RiskyJob {
+                is_suspect: isolate && (is_suspect(job) || follows_stored_crash),
+                is_claimed: self.admission == Admission::UpToSuspect,
+                visibility_timeout_s: job.options.visibility_timeout_s,
+            };
+
+            let ends_claim = match self.admission {
+                Admission::All => false,
+                Admission::UpToSuspect | Admission::NoSuspects => risky.is_suspect,
+                Admission::NoLastAttempts => is_last_attempt,
+            };
+            if ends_claim {
+                return (count + usize::from(risky.is_claimed), Some(risky));
+            }
+            count += 1;
+        }
+        (count, None)
+    }
+}
+
+/// The answer to a [`ClaimRequest`].
+#[derive(Debug, Default)]
+pub struct ClaimReply {
+    /// The claimed jobs, in order.
+    pub jobs: Vec<Claimed>,
+    /// The job at which the claim has ended early.
+    pub risky: Option<RiskyJob>,
+}
+
+/// Acknowledgements and claims that share a commit. The acknowledgements come first.
+#[derive(Debug, Clone)]
+pub struct Exchange {
+    /// The finished jobs, with their queues.
+    pub acks: Vec<(Name, Claim)>,
+    /// The new claims.
+    pub claims: Vec<ClaimRequest>,
+    /// The worker of the new claims.
+    pub worker: LocalName,
+    /// Their token.
+    pub token: i64,
+}
+
+impl Exchange {
+    /// One claim, with the arguments of [`Engine::claim`].
+    pub fn claim(queue: Name, worker: LocalName, token: i64, count: usize, admission: Admission) -> Self {
+        Self {
+            acks: Vec::new(),
+            claims: vec![ClaimRequest::new(queue, count, admission)],
+            worker,
+            token,
+        }
+    }
+
+    /// A reply in which no claim has got a job.
+    pub fn empty_reply(&self) -> ExchangeReply {
+        ExchangeReply {
+            acked: Vec::new(),
+            claims: self.claims.iter().map(|_| ClaimReply::default()).collect(),
+        }
+    }
+
+    /// The acknowledgements in order, with neighbours of the same queue together.
+    pub fn acks_by_queue(&self) -> impl Iterator<Item = (&Name, Vec<Claim>)> {
+        self.acks
+            .chunk_by(|one, next| one.0 == next.0)
+            .map(|acks| (&acks[0].0, acks.iter().map(|(_, claim)| claim.clone()).collect()))
+    }
+}
+
+/// The answer to an [`Exchange`], in the order of its parts.
+#[derive(Debug, Default)]
+pub struct ExchangeReply {
+    /// Whether each acknowledged claim was valid.
+    pub acked: Vec<bool>,
+    /// The result of each claim.
+    pub claims: Vec<ClaimReply>,
+}
+
+impl ExchangeReply {
+    /// The answer to [`Exchange::claim`], in the form of [`Engine::claim_marked`].
+    pub fn into_marked(mut self) -> (Vec<Claimed>, bool) {
+        let reply = self.claims.pop().unwrap_or_default();
+        (reply.jobs, reply.risky.is_some())
+    }
+}

@@ -1,0 +1,154 @@
+//! The options of a job that [`CheckedJob`] has no field for. Engines store them as JSON in one column, `options`.
+//!
+//! A new option is a field of [`JobExtras`] and a method of [`NewJob`]. It then reaches live and dead jobs, schedules, joined
+//! transactions and copies. Only an option that claims search by needs a column too. The settings of queues work alike.
+
+use std::{collections::BTreeSet, ops::Deref};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::options::positive;
+use crate::{CheckedJob, Error, Name, NewJob, Outcome, QueueOptions, QueueSettings, Result};
+
+/// The options. Unknown ones are ignored, because a newer version may have written them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobExtras {
+    /// The tenant (CQ-16).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// The most jobs of the tenant that may run together with this one, which counts too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant_limit: Option<i64>,
+    /// Each saved step gives the job its attempts back (CP-11).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub attempts_per_step: bool,
+    /// The idempotency key (CJ-32).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<String>,
+    /// The seconds for which that key outlives the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_ttl_s: Option<i64>,
+    /// In a schedule: only the latest of its missed boundaries fires (CD-05).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub latest_only: bool,
+    /// In a schedule: the apps that have declared it (CD-06). Whoever else writes the schedule thereby clears them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub declared_by: BTreeSet<String>,
+}
+
+impl JobExtras {
+    /// The options of a schedule that its jobs get.
+    #[must_use]
+    pub fn of_job(&self) -> Self {
+        Self {
+            latest_only: false,
+            declared_by: BTreeSet::new(),
+            ..self.clone()
+        }
+    }
+
+    /// The text of the column, or `None` if no option is set.
+    pub fn to_json(&self) -> Option<String> {
+        (*self != Self::default())
+            .then(|| serde_json::to_string(self).expect("text and numbers can be encoded"))
+    }
+
+    /// Reads the column. Returns `None` if it is damaged.
+    pub fn from_json(json: Option<&str>) -> Option<Self> {
+        json.map_or(Some(Self::default()), |json| serde_json::from_str(json).ok())
+    }
+
+    /// Fails for an engine that cannot store options.
+    pub(crate) fn ensure_none(&self) -> Result<()> {
+        self.to_json().map_or(Ok(()), |json| {
+            let reason = format!("this engine cannot store the options {json}");
+            Err(Error::database(reason, Outcome::Aborted))
+        })
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        self.tenant.as_deref().map_or(Ok(()), Name::check_key)?;
+        self.tenant_limit
+            .map_or(Ok(()), |limit| positive("tenant_limit", limit))
+    }
+}
+
+/// A checked job with all of its options.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FullJob {
+    /// The options that have fields.
+    pub job: CheckedJob,
+    /// The others.
+    pub extras: JobExtras,
+}
+
+impl FullJob {
+    /// Combines both parts.
+    pub fn new(job: CheckedJob, extras: JobExtras) -> Self {
+        Self { job, extras }
+    }
+
+    /// Like [`CheckedJob::batch`].
+    pub fn batch(
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+        queue: QueueOptions,
+    ) -> Result<Vec<Self>> {
+        let jobs = jobs.into_iter().map(|job| job.into().check(queue));
+        #[cfg(feature = "opentelemetry")]
+        let jobs = {
+            let current = super::telemetry::current();
+            let traced = move |mut full: Self| {
+                full.job.trace_context = full.job.trace_context.or_else(|| current.clone());
+                full
+            };
+            jobs.map(move |job| job.map(&traced))
+        };
+        jobs.collect()
+    }
+
+    /// Wraps jobs that have no further options.
+    pub fn plain(jobs: Vec<CheckedJob>) -> Vec<Self> {
+        jobs.into_iter()
+            .map(|job| Self::new(job, JobExtras::default()))
+            .collect()
+    }
+
+    /// Returns the job, or an error if that would drop options.
+    pub(crate) fn into_plain(self) -> Result<CheckedJob> {
+        self.extras.ensure_none().map(|()| self.job)
+    }
+}
+
+impl Deref for FullJob {
+    type Target = CheckedJob;
+
+    fn deref(&self) -> &CheckedJob {
+        &self.job
+    }
+}
+
+/// The settings of a queue that have columns of their own on PostgreSQL.
+const SEARCHED_SETTINGS: [&str; 5] = ["paused", "concurrency", "rate", "fair", "isolate"];
+
+/// The column `options` of a queue: its other settings. Those in `earlier` that only a newer version knows stay.
+pub fn settings_to_options(settings: &QueueSettings, earlier: Option<&str>) -> Option<String> {
+    let mut options: Map<String, Value> = earlier
+        .and_then(|json| serde_json::from_str(json).ok())
+        .unwrap_or_default();
+    if let Value::Object(known) = serde_json::json!(settings) {
+        options.extend(known);
+    }
+    options.retain(|name, value| !value.is_null() && !SEARCHED_SETTINGS.contains(&name.as_str()));
+    (!options.is_empty()).then(|| Value::Object(options).to_string())
+}
+
+/// Reads that column. The other settings have their defaults.
+pub fn settings_from_options(options: Option<&str>) -> QueueSettings {
+    options
+        .and_then(|json| serde_json::from_str(json).ok())
+        .unwrap_or_default()
+}

@@ -1,0 +1,244 @@
+//! Which apps have declared a queue's settings (CD-06). Engines store that with the settings, under the names `owners`
+//! and `overridden`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::extras::JobExtras;
+use crate::{Gate, QueueSettings, SettingsChange};
+
+/// Stands for all apps that have no name. It gets warnings, but can remove nothing.
+pub(crate) const UNNAMED: &str = "";
+
+/// Adds an app to the owners of an entry. One that has just been given a name must not share with its former self.
+pub(crate) fn add_owner(owners: &mut BTreeSet<String>, app: &str) {
+    owners.remove(UNNAMED);
+    owners.insert(app.to_owned());
+}
+
+/// A setting that an app can declare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Setting {
+    /// [`QueueSettings::concurrency`].
+    Concurrency,
+    /// [`QueueSettings::rate`].
+    Rate,
+    /// [`QueueSettings::fair`].
+    Fair,
+    /// [`QueueSettings::keep_done_s`].
+    KeepDone,
+    /// [`QueueSettings::keep_dead_s`].
+    KeepDead,
+}
+
+impl Setting {
+    const ALL: [Self; 5] = [
+        Self::Concurrency,
+        Self::Rate,
+        Self::Fair,
+        Self::KeepDone,
+        Self::KeepDead,
+    ];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Concurrency => "concurrency",
+            Self::Rate => "rate",
+            Self::Fair => "fair",
+            Self::KeepDone => "keep_done",
+            Self::KeepDead => "keep_dead",
+        }
+    }
+
+    pub(crate) fn named_in(change: &SettingsChange) -> impl Iterator<Item = Self> {
+        Self::ALL
+            .into_iter()
+            .filter(move |setting| setting.is_named_in(change))
+    }
+
+    pub(crate) fn is_named_in(self, change: &SettingsChange) -> bool {
+        match self {
+            Self::Concurrency => change.concurrency.is_some(),
+            Self::Rate => change.rate.is_some(),
+            Self::Fair => change.fair.is_some(),
+            Self::KeepDone => change.keep_done_s.is_some(),
+            Self::KeepDead => change.keep_dead_s.is_some(),
+        }
+    }
+
+    /// Its value, or null for the default.
+    pub(crate) fn value(self, settings: &QueueSettings) -> Value {
+        match self {
+            Self::Concurrency => json!(settings.concurrency),
+            Self::Rate => json!(settings.rate),
+            Self::Fair => json!(settings.fair.then_some(true)),
+            Self::KeepDone => json!(settings.keep_done_s),
+            Self::KeepDead => json!(settings.keep_dead_s),
+        }
+    }
+
+    /// Formats a [value](Self::value) as `esker queue configure` takes it.
+    pub(crate) fn format(self, value: &Value) -> String {
+        match (self, value) {
+            (Self::Fair, Value::Null) => "false".to_owned(),
+            (Self::KeepDead, Value::Null) => "forever".to_owned(),
+            (_, Value::Null) => "none".to_owned(),
+            (Self::Rate, _) => format!("{}/{}s", value["jobs"], value["seconds"]),
+            (Self::KeepDone | Self::KeepDead, _) => format!("{value}s"),
+            (Self::Concurrency | Self::Fair, _) => value.to_string(),
+        }
+    }
+
+    fn removal(self) -> SettingsChange {
+        let change = SettingsChange::new();
+        match self {
+            Self::Concurrency => change.concurrency(None),
+            Self::Rate => change.no_rate(),
+            Self::Fair => change.fair(false),
+            Self::KeepDone => change.keep_done_for(None),
+            Self::KeepDead => change.keep_dead_for(None),
+        }
+    }
+}
+
+/// A change of a queue's settings and of their owners.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum SettingsEdit {
+    /// The settings that the change names have no owner afterwards.
+    Configure(SettingsChange),
+    /// This app becomes an owner of the settings that the change names.
+    Declare(String, SettingsChange),
+    /// This app gives a setting up. The setting is removed if the app was its only owner.
+    Retract(String, Setting),
+}
+
+/// The owners of one queue's settings.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SettingOwners {
+    owned: BTreeMap<Setting, Ownership>,
+    /// The declarations that an operator has replaced. Their apps' next start restores them (WORK-32).
+    overridden: BTreeMap<Setting, Ownership>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+struct Ownership {
+    apps: BTreeSet<String>,
+    /// The declared value. Version 0.1.1 changes a setting without clearing its owners, which this reveals.
+    value: Value,
+}
+
+impl SettingOwners {
+    /// Reads them from a queue's stored options. If those are damaged, nothing has an owner.
+    pub fn from_options(options: Option<&str>, settings: &QueueSettings) -> Self {
+        let mut stored = members(options);
+        let mut read = |name: &str| -> BTreeMap<Setting, Ownership> {
+            serde_json::from_value(stored.remove(name).unwrap_or_default()).unwrap_or_default()
+        };
+
+        let mut owned = read("owners");
+        owned.retain(|setting, declared| declared.value == setting.value(settings));
+
+        // Version 0.1.2 declares a setting without clearing its override.
+        let mut overridden = read("overridden");
+        overridden.retain(|setting, _| !owned.contains_key(setting));
+        Self { owned, overridden }
+    }
+
+    /// Returns stored options with these owners, or with null if there are none.
+    pub fn to_options(&self, earlier: Option<&str>) -> String {
+        let mut options = members(earlier);
+        for (name, entries) in [("owners", &self.owned), ("overridden", &self.overridden)] {
+            options.insert(name.to_owned(), json!((!entries.is_empty()).then_some(entries)));
+        }
+        Value::Object(options).to_string()
+    }
+
+    /// Changes the settings together with their owners.
+    pub fn apply(&mut self, gate: &mut Gate, edit: &SettingsEdit) {
+        match edit {
+            SettingsEdit::Configure(change) => {
+                gate.change(change);
+                for setting in Setting::named_in(change) {
+                    self.overridden.extend(self.owned.remove_entry(&setting));
+                }
+            }
+            SettingsEdit::Declare(app, change) => {
+                gate.change(change);
+                self.overridden.retain(|setting, declared| {
+                    declared.apps.remove(app);
+                    !declared.apps.is_empty() && !setting.is_named_in(change)
+                });
+                for setting in Setting::named_in(change) {
+                    let owned = self.owned.entry(setting).or_default();
+                    owned.value = setting.value(&gate.settings);
+                    add_owner(&mut owned.apps, app);
+                }
+                self.owned.retain(|_, owned| !owned.value.is_null());
+            }
+            SettingsEdit::Retract(app, setting) => {
+                if let Some(owned) = self.owned.get_mut(setting)
+                    && owned.apps.remove(app)
+                    && owned.apps.is_empty()
+                {
+                    self.owned.remove(setting);
+                    gate.change(&setting.removal());
+                }
+            }
+        }
+    }
+
+    /// Returns `true` if the setting's current value was chosen, but not by an app's declaration.
+    pub(crate) fn is_set_by_operator(&self, setting: Setting, settings: &QueueSettings) -> bool {
+        self.overridden.contains_key(&setting)
+            || !(self.owned.contains_key(&setting) || setting.value(settings).is_null())
+    }
+
+    /// Returns the settings that an operator has taken over, with their declared values.
+    pub(crate) fn overridden(&self) -> impl Iterator<Item = (Setting, &Value)> {
+        self.overridden
+            .iter()
+            .map(|(setting, declared)| (*setting, &declared.value))
+    }
+
+    pub(crate) fn of_app(&self, app: &str) -> Vec<Setting> {
+        let own = self.owned.iter().filter(|(_, owned)| owned.apps.contains(app));
+        own.map(|(setting, _)| *setting).collect()
+    }
+}
+
+fn members(options: Option<&str>) -> Map<String, Value> {
+    options
+        .and_then(|json| serde_json::from_str(json).ok())
+        .unwrap_or_default()
+}
+
+/// The entries of a store that can have owners.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Owners {
+    /// The settings of each queue that has any.
+    pub queues: BTreeMap<String, (QueueSettings, SettingOwners)>,
+    /// The options of each schedule.
+    pub schedules: BTreeMap<String, JobExtras>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cd_06_a_setting_that_an_older_program_has_changed_has_no_owner() {
+        let mut gate = Gate::default();
+        let mut owners = SettingOwners::default();
+        let declared = SettingsChange::new().concurrency(2).rate(5, 1);
+        owners.apply(&mut gate, &SettingsEdit::Declare("shop".into(), declared));
+        gate.change(&SettingsChange::new().concurrency(3));
+        let read = SettingOwners::from_options(Some(&owners.to_options(None)), &gate.settings);
+        assert_eq!(read.of_app("shop"), [Setting::Rate]);
+    }
+}

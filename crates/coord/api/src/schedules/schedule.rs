@@ -1,0 +1,125 @@
+//! Schedules, and the jobs of their boundaries (CD-03).
+
+use std::collections::BTreeSet;
+
+use crate::{
+    Budget, CatchUp, CheckedJob, Name, NewJob, Queue, Result, Spec, Store,
+    queues::extras::{FullJob, JobExtras},
+};
+
+/// The number of jobs after which a transaction stops firing further schedules. A schedule is always fired in full,
+/// because a partly fired one could lose its oldest boundaries to newer ones.
+pub const MAX_FIRED: usize = 1024;
+
+/// A handle to a schedule, returned by [`Store::schedule`]. Dropping it has no effect on the schedule.
+#[derive(Clone)]
+pub struct Schedule {
+    store: Store,
+    name: Name,
+    next: i64,
+}
+
+impl Schedule {
+    pub(crate) fn new(store: Store, name: Name, next: i64) -> Self {
+        Self { store, name, next }
+    }
+
+    /// The schedule's name.
+    pub fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    /// Returns the next boundary in unix seconds, as of the call that created this handle. Adding an unchanged
+    /// schedule again keeps its next boundary (CD-03).
+    pub fn next_at(&self) -> i64 {
+        self.next
+    }
+
+    /// Removes the schedule and returns whether it existed, like [`Store::unschedule`].
+    pub async fn remove(&self) -> Result<bool> {
+        self.store.unschedule(self.name()).await
+    }
+}
+
+impl Queue {
+    /// Creates or updates the named schedule, which enqueues jobs in this queue with the queue's options. See
+    /// [`Store::schedule`].
+    pub async fn schedule(&self, name: &str, spec: &str, job: impl Into<NewJob>) -> Result<Schedule> {
+        self.schedule_for(BTreeSet::new(), name, spec, job.into()).await
+    }
+
+    /// Like [`schedule`](Self::schedule), and records which apps have declared it (CD-06).
+    pub(crate) async fn schedule_for(
+        &self,
+        apps: BTreeSet<String>,
+        name: &str,
+        spec: &str,
+        job: NewJob,
+    ) -> Result<Schedule> {
+        let name = Name::new(name)?;
+        let spec = spec.parse()?;
+
+        let latest_only = job.latest_only;
+        let FullJob { job, mut extras } = job.check(self.options())?;
+        extras
+            .refuse_idempotency_key("a schedule cannot have one, because its later jobs would be repeats")?;
+        extras.latest_only = latest_only;
+        extras.declared_by = apps;
+
+        let schedule = CheckedSchedule {
+            name: name.clone(),
+            spec,
+            queue: self.name.clone(),
+            job,
+        };
+        let next = self.engine.schedule_full(schedule, extras).await?;
+        Ok(Schedule::new(Store(self.engine.clone()), name, next))
+    }
+}
+
+/// A schedule as an engine stores it, with a validated job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckedSchedule {
+    /// The schedule's name. A schedule with the same name is replaced.
+    pub name: Name,
+    /// The schedule's boundaries. A replaced schedule keeps its next boundary if the specification is unchanged,
+    /// and otherwise restarts from now (CD-03).
+    pub spec: Spec,
+    /// The queue that receives the schedule's jobs.
+    pub queue: Name,
+    /// The job to enqueue. Each boundary sets its [`start`](CheckedJob::start) and
+    /// [`boundary`](CheckedJob::boundary).
+    pub job: CheckedJob,
+}
+
+impl CheckedSchedule {
+    /// Returns the boundaries that fire at `now`, given that `next` is the first one that has not fired. Their jobs
+    /// count against the transaction's budget.
+    pub fn fire(&self, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
+        self.fire_with(&JobExtras::default(), next, now, budget)
+    }
+
+    /// Like [`fire`](Self::fire), with all options.
+    #[doc(hidden)]
+    pub fn fire_with(&self, extras: &JobExtras, next: i64, now: i64, budget: &mut Budget) -> CatchUp {
+        let mut catch_up = self.spec.catch_up(next, now);
+        if extras.latest_only {
+            catch_up.fire = catch_up.fire.pop().into_iter().collect();
+        }
+
+        let jobs = catch_up.fire.len();
+        budget.spend(jobs, jobs.saturating_mul(self.job.payload.as_bytes().len()));
+        catch_up
+    }
+
+    /// The job for this boundary.
+    pub fn job_at(&self, boundary: i64) -> CheckedJob {
+        CheckedJob {
+            start: crate::Start::At(boundary),
+            boundary: Some(boundary),
+            // The trace of the call that added the schedule has ended.
+            trace_context: None,
+            ..self.job.clone()
+        }
+    }
+}

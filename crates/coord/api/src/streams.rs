@@ -1,0 +1,4 @@
+//! Streams: ordered events, and the saved offsets of their consumers (CS-*).
+
+pub(crate) mod receiver;
+pub(crate) mod stream;

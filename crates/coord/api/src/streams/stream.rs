@@ -1,0 +1,277 @@
+//! Streams and the consumers that follow them (CS-*).
+
+use std::{collections::VecDeque, ops::RangeInclusive, sync::Arc};
+
+use serde::de::DeserializeOwned;
+
+use super::receiver::EventReceiver;
+use crate::{
+    Error, LocalName, Name, Payload, Result, SavedOffset, WakeReceiver,
+    engine::full::FullEngine,
+    queues::options::clamp_limit,
+    wakes::{channels, wait::Waiting},
+};
+
+/// An event in a stream (CS-02).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StreamEvent {
+    /// The event's offset. Offsets start at 1 and are never reused.
+    pub offset: i64,
+    /// The name of the event's stream.
+    pub stream: Name,
+    /// The key that was published with the event. It has no effect on the order.
+    pub key: Option<String>,
+    /// The bytes, exactly as they were published.
+    pub payload: Payload,
+    /// When the event was published, in unix seconds. It does not determine the order.
+    pub created_at: i64,
+}
+
+impl StreamEvent {
+    /// Decodes the payload as JSON.
+    pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
+        self.payload.decode()
+    }
+}
+
+/// An event to publish: a payload and an optional key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewEvent {
+    key: Option<String>,
+    payload: Payload,
+}
+
+impl NewEvent {
+    /// Creates an event without a key.
+    pub fn new(payload: impl Into<Payload>) -> Self {
+        Self {
+            key: None,
+            payload: payload.into(),
+        }
+    }
+
+    /// Creates an event with a key. Consumers receive the key, but the store does not interpret it (CS-01). Returns
+    /// [`Error::InvalidName`] if the key is empty.
+    pub fn with_key(key: &str, payload: impl Into<Payload>) -> Result<Self> {
+        if key.is_empty() {
+            return Err(Error::InvalidName {
+                name: String::new(),
+                reason: "a key must not be empty",
+            });
+        }
+        Ok(Self {
+            key: Some(key.to_owned()),
+            payload: payload.into(),
+        })
+    }
+
+    /// An event with or without a key, as [`with_key`](Self::with_key) and [`new`](Self::new) make them.
+    pub fn with_optional_key(key: Option<&str>, payload: impl Into<Payload>) -> Result<Self> {
+        match key {
+            Some(key) => Self::with_key(key, payload),
+            None => Ok(Self::new(payload)),
+        }
+    }
+
+    /// The key, if any. It is never empty.
+    pub fn key(&self) -> Option<&str> {
+        self.key.as_deref()
+    }
+
+    /// The bytes to publish.
+    pub fn payload(&self) -> &Payload {
+        &self.payload
+    }
+
+    /// Splits the event into its key and payload.
+    pub fn into_parts(self) -> (Option<String>, Payload) {
+        (self.key, self.payload)
+    }
+}
+
+impl<P: Into<Payload>> From<P> for NewEvent {
+    fn from(payload: P) -> Self {
+        Self::new(payload)
+    }
+}
+
+/// Lets `publish_batch` take a slice.
+impl From<&Self> for NewEvent {
+    fn from(event: &Self) -> Self {
+        event.clone()
+    }
+}
+
+/// Where a read starts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReadFrom {
+    /// After this offset.
+    After(i64),
+    /// After the saved offset of this consumer.
+    Saved(LocalName),
+}
+
+/// A handle to a stream. Cloning is cheap.
+#[derive(Clone)]
+pub struct Stream {
+    pub(crate) engine: Arc<dyn FullEngine>,
+    pub(crate) name: Name,
+}
+
+impl Stream {
+    pub(crate) fn new(engine: Arc<dyn FullEngine>, name: Name) -> Self {
+        Self { engine, name }
+    }
+
+    /// The stream's name.
+    pub fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    /// Appends an event and returns its offset (CS-01). A bare payload becomes an event without a key.
+    pub async fn publish(&self, event: impl Into<NewEvent>) -> Result<i64> {
+        let offsets = self.publish_batch([event]).await?;
+        Ok(offsets[0])
+    }
+
+    /// Appends an event with an optional key and returns its offset (CS-01). An empty key is an
+    /// [`InvalidName`](Error::InvalidName).
+    pub async fn publish_with_key(&self, key: Option<&str>, payload: impl Into<Payload>) -> Result<i64> {
+        self.publish(NewEvent::with_optional_key(key, payload)?).await
+    }
+
+    /// Appends several events in one transaction and returns their offsets, in order.
+    pub async fn publish_batch(
+        &self,
+        events: impl IntoIterator<Item = impl Into<NewEvent>>,
+    ) -> Result<Vec<i64>> {
+        let events: Vec<NewEvent> = events.into_iter().map(Into::into).collect();
+        if events.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.engine.publish(self.name.clone(), events).await
+    }
+
+    /// Reads up to `limit` events after `offset`, in ascending order (CS-05). A zero or negative limit returns
+    /// none.
+    ///
+    /// Fewer events are returned if their payloads are large (CX-05), so keep reading until the result is empty.
+    pub async fn read_since(&self, offset: i64, limit: i64) -> Result<Vec<StreamEvent>> {
+        self.read(ReadFrom::After(offset), limit).await
+    }
+
+    /// Like [`read_since`](Self::read_since), but reads up to `limit` events after the consumer's saved offset
+    /// (CS-05).
+    pub async fn read_from_consumer(&self, consumer: &str, limit: i64) -> Result<Vec<StreamEvent>> {
+        self.read(ReadFrom::Saved(LocalName::new(consumer)?), limit).await
+    }
+
+    /// Saves a consumer's offset. An offset below the saved one is ignored, and one beyond the newest event fails
+    /// with [`OffsetBeyondNewest`](Error::OffsetBeyondNewest) (CS-06).
+    pub async fn save_offset(&self, consumer: &str, offset: i64) -> Result<()> {
+        let consumer = LocalName::new(consumer)?;
+        self.save(consumer, offset, SavedOffset::below(offset)).await?;
+        Ok(())
+    }
+
+    /// Moves a consumer forward or back to an offset, and returns its previous offset (CS-09). The consumer resumes
+    /// with the event after that offset, so 0 rewinds it to the beginning.
+    ///
+    /// This waits for any transaction that has read the consumer's offset. A running
+    /// [subscription](Self::subscribe) follows a move back, but must be restarted after a move forward.
+    pub async fn seek(&self, consumer: &str, offset: i64) -> Result<i64> {
+        let consumer = LocalName::new(consumer)?;
+        let mut transaction = self.engine.begin().await?;
+
+        // Reading the offset in the transaction also locks the consumer until the commit.
+        let before = transaction
+            .get_offset(self.name.clone(), consumer.clone())
+            .await?;
+        let saved = transaction
+            .save_offset(self.name.clone(), consumer, offset, i64::MIN..=i64::MAX)
+            .await?;
+        saved.check(&self.name, offset)?;
+
+        transaction.wake(channels::stream(&self.name)).await?;
+        transaction.commit().await?;
+        Ok(before)
+    }
+
+    /// Returns a consumer's saved offset, or 0 if it has none (CS-06).
+    pub async fn get_offset(&self, consumer: &str) -> Result<i64> {
+        let consumer = LocalName::new(consumer)?;
+        self.engine.get_offset(self.name.clone(), consumer).await
+    }
+
+    /// Deletes the events up to and including `horizon`, and returns how many were deleted (CS-08). Later events
+    /// and all saved offsets are unaffected. A subscription that had not read them yet [reports](EventReceiver::missed) that.
+    ///
+    /// This is one transaction. For many events, use [`trim_in_slices`](Self::trim_in_slices).
+    pub async fn trim_to(&self, horizon: i64) -> Result<u64> {
+        self.engine.trim_to(self.name.clone(), horizon).await
+    }
+
+    /// Returns a receiver that wakes when events are published.
+    pub async fn listen(&self) -> Result<WakeReceiver> {
+        self.engine.listen(channels::stream(&self.name)).await
+    }
+
+    /// Wakes the stream's subscribers that use this store or a clone of it, as [`Queue::wake`](crate::Queue::wake) wakes workers (CJ-03).
+    pub fn wake(&self) {
+        self.engine.wake_here(&channels::stream(&self.name));
+    }
+
+    /// Subscribes to the stream from the consumer's saved offset (CS-07). Offsets are not saved automatically.
+    pub async fn subscribe(&self, consumer: &str) -> Result<EventReceiver> {
+        let consumer = LocalName::new(consumer)?;
+
+        // Listen before the first read, so that no event is missed between them.
+        let wakes = self.listen().await?;
+        let position = self
+            .engine
+            .get_offset(self.name.clone(), consumer.clone())
+            .await?;
+        Ok(self.receiver(Some(consumer), wakes, position))
+    }
+
+    /// Subscribes to the stream after an offset that the caller tracks, such as that of the last event shown in a
+    /// browser (CS-07). 0 starts at the beginning. There is no consumer, so [`EventReceiver::save_offset`] does
+    /// nothing.
+    pub async fn subscribe_after(&self, offset: i64) -> Result<EventReceiver> {
+        let wakes = self.listen().await?;
+        Ok(self.receiver(None, wakes, offset))
+    }
+
+    fn receiver(&self, consumer: Option<LocalName>, wakes: WakeReceiver, position: i64) -> EventReceiver {
+        EventReceiver {
+            stream: self.clone(),
+            consumer,
+            waiting: Waiting::new(self.engine.clone(), wakes),
+            page: VecDeque::new(),
+            position,
+            saved: position,
+            yielded: None,
+            backoff: None,
+            missed: 0,
+        }
+    }
+
+    /// Saves an offset if the one that was saved before is in `from`. Returns the one that is saved now.
+    pub(crate) async fn save(
+        &self,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> Result<i64> {
+        let name = self.name.clone();
+        let saved = self.engine.save_offset(name, consumer, offset, from).await?;
+        saved.check(&self.name, offset)
+    }
+
+    async fn read(&self, from: ReadFrom, limit: i64) -> Result<Vec<StreamEvent>> {
+        match clamp_limit(limit) {
+            0 => Ok(Vec::new()),
+            limit => self.engine.read(self.name.clone(), from, limit).await,
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Transactions that an application has opened with its own driver (CJ-01).
+//!
+//! An engine works in them through statements with text alone, so that a driver needs no more than a few lines. Jobs and
+//! events are JSON, with payloads in hexadecimal digits.
+
+mod blocking;
+
+use std::{borrow::Cow, error};
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    BoxFuture, CheckedJob, Claim, Error, Job, JobKeys, JobState, LocalName, Name, NewEvent, Outcome, Payload,
+    QueueOptions, Result, SavedOffset, Start, StreamEvent, queues::extras::FullJob,
+};
+
+/// A transaction that an application has opened with its own driver.
+///
+/// The adapters for sqlx, diesel, diesel-async, sea-orm and tokio-postgres implement it. Applications call their `join`.
+pub trait ForeignTransaction: Send {
+    /// The kind of database: `sqlite` or `postgres`.
+    fn database(&self) -> &'static str;
+
+    /// Runs a statement and returns the text in the first column of its first row, or `None` if there is no row or the value
+    /// is null. All parameters are text or null.
+    ///
+    /// Parameters are numbered: `?1` on SQLite, `$1` on Postgres.
+    fn run<'a>(
+        &'a mut self,
+        sql: &'a str,
+        parameters: &'a [Option<&'a str>],
+    ) -> BoxFuture<'a, Result<Option<String>, ForeignError>>;
+}
+
+/// An error from the application's driver.
+#[derive(Debug)]
+pub struct ForeignError {
+    /// The driver's error.
+    pub source: Box<dyn error::Error + Send + Sync>,
+    /// The Postgres SQLSTATE or the SQLite result code, if the driver provides it.
+    pub code: Option<String>,
+}
+
+impl From<ForeignError> for Error {
+    fn from(ForeignError { source, code }: ForeignError) -> Self {
+        match code.as_deref() {
+            // A deadlock, a transaction that cannot be serialised, and one that has read before another wrote.
+            Some("40P01" | "40001" | "517") => Self::Conflict(source),
+            _ => Self::database(source, Outcome::Aborted),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct JobToStore<'j> {
+    payload: String,
+    priority: i64,
+    delay: Option<i64>,
+    run_at: Option<i64>,
+    expires_after: Option<i64>,
+    max_attempts: i64,
+    visibility_timeout_s: i64,
+    backoff_base_s: i64,
+    dead_letter_retention_s: Option<i64>,
+    #[serde(flatten)]
+    keys: &'j JobKeys,
+    trace_context: &'j Option<String>,
+    options: Option<String>,
+}
+
+/// New jobs as a JSON array. Its objects have the names of the arguments in SQL (CJ-04).
+pub fn jobs_to_json(jobs: &[CheckedJob]) -> String {
+    full_jobs_to_json(&FullJob::plain(jobs.to_vec()))
+}
+
+/// The same, with the text of each job's column `options`.
+#[doc(hidden)]
+pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
+    fn job(job: &FullJob) -> JobToStore<'_> {
+        let (delay, run_at) = match job.start {
+            Start::Now => (None, None),
+            Start::After(delay) => (Some(delay), None),
+            Start::At(time) => (None, Some(time)),
+        };
+        JobToStore {
+            payload: const_hex::encode(job.payload.as_bytes()),
+            priority: job.priority,
+            delay,
+            run_at,
+            expires_after: job.expires_after,
+            max_attempts: job.options.max_attempts,
+            visibility_timeout_s: job.options.visibility_timeout_s,
+            backoff_base_s: job.options.backoff_base_s,
+            dead_letter_retention_s: job.options.dead_letter_retention_s,
+            keys: &job.keys,
+            trace_context: &job.trace_context,
+            options: job.extras.to_json(),
+        }
+    }
+    json(&jobs.iter().map(job).collect::<Vec<_>>())
+}
+
+#[derive(Serialize)]
+struct EventToStore {
+    key: Option<String>,
+    payload: String,
+}
+
+/// New events as a JSON array, with keys in hexadecimal digits too. `text` gives the form in which the database has free text.
+pub fn events_to_json(events: &[NewEvent], text: impl Fn(&str) -> Cow<'_, str>) -> String {
+    let event = |event: &NewEvent| EventToStore {
+        key: event.key().map(|key| const_hex::encode(text(key).as_bytes())),
+        payload: const_hex::encode(event.payload().as_bytes()),
+    };
+    json(&events.iter().map(event).collect::<Vec<_>>())
+}
+
+#[derive(Serialize)]
+struct ClaimToEnd {
+    id: i64,
+    token: i64,
+    worker: String,
+}
+
+/// Claims as a JSON array, with workers in hexadecimal digits. `text` is as for [`events_to_json`].
+pub fn claims_to_json(claims: &[Claim], text: impl Fn(&str) -> Cow<'_, str>) -> String {
+    let claim = |claim: &Claim| ClaimToEnd {
+        id: claim.id,
+        token: claim.token,
+        worker: const_hex::encode(text(claim.worker.as_str()).as_bytes()),
+    };
+    json(&claims.iter().map(claim).collect::<Vec<_>>())
+}
+
+fn json<T: Serialize>(value: &T) -> String {
+    serde_json::to_string(value).expect("numbers and text can be encoded")
+}
+
+/// Decodes an answer in JSON.
+pub fn from_json<T: DeserializeOwned>(answer: Option<String>) -> Result<T> {
+    let malformed = |error: Box<dyn error::Error + Send + Sync>| Error::database(error, Outcome::Aborted);
+    let text = answer.ok_or_else(|| malformed("the database returned no result".into()))?;
+    serde_json::from_str(&text).map_err(|error| malformed(error.into()))
+}
+
+/// A stored job in JSON. What its table does not have is left out.
+#[derive(Default, Deserialize)]
+#[expect(missing_docs, reason = "the fields are those of `Job`")]
+#[serde(default)]
+pub struct StoredJob {
+    pub id: i64,
+    pub state: String,
+    pub payload: String,
+    pub priority: i64,
+    pub run_at: i64,
+    pub attempts: i64,
+    pub max_attempts: i64,
+    pub visibility_timeout_s: i64,
+    pub backoff_base_s: i64,
+    pub dead_letter_retention_s: Option<i64>,
+    pub worker: Option<String>,
+    pub claimed_at: Option<i64>,
+    pub claim_expires_at: Option<i64>,
+    pub created_at: i64,
+    pub expires_at: Option<i64>,
+    pub boundary: Option<i64>,
+    pub last_error: Option<String>,
+    pub died_at: Option<i64>,
+    pub trace_context: Option<String>,
+}
+
+impl StoredJob {
+    /// The job of this queue. `state` gives the state for a text of the database.
+    pub fn into_job(self, queue: &Name, state: impl FnOnce(&str) -> JobState) -> Result<Job> {
+        Ok(Job {
+            id: self.id,
+            queue: queue.clone(),
+            state: state(&self.state),
+            payload: payload(&self.payload)?,
+            priority: self.priority,
+            run_at: self.run_at,
+            attempts: self.attempts,
+            options: QueueOptions {
+                visibility_timeout_s: self.visibility_timeout_s,
+                max_attempts: self.max_attempts,
+                backoff_base_s: self.backoff_base_s,
+                dead_letter_retention_s: self.dead_letter_retention_s,
+            },
+            worker: self.worker.map(LocalName::trusted),
+            claimed_at: self.claimed_at,
+            claim_expires_at: self.claim_expires_at,
+            created_at: self.created_at,
+            expires_at: self.expires_at,
+            boundary: self.boundary,
+            last_error: self.last_error,
+            died_at: self.died_at,
+            trace_context: self.trace_context,
+        })
+    }
+}
+
+/// A stored event in JSON.
+#[derive(Deserialize)]
+#[expect(missing_docs, reason = "the fields are those of `StreamEvent`")]
+pub struct StoredEvent {
+    pub offset: i64,
+    pub created_at: i64,
+    pub key: Option<String>,
+    pub payload: String,
+}
+
+impl StoredEvent {
+    /// The event of this stream.
+    pub fn into_event(self, stream: &Name) -> Result<StreamEvent> {
+        Ok(StreamEvent {
+            offset: self.offset,
+            stream: stream.clone(),
+            key: self.key,
+            payload: payload(&self.payload)?,
+            created_at: self.created_at,
+        })
+    }
+}
+
+fn payload(digits: &str) -> Result<Payload> {
+    bytes(digits).map(Payload::new)
+}
+
+/// Decodes text in hexadecimal digits.
+pub fn text_from_hex(digits: &str) -> Result<String> {
+    String::from_utf8(bytes(digits)?).map_err(|error| Error::database(error, Outcome::Aborted))
+}
+
+fn bytes(digits: &str) -> Result<Vec<u8>> {
+    const_hex::decode(digits).map_err(|error| Error::database(error.to_string(), Outcome::Aborted))
+}
+
+/// The answer to a save of an offset in JSON: the newest offset of the stream, and the one that is saved now.
+#[derive(Deserialize)]
+#[expect(missing_docs, reason = "the type's documentation names them")]
+pub struct StoredOffset {
+    pub newest: i64,
+    pub saved: Option<i64>,
+}
+
+impl StoredOffset {
+    /// The result for the `offset` that was to be saved.
+    pub fn answer(self, offset: i64) -> SavedOffset {
+        if offset > self.newest {
+            SavedOffset::BeyondNewest(self.newest)
+        } else {
+            SavedOffset::Now(self.saved.unwrap_or(0))
+        }
+    }
+}

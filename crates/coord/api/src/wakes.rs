@@ -1,0 +1,7 @@
+//! Wakes: hints that something has committed (CW-*).
+//!
+//! `channels.rs` names the store's own channels, and `wait.rs` waits for a wake or a time.
+
+pub mod channels;
+pub(crate) mod engine;
+pub(crate) mod wait;

@@ -1,0 +1,83 @@
+//! Waiting for work: for a wake, a time or the safety interval (CQ-07, CW-05).
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use esker_db_api::sleep;
+use futures_util::{FutureExt, future::select, select_biased};
+
+use crate::{BoxFuture, NextTime, WakeReceiver, engine::full::FullEngine};
+
+/// A wait for a time ends so much later than planned, whatever the clock shows.
+const OVERDUE: Duration = Duration::from_secs(2);
+
+/// Resolves at a time of the store's clock, if there is one.
+pub(crate) fn until(engine: &dyn FullEngine, time: Option<NextTime>) -> BoxFuture<'static, ()> {
+    let Some(time) = time else {
+        return Box::pin(pending());
+    };
+
+    // The clock may be set back meanwhile (CX-14).
+    let overdue = Box::pin(sleep(time.wait.saturating_add(OVERDUE)));
+    Box::pin(select(engine.sleep_until(time), overdue).map(drop))
+}
+
+/// Resolves after the safety interval, if wakes can be lost.
+pub(crate) fn safety_interval(engine: &dyn FullEngine) -> BoxFuture<'static, ()> {
+    match engine.safety_interval() {
+        Some(interval) => Box::pin(sleep(interval)),
+        None => Box::pin(pending()),
+    }
+}
+
+/// The reason for which a wait ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Woken {
+    /// There may be work: read again.
+    Look,
+    /// The source of wakes has ended.
+    Closed,
+}
+
+/// A waiting loop and its receiver of wakes.
+pub(crate) struct Waiting {
+    engine: Arc<dyn FullEngine>,
+    wakes: WakeReceiver,
+    /// `true` if the safety interval ended the last wait. Work that is found now had no wake.
+    lacks_wake: bool,
+}
+
+impl Waiting {
+    pub(crate) fn new(engine: Arc<dyn FullEngine>, wakes: WakeReceiver) -> Self {
+        Self {
+            engine,
+            wakes,
+            lacks_wake: false,
+        }
+    }
+
+    /// Waits for a wake or until `time`. If wakes can be lost, it waits no longer than the safety interval.
+    pub(crate) async fn wait(&mut self, time: Option<NextTime>) -> Woken {
+        let due = until(&*self.engine, time);
+        let safety = safety_interval(&*self.engine);
+
+        self.lacks_wake = false;
+        select_biased! {
+            wake = self.wakes.recv().fuse() => match wake {
+                Some(_) => Woken::Look,
+                None => Woken::Closed,
+            },
+            () = due.fuse() => Woken::Look,
+            () = safety.fuse() => {
+                self.lacks_wake = true;
+                Woken::Look
+            }
+        }
+    }
+
+    /// Records that there was work after the last wait.
+    pub(crate) fn found(&mut self) {
+        if std::mem::take(&mut self.lacks_wake) {
+            self.engine.note_lost_wake();
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Workers, which claim jobs and run a handler for each (CQ-07, CO-02).
+//!
+//! - `dispatcher.rs` runs the jobs of many queues. `claim_loop.rs` claims them, in the order that `claim_planner.rs` decides.
+//! - `start.rs`, `run.rs` and `verdict.rs` take one job from its claim to its stored outcome. Its handler gets an [`Attempt`].
+//! - `maintenance.rs` applies retention, and `presence.rs` lists the live workers.
+//! - `typed.rs` is the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers in other processes.
+
+mod alarms;
+pub(crate) mod attempt;
+mod claim_loop;
+mod claim_planner;
+pub(crate) mod decline;
+pub(crate) mod dispatcher;
+pub(crate) mod engine;
+pub(crate) mod error;
+pub(crate) mod executors;
+pub(crate) mod isolation;
+pub(crate) mod maintenance;
+#[cfg(feature = "metrics")]
+mod measured;
+pub(crate) mod presence;
+pub(crate) mod remote;
+pub(crate) mod result;
+mod run;
+mod served_queue;
+mod slots;
+mod spawned;
+mod standby;
+mod start;
+#[cfg(feature = "tower")]
+pub(crate) mod tower;
+pub(crate) mod typed;
+mod verdict;
+
+use std::{process, time::Duration};
+
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+
+pub use self::{
+    attempt::Attempt,
+    error::{FailureCause, JobError, JobFailure},
+};
+use self::{
+    dispatcher::{Execution, dispatch},
+    run::{RunContext, RunOutcome, run},
+};
+use crate::{Error, LocalName, Queue, Result, Store};
+
+/// The most handlers that one worker runs at the same time.
+const MAX_CONCURRENCY: usize = 65_536;
+
+/// Options for a worker. [`Queue::work`] and [`Store::work`] reject invalid values (CX-05).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkOptions {
+    /// The worker's name, which is recorded on the jobs it claims. It need not be unique. The default contains the
+    /// process id.
+    pub worker: String,
+    /// The number of handlers that run concurrently: 1 to 65,536. Default 10.
+    pub concurrency: usize,
+    /// The number of extra jobs that the worker may hold, either claimed and waiting for a free handler, or done
+    /// but not yet acknowledged: 0 to 65,536. Default 0.
+    ///
+    /// With a value such as 100, short jobs share commits and run many times faster. The trade-off is that
+    /// prefetched jobs are unavailable to other workers, an urgent job waits behind them, and a crash costs each of
+    /// them an attempt. Stopping the worker releases them. A job that was claimed before its expiry may start after
+    /// it. A queue with a rate is not prefetched.
+    pub prefetch: usize,
+    /// How many times a claim is renewed per visibility timeout while its handler runs. At least 2. Default 3.
+    pub heartbeats: u32,
+    /// How long running handlers have to finish once the worker is told to stop. After that, they are dropped and
+    /// their jobs are released. It is also the time to clean up after a [timeout](Attempt::set_timeout). Default 20 s.
+    pub grace: Duration,
+}
+
+impl Default for WorkOptions {
+    fn default() -> Self {
+        Self {
+            worker: format!("worker-{}-{:08x}", process::id(), fastrand::u32(..)),
+            concurrency: 10,
+            prefetch: 0,
+            heartbeats: 3,
+            grace: Duration::from_secs(20),
+        }
+    }
+}
+
+impl WorkOptions {
+    fn check(&self) -> Result<()> {
+        LocalName::new(&self.worker)?;
+        if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
+            let reason = format!("it must be from 1 to {MAX_CONCURRENCY}, not {}", self.concurrency);
+            return Err(Error::option("concurrency", reason));
+        }
+        if self.heartbeats < 2 {
+            let reason = format!("it must be 2 or more, not {}", self.heartbeats);
+            return Err(Error::option("heartbeats", reason));
+        }
+        Ok(())
+    }
+}
+
+fn check_prefetch(prefetch: usize) -> Result<()> {
+    if prefetch > MAX_CONCURRENCY {
+        let reason = format!("it must be from 0 to {MAX_CONCURRENCY}, not {prefetch}");
+        return Err(Error::option("prefetch", reason));
+    }
+    Ok(())
+}
+
+/// The results of a worker's jobs. Each claimed job counts once in `acked`, `retried`, `failed`, `released` or
+/// `lost`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+pub struct WorkReport {
+    /// Claimed jobs.
+    pub claimed: u64,
+    /// Jobs that completed successfully.
+    pub acked: u64,
+    /// Jobs that failed and are pending again.
+    pub retried: u64,
+    /// Jobs that became dead because they failed permanently or ran out of attempts.
+    pub failed: u64,
+    /// Jobs that were released without counting the attempt, either at shutdown or by their handler. That includes
+    /// jobs that snooze or sleep.
+    pub released: u64,
+    /// Jobs whose claim was lost before the handler finished, or whose result could not be stored. Another worker
+    /// will pick them up.
+    pub lost: u64,
+    /// Handlers that panicked. Their jobs also count in `retried` or `failed`.
+    pub panicked: u64,
+}
+
+impl WorkReport {
+    fn count(&mut self, outcome: RunOutcome) {
+        let (counter, panicked) = match outcome {
+            RunOutcome::Acked => (&mut self.acked, false),
+            RunOutcome::Retried { panicked } => (&mut self.retried, panicked),
+            RunOutcome::Failed { panicked } => (&mut self.failed, panicked),
+            RunOutcome::Released | RunOutcome::Snoozed => (&mut self.released, false),
+            RunOutcome::Lost => (&mut self.lost, false),
+        };
+
+        *counter += 1;
+        self.claimed += 1;
+        self.panicked += u64::from(panicked);
+    }
+}
+
+impl Store {
+    /// Works on several queues, which share the worker's [slots](WorkOptions::concurrency) (CQ-18). Otherwise it is like [`Queue::work`].
+    /// A [`Worker`](crate::Worker) does the same with a typed handler for each queue.
+    ///
+    /// A free slot gets the ready job with the highest priority in any of the queues. Queues with equally urgent jobs take turns, and
+    /// none starves (CQ-19). The handler tells the jobs apart by their [queue](crate::Job::queue).
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, CancellationToken, JobError, Result, Store, Task, WorkOptions};
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # struct SendMail;
+    /// # impl Task for SendMail { const QUEUE: &'static str = "mails"; }
+    /// # #[derive(serde::Serialize, serde::Deserialize)]
+    /// # struct Resize;
+    /// # impl Task for Resize { const QUEUE: &'static str = "pictures"; }
+    /// # async fn send(_: SendMail) -> Result<(), JobError> { Ok(()) }
+    /// # async fn resize(_: Resize) -> Result<(), JobError> { Ok(()) }
+    /// # async fn work(store: Store, stop: CancellationToken) -> Result<()> {
+    /// let handler = async |job: &Attempt| match job.queue.as_str() {
+    ///     SendMail::QUEUE => send(job.task()?).await,
+    ///     Resize::QUEUE => resize(job.task()?).await,
+    ///     other => Err(JobError::fail(format!("no handler for {other}"))),
+    /// };
+    /// store.work(&[SendMail::QUEUE, Resize::QUEUE], WorkOptions::default(), handler, stop).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn work(
+        &self,
+        queues: &[impl AsRef<str>],
+        options: WorkOptions,
+        handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
+        stop: CancellationToken,
+    ) -> Result<WorkReport> {
+        let mut served = Vec::new();
+        for name in queues {
+            served.push((self.inspected_queue(name.as_ref())?, options.prefetch));
+        }
+
+        dispatch(served, options, Execution::default(), handler, stop).await
+    }
+}
+
+impl Queue {
+    /// Claims jobs from the queue and runs `handler` for each, until `stop` is cancelled (CQ-07). For several queues, use
+    /// [`Store::work`].
+    ///
+    /// - Returning `Ok` acknowledges the job. After an error or a panic, the job is retried with the default
+    ///   back-off, unless a [`JobError`] says otherwise.
+    /// - When the job is cancelled, the handler is dropped immediately. A handler that needs to clean up can
+    ///   request the [token](Attempt::cancellation).
+    /// - The claim is renewed while the handler runs. If the claim is lost anyway because the store is
+    ///   unresponsive, the handler is dropped before another worker can claim the job.
+    /// - Once the worker is told to stop, running handlers have the [grace period](WorkOptions::grace) to finish.
+    ///   The remaining jobs are released.
+    /// - If the database fails, the worker keeps retrying.
+    /// - A last attempt that follows an expired claim runs alone, in case that job kills its process (CJ-21).
+    /// - The worker deletes what the queue's [settings](Self::configure) no longer keep (CQ-17).
+    ///
+    /// All handlers run inside this one future. Spawn long computations and blocking work separately, or use a
+    /// [`Worker`](crate::Worker). Otherwise they delay the renewal of every claim.
+    /// To spawn the future itself, make the handler an `async move` closure.
+    /// Dropping the future drops the handlers, and their claims expire.
+    ///
+    /// If the store is closed, returns [`Error::Closed`] once the running handlers have finished.
+    ///
+    /// ```
+    /// # use esker_coord_api::{CancellationToken, JobError, Queue, Result, WorkOptions};
+    /// # struct Mailer;
+    /// # #[derive(serde::Deserialize)]
+    /// # struct Welcome { to: String }
+    /// # impl Mailer { async fn send(&self, _: &str) -> std::io::Result<()> { Ok(()) } }
+    /// # async fn work(queue: Queue, mailer: Mailer, stop: CancellationToken) -> Result<()> {
+    /// let handler = async move |job: &esker_coord_api::Attempt| {
+    ///     // A payload that cannot be decoded makes the job dead.
+    ///     let welcome: Welcome = job.payload_as()?;
+    ///     if !welcome.to.contains('@') {
+    ///         return Err(JobError::fail("no address"));
+    ///     }
+    ///     // A mail that cannot be sent is tried again.
+    ///     mailer.send(&welcome.to).await?;
+    ///     Ok(())
+    /// };
+    /// let report = queue.work(WorkOptions::default(), handler, stop).await?;
+    /// println!("{} sent, {} to be tried again", report.acked, report.retried);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn work(
+        &self,
+        options: WorkOptions,
+        handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
+        stop: CancellationToken,
+    ) -> Result<WorkReport> {
+        dispatch(
+            vec![(self.clone(), options.prefetch)],
+            options,
+            Execution::default(),
+            handler,
+            stop,
+        )
+        .await
+    }
+
+    /// Runs `handler` for each ready job, one at a time, until none are left. This includes ready jobs that a
+    /// handler adds to this queue (CJ-17).
+    ///
+    /// This is meant for tests that control time: with a manual [`Clock`](crate::Clock), days of delays, retries
+    /// and schedules pass instantly. Results are handled as in [`work`](Self::work), except that a handler that
+    /// releases its job ends the run, because the job would be ready again.
+    pub async fn work_ready(
+        &self,
+        handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
+    ) -> Result<WorkReport> {
+        let worker = WorkOptions::default().worker;
+        let mut report = WorkReport::default();
+        while let Some(outcome) = self.work_one(&worker, &handler).await? {
+            report.count(outcome);
+            if outcome == RunOutcome::Released {
+                break;
+            }
+        }
+        Ok(report)
+    }
+
+    /// Claims a job and runs the handler. Returns `None` if there is no job to claim.
+    pub(crate) async fn work_one(
+        &self,
+        worker: &str,
+        handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
+    ) -> Result<Option<RunOutcome>> {
+        let Some(handle) = self.claim_one(worker).await? else {
+            return Ok(None);
+        };
+
+        let never = CancellationToken::new();
+        let options = WorkOptions::default();
+        let context = RunContext {
+            options: &options,
+            stopping: &never,
+            grace_expired: &never,
+            dispatched: None,
+        };
+        run(handle, handler, context).await.map(Some)
+    }
+}

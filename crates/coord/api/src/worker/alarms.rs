@@ -1,0 +1,107 @@
+//! The reasons for a dispatcher to look at a queue again: its wakes, its next due time, and the safety interval (CQ-07, CW-05).
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use esker_db_api::sleep;
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{AbortHandle, Abortable, abortable, try_join_all},
+    stream::{self, BoxStream, FuturesUnordered, SelectAll},
+};
+
+use crate::{
+    BoxFuture, Channel, Error, NextTime, Result, WakeReceiver, engine::full::FullEngine, wakes::wait,
+};
+
+/// The wakes of several channels, each as the position of its channel. It ends when the store is closed.
+pub(super) type Wakes = SelectAll<BoxStream<'static, usize>>;
+
+pub(super) async fn listen(engine: &dyn FullEngine, channels: Vec<Channel>) -> Result<Wakes> {
+    let listening: Vec<_> = channels
+        .into_iter()
+        .map(|channel| engine.listen(channel))
+        .collect();
+    let wakes = |(position, receiver)| {
+        let next = move |mut receiver: WakeReceiver| async move {
+            receiver.recv().await.map(|_| (position, receiver))
+        };
+        stream::unfold(receiver, next).boxed()
+    };
+
+    Ok(try_join_all(listening)
+        .await?
+        .into_iter()
+        .enumerate()
+        .map(wakes)
+        .collect())
+}
+
+pub(super) enum Alarm {
+    /// The queue at this position was woken.
+    Wake(usize),
+    /// The time of the queue at this position has come.
+    Timer(usize),
+    /// The safety interval has passed, so any queue may have missed a wake.
+    Safety,
+}
+
+pub(super) struct Alarms {
+    engine: Arc<dyn FullEngine>,
+    wakes: Wakes,
+    timers: FuturesUnordered<Abortable<BoxFuture<'static, usize>>>,
+    /// The latest timer of each queue.
+    current: Vec<Option<AbortHandle>>,
+    safety: BoxFuture<'static, ()>,
+}
+
+impl Alarms {
+    pub(super) fn new(engine: Arc<dyn FullEngine>, wakes: Wakes) -> Self {
+        Self {
+            safety: wait::safety_interval(&*engine),
+            current: vec![None; wakes.len()],
+            timers: FuturesUnordered::new(),
+            wakes,
+            engine,
+        }
+    }
+
+    /// Sets a queue's timer by the store's clock.
+    pub(super) fn set_at(&mut self, queue: usize, time: Option<NextTime>) {
+        self.set(queue, wait::until(&*self.engine, time));
+    }
+
+    /// Sets a queue's timer in real time.
+    pub(super) fn set_after(&mut self, queue: usize, pause: Duration) {
+        self.set(queue, sleep(pause).boxed());
+    }
+
+    fn set(&mut self, queue: usize, timer: BoxFuture<'static, ()>) {
+        let (timer, handle) = abortable(timer.map(move |()| queue).boxed());
+        self.timers.push(timer);
+        if let Some(earlier) = self.current[queue].replace(handle) {
+            earlier.abort();
+        }
+    }
+
+    /// Fails when the store is closed.
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Alarm>> {
+        while let Poll::Ready(Some(timer)) = self.timers.poll_next_unpin(cx) {
+            if let Ok(queue) = timer {
+                return Poll::Ready(Ok(Alarm::Timer(queue)));
+            }
+        }
+
+        if self.safety.poll_unpin(cx).is_ready() {
+            self.safety = wait::safety_interval(&*self.engine);
+            return Poll::Ready(Ok(Alarm::Safety));
+        }
+
+        self.wakes
+            .poll_next_unpin(cx)
+            .map(|queue| queue.map(Alarm::Wake).ok_or(Error::Closed))
+    }
+}

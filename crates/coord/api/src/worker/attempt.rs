@@ -1,0 +1,421 @@
+//! A claimed job as its handler sees it.
+
+use std::{
+    future::{pending, poll_fn},
+    ops::Deref,
+    pin::{Pin, pin},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use esker_db_api::{Backoff, Outcome, sleep};
+use futures_util::future::{Either, select};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use tokio::{sync::Notify, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
+
+use super::{executors::ExecutorSlot, served_queue::ServedQueue};
+use crate::{
+    Effects, Error, Job, JobError, JobFailure, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
+    log_targets,
+    queues::claim_end::Crash,
+    workflows::replay::{
+        Replay,
+        sequencer::{Driver, Sequencer},
+    },
+};
+
+/// The timeout for a call that may be blocked by the handler's own open transaction.
+const OWN_LOCK_WAIT: Duration = Duration::from_secs(10);
+
+const OWN_LOCK: &str = "the job is locked by the transaction that has saved its step or acknowledged it; commit that before the job's next call";
+
+/// Watches one run, and is dropped after its outcome is stored.
+pub trait FailureObserver: Send + Sync {
+    /// Is called if the run has failed.
+    fn on_stored(&self, job: &Attempt, failure: JobFailure);
+}
+
+/// A handler's value as JSON, or the reason why it could not be encoded.
+pub(super) type EncodedResult = Result<Box<RawValue>, String>;
+
+pub(super) type HandlerTask = JoinHandle<Result<(), JobError>>;
+
+/// One attempt at running a job. It dereferences to the job, and provides the token that tells the handler to stop.
+pub struct Attempt {
+    pub(crate) handle: JobHandle,
+    /// Made when the handler asks for it.
+    cancellation: OnceLock<CancellationToken>,
+    /// True if the job ends with a transaction of the handler.
+    pub(crate) in_transaction: AtomicBool,
+    /// True if a cancellation must stop the handler although another program acknowledges the job (CJ-23).
+    pub(super) stays_cancellable: AtomicBool,
+    /// True once a transaction of the handler has saved a step, which locks the job until that transaction ends.
+    pub(crate) has_saved_in: AtomicBool,
+    /// The worker's own token.
+    pub(crate) stopping: CancellationToken,
+    /// A child of it, so that a handler cannot stop the worker.
+    stopping_child: OnceLock<CancellationToken>,
+    pub(crate) replay: Mutex<Replay>,
+    pub(crate) sequencer: Sequencer,
+    /// True if a value that cannot be decoded is left to another worker.
+    pub(crate) retries_undecodable: AtomicBool,
+    timeout_at: Mutex<Option<Instant>>,
+    /// The call that puts the job to sleep.
+    pub(super) sleep: OnceLock<Box<StepCall>>,
+    /// An error that ends the run without reaching the handler.
+    abort_error: Mutex<Option<JobError>>,
+    /// Tells of a change to the last three.
+    changed: Notify,
+    pub(super) has_timed_out: AtomicBool,
+    pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
+    this: Weak<Self>,
+    /// The job's queue, if a dispatcher has claimed it.
+    served_queue: Option<Arc<ServedQueue>>,
+    /// The handler's slot. A job that gets an extra process has none.
+    pub(super) slot: OnceLock<Weak<ExecutorSlot>>,
+    /// The crash because of which this attempt is isolated (CJ-21).
+    pub(crate) previous_crash: OnceLock<Crash>,
+    /// True if that has succeeded, so that another crash of that extent would be this job's own.
+    pub(crate) runs_alone: AtomicBool,
+    /// True while the attempt waits for its isolation, and the store does not count it.
+    pub(super) is_deferred: AtomicBool,
+    /// The value of a typed handler, until its middleware has succeeded too.
+    pub(super) result: Mutex<Option<EncodedResult>>,
+    pub(super) aborted_task: Mutex<Option<HandlerTask>>,
+    /// The number of steps, waits and the like that the handler has asked for.
+    pub(crate) calls: AtomicU64,
+}
+
+/// The reason to end a handler whose claim is valid.
+pub(super) enum Interruption {
+    Timeout,
+    Sleep(Box<StepCall>),
+    Abort(JobError),
+}
+
+impl Attempt {
+    pub(super) fn new(
+        handle: JobHandle,
+        stopping: CancellationToken,
+        served_queue: Option<Arc<ServedQueue>>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            handle,
+            cancellation: OnceLock::new(),
+            in_transaction: AtomicBool::new(false),
+            stays_cancellable: AtomicBool::new(false),
+            has_saved_in: AtomicBool::new(false),
+            stopping,
+            stopping_child: OnceLock::new(),
+            replay: Mutex::default(),
+            sequencer: Sequencer::default(),
+            retries_undecodable: AtomicBool::new(false),
+            timeout_at: Mutex::default(),
+            sleep: OnceLock::new(),
+            abort_error: Mutex::default(),
+            changed: Notify::new(),
+            has_timed_out: AtomicBool::new(false),
+            observer: OnceLock::new(),
+            this: this.clone(),
+            served_queue,
+            slot: OnceLock::new(),
+            previous_crash: OnceLock::new(),
+            runs_alone: AtomicBool::new(false),
+            is_deferred: AtomicBool::new(false),
+            result: Mutex::default(),
+            aborted_task: Mutex::default(),
+            calls: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns a reference that another task can own.
+    pub(super) fn shared(&self) -> Arc<Self> {
+        self.this
+            .upgrade()
+            .expect("an attempt exists only inside its `Arc`")
+    }
+
+    /// Ends the handler after this time from now, and retries the job with the error `timed out` (CJ-19). A later call replaces the
+    /// timeout. There is none by default.
+    ///
+    /// A handler that has asked for the [`cancellation`](Self::cancellation) gets the worker's
+    /// [grace period](crate::WorkOptions::grace) to clean up.
+    pub fn set_timeout(&self, timeout: Duration) {
+        let timeout_at = Instant::now().checked_add(timeout);
+        *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner) = timeout_at;
+        self.sequencer.catch_up(|state| state.timeout_at = timeout_at);
+        self.changed.notify_one();
+    }
+
+    /// Returns a token that is cancelled when the worker is told to stop (CJ-20). The handler then has the
+    /// [grace period](crate::WorkOptions::grace) to finish, or to save its progress and [release](JobError::release) the job.
+    pub fn stopping(&self) -> &CancellationToken {
+        self.stopping_child.get_or_init(|| self.stopping.child_token())
+    }
+
+    /// Returns a token that is cancelled as soon as the job is cancelled, its claim is lost or it times out (CJ-14).
+    ///
+    /// A handler that never calls this is dropped at that point. A handler that has called it gets time to clean
+    /// up, and is dropped when its claim would have expired. The token is also cancelled when the handler returns
+    /// or is dropped, so that any threads and tasks it started can stop too.
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError};
+    /// # struct Renderer;
+    /// # impl Renderer { async fn finished(&self) {} async fn abort(&self) {} }
+    /// async fn render(job: &Attempt, renderer: &Renderer) -> Result<(), JobError> {
+    ///     tokio::select! {
+    ///         () = renderer.finished() => {}
+    ///         () = job.cancellation().cancelled() => renderer.abort().await,
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub fn cancellation(&self) -> &CancellationToken {
+        self.cancellation.get_or_init(CancellationToken::new)
+    }
+
+    /// Acknowledges the job inside the handler's transaction (CJ-11). The handler's rows, events and follow-up jobs
+    /// then commit together with the acknowledgement, so the job takes effect exactly once.
+    ///
+    /// Call this right before committing, and return `Ok` afterwards. If the transaction does not commit, the job
+    /// is retried.
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError, Store};
+    /// async fn bill(job: &Attempt, store: &Store) -> Result<(), JobError> {
+    ///     let mut transaction = store.begin().await?;
+    ///     transaction.publish("bills", job.payload.clone()).await?;
+    ///     job.ack_in(&mut transaction).await?;
+    ///     transaction.commit().await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    pub async fn ack_in(&self, effects: &mut Effects<'_>) -> Result<(), JobError> {
+        if !self.handle.ack_in(effects).await? {
+            return Err(JobError::retry(
+                "the claim was lost before the transaction was committed",
+            ));
+        }
+        self.in_transaction.store(true, Relaxed);
+        Ok(())
+    }
+
+    /// Returns the [token](JobHandle::token) of the claim, with which another program saves steps in SQL (CP-02).
+    pub fn token(&self) -> i64 {
+        self.replay().is_shared = true;
+        self.handle.token()
+    }
+
+    /// Delegates the acknowledgement to another program or a stored procedure, and returns the
+    /// [token](JobHandle::token) to pass to `ack_job` in SQL (CJ-04).
+    ///
+    /// Return `Ok` if that program's transaction committed, and an error otherwise. Either way, a job that was not
+    /// acknowledged is retried.
+    ///
+    /// After this call, the worker cannot distinguish a cancellation from the acknowledgement. The handler keeps
+    /// running, and its result decides whether the [`WorkReport`](crate::WorkReport) counts the job as done or
+    /// lost. `ack_job` rejects a cancelled job.
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError};
+    /// # async fn run_script(_: &str, _: [i64; 2]) -> std::io::Result<()> { Ok(()) }
+    /// async fn bill(job: &Attempt) -> Result<(), JobError> {
+    ///     Ok(run_script("bill.py", [job.id, job.leave_ack_to_sql()]).await?)
+    /// }
+    /// ```
+    pub fn leave_ack_to_sql(&self) -> i64 {
+        self.in_transaction.store(true, Relaxed);
+        self.token()
+    }
+
+    /// Appends a value to the queue's journal (CJ-15). Use it for progress, or for the job's result, which
+    /// [`Queue::outcome`](crate::Queue::outcome) returns. If the queue has no journal, nothing is appended. A parent
+    /// gets the last value as the [result](Self::children) of its child, with or without a journal.
+    /// The dashboard and `esker queue show` always show the last value as the job's progress (CJ-26).
+    ///
+    /// Returns `false` if the claim has ended, so report a result before the job is acknowledged.
+    pub async fn report<T: Serialize + ?Sized>(&self, value: &T) -> Result<bool> {
+        self.unless_locked(self.handle.report(value)).await
+    }
+
+    /// Runs a call that writes the job. Times out rather than deadlock with the handler's own transaction (CP-02).
+    pub(crate) async fn unless_locked<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
+        if !self.has_saved_in.load(Relaxed) && !self.in_transaction.load(Relaxed) {
+            return call.await;
+        }
+
+        match select(pin!(call), Box::pin(sleep(OWN_LOCK_WAIT))).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Err(Error::database(OWN_LOCK, Outcome::Unknown)),
+        }
+    }
+
+    /// Repeats a call while the database fails, for at most the job's visibility timeout (CP-13). If the claim is lost
+    /// earlier, the worker drops the handler.
+    pub(crate) async fn retrying<T, F>(&self, call: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let began = Instant::now();
+        let limit = Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs());
+        let mut backoff = Backoff::default();
+
+        loop {
+            let answer = call();
+            // The outer error is about the handler's own lock, which a retry would meet again.
+            let error = match self.unless_locked(async { Ok(answer.await) }).await? {
+                Err(error) if error.is_transient() && began.elapsed() < limit => error,
+                result => return result,
+            };
+
+            self.replay().has_retried = true;
+            tracing::warn!(
+                target: log_targets::ATTEMPT,
+                queue = %self.queue,
+                job = self.id,
+                error = error.report(),
+                "could not read or save the state of a job; retrying"
+            );
+            backoff.wait().await;
+        }
+    }
+
+    /// Returns the current settings of the job's queue. Its dispatcher usually knows them.
+    pub(super) async fn queue_settings(&self) -> Result<QueueSettings> {
+        if let Some(settings) = self
+            .served_queue
+            .as_ref()
+            .and_then(|queue| queue.current_settings())
+        {
+            return Ok(settings);
+        }
+
+        let controls = Box::pin(self.retrying(|| self.handle.engine.controls())).await?;
+        Ok(controls.of_queue(self.queue.as_str()))
+    }
+
+    /// Returns the number of this attempt, which a saved step may have reset (CP-11).
+    pub(crate) async fn counted_attempts(&self) -> i64 {
+        if self.attempts == 1 || !self.replay().has_progressed {
+            return self.attempts;
+        }
+
+        let stored = self.handle.engine.get_job(self.handle.queue(), self.id).await;
+        stored.ok().flatten().map_or(self.attempts, |job| job.attempts)
+    }
+
+    /// Lets each further step give the job its attempts back (CP-11).
+    pub(crate) async fn count_attempts_per_step(&self) -> Result<()> {
+        let handle = &self.handle;
+        let write = || {
+            handle
+                .engine
+                .count_attempts_per_step(handle.queue(), handle.claim.clone())
+        };
+        Box::pin(self.retrying(write)).await
+    }
+
+    /// After the claim has ended, returns whether the handler's own transaction may have ended it.
+    pub(super) async fn may_be_acknowledged(&self) -> Result<bool> {
+        if !self.stays_cancellable.load(Relaxed) {
+            return Ok(self.in_transaction.load(Relaxed));
+        }
+
+        let engine = &self.handle.engine;
+        // A job that was swept is still stored.
+        let is_gone = engine.get_job(self.handle.queue(), self.id).await?.is_none();
+        Ok(is_gone && !engine.was_cancelled(self.handle.claim.clone()).await?)
+    }
+
+    /// The error for a payload or a step that cannot be decoded (CJ-10).
+    pub(crate) fn undecodable(&self, text: String) -> JobError {
+        if self.retries_undecodable.load(Relaxed) {
+            JobError::retry(text)
+        } else {
+            JobError::fail(text)
+        }
+    }
+
+    /// Runs the handler. This does not resolve if the job falls asleep.
+    pub(super) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
+        let mut driver = Driver::new(
+            &self.sequencer,
+            Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
+        );
+        match poll_fn(|cx| driver.poll(handler.as_mut(), cx)).await {
+            Ok(result) => result,
+            Err(steps) => {
+                self.fall_asleep(steps);
+                pending().await
+            }
+        }
+    }
+
+    /// Asks the worker to drop the handler, and to let the job sleep until one of these steps has an answer.
+    fn fall_asleep(&self, mut steps: Vec<Name>) {
+        let last = steps.pop().expect("the job waits for something");
+        let mut call = self.step_call(&last, StepAction::Sleep(self.handle.claim.clone()));
+        call.also_awaited = steps;
+
+        self.sleep.get_or_init(|| Box::new(call));
+        self.changed.notify_one();
+    }
+
+    /// Asks the worker to drop the handler, and to store this error.
+    pub(crate) fn abort(&self, error: JobError) {
+        *self.abort_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+        self.changed.notify_one();
+    }
+
+    /// Resolves when the handler must end.
+    pub(super) async fn interrupted(&self) -> Interruption {
+        loop {
+            let abort_error = self
+                .abort_error
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .take();
+            if let Some(error) = abort_error {
+                return Interruption::Abort(error);
+            }
+            if let Some(call) = self.sleep.get() {
+                return Interruption::Sleep(call.clone());
+            }
+
+            let at = *self.timeout_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let left = at.map(|at| at.saturating_duration_since(Instant::now()));
+            if left.is_some_and(|left| left.is_zero()) {
+                self.has_timed_out.store(true, Relaxed);
+                return Interruption::Timeout;
+            }
+
+            let timeout = async {
+                match left {
+                    Some(left) => sleep(left).await,
+                    None => pending().await,
+                }
+            };
+            select(pin!(self.changed.notified()), pin!(timeout)).await;
+        }
+    }
+
+    /// Cancels the token, and returns whether the handler has asked for it.
+    pub(super) fn cancel(&self) -> bool {
+        let token = self.cancellation.get();
+        token.map(CancellationToken::cancel).is_some()
+    }
+}
+
+impl Deref for Attempt {
+    type Target = Job;
+
+    fn deref(&self) -> &Job {
+        self.handle.job()
+    }
+}

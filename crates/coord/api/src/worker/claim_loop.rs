@@ -1,0 +1,541 @@
+//! The loop that claims jobs for all queues of a dispatcher (CQ-18).
+//!
+//! Each step waits for a free slot, a wake or a timer, and polls the queues whose state is unknown. The
+//! planner then divides the free slots among the most urgent queues. One call to the engine, the *exchange*,
+//! acknowledges the finished jobs and claims their replacements in the same commit.
+//!
+//! Invariants:
+//! - The loop listens for wakes before its first claim, so it misses no enqueue between the two.
+//! - At most one exchange is in flight. A stop lets it finish, unless the grace period expires.
+//! - Each claimed job occupies a slot before the dispatcher receives it.
+//! - A *suspect*, a job that may have crashed a worker, starts only after the dispatcher's other jobs have
+//!   ended. Nothing is claimed while it runs (CJ-21).
+//! - When the loop ends for any reason, the dispatcher stops.
+
+use std::{
+    future::poll_fn,
+    mem::{replace, take},
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
+
+use esker_db_api::{Backoff, sleep};
+use futures_util::future::{select, try_join};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    alarms::{self, Alarm, Alarms},
+    claim_planner::{ClaimPlanner, QueueQuota, Readiness},
+    dispatcher::{Assignment, ClaimedJob, Dispatcher},
+    isolation,
+    isolation::Permits,
+    maintenance,
+    slots::Slots,
+    standby::Standby,
+};
+use crate::{
+    BoxFuture, Error, JobHandle, NextTime, Result, log_targets,
+    queues::{
+        exchange::{Admission, ClaimReply, ClaimRequest, Exchange, QueuePoll, RiskyJob},
+        queue::new_token,
+    },
+    wakes::channels,
+};
+
+/// If the next job is further away than this, the worker checks whether the clock was set back.
+const LONG_WAIT: Duration = Duration::from_mins(1);
+
+/// How long a dispatcher leaves a suspect unclaimed while its own jobs end. Meanwhile, the suspect holds up
+/// the queue's other workers too.
+const SUSPECT_WAIT: Duration = Duration::from_secs(5);
+
+/// Claims jobs and sends them to `jobs`, until the stop or a lasting error.
+pub(super) fn run(
+    dispatcher: &Dispatcher,
+    slots: Slots,
+    jobs: mpsc::UnboundedSender<Vec<ClaimedJob>>,
+) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let stopping = &dispatcher.stopping;
+        let _stop = stopping.drop_guard_ref();
+
+        let mut backoff = Backoff::default();
+        let (alarms, standby) = loop {
+            match stopping.run_until_cancelled(prepare(dispatcher)).await {
+                Some(Ok(prepared)) => break prepared,
+                Some(Err(error)) => back_off(dispatcher, error, &mut backoff).await?,
+                None => return Ok(()),
+            }
+        };
+
+        let mut claims = ClaimLoop {
+            dispatcher,
+            slots,
+            jobs,
+            alarms,
+            standby,
+            planner: ClaimPlanner::new(dispatcher.queues.len(), dispatcher.engine.longest_turn()),
+            histories: vec![QueueHistory::default(); dispatcher.queues.len()],
+            is_waiting: false,
+            last_attempts_wait_until: None,
+        };
+
+        while !stopping.is_cancelled() {
+            match claims.step().await {
+                Ok(true) => backoff.reset(),
+                Ok(false) => {}
+                Err(error) => {
+                    claims.standby.hand_over_all();
+                    claims
+                        .slots
+                        .pause_for(back_off(dispatcher, error, &mut backoff))
+                        .await?;
+                }
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Listens before the first claim, so that no enqueue is missed between them.
+async fn prepare(dispatcher: &Dispatcher) -> Result<(Alarms, Standby)> {
+    let channels = dispatcher
+        .queues
+        .iter()
+        .map(|queue| channels::queue(&queue.name))
+        .collect();
+    let names = dispatcher.queues.iter().map(|queue| queue.name.clone()).collect();
+    let (wakes, standby) = try_join(
+        alarms::listen(&*dispatcher.engine, channels),
+        Standby::listen(dispatcher.engine.clone(), names),
+    )
+    .await?;
+
+    if dispatcher.queues.iter().any(|queue| queue.may_prefetch()) {
+        maintenance::read_settings(dispatcher).await?;
+    }
+    Ok((Alarms::new(dispatcher.engine.clone(), wakes), standby))
+}
+
+/// Pauses after a transient error, and returns any other.
+async fn back_off(dispatcher: &Dispatcher, error: Error, backoff: &mut Backoff) -> Result<()> {
+    if !error.is_transient() {
+        return Err(error);
+    }
+
+    let only_queue = (dispatcher.queues.len() == 1).then(|| dispatcher.queues[0].name.as_str());
+    tracing::warn!(
+        target: log_targets::CLAIM_LOOP,
+        queue = only_queue,
+        error = error.report(),
+        "could not claim jobs; retrying"
+    );
+    dispatcher.stopping.run_until_cancelled(backoff.wait()).await;
+    Ok(())
+}
+
+/// What earlier claims and polls have shown about a queue.
+#[derive(Clone, Default)]
+struct QueueHistory {
+    /// The minimum priority of the last claim, if that got no job.
+    empty_claim: Option<i64>,
+    /// Grows while polls see jobs that claims do not get, because others have locked them.
+    contention: Backoff,
+    /// The distant time for which the clock was last checked (CX-14).
+    checked_time: Option<i64>,
+    /// True if only the safety interval has woken the queue, so a job in it has lost its wake (CW-05).
+    lacks_wake: bool,
+}
+
+/// A job that a claim has met, and that must run alone.
+struct Suspect {
+    queue: usize,
+    job: RiskyJob,
+    /// Lets the job start, if it is claimed already.
+    start: CancellationToken,
+}
+
+struct ClaimLoop<'d> {
+    dispatcher: &'d Dispatcher,
+    slots: Slots,
+    jobs: mpsc::UnboundedSender<Vec<ClaimedJob>>,
+    alarms: Alarms,
+    standby: Standby,
+    planner: ClaimPlanner,
+    histories: Vec<QueueHistory>,
+    /// True if nothing can be claimed before the next alarm or free slot.
+    is_waiting: bool,
+    /// The end of the wait of last attempts for the suspect of another dispatcher (CJ-21).
+    last_attempts_wait_until: Option<Instant>,
+}
+
+impl ClaimLoop<'_> {
+    /// Waits until there may be something to claim, and claims it. Returns whether the database was reached.
+    async fn step(&mut self) -> Result<bool> {
+        let stopping = &self.dispatcher.stopping;
+        stopping
+            .run_until_cancelled(poll_fn(|cx| self.receive(cx)))
+            .await
+            .transpose()?;
+
+        let has_free_slots = self
+            .planner
+            .candidates()
+            .any(|(queue, _)| self.free_slots(queue) > 0);
+        if has_free_slots {
+            self.slots.gather().await;
+            stopping
+                .run_until_cancelled(self.poll_queues())
+                .await
+                .transpose()?;
+        }
+
+        let quotas = self.planner.plan(|queue| self.free_slots(queue));
+        if quotas.is_empty() || stopping.is_cancelled() {
+            self.slots.decline_acks();
+            self.is_waiting = true;
+            if self.planner.candidates().next().is_none() {
+                self.planner.rest();
+            }
+        } else if self.recheck_urgent_queues() {
+            self.exchange(&[], Admission::All, None).await?;
+        } else if let Some(suspect) = self.claim(&quotas).await? {
+            self.standby.hand_over_all();
+            self.isolate(suspect).await?;
+        }
+
+        for (queue, _) in self.planner.candidates() {
+            if self.is_waiting || self.free_slots(queue) == 0 {
+                self.standby.hand_over(queue);
+            }
+        }
+        Ok(has_free_slots)
+    }
+
+    /// Returns `true` if a finished job outranks all ready ones. Its acknowledgement must then come before
+    /// the next poll and claim, because it may free a key or a concurrency slot that an equally urgent job
+    /// waits for.
+    fn recheck_urgent_queues(&mut self) -> bool {
+        let highest = self.planner.candidates().map(|(_, priority)| priority).max();
+        let mut has_any = false;
+        for (queue, _) in self
+            .slots
+            .finished()
+            .filter(|(_, priority)| Some(*priority) > highest)
+        {
+            self.planner.queues[queue] = Readiness::Drained;
+            has_any = true;
+        }
+        has_any
+    }
+
+    /// Takes note of ended jobs and alarms.
+    fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        self.is_waiting &= !self.slots.receive(cx);
+
+        let mut woken = Vec::new();
+        while let Poll::Ready(alarm) = self.alarms.poll_next(cx) {
+            match alarm? {
+                Alarm::Wake(queue) => woken.push(queue),
+                Alarm::Timer(queue) => self.wake(queue, Readiness::Woken),
+                Alarm::Safety => {
+                    self.is_waiting = false;
+                    for (readiness, history) in self.planner.queues.iter_mut().zip(&mut self.histories) {
+                        if *readiness == Readiness::Idle {
+                            *readiness = Readiness::Drained;
+                            history.lacks_wake = true;
+                        }
+                    }
+                }
+            }
+        }
+
+        self.standby.receive(cx);
+        for queue in woken {
+            if self.standby.note_wake(queue) {
+                self.wake(queue, Readiness::Woken);
+            }
+        }
+        // A job in a deferred queue may be more urgent than those that the worker is about to claim (CQ-19).
+        let has_other_work = self.planner.candidates().next().is_some();
+        for queue in self.standby.take_due(cx, has_other_work) {
+            self.wake(queue, Readiness::Drained);
+        }
+
+        if self.is_waiting {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    /// Makes the next step look at a queue.
+    fn wake(&mut self, queue: usize, readiness: Readiness) {
+        self.is_waiting = false;
+        self.planner.queues[queue] = readiness;
+        self.histories[queue].lacks_wake = false;
+        self.histories[queue].empty_claim = None;
+    }
+
+    /// The number of jobs that may be claimed from a queue.
+    fn free_slots(&self, queue: usize) -> usize {
+        self.slots.free_slots(self.dispatcher.queues[queue].prefetch())
+    }
+
+    async fn poll_queues(&mut self) -> Result<()> {
+        let queues = self.planner.to_poll();
+        if !queues.is_empty() {
+            let names = queues
+                .iter()
+                .map(|queue| self.dispatcher.queues[*queue].name.clone())
+                .collect();
+
+            let asked = Instant::now();
+            let polls = self.dispatcher.engine.poll_queues(names).await?;
+            self.standby.round_trip = asked.elapsed();
+
+            for (queue, poll) in queues.into_iter().zip(polls) {
+                self.planner.queues[queue] = self.note_poll(queue, poll);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the timer of a polled queue, and returns its readiness.
+    fn note_poll(&mut self, queue: usize, poll: QueuePoll) -> Readiness {
+        let history = &mut self.histories[queue];
+        let empty_claim = history.empty_claim.take();
+        match poll {
+            // The last claim accepted any priority and got nothing, so others have locked the ready jobs.
+            QueuePoll::Ready { .. } if empty_claim == Some(i64::MIN) => {
+                self.alarms.set_after(queue, history.contention.pause());
+                Readiness::Idle
+            }
+            QueuePoll::Ready { priority, now } => {
+                // A more urgent job may become due in any second, and that causes no wake.
+                self.alarms
+                    .set_at(queue, Some(NextTime::new(now.saturating_add(1), now)));
+                // The jobs behind a locked one may have any priority.
+                let is_locked = empty_claim.is_some_and(|wanted| priority >= wanted);
+                Readiness::Ready(if is_locked { i64::MIN } else { priority })
+            }
+            QueuePoll::Idle(time) => {
+                history.contention.reset();
+                let distant = time.filter(|time| time.wait > LONG_WAIT).map(|time| time.at);
+                if distant.is_some() && replace(&mut history.checked_time, distant) != distant {
+                    self.dispatcher
+                        .maintenance
+                        .check_clock(self.dispatcher.queues[queue].name.clone());
+                }
+
+                self.alarms.set_at(queue, time);
+                self.standby.note_idle(queue, time);
+                Readiness::Idle
+            }
+        }
+    }
+
+    /// Claims the jobs that may start beside the running ones.
+    async fn claim(&mut self, quotas: &[QueueQuota]) -> Result<Option<Suspect>> {
+        if !self.dispatcher.isolates {
+            return self.exchange(quotas, Admission::All, None).await;
+        }
+        let permits = isolation::try_reserve(quotas.iter().map(|quota| quota.count).sum());
+        if permits.is_some() {
+            self.last_attempts_wait_until = None;
+        }
+
+        let has_waited = self
+            .last_attempts_wait_until
+            .is_some_and(|end| Instant::now() >= end);
+        let admission = if permits.is_some() || has_waited {
+            Admission::NoSuspects
+        } else {
+            Admission::NoLastAttempts
+        };
+        self.exchange(quotas, admission, permits).await
+    }
+
+    /// Acknowledges the finished jobs and claims new ones in one commit. Each job on its last attempt gets
+    /// one of the permits.
+    async fn exchange(
+        &mut self,
+        quotas: &[QueueQuota],
+        admission: Admission,
+        mut permits: Option<Permits>,
+    ) -> Result<Option<Suspect>> {
+        let Dispatcher {
+            engine,
+            queues,
+            worker,
+            grace_expired,
+            ..
+        } = self.dispatcher;
+
+        let mut exchange = Exchange {
+            acks: self.slots.acks(),
+            claims: Vec::new(),
+            worker: worker.clone(),
+            token: new_token(),
+        };
+        let mut receivers = Vec::new();
+        for quota in quotas {
+            let queue = &queues[quota.queue];
+            exchange.claims.push(ClaimRequest {
+                queue: queue.name.clone(),
+                count: quota.count,
+                min_priority: quota.min_priority,
+                admission,
+            });
+            receivers.push((
+                queue.taken.subscribe(),
+                queue.may_prefetch().then(|| queue.settings.subscribe()),
+            ));
+        }
+
+        let asked = Instant::now();
+        // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
+        let Some(reply) = grace_expired.run_until_cancelled(engine.exchange(exchange)).await else {
+            return Ok(None);
+        };
+        let reply = reply.inspect_err(|error| self.slots.fail_acks(error))?;
+
+        self.slots.confirm_acks(&reply.acked);
+        self.slots.begin_batch(asked.elapsed());
+        if !reply.acked.is_empty() && !quotas.is_empty() {
+            self.planner.resize(quotas[0].count, reply.claims[0].jobs.len());
+        }
+        self.note_claims(quotas, &reply.claims);
+
+        let first_renewals = Arc::default();
+        let mut suspect = None;
+        let mut jobs = Vec::new();
+        for ((quota, reply), (taken, settings)) in quotas.iter().zip(reply.claims).zip(receivers) {
+            for claimed in reply.jobs {
+                let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
+                jobs.push(ClaimedJob {
+                    handle: JobHandle::new(engine.clone(), claimed, worker.clone(), asked),
+                    last_attempt: permits
+                        .as_mut()
+                        .filter(|_| is_last)
+                        .and_then(|permits| permits.split(1)),
+                    assignment: Assignment {
+                        queue: Arc::clone(&queues[quota.queue]),
+                        slot: self.slots.occupy(quota.queue),
+                        first_renewals: Arc::clone(&first_renewals),
+                        taken: taken.clone(),
+                        settings: settings.clone(),
+                        alone: None,
+                    },
+                });
+            }
+
+            if let Some(job) = reply.risky.filter(|job| job.is_suspect && suspect.is_none()) {
+                let start = CancellationToken::new();
+                if let Some(claimed) = jobs.last_mut().filter(|_| job.is_claimed) {
+                    claimed.assignment.alone = Some(start.clone());
+                    // A suspect that has yet to wait for all permits must not hold one of them.
+                    claimed
+                        .last_attempt
+                        .take_if(|_| admission != Admission::UpToSuspect);
+                }
+                suspect = Some(Suspect {
+                    queue: quota.queue,
+                    job,
+                    start,
+                });
+            }
+        }
+
+        if !jobs.is_empty() && self.jobs.send(jobs).is_err() {
+            unreachable!("jobs are received until this sender is dropped")
+        }
+        Ok(suspect)
+    }
+
+    /// Updates each queue's readiness and history from the jobs that its claim returned.
+    fn note_claims(&mut self, quotas: &[QueueQuota], replies: &[ClaimReply]) {
+        let claims = quotas.iter().zip(replies);
+        let served: Vec<usize> = claims
+            .clone()
+            .filter(|(_, reply)| !reply.jobs.is_empty())
+            .map(|(quota, _)| quota.queue)
+            .collect();
+        self.planner.served(&served);
+
+        for (quota, reply) in claims {
+            let history = &mut self.histories[quota.queue];
+            let readiness = &mut self.planner.queues[quota.queue];
+
+            if let Some(last) = reply.jobs.last() {
+                self.standby.note_job(quota.queue);
+                history.contention.reset();
+                if take(&mut history.lacks_wake) {
+                    self.dispatcher.engine.note_lost_wake();
+                }
+                if let Readiness::Ready(priority) = readiness {
+                    *priority = last.job.priority;
+                }
+            }
+
+            if let Some(last_attempt) = reply.risky.filter(|job| !job.is_suspect) {
+                *readiness = Readiness::Idle;
+                self.standby.hand_over(quota.queue);
+                self.alarms.set_after(quota.queue, history.contention.pause());
+                self.last_attempts_wait_until
+                    .get_or_insert_with(|| Instant::now() + last_attempt.longest_wait());
+            } else if reply.jobs.len() < quota.count && reply.risky.is_none() {
+                *readiness = Readiness::Drained;
+                history.empty_claim = reply.jobs.is_empty().then_some(quota.min_priority);
+            }
+        }
+    }
+
+    /// Runs a suspect alone, and claims nothing else until its end (CJ-21).
+    async fn isolate(&mut self, mut suspect: Suspect) -> Result<()> {
+        let stopping = &self.dispatcher.stopping;
+        let preparing = async {
+            select(
+                pin!(self.slots.drain_to(suspect.job.is_claimed.into())),
+                pin!(sleep(SUSPECT_WAIT)),
+            )
+            .await;
+            self.slots
+                .pause_for(isolation::reserve_all(suspect.job.longest_wait()))
+                .await
+        };
+        let Some(mut permits) = stopping
+            .run_until_cancelled(preparing)
+            .await
+            .filter(|_| !stopping.is_cancelled())
+        else {
+            return Ok(());
+        };
+
+        if !suspect.job.is_claimed {
+            // More urgent jobs may have got in front of it, or another worker may have taken it.
+            let count = self.free_slots(suspect.queue).max(1);
+            let quota = QueueQuota {
+                count,
+                ..QueueQuota::first_job(suspect.queue)
+            };
+            let own_permits = permits.as_mut().and_then(|permits| permits.split(count));
+            match self
+                .exchange(&[quota], Admission::UpToSuspect, own_permits)
+                .await?
+            {
+                Some(claimed) => suspect = claimed,
+                None => return Ok(()),
+            }
+        }
+
+        // The one slot that stays occupied is the suspect's. Cancelling the token lets it start.
+        self.slots.drain_to(1).await;
+        suspect.start.cancel();
+        self.slots.drain_to(0).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,289 @@
+//! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18). Every worker is one,
+//! in any language: it alone owns the slots, the isolation after crashes, and the queues' current settings.
+
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use esker_db_api::sleep;
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{Either, join, join3, select},
+    select_biased,
+    stream::{self, FuturesUnordered},
+};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Attempt, JobError, WorkOptions, WorkReport, check_prefetch, claim_loop,
+    executors::Executors,
+    isolation::{DispatcherGroup, Permits},
+    maintenance,
+    maintenance::Maintenance,
+    presence::Presence,
+    run::{RunContext, RunOutcome, run},
+    served_queue::ServedQueue,
+    slots::{Slot, Slots},
+};
+use crate::{
+    BoxFuture, Error, JobHandle, LocalName, Queue, QueueSettings, Result, engine::full::FullEngine,
+    locks::lease::FirstRenewals, log_targets, queues::claim_end::Crash,
+};
+
+/// The place in which a dispatcher's handlers run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Placement {
+    /// Inside the dispatcher's own future.
+    #[default]
+    Inline,
+    /// In a tokio task for each job.
+    Tasks,
+    /// In the process that has started the worker. The worker ends with it.
+    ParentProcess,
+    /// In supervised processes that run several jobs at a time.
+    SharedProcesses,
+    /// In supervised processes that run one job at a time.
+    SingleJobProcesses,
+}
+
+impl Placement {
+    /// Returns how much is lost if a handler kills its process.
+    pub(super) fn crash_extent(self) -> Crash {
+        match self {
+            Self::Inline | Self::Tasks | Self::ParentProcess => Crash::Worker,
+            Self::SharedProcesses | Self::SingleJobProcesses => Crash::Process,
+        }
+    }
+}
+
+/// The way in which a dispatcher runs its handlers. By default, they run inside its own future.
+#[derive(Default)]
+pub struct Execution {
+    pub(super) placement: Placement,
+    pub(super) slots: Slots,
+    pub(super) group: Arc<DispatcherGroup>,
+    /// Cancelling this ends the grace period early.
+    pub(super) grace_expired: CancellationToken,
+}
+
+impl Execution {
+    /// Runs handlers in other processes, which the caller adds to the [`executors`](Self::executors).
+    pub fn in_processes(placement: Placement, group: Arc<DispatcherGroup>) -> Self {
+        Self {
+            placement,
+            group,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the dispatcher's executors.
+    pub fn executors(&self) -> Arc<Executors> {
+        Arc::clone(&self.slots.executors)
+    }
+}
+
+/// A job on its way from the claim loop to its handler.
+pub(super) struct ClaimedJob {
+    pub(super) handle: JobHandle,
+    pub(super) last_attempt: Option<Permits>,
+    pub(super) assignment: Assignment,
+}
+
+/// The ties between a claimed job and its dispatcher. The receivers are older than the claim.
+pub(super) struct Assignment {
+    pub(super) queue: Arc<ServedQueue>,
+    pub(super) slot: Slot,
+    /// The timers that the job shares with those that were claimed together with it.
+    pub(super) first_renewals: Arc<FirstRenewals>,
+    /// Changes when the job may have been cancelled, so that its claim is checked at once.
+    pub(super) taken: watch::Receiver<()>,
+    /// For a job that may be prefetched: changes with the queue's settings.
+    pub(super) settings: Option<watch::Receiver<Option<QueueSettings>>>,
+    /// For a suspect: cancelled when the dispatcher's other jobs have ended (CJ-21).
+    pub(super) alone: Option<CancellationToken>,
+}
+
+/// The state that a dispatcher's claim loop, handlers and maintenance share.
+pub(super) struct Dispatcher {
+    pub(super) engine: Arc<dyn FullEngine>,
+    pub(super) queues: Vec<Arc<ServedQueue>>,
+    pub(super) options: WorkOptions,
+    pub(super) worker: LocalName,
+    /// False if last attempts never run alone (CJ-21).
+    pub(super) isolates: bool,
+    /// Cancelled at the stop: nothing more is claimed.
+    pub(super) stopping: CancellationToken,
+    /// Cancelled after the grace period: handlers are dropped.
+    pub(super) grace_expired: CancellationToken,
+    pub(super) maintenance: Maintenance,
+    presence: Presence,
+    pub(super) placement: Placement,
+    pub(super) executors: Arc<Executors>,
+    pub(super) group: Arc<DispatcherGroup>,
+}
+
+/// Works on queues of one store until the stop. Each queue comes with its [prefetch](WorkOptions::prefetch).
+pub async fn dispatch(
+    queues: Vec<(Queue, usize)>,
+    options: WorkOptions,
+    execution: Execution,
+    handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
+    stop: CancellationToken,
+) -> Result<WorkReport> {
+    let dispatcher = Dispatcher::new(queues, options, &execution, &stop)?;
+    let _this_process = matches!(execution.placement, Placement::Inline | Placement::Tasks)
+        .then(|| dispatcher.executors.add(dispatcher.options.concurrency));
+
+    let (sender, claimed) = mpsc::unbounded_channel();
+    // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
+    let work = join(
+        dispatcher.run_jobs(&handler, claimed),
+        claim_loop::run(&dispatcher, execution.slots, sender),
+    );
+    let Either::Right(((report, claiming), _)) = select(dispatcher.background(), pin!(work)).await else {
+        unreachable!("the background work never ends")
+    };
+
+    dispatcher.leave().await;
+    claiming.map(|()| report)
+}
+
+impl Dispatcher {
+    fn new(
+        queues: Vec<(Queue, usize)>,
+        options: WorkOptions,
+        execution: &Execution,
+        stop: &CancellationToken,
+    ) -> Result<Self> {
+        options.check()?;
+        let (first, _) = queues
+            .first()
+            .ok_or_else(|| Error::option("queues", "a worker needs at least one"))?;
+        let engine = first.engine.clone();
+        let isolates = first.isolates;
+
+        let mut served: Vec<Arc<ServedQueue>> = Vec::new();
+        for (queue, prefetch) in queues {
+            check_prefetch(prefetch)?;
+            if served.iter().all(|other| other.name != queue.name) {
+                served.push(Arc::new(ServedQueue {
+                    name: queue.name,
+                    prefetch,
+                    taken: watch::Sender::new(()),
+                    settings: watch::Sender::new(None),
+                    unread_changes: AtomicU64::new(0),
+                }));
+            }
+        }
+
+        let names = served.iter().map(|queue| queue.name.clone()).collect();
+        Ok(Self {
+            presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
+            worker: LocalName::new(&options.worker)?,
+            placement: execution.placement,
+            executors: execution.executors(),
+            group: Arc::clone(&execution.group),
+            stopping: stop.child_token(),
+            grace_expired: execution.grace_expired.clone(),
+            maintenance: Maintenance::default(),
+            queues: served,
+            engine,
+            isolates,
+            options,
+        })
+    }
+
+    /// Does the maintenance, and ends the grace period. It never resolves.
+    fn background(&self) -> BoxFuture<'_, ()> {
+        let grace = async {
+            self.stopping.cancelled().await;
+            self.log_stop();
+            sleep(self.options.grace).await;
+            self.grace_expired.cancel();
+            pending::<()>().await;
+        };
+
+        let all = join3(maintenance::run(self), self.presence.keep(), grace).map(drop);
+        // In a set of its own, the background work is polled only when it is woken, and not for each job.
+        FuturesUnordered::from_iter([all]).collect().boxed()
+    }
+
+    /// Logs the grace period, once for all dispatchers of a worker (CJ-36).
+    fn log_stop(&self) {
+        // A program may have many inline workers, one for each queue.
+        if self.placement == Placement::Inline && self.group.is_idle() {
+            return;
+        }
+
+        self.group.stop_logged.call_once(|| {
+            tracing::info!(
+                target: log_targets::STOP,
+                grace = ?self.options.grace,
+                "stopping; running jobs have the grace period to finish, so do not kill the worker sooner"
+            );
+        });
+    }
+
+    fn leave(&self) -> BoxFuture<'_, ()> {
+        join(maintenance::finish(self), self.presence.leave())
+            .map(drop)
+            .boxed()
+    }
+
+    /// Runs a handler for each received job, until the channel is closed.
+    async fn run_jobs(
+        &self,
+        handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
+        mut claimed: mpsc::UnboundedReceiver<Vec<ClaimedJob>>,
+    ) -> WorkReport {
+        let mut report = WorkReport::default();
+        let mut running = FuturesUnordered::new();
+        let mut claimed = stream::poll_fn(move |cx| claimed.poll_recv(cx)).fuse();
+
+        loop {
+            select_biased! {
+                jobs = claimed.select_next_some() => {
+                    for job in jobs {
+                        running.push(self.run_job(job, handler));
+                    }
+                }
+                outcome = running.select_next_some() => report.count(outcome),
+                complete => return report,
+            }
+        }
+    }
+
+    async fn run_job(
+        &self,
+        job: ClaimedJob,
+        handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
+    ) -> RunOutcome {
+        let context = RunContext {
+            options: &self.options,
+            stopping: &self.stopping,
+            grace_expired: &self.grace_expired,
+            dispatched: Some((self, &job.assignment)),
+        };
+        let id = job.handle.job().id;
+        let queue = job.handle.queue();
+        let waited_s = maintenance::waited(job.handle.job());
+
+        let outcome = run(job.handle, handler, context).await.unwrap_or_else(|error| {
+            tracing::error!(
+                target: log_targets::DISPATCHER,
+                queue = queue.as_str(),
+                job = id,
+                error = error.report(),
+                "could not store the result of a job; it can be claimed again after its deadline"
+            );
+            RunOutcome::Lost
+        });
+
+        drop(job.last_attempt);
+        self.maintenance.count(queue, outcome, waited_s);
+        outcome
+    }
+}

@@ -1,0 +1,300 @@
+//! What a worker does besides its jobs: it follows its queues' settings, applies their retention, and notes its activity (CQ-17).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    mem::take,
+    pin::pin,
+    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::SeqCst},
+    time::Duration,
+};
+
+use esker_db_api::{Backoff, sleep};
+use futures_util::{
+    StreamExt as _,
+    future::{join5, select},
+};
+use tokio::sync::Notify;
+
+use super::{alarms, dispatcher::Dispatcher, run::RunOutcome};
+use crate::{
+    Job, Name, NextTime, Result, admin::details::Activity, engine::full::FullEngine, log_targets,
+    wakes::channels,
+};
+
+/// The most queues whose retention one call of an engine applies.
+const QUEUES_PER_PRUNING: usize = 25;
+
+/// The most done jobs, dead jobs and changes in the journal that one call of an engine deletes, each.
+pub const MAX_PRUNED: usize = 1000;
+
+/// The seconds from one complete application of the retention to the next.
+const PRUNE_INTERVAL_S: i64 = 60;
+
+/// The pause after a failure.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// How often the settings are read although no wake has come, because it may be lost.
+const SETTINGS_INTERVAL: Duration = Duration::from_mins(5);
+
+/// The time for which activity is collected before it is stored.
+const ACTIVITY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The time for which a worker that stops waits for its last write of activity.
+const LAST_WRITE: Duration = Duration::from_secs(1);
+
+/// When to apply the retention again, after a call that has deleted at most `pruned` things of one kind.
+pub fn next_pruning(pruned: usize, now: i64) -> NextTime {
+    let pause = if pruned < MAX_PRUNED { PRUNE_INTERVAL_S } else { 0 };
+    NextTime::new(now.saturating_add(pause), now)
+}
+
+/// The maintenance that is due.
+#[derive(Default)]
+pub(super) struct Maintenance {
+    settings_are_stale: Notify,
+    /// The queues whose settings have changed since their retention was applied.
+    configured: Mutex<BTreeSet<Name>>,
+    has_configured: Notify,
+    /// The queues that may have claims from the future.
+    distant: Mutex<BTreeSet<Name>>,
+    has_distant: Notify,
+    activity: Mutex<BTreeMap<Name, Activity>>,
+    has_activity: Notify,
+}
+
+impl Maintenance {
+    /// Counts a job. `waited_s` is the result of [`waited`].
+    pub(super) fn count(&self, queue: Name, outcome: RunOutcome, waited_s: i64) {
+        let has_failed = matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. });
+        let added = Activity::new((outcome == RunOutcome::Acked).into(), has_failed.into(), waited_s);
+        if added != Activity::default() {
+            lock(&self.activity).entry(queue).or_default().add(added);
+            self.has_activity.notify_one();
+        }
+    }
+
+    /// Has the queue woken if its long wait is only due to a clock that has been set back (CX-14).
+    pub(super) fn check_clock(&self, queue: Name) {
+        lock(&self.distant).insert(queue);
+        self.has_distant.notify_one();
+    }
+}
+
+/// Does the maintenance until the future is dropped.
+pub(super) async fn run(dispatcher: &Dispatcher) {
+    let reporting = async {
+        loop {
+            dispatcher.maintenance.has_activity.notified().await;
+            sleep(ACTIVITY_INTERVAL).await;
+            store_activity(dispatcher).await;
+        }
+    };
+
+    join5(
+        watch_taken(dispatcher),
+        follow_settings(dispatcher),
+        prune(dispatcher),
+        cut_leases(dispatcher),
+        reporting,
+    )
+    .await;
+}
+
+/// Stores the last activity of a worker that stops.
+pub(super) async fn finish(dispatcher: &Dispatcher) {
+    select(pin!(store_activity(dispatcher)), pin!(sleep(LAST_WRITE))).await;
+}
+
+/// Reads the settings of all queues at once.
+pub(super) async fn read_settings(
+    Dispatcher {
+        engine,
+        queues,
+        maintenance,
+        ..
+    }: &Dispatcher,
+) -> Result<()> {
+    let changes: Vec<u64> = queues
+        .iter()
+        .map(|queue| queue.unread_changes.load(SeqCst))
+        .collect();
+    let controls = engine.controls().await?;
+
+    for (queue, changes) in queues.iter().zip(changes) {
+        let read = controls.of_queue(queue.name.as_str());
+        let prefetch = queue.prefetch();
+        if queue
+            .settings
+            .send_if_modified(|known| known.replace(read) != Some(read))
+        {
+            lock(&maintenance.configured).insert(queue.name.clone());
+            maintenance.has_configured.notify_one();
+        }
+
+        let _changed_again = queue.unread_changes.compare_exchange(changes, 0, SeqCst, SeqCst);
+        if queue.prefetch() > prefetch {
+            engine.wake_here(&channels::queue(&queue.name));
+        }
+    }
+    Ok(())
+}
+
+/// Lets a queue's handlers check their claims when jobs were taken from their workers (CJ-14).
+async fn watch_taken(
+    Dispatcher {
+        engine,
+        queues,
+        maintenance,
+        stopping,
+        ..
+    }: &Dispatcher,
+) {
+    let mut backoff = Backoff::default();
+    let mut wakes = loop {
+        let channels = queues.iter().map(|queue| channels::taken(&queue.name)).collect();
+        match stopping
+            .run_until_cancelled(alarms::listen(&**engine, channels))
+            .await
+        {
+            Some(Ok(wakes)) => break wakes,
+            Some(Err(error)) if error.is_transient() => backoff.wait().await,
+            _ => return,
+        }
+    };
+
+    let mark_stale = |queue: usize| {
+        queues[queue].unread_changes.fetch_add(1, SeqCst);
+        queues[queue].taken.send_replace(());
+        maintenance.settings_are_stale.notify_one();
+    };
+
+    // A job may have been cancelled before the listeners were ready.
+    (0..queues.len()).for_each(mark_stale);
+    while let Some(queue) = wakes.next().await {
+        mark_stale(queue);
+    }
+}
+
+async fn follow_settings(dispatcher: &Dispatcher) {
+    let mut pause = PAUSE;
+    loop {
+        select(
+            pin!(dispatcher.maintenance.settings_are_stale.notified()),
+            pin!(sleep(pause)),
+        )
+        .await;
+        pause = read_settings(dispatcher)
+            .await
+            .map_or(PAUSE, |()| SETTINGS_INTERVAL);
+    }
+}
+
+/// Deletes what the settings no longer keep. Done jobs may be left from an earlier setting, so a change is followed by a call in any case.
+async fn prune(
+    Dispatcher {
+        engine,
+        queues,
+        maintenance,
+        ..
+    }: &Dispatcher,
+) {
+    loop {
+        let mut due = take(&mut *lock(&maintenance.configured));
+        let mut has_retention = false;
+        for queue in queues {
+            if queue
+                .settings
+                .borrow()
+                .is_some_and(|settings| settings.has_retention())
+            {
+                due.insert(queue.name.clone());
+                has_retention = true;
+            }
+        }
+
+        let pause = match prune_queues(&**engine, Vec::from_iter(due)).await {
+            Ok(Some(next)) if has_retention => engine.sleep_until(next),
+            Err(error) if error.is_transient() && has_retention => {
+                tracing::warn!(
+                    target: log_targets::MAINTENANCE,
+                    error = error.report(),
+                    "could not delete old jobs; retrying"
+                );
+                Box::pin(sleep(PAUSE))
+            }
+            _ => Box::pin(pending()),
+        };
+        select(pin!(maintenance.has_configured.notified()), pause).await;
+    }
+}
+
+/// Prunes until nothing is left to delete, and returns when to do so again.
+async fn prune_queues(engine: &dyn FullEngine, mut due: Vec<Name>) -> Result<Option<NextTime>> {
+    let mut next = None;
+    while !due.is_empty() {
+        let batch: Vec<Name> = due.drain(..due.len().min(QUEUES_PER_PRUNING)).collect();
+        for (time, queue) in engine.prune_queues(batch.clone()).await?.into_iter().zip(batch) {
+            if time.wait.is_zero() {
+                due.push(queue);
+            } else {
+                next.get_or_insert(time);
+            }
+        }
+    }
+    Ok(next)
+}
+
+async fn cut_leases(
+    Dispatcher {
+        engine, maintenance, ..
+    }: &Dispatcher,
+) {
+    loop {
+        maintenance.has_distant.notified().await;
+        let queues = take(&mut *lock(&maintenance.distant));
+        for queue in queues {
+            if let Err(error) = engine.cut_leases(queue).await {
+                tracing::debug!(
+                    target: log_targets::MAINTENANCE,
+                    error = error.report(),
+                    "could not look for claims from the future"
+                );
+            }
+        }
+    }
+}
+
+/// Takes one queue's activity at a time, so that a stop finds that of the others.
+async fn store_activity(
+    Dispatcher {
+        engine,
+        queues,
+        maintenance,
+        ..
+    }: &Dispatcher,
+) {
+    for queue in queues {
+        let activity = lock(&maintenance.activity).remove(&queue.name);
+        if let Some(activity) = activity
+            && let Err(error) = engine.add_activity(queue.name.clone(), activity).await
+        {
+            tracing::debug!(
+                target: log_targets::MAINTENANCE,
+                error = error.report(),
+                "could not store the figures for the dashboard's charts"
+            );
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The seconds for which a claimed job was ready.
+pub(super) fn waited(job: &Job) -> i64 {
+    job.claimed_at.map_or(0, |claimed| {
+        claimed.saturating_sub(job.run_at.max(job.created_at))
+    })
+}

@@ -1,0 +1,157 @@
+//! The registry of live workers (CI-12). It only informs operators: no claim depends on it.
+
+use std::{
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use esker_db_api::{RESERVED, sleep};
+use futures_util::{
+    FutureExt as _,
+    future::{Shared, pending, select},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{BoxFuture, Name, Result, Store, engine::full::FullEngine, log_targets};
+
+/// An entry is stale if its last renewal is further from the store's time than this, in either direction.
+pub const WORKER_TTL_S: i64 = 90;
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long a stopping worker waits for the removal of its entry.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A worker in the registry.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LiveWorker {
+    /// Its name, which need not be unique.
+    pub name: String,
+    /// The name of its machine or container. Workers of earlier releases register none.
+    pub host: Option<String>,
+    /// The queues that it serves.
+    pub queues: Vec<String>,
+    /// The number of jobs that it can run at a time.
+    pub slots: usize,
+    /// When it registered, in unix seconds.
+    #[serde(skip)]
+    pub started_at: i64,
+}
+
+/// Returns the live workers, ordered by name.
+pub async fn live_workers(store: &Store) -> Result<Vec<LiveWorker>> {
+    let mut workers = Vec::new();
+    for (description, started_at) in store.0.registered_workers().await? {
+        if let Ok(worker) = serde_json::from_str::<LiveWorker>(&description) {
+            workers.push(LiveWorker { started_at, ..worker });
+        }
+    }
+    workers.sort();
+    Ok(workers)
+}
+
+/// Returns `true` if a worker of this queue would be among these, and none is.
+pub fn is_unserved(queue: &str, workers: &[LiveWorker]) -> bool {
+    let mut served = workers.iter().flat_map(|worker| &worker.queues);
+    is_tracked(queue) && !served.any(|name| name == queue)
+}
+
+/// The store's own queues and those of a relay's hooks are left out, so that an idle relay writes nothing.
+fn is_tracked(queue: &str) -> bool {
+    !queue.starts_with(RESERVED) && !queue.starts_with("hook.")
+}
+
+type Renewal = Shared<BoxFuture<'static, ()>>;
+
+/// One worker's entry in the registry.
+pub(crate) struct Presence {
+    engine: Arc<dyn FullEngine>,
+    id: i64,
+    worker: LiveWorker,
+    /// A renewal goes on when its future is dropped (CX-10), so the removal has to wait for it.
+    last_renewal: Mutex<Option<Renewal>>,
+}
+
+impl Presence {
+    pub(crate) fn new(engine: Arc<dyn FullEngine>, worker: &str, queues: Vec<Name>, slots: usize) -> Self {
+        let queues = queues.into_iter().map(|queue| queue.to_string());
+        Self {
+            engine,
+            id: fastrand::i64(1..),
+            worker: LiveWorker {
+                name: worker.to_owned(),
+                host: host_name(),
+                queues: queues.filter(|queue| is_tracked(queue)).collect(),
+                slots,
+                started_at: 0,
+            },
+            last_renewal: Mutex::default(),
+        }
+    }
+
+    /// Adds the entry, and keeps renewing it. Never resolves.
+    pub(crate) async fn keep(&self) {
+        if self.worker.queues.is_empty() {
+            pending::<()>().await;
+        }
+        loop {
+            let renewal = self.renewal();
+            *self.last_renewal() = Some(renewal.clone());
+            renewal.await;
+            sleep(RENEWAL_INTERVAL).await;
+        }
+    }
+
+    /// Removes the entry. Stop polling [`keep`](Self::keep) first.
+    pub(crate) async fn leave(&self) {
+        let renewal = self.last_renewal().take();
+        let Some(renewal) = renewal else { return };
+        let removal = async {
+            renewal.await;
+            if let Err(error) = self.engine.unregister_worker(self.id).await {
+                tracing::debug!(
+                    target: log_targets::PRESENCE,
+                    error = error.report(),
+                    "could not unregister the worker"
+                );
+            }
+        };
+        select(pin!(removal), pin!(sleep(LEAVE_TIMEOUT))).await;
+    }
+
+    fn renewal(&self) -> Renewal {
+        let engine = Arc::clone(&self.engine);
+        let id = self.id;
+        let description = serde_json::json!(self.worker).to_string();
+        let renewal = async move {
+            if let Err(error) = engine.register_worker(id, description).await {
+                tracing::debug!(
+                    target: log_targets::PRESENCE,
+                    error = error.report(),
+                    "could not register the worker"
+                );
+            }
+        };
+        renewal.boxed().shared()
+    }
+
+    fn last_renewal(&self) -> MutexGuard<'_, Option<Renewal>> {
+        self.last_renewal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(not(target_os = "macos"))]
+fn host_name() -> Option<String> {
+    whoami::hostname().ok()
+}
+
+#[cfg(target_os = "macos")]
+fn host_name() -> Option<String> {
+    rustix::system::uname()
+        .nodename()
+        .to_str()
+        .ok()
+        .map(str::to_owned)
+}

@@ -1,0 +1,237 @@
+//! One run of a claimed job: its handler, and the renewal of its claim meanwhile.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use esker_db_api::{panic_message, sleep};
+use futures_util::{FutureExt as _, future::select, select_biased};
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
+
+use super::{
+    Attempt, JobError, WorkOptions,
+    dispatcher::{Assignment, Dispatcher, Placement},
+    verdict::Verdict,
+};
+use crate::{Error, JobHandle, Result, locks::lease::Lease, log_targets};
+
+/// The time that an aborted task gets to end, even after the grace period.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The worker of a run.
+#[derive(Clone, Copy)]
+pub(super) struct RunContext<'w> {
+    pub(super) options: &'w WorkOptions,
+    /// Cancelled when no handler may start any more.
+    pub(super) stopping: &'w CancellationToken,
+    /// Cancelled when handlers are dropped and failed calls are not repeated.
+    pub(super) grace_expired: &'w CancellationToken,
+    /// `None` if the job was claimed directly, as in a test.
+    pub(super) dispatched: Option<(&'w Dispatcher, &'w Assignment)>,
+}
+
+impl<'w> RunContext<'w> {
+    pub(super) fn assignment(self) -> Option<&'w Assignment> {
+        self.dispatched.map(|(_, assignment)| assignment)
+    }
+
+    pub(super) fn placement(self) -> Placement {
+        self.dispatched
+            .map_or(Placement::Inline, |(dispatcher, _)| dispatcher.placement)
+    }
+}
+
+/// The result of a claimed job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunOutcome {
+    /// The job was done.
+    Acked,
+    /// The job is pending again.
+    Retried { panicked: bool },
+    /// The job is dead.
+    Failed { panicked: bool },
+    /// The job was given back without counting the attempt.
+    Released,
+    /// The same, to continue later.
+    Snoozed,
+    /// The claim had ended before.
+    Lost,
+}
+
+/// Runs the handler, renews the claim meanwhile, and stores the result. An error means that the result could
+/// not be stored.
+pub(super) async fn run(
+    handle: JobHandle,
+    handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
+    context: RunContext<'_>,
+) -> Result<RunOutcome> {
+    #[cfg(feature = "metrics")]
+    let queue = handle.job().queue.to_string();
+    let running = supervise(handle, handler, context);
+    #[cfg(feature = "metrics")]
+    let running = super::measured::measured(queue, running);
+    running.await
+}
+
+async fn supervise(
+    handle: JobHandle,
+    handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
+    context: RunContext<'_>,
+) -> Result<RunOutcome> {
+    let assignment = context.assignment();
+    let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
+    let job = Attempt::new(handle, context.stopping.clone(), queue);
+    let lease = Lease::of_claim(
+        job.handle.asked,
+        job.options.visibility_timeout_s,
+        context.options.heartbeats,
+    )
+    .renewed_early_by(assignment.map(|assignment| assignment.taken.clone()))
+    .timed_by(assignment.map(|assignment| &*assignment.first_renewals));
+
+    // An `Err` means that the claim is lost, and has the database's error if that is the reason.
+    let mut work = Box::pin(AssertUnwindSafe(call_handler(&job, handler, context)).catch_unwind());
+    let mut grace_expired = pin!(context.grace_expired.cancelled().fuse());
+    let mut renewing = pin!(keep(&job, &lease).fuse());
+    let verdict = select_biased! {
+        done = pin!(lease.during(work.as_mut()).fuse()) => done.map(|done| Verdict::of(done, &job)).ok_or(None),
+        lost = renewing => Err(lost.err()),
+        () = grace_expired => Ok(Verdict::release()),
+        why = pin!(job.interrupted().fuse()) => Ok(Verdict::after(why)),
+    };
+
+    // A handler that knows of the cancellation may clean up. After a timeout, its claim is still renewed.
+    let has_timed_out = job.has_timed_out.load(Relaxed);
+    let may_clean_up = job.cancel() && (has_timed_out || matches!(verdict, Err(None)));
+    if may_clean_up {
+        let time_is_over = async {
+            if has_timed_out {
+                select(pin!(sleep(context.options.grace)), renewing.as_mut()).await;
+            } else {
+                lease.ended().await;
+            }
+        };
+        select_biased! {
+            _ = pin!(lease.during(work.as_mut()).fuse()) => {}
+            () = Box::pin(time_is_over).fuse() => {}
+            () = grace_expired => {}
+        }
+    }
+
+    // Drop the handler before its job is given back. Dropping can panic too.
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(work))) {
+        tracing::error!(
+            target: log_targets::RUN,
+            queue = %job.queue,
+            job = job.id,
+            panic = panic_message(&*panic),
+            "dropping a handler panicked"
+        );
+    }
+
+    if let Some(task) = job.take_aborted_task() {
+        let time_is_over = async {
+            if !may_clean_up {
+                context
+                    .grace_expired
+                    .run_until_cancelled(sleep(context.options.grace))
+                    .await;
+            }
+            sleep(ABORT_TIMEOUT).await;
+        };
+        select_biased! {
+            _ = task.fuse() => {}
+            _ = renewing => {}
+            () = Box::pin(time_is_over).fuse() => {
+                tracing::warn!(
+                    target: log_targets::RUN,
+                    queue = %job.queue,
+                    job = job.id,
+                    "a handler blocks its thread, and keeps its slot until it ends"
+                );
+            }
+        }
+        // The task may have asked for the token in the meantime.
+        job.cancel();
+    }
+
+    match verdict {
+        Ok(verdict) => verdict.conclude(&job, &lease, context).await,
+        Err(error) => {
+            tracing::warn!(
+                target: log_targets::RUN,
+                queue = %job.queue,
+                job = job.id,
+                error = error.map(|error| error.report()),
+                "a job was cancelled or its claim was lost; its handler was dropped"
+            );
+            Ok(RunOutcome::Lost)
+        }
+    }
+}
+
+/// Waits until the job may start, and runs its handler.
+async fn call_handler(
+    job: &Attempt,
+    handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
+    context: RunContext<'_>,
+) -> Result<(), JobError> {
+    let span = tracing::info_span!(
+        target: log_targets::RUN,
+        "job",
+        queue = %job.queue,
+        id = job.id,
+        attempt = job.attempts
+    );
+    #[cfg(feature = "opentelemetry")]
+    crate::queues::telemetry::follow(&span, job.trace_context.as_deref());
+
+    let _permits = match context.dispatched {
+        Some((dispatcher, assignment)) => Some(
+            dispatcher
+                .wait_for_start(job, assignment)
+                .await
+                .ok_or_else(JobError::release)?,
+        ),
+        None => None,
+    };
+    #[cfg(feature = "metrics")]
+    let _timer = super::measured::Timer {
+        queue: job.queue.as_str(),
+        begun: std::time::Instant::now(),
+    };
+
+    let handler = pin!(async { handler(job).await }.instrument(span));
+    match context.placement() {
+        // The task drives its steps itself.
+        Placement::Tasks => handler.await?,
+        _ => job.drive(handler).await?,
+    }
+    job.store_held_result().await
+}
+
+/// Renews the claim until it is lost. A job that has ended with the handler's transaction is not.
+async fn keep(attempt: &Attempt, lease: &Lease) -> Result<()> {
+    let handle = &attempt.handle;
+    let job = handle.job();
+
+    let renew = async || {
+        let held = handle.heartbeat(job.options.visibility_timeout_s).await?;
+        Ok(held || attempt.may_be_acknowledged().await?)
+    };
+    let failed = |error: &Error| {
+        tracing::warn!(
+            target: log_targets::RUN,
+            queue = %job.queue,
+            job = job.id,
+            error = error.report(),
+            "could not renew a claim; retrying"
+        );
+    };
+
+    lease.keep(renew, failed).await
+}

@@ -1,0 +1,226 @@
+//! Keeps idle workers from all answering the same wake (CW-10, CW-11).
+//!
+//! Every worker of a queue gets each wake, and only one gets the job. A worker that keeps finding nothing
+//! therefore *stands by*: it waits for a short random time before it looks. A worker that has looked, and
+//! has left nothing to do, *announces* that on a second channel, and those that still wait drop the wake.
+//!
+//! Nobody is elected or counted. A busy, frozen or dead worker announces nothing, and neither does one with a
+//! backlog, so the others look when their waits end. Whoever gets a job stops standing by.
+//!
+//! Three invariants keep a dropped wake from hiding a job:
+//!
+//! 1. An announcement cancels only the wakes that have arrived before it.
+//! 2. A queue is announced only if nothing in it becomes due within the safety interval. The workers that
+//!    have not looked learn later times from their safety polls.
+//! 3. A job may arrive between a poll and its announcement, which then cancels the job's wake. So the
+//!    announcer is *on duty*: it drops no wake, and repeats one that it cannot answer. If it dies in that
+//!    moment, the wake is lost as in CW-05.
+
+use std::{
+    future::ready,
+    mem::take,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::{Duration, Instant},
+};
+
+use esker_db_api::{RECONNECTED, sleep};
+use futures_util::{FutureExt as _, StreamExt as _, future::try_join_all};
+
+use super::alarms::Wakes;
+use crate::{BoxFuture, Name, NextTime, Result, engine::full::FullEngine, wakes::channels};
+
+/// A worker stands by after so many wakes in a row without a job. A single one may be for a delayed job.
+const MISSES_BEFORE_STANDBY: u32 = 2;
+
+/// A worker that hears nobody else stops announcing after so many announcements.
+const UNANSWERED_ANNOUNCEMENTS: u32 = 100;
+
+/// The head start of the worker that looks at once covers its claim, its poll and its announcement.
+const HEAD_START_ROUND_TRIPS: u32 = 3;
+const MIN_HEAD_START: Duration = Duration::from_millis(10);
+const MAX_HEAD_START: Duration = Duration::from_millis(100);
+
+/// The random waits after the head start are spread widely enough for one worker to answer for most others.
+const SPREAD_ROUND_TRIPS: u32 = 20;
+const MIN_SPREAD: Duration = Duration::from_millis(100);
+const MAX_SPREAD: Duration = Duration::from_millis(400);
+
+/// The time after which an announcement counts as delivered, so that the next empty poll ends the duty.
+const DELIVERY_TIME: Duration = Duration::from_millis(250);
+
+/// The state of the wakes that a worker has got since it last found a queue idle.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Wake {
+    #[default]
+    None,
+    Unannounced,
+    Announced,
+}
+
+/// A worker's part in answering the wakes of one queue.
+#[derive(Clone, Default)]
+struct Role {
+    wake: Wake,
+    /// True while the worker waits before it looks.
+    is_deferred: bool,
+    /// True if it has got a job since it last found the queue idle.
+    has_claimed: bool,
+    /// True if another worker has announced the queue since this one's last job.
+    has_rival: bool,
+    misses: u32,
+    announcements_left: u32,
+    on_duty_since: Option<Instant>,
+}
+
+impl Role {
+    fn hear_announcement(&mut self) {
+        self.has_rival = true;
+        self.announcements_left = UNANSWERED_ANNOUNCEMENTS;
+        if self.wake == Wake::Unannounced {
+            self.wake = Wake::Announced;
+        }
+        if self.on_duty_since.is_none() {
+            self.is_deferred = false;
+        }
+    }
+
+    /// Notes a poll without a ready job, and returns whether to announce the queue.
+    fn find_idle(&mut self, is_due_soon: bool) -> bool {
+        let wake = take(&mut self.wake);
+        let has_claimed = take(&mut self.has_claimed);
+        if wake != Wake::None && !has_claimed {
+            self.misses = self.misses.saturating_add(1);
+        }
+        if is_due_soon {
+            return false;
+        }
+
+        self.on_duty_since
+            .take_if(|since| since.elapsed() > DELIVERY_TIME);
+
+        // Repeated misses suggest that there are other workers, which learn of this one by its announcement.
+        let has_audience = self.announcements_left > 0 || self.misses >= MISSES_BEFORE_STANDBY;
+        let announces = wake == Wake::Unannounced && has_audience;
+        if announces {
+            self.announcements_left = self.announcements_left.saturating_sub(1);
+            self.on_duty_since = Some(Instant::now());
+        }
+        announces
+    }
+}
+
+/// The roles of a dispatcher. Queues are named by their positions in it.
+pub(super) struct Standby {
+    engine: Arc<dyn FullEngine>,
+    queues: Vec<Name>,
+    roles: Vec<Role>,
+    announcements: Wakes,
+    /// Ends the wait of all deferred wakes.
+    timer: Option<BoxFuture<'static, ()>>,
+    /// The duration of the latest poll.
+    pub(super) round_trip: Duration,
+}
+
+impl Standby {
+    pub(super) async fn listen(engine: Arc<dyn FullEngine>, queues: Vec<Name>) -> Result<Self> {
+        let mut announcements = Wakes::new();
+        if engine.shares_wakes() {
+            let listening: Vec<_> = queues
+                .iter()
+                .map(|queue| engine.listen(channels::idle(queue)))
+                .collect();
+            for (queue, receiver) in try_join_all(listening).await?.into_iter().enumerate() {
+                let genuine = receiver.filter(|wake| ready(wake.channel != RECONNECTED));
+                announcements.push(genuine.map(move |_| queue).boxed());
+            }
+        }
+
+        Ok(Self {
+            roles: vec![Role::default(); queues.len()],
+            timer: None,
+            round_trip: Duration::ZERO,
+            engine,
+            queues,
+            announcements,
+        })
+    }
+
+    /// Reads the announcements. For invariant 1, call this between receiving wakes and noting them.
+    pub(super) fn receive(&mut self, cx: &mut Context<'_>) {
+        while let Poll::Ready(Some(queue)) = self.announcements.poll_next_unpin(cx) {
+            self.roles[queue].hear_announcement();
+        }
+        self.timer
+            .take_if(|_| !self.roles.iter().any(|role| role.is_deferred));
+    }
+
+    /// Notes a wake, and returns whether the worker should look at once.
+    pub(super) fn note_wake(&mut self, queue: usize) -> bool {
+        let role = &mut self.roles[queue];
+        role.wake = Wake::Unannounced;
+        role.is_deferred = role.has_rival && role.misses >= MISSES_BEFORE_STANDBY;
+
+        if role.is_deferred && self.timer.is_none() {
+            let head_start = (self.round_trip * HEAD_START_ROUND_TRIPS).clamp(MIN_HEAD_START, MAX_HEAD_START);
+            let spread = (self.round_trip * SPREAD_ROUND_TRIPS).clamp(MIN_SPREAD, MAX_SPREAD);
+            // The root makes short waits rare, so that the first to look can announce before many follow.
+            let wait = head_start + spread.mul_f64(fastrand::f64().sqrt());
+            self.timer = Some(sleep(wait).boxed());
+        }
+        !role.is_deferred
+    }
+
+    /// Returns the queues with deferred wakes, once their wait is over or if the worker has other work.
+    pub(super) fn take_due(&mut self, cx: &mut Context<'_>, has_other_work: bool) -> Vec<usize> {
+        let ended = self
+            .timer
+            .take_if(|timer| has_other_work || timer.poll_unpin(cx).is_ready());
+        if ended.is_none() {
+            return Vec::new();
+        }
+        (0..self.roles.len())
+            .filter(|queue| take(&mut self.roles[*queue].is_deferred))
+            .collect()
+    }
+
+    /// Notes that a claim has got a job.
+    pub(super) fn note_job(&mut self, queue: usize) {
+        let role = &mut self.roles[queue];
+        role.has_claimed = true;
+        role.has_rival = false;
+        role.misses = 0;
+    }
+
+    /// Notes that a poll has found nothing to do before `next`.
+    pub(super) fn note_idle(&mut self, queue: usize, next: Option<NextTime>) {
+        // Another worker may have announced it during the poll. The loop receives again before it waits.
+        self.receive(&mut Context::from_waker(Waker::noop()));
+
+        let safety_interval = self.engine.safety_interval().unwrap_or(Duration::MAX);
+        let is_due_soon = next.is_some_and(|next| next.wait <= safety_interval);
+        if self.roles[queue].find_idle(is_due_soon) {
+            self.engine.wake_others(channels::idle(&self.queues[queue]));
+        }
+    }
+
+    /// Ends the duty for a queue that may have a job, because the worker cannot take it now.
+    pub(super) fn hand_over(&mut self, queue: usize) {
+        if self.roles[queue].on_duty_since.take().is_some() {
+            self.engine.wake_others(channels::queue(&self.queues[queue]));
+        }
+    }
+
+    /// Ends all duties, because the worker will not claim for a while.
+    pub(super) fn hand_over_all(&mut self) {
+        for queue in 0..self.roles.len() {
+            self.hand_over(queue);
+        }
+    }
+}
+
+impl Drop for Standby {
+    fn drop(&mut self) {
+        self.hand_over_all();
+    }
+}

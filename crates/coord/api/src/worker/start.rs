@@ -1,0 +1,145 @@
+//! Decides when and where a claimed job starts: in a free slot (CJ-18), or alone after a crash (CJ-21).
+
+use std::{future::pending, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use futures_util::{FutureExt as _, select_biased};
+use tokio::sync::SemaphorePermit;
+
+use super::{
+    Attempt,
+    dispatcher::{Assignment, Dispatcher, Placement},
+    executors::SlotGuard,
+};
+use crate::{Result, log_targets, queues::claim_end::Crash};
+
+/// The capacity that a job takes while its handler runs.
+#[derive(Default)]
+pub(super) struct StartPermits<'d> {
+    slot: Option<SlotGuard>,
+    extra_process: Option<SemaphorePermit<'d>>,
+    group: Option<SemaphorePermit<'d>>,
+}
+
+impl Dispatcher {
+    /// Waits until a job may start. Returns `None` if it must be released instead, because the worker
+    /// stops, or because it was cancelled or its queue's settings have changed while it waited.
+    pub(super) async fn wait_for_start(
+        &self,
+        job: &Attempt,
+        assignment: &Assignment,
+    ) -> Option<StartPermits<'_>> {
+        let stopping = &self.stopping;
+        let is_suspect = assignment.alone.is_some();
+        let mut permits = StartPermits::default();
+
+        if let Some(others_have_ended) = &assignment.alone {
+            job.begin_isolation(Crash::Worker).await.ok()?;
+            stopping
+                .run_until_cancelled(others_have_ended.cancelled())
+                .await?;
+        } else if self.follows_process_crash(job).await.ok()? {
+            job.begin_isolation(Crash::Process).await.ok()?;
+            if self.placement == Placement::SharedProcesses {
+                let reserving = self.group.reserve_extra_process();
+                permits.extra_process = stopping.run_until_cancelled(reserving).await?;
+            }
+        }
+        let follows_crash = job.previous_crash.get().is_some();
+        let mut has_waited = follows_crash;
+
+        if permits.extra_process.is_none() {
+            let slot = match self.executors.acquire() {
+                Ok(slot) => slot,
+                Err(next_slot) => {
+                    has_waited = true;
+                    select_biased! {
+                        () = pin!(stopping.cancelled().fuse()) => return None,
+                        () = pin!(prefetch_is_outdated(assignment).fuse()) => return None,
+                        slot = next_slot.fuse() => slot.ok()?,
+                    }
+                }
+            };
+            let slot = permits.slot.insert(SlotGuard::new(slot));
+            job.slot.get_or_init(|| slot.downgrade());
+        }
+
+        permits.group = self.group.try_enter().filter(|_| !is_suspect);
+        let timeout_s = job.options.visibility_timeout_s;
+        if permits.group.is_none() {
+            has_waited = true;
+            let entering = self
+                .group
+                .enter(is_suspect, Duration::from_secs(timeout_s.unsigned_abs()));
+            permits.group = stopping.run_until_cancelled(Box::pin(entering)).await?;
+        }
+        job.runs_alone
+            .store(follows_crash && permits.group.is_some(), Relaxed);
+
+        job.count_deferred_attempt().await.ok()?;
+        let may_be_cancelled = has_waited && assignment.taken.has_changed().unwrap_or(false);
+        if may_be_cancelled && !job.handle.heartbeat(timeout_s).await.ok()? {
+            return None;
+        }
+        (!stopping.is_cancelled()).then_some(permits)
+    }
+
+    /// Returns whether the job needs a process of its own. Only a last attempt pays for this read.
+    async fn follows_process_crash(&self, job: &Attempt) -> Result<bool> {
+        let is_last_retry = job.attempts > 1 && job.attempts >= job.options.max_attempts;
+        if !is_last_retry || self.placement.crash_extent() != Crash::Process {
+            return Ok(false);
+        }
+
+        let read = || self.engine.job_details(job.queue.clone(), job.id);
+        let details = Box::pin(job.retrying(read)).await?;
+        let has_crashed = details.is_some_and(|details| details.facts.crash.is_some());
+        Ok(has_crashed && job.queue_settings().await?.isolate)
+    }
+}
+
+impl Attempt {
+    /// Takes the job's last attempt back while it waits, so that another job's crash does not use it up.
+    async fn begin_isolation(&self, crash: Crash) -> Result<()> {
+        let plan = match crash {
+            Crash::Process => "it gets a process of its own",
+            Crash::Worker => "this worker starts no other job until it has run alone",
+        };
+        tracing::warn!(
+            target: log_targets::START,
+            queue = %self.queue,
+            job = self.id,
+            "a job's last attempt follows a crash; {plan}"
+        );
+
+        self.previous_crash.get_or_init(|| crash);
+        self.is_deferred.store(true, Relaxed);
+        self.set_attempts(self.attempts - 1).await
+    }
+
+    /// Counts that attempt again, before the job starts or is released.
+    pub(super) async fn count_deferred_attempt(&self) -> Result<()> {
+        if self.is_deferred.load(Relaxed) {
+            self.set_attempts(self.attempts).await?;
+            self.is_deferred.store(false, Relaxed);
+        }
+        Ok(())
+    }
+
+    async fn set_attempts(&self, attempts: i64) -> Result<()> {
+        let handle = &self.handle;
+        let write = || {
+            handle
+                .engine
+                .set_attempts(handle.queue(), handle.claim.clone(), attempts)
+        };
+        Box::pin(self.retrying(write)).await
+    }
+}
+
+/// Resolves when the settings under which a job was prefetched have changed.
+async fn prefetch_is_outdated(assignment: &Assignment) {
+    match assignment.settings.clone().filter(|_| assignment.alone.is_none()) {
+        Some(mut settings) => drop(settings.changed().await),
+        None => pending().await,
+    }
+}

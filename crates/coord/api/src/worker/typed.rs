@@ -1,0 +1,457 @@
+//! A worker with a typed handler for each task (CJ-27 to CJ-30). It is a thin layer over the dispatcher.
+
+mod context;
+mod failures;
+mod signals;
+mod workflow;
+
+use std::{collections::BTreeMap, fmt, future::pending, pin::pin, sync::Arc};
+
+use futures_util::{
+    FutureExt as _,
+    future::{Either, join, select},
+};
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    context::Shared,
+    failures::{ErrorHook, FailureReporter},
+    signals::StopSignals,
+};
+pub use self::{
+    context::{JobContext, Next},
+    workflow::{StepError, StepOptions, WorkflowContext},
+};
+use super::{
+    Attempt, JobError, WorkOptions, WorkReport,
+    dispatcher::{Execution, Placement, dispatch},
+    run::RunOutcome,
+};
+use crate::{
+    BoxFuture, Error, JobFailure, NewJob, Queue, QueueOptions, Result, Store, Task,
+    schedules::scheduler::fire_due_schedules, workflows::replay::catch_up::OnChange,
+};
+
+type RunFuture = BoxFuture<'static, Result<(), JobError>>;
+type Handler<S> = Arc<dyn Fn(JobContext<S>) -> RunFuture + Send + Sync>;
+type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>;
+
+/// Runs the jobs of several [`Task`]s, each job as a tokio task of its own (CJ-27).
+///
+/// ```no_run
+/// # use esker_coord_api::{JobContext, JobError, Result, Store, Task, Worker};
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct SendMail {
+///     to: String,
+/// }
+///
+/// impl Task for SendMail {
+///     const QUEUE: &'static str = "mails";
+/// }
+///
+/// async fn send(mail: SendMail, _: JobContext) -> Result<(), JobError> {
+///     println!("to {}", mail.to);
+///     Ok(())
+/// }
+///
+/// # async fn work(store: Store) -> Result<()> {
+/// Worker::new(&store).task(send).run().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Retries, cancellation and the renewal of claims work as in [`Queue::work`]. The tasks share the worker's
+/// [slots](WorkOptions::concurrency), and the most urgent job goes first.
+///
+/// Mistakes in the setup, such as two handlers for one queue, are returned when the worker starts.
+#[must_use = "a worker does nothing until it is run"]
+pub struct Worker<S = ()> {
+    shared: Arc<Shared<S>>,
+    options: WorkOptions,
+    handlers: BTreeMap<&'static str, Handler<S>>,
+    middleware: Vec<Middleware<S>>,
+    error_hooks: Vec<ErrorHook>,
+    schedules: Vec<TaskSchedule>,
+    setup_error: Option<String>,
+}
+
+struct TaskSchedule {
+    name: String,
+    spec: String,
+    queue: &'static str,
+    options: QueueOptions,
+    job: NewJob,
+}
+
+impl Worker {
+    /// Creates a worker without tasks.
+    pub fn new(store: &Store) -> Self {
+        Self::with_state(store, ())
+    }
+}
+
+impl<S: Send + Sync + 'static> Worker<S> {
+    /// Creates a worker whose handlers share a value, such as a connection pool. They get it from
+    /// [`JobContext::state`].
+    pub fn with_state(store: &Store, state: S) -> Self {
+        let store = store.clone();
+        Self {
+            shared: Arc::new(Shared { store, state }),
+            options: WorkOptions::default(),
+            handlers: BTreeMap::new(),
+            middleware: Vec::new(),
+            error_hooks: Vec::new(),
+            schedules: Vec::new(),
+            setup_error: None,
+        }
+    }
+
+    /// Sets the worker's name, number of slots, prefetch and grace period.
+    pub fn options(mut self, options: WorkOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Registers the handler of a task. The type of its first argument selects the queue.
+    ///
+    /// The handler's value is the job's result. It goes to the job's parent and journal, and stays with
+    /// a done job if the queue keeps those.
+    pub fn task<T, R, F>(mut self, handler: impl Fn(T, JobContext<S>) -> F + Send + Sync + 'static) -> Self
+    where
+        T: Task + 'static,
+        R: Serialize,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
+        let handler = Arc::new(handler);
+        let untyped = move |job: JobContext<S>| {
+            let handler = Arc::clone(&handler);
+            async move {
+                let running = handler(job.task()?, job.clone());
+                job.hold_result(&running.await?);
+                job.admit_completion().await
+            }
+            .boxed()
+        };
+
+        if self.handlers.insert(T::QUEUE, Arc::new(untyped)).is_some() {
+            self.setup_error = Some(format!("the queue {:?} has two handlers", T::QUEUE));
+        }
+        self
+    }
+
+    /// Registers the handler of a task with [steps](WorkflowContext::step) that are retried one by one.
+    /// Each saved step gives the job its attempts back (CP-11).
+    ///
+    /// If the code no longer matches a job's saved steps, the job continues with a warning (CP-17).
+    /// [`strict_workflow`](Self::strict_workflow) stops it instead.
+    pub fn workflow<T, R, F>(
+        self,
+        handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        T: Task + 'static,
+        R: Serialize + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
+        self.add_workflow(handler, OnChange::Warn)
+    }
+
+    /// Like [`workflow`](Self::workflow), with strict replay: if the code no longer matches a job's saved
+    /// steps, the job becomes dead before a new step runs (CP-18). Guard the change with
+    /// [`patched`](Attempt::patched), and redrive the job.
+    pub fn strict_workflow<T, R, F>(
+        self,
+        handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        T: Task + 'static,
+        R: Serialize + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
+        self.add_workflow(handler, OnChange::Fail)
+    }
+
+    fn add_workflow<T, R, F>(
+        self,
+        handler: impl Fn(T, WorkflowContext<S>) -> F + Send + Sync + 'static,
+        on_change: OnChange,
+    ) -> Self
+    where
+        T: Task + 'static,
+        R: Serialize + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+    {
+        self.task(move |task: T, job: JobContext<S>| {
+            job.detect_changes(on_change);
+            let workflow = WorkflowContext::new(job);
+            let running = handler(task, workflow.share());
+            workflow.run(running)
+        })
+    }
+
+    /// Wraps each run of a handler. The first middleware is the outermost.
+    ///
+    /// If a job falls asleep, times out or is cancelled, its middleware is dropped with its handler.
+    ///
+    /// ```no_run
+    /// # use esker_coord_api::Worker;
+    /// # fn add(worker: Worker) -> Worker {
+    /// worker.middleware(async |job, next| {
+    ///     let began = std::time::Instant::now();
+    ///     let result = next.run().await;
+    ///     println!("{} took {:?}", job.queue, began.elapsed());
+    ///     result
+    /// })
+    /// # }
+    /// ```
+    pub fn middleware<F>(
+        mut self,
+        middleware: impl Fn(JobContext<S>, Next) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), JobError>> + Send + 'static,
+    {
+        self.middleware
+            .push(Arc::new(move |job, next| middleware(job, next).boxed()));
+        self
+    }
+
+    /// Calls `hook` for each failed run, once the failure is stored. That includes panics and timeouts.
+    ///
+    /// A hook runs as its own task. It can read the job and the worker's state, but the job's claim has ended.
+    /// A stopping worker waits five seconds for it.
+    pub fn on_error<F>(
+        mut self,
+        hook: impl Fn(JobFailure, JobContext<S>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let shared = Arc::clone(&self.shared);
+        let untyped = move |failure, job| hook(failure, JobContext::new(job, Arc::clone(&shared))).boxed();
+        self.error_hooks.push(Arc::new(untyped));
+        self
+    }
+
+    /// Enqueues `task` at each boundary of a [schedule](Store::schedule), once across all workers.
+    ///
+    /// The worker stores the schedule when it starts, and then runs all schedules of the store. A schedule
+    /// that you remove from the code stays in effect until you call [`Store::unschedule`].
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the task in place")]
+    pub fn schedule<T: Task>(mut self, name: &str, spec: &str, task: T) -> Self {
+        if self.schedules.iter().any(|schedule| schedule.name == name) {
+            self.setup_error = Some(format!("two schedules have the name {name:?}"));
+        }
+
+        match task.job() {
+            Ok(job) => self.schedules.push(TaskSchedule {
+                name: name.to_owned(),
+                spec: spec.to_owned(),
+                queue: T::QUEUE,
+                options: T::options(),
+                job,
+            }),
+            Err(error) => {
+                self.setup_error = Some(format!(
+                    "the schedule {name:?} has an invalid job: {}",
+                    error.report()
+                ));
+            }
+        }
+        self
+    }
+
+    /// Runs jobs until the process gets Ctrl-C or SIGTERM. Running handlers then have the
+    /// [grace period](WorkOptions::grace) to finish, and a second signal ends it early.
+    ///
+    /// From this call on, those signals no longer end the process by themselves. If the worker is only one
+    /// part of your program, use [`run_until`](Self::run_until).
+    pub async fn run(self) -> Result<WorkReport> {
+        let mut signals = StopSignals::listen()
+            .map_err(|error| Error::option("the worker", format!("it cannot listen for signals: {error}")))?;
+        let stop = CancellationToken::new();
+        let grace_expired = CancellationToken::new();
+
+        let stopping = async {
+            signals.next().await;
+            stop.cancel();
+
+            signals.next().await;
+            grace_expired.cancel();
+        };
+        alongside(self.work(&stop, grace_expired.clone()), stopping).await
+    }
+
+    /// Runs jobs until `shutdown` resolves. Running handlers then have the
+    /// [grace period](WorkOptions::grace) to finish, and the remaining jobs are released.
+    pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<WorkReport> {
+        let stop = CancellationToken::new();
+        let stopping = async {
+            shutdown.await;
+            stop.cancel();
+        };
+        alongside(self.work(&stop, CancellationToken::new()), stopping).await
+    }
+
+    /// Fires the schedules that are due, and runs one job at a time until none is ready (CJ-30).
+    ///
+    /// This is meant for tests with a manual [`Clock`](crate::Clock). Middleware and error hooks run too.
+    /// The first call stores the schedules, so make it before you advance the clock.
+    pub async fn run_ready(&self) -> Result<WorkReport> {
+        let mut queues = self.set_up().await?;
+        fire_due_schedules(&self.shared.store).await?;
+
+        let failures = FailureReporter::new(self.error_hooks.clone());
+        let mut report = WorkReport::default();
+        loop {
+            let claimed_before = report.claimed;
+            for queue in std::mem::take(&mut queues) {
+                let outcome = self.run_one(&queue, &failures).await?;
+                if let Some(outcome) = outcome {
+                    report.count(outcome);
+                }
+                failures.wait_for_hooks().await;
+
+                // A job that its handler has released would be ready again forever.
+                if outcome != Some(RunOutcome::Released) {
+                    queues.push(queue);
+                }
+            }
+            if report.claimed == claimed_before {
+                return Ok(report);
+            }
+        }
+    }
+
+    fn run_one<'a>(
+        &'a self,
+        queue: &'a Queue,
+        failures: &Arc<FailureReporter>,
+    ) -> BoxFuture<'a, Result<Option<RunOutcome>>> {
+        let route = self.router(failures);
+        let handler = move |job: &Attempt| route(job);
+        Box::pin(queue.work_one(&self.options.worker, handler))
+    }
+
+    /// Checks the setup, stores the schedules, and returns the queues.
+    async fn set_up(&self) -> Result<Vec<Queue>> {
+        self.options.check()?;
+        if let Some(reason) = &self.setup_error {
+            return Err(Error::option("the worker", reason.clone()));
+        }
+        if self.handlers.is_empty() {
+            return Err(Error::option(
+                "the worker",
+                "it needs at least one task or workflow",
+            ));
+        }
+
+        let store = &self.shared.store;
+        let mut queues = Vec::new();
+        for name in self.handlers.keys() {
+            queues.push(store.queue(name, QueueOptions::default())?);
+        }
+        for schedule in &self.schedules {
+            let queue = store.queue(schedule.queue, schedule.options)?;
+            queue
+                .schedule(&schedule.name, &schedule.spec, schedule.job.clone())
+                .await?;
+        }
+        Ok(queues)
+    }
+
+    fn work<'a>(
+        &'a self,
+        stop: &'a CancellationToken,
+        grace_expired: CancellationToken,
+    ) -> BoxFuture<'a, Result<WorkReport>> {
+        Box::pin(async move {
+            let Some(queues) = stop.run_until_cancelled(self.set_up()).await.transpose()? else {
+                return Ok(WorkReport::default());
+            };
+            let failures = FailureReporter::new(self.error_hooks.clone());
+
+            // A lasting error of either half stops the other.
+            let dispatching = async {
+                let _stop = stop.drop_guard_ref();
+                self.dispatch(queues, &failures, stop.clone(), grace_expired)
+                    .await
+            };
+            let scheduling = async {
+                if self.schedules.is_empty() {
+                    return Ok(());
+                }
+                let _stop = stop.drop_guard_ref();
+                self.shared.store.run_schedules(stop.clone()).await
+            };
+            let (report, scheduled) = join(dispatching, scheduling).await;
+
+            failures.wait_for_hooks().await;
+            scheduled.and(report)
+        })
+    }
+
+    fn dispatch(
+        &self,
+        queues: Vec<Queue>,
+        failures: &Arc<FailureReporter>,
+        stop: CancellationToken,
+        grace_expired: CancellationToken,
+    ) -> BoxFuture<'_, Result<WorkReport>> {
+        let queues = queues
+            .into_iter()
+            .map(|queue| (queue, self.options.prefetch))
+            .collect();
+        let execution = Execution {
+            placement: Placement::Tasks,
+            grace_expired,
+            ..Execution::default()
+        };
+        let route = self.router(failures);
+        let handler = move |job: &Attempt| job.shared().run_as_task(route(job));
+        Box::pin(dispatch(queues, self.options.clone(), execution, handler, stop))
+    }
+
+    /// Returns a function that wraps a job's handler in the middleware. None of the app's code runs before
+    /// the first poll of its result.
+    fn router(&self, failures: &Arc<FailureReporter>) -> impl Fn(&Attempt) -> RunFuture + use<S> {
+        let failures = Arc::clone(failures);
+        let shared = Arc::clone(&self.shared);
+        let handlers = self.handlers.clone();
+        let all_middleware = self.middleware.clone();
+
+        move |job| {
+            job.observer
+                .get_or_init(|| Arc::<FailureReporter>::clone(&failures));
+            let context = JobContext::new(job.shared(), Arc::clone(&shared));
+
+            let mut running = handlers[job.queue.as_str()](context.clone());
+            for middleware in all_middleware.iter().rev().cloned() {
+                let context = context.clone();
+                running = Box::pin(async move { middleware(context, Next(running)).await });
+            }
+            running
+        }
+    }
+}
+
+impl<S> fmt::Debug for Worker<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker")
+            .field("queues", &self.handlers.keys())
+            .field("options", &self.options)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Runs `work` to its end, and `other` for at most as long.
+async fn alongside<T>(work: BoxFuture<'_, T>, other: impl Future<Output = ()>) -> T {
+    let other = async {
+        other.await;
+        pending().await
+    };
+    match select(pin!(other), work).await {
+        Either::Left((result, _)) | Either::Right((result, _)) => result,
+    }
+}

@@ -1,0 +1,236 @@
+//! The end of a run: the job's next state, and the way in which that is stored.
+
+use std::{any::Any, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use esker_db_api::{Backoff, panic_message, sleep};
+use futures_util::future::select;
+
+use super::{
+    Attempt, JobError,
+    attempt::Interruption,
+    error::FailureAction,
+    run::{RunContext, RunOutcome},
+};
+use crate::{
+    FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff,
+    locks::lease::Lease,
+    log_targets,
+    queues::{claim_end::ClaimEnd, last_error},
+    workflows::retries::note_end_of_run,
+};
+
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The next state that a run asks for.
+pub(super) enum Verdict {
+    Ack,
+    /// A transaction of the handler has acknowledged the job, if it was committed.
+    InTransaction,
+    Sleep(Box<StepCall>),
+    NotDone(JobError, FailureCause),
+}
+
+impl Verdict {
+    /// The verdict of a handler that has returned or panicked.
+    pub(super) fn of(done: Result<Result<(), JobError>, Box<dyn Any + Send>>, job: &Attempt) -> Self {
+        match done {
+            Ok(Ok(())) if job.in_transaction.load(Relaxed) => Self::InTransaction,
+            Ok(Ok(())) => Self::Ack,
+            Ok(Err(error)) => Self::NotDone(error, FailureCause::Error),
+            Err(panic) => {
+                let error = JobError::retry(format!("panicked: {}", panic_message(&*panic)));
+                Self::NotDone(error, FailureCause::Panic)
+            }
+        }
+    }
+
+    pub(super) fn after(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Timeout => {
+                Self::NotDone(JobError::retry(last_error::TIMED_OUT), FailureCause::Timeout)
+            }
+            Interruption::Sleep(call) => Self::Sleep(call),
+            Interruption::Abort(error) => Self::NotDone(error, FailureCause::Error),
+        }
+    }
+
+    pub(super) fn release() -> Self {
+        Self::NotDone(JobError::release(), FailureCause::Error)
+    }
+
+    /// Stores the verdict, and reports a failure to the run's observer.
+    pub(super) async fn conclude(
+        self,
+        job: &Attempt,
+        lease: &Lease,
+        context: RunContext<'_>,
+    ) -> Result<RunOutcome> {
+        let writer = VerdictWriter { job, lease, context };
+        match self {
+            Self::Ack => writer.ack().await,
+            Self::Sleep(call) => Box::pin(writer.sleep(&call)).await,
+            Self::NotDone(error, cause) => Box::pin(writer.end_claim(error, cause)).await,
+            Self::InTransaction => {
+                // The claim is gone if the transaction was committed.
+                let error = JobError::retry("the handler's transaction was not committed");
+                let outcome = Box::pin(writer.end_claim(error, FailureCause::Error)).await?;
+                Ok(if outcome == RunOutcome::Lost {
+                    RunOutcome::Acked
+                } else {
+                    outcome
+                })
+            }
+        }
+    }
+}
+
+struct VerdictWriter<'a> {
+    job: &'a Attempt,
+    lease: &'a Lease,
+    context: RunContext<'a>,
+}
+
+impl VerdictWriter<'_> {
+    async fn ack(&self) -> Result<RunOutcome> {
+        let handle = &self.job.handle;
+        let assignment = self.context.assignment();
+        let ack = || async move {
+            match assignment {
+                Some(assignment) => assignment.slot.ack(handle).await,
+                None => handle.ack().await,
+            }
+        };
+        self.store(RunOutcome::Acked, ack).await
+    }
+
+    async fn sleep(&self, call: &StepCall) -> Result<RunOutcome> {
+        self.prepare(false).await;
+
+        let engine = &self.job.handle.engine;
+        let sleep = || async move { Ok(engine.step(call.clone()).await? != StepReply::Refused) };
+        self.store(RunOutcome::Snoozed, sleep).await
+    }
+
+    async fn end_claim(&self, error: JobError, cause: FailureCause) -> Result<RunOutcome> {
+        let job = self.job;
+        let action = error.action;
+        self.prepare(action == FailureAction::Crash).await;
+
+        let attempt = job.counted_attempts().await;
+        let retry = |delay: Option<i64>| ClaimEnd::Retry {
+            error: error.text.clone(),
+            delay: delay.unwrap_or_else(|| backoff(attempt, job.options.backoff_base_s)),
+        };
+        let (end, crash) = match action {
+            FailureAction::Retry(delay) => (retry(delay), None),
+            FailureAction::Crash => (retry(None), Some(self.context.placement().crash_extent())),
+            FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
+            FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
+            // The attempt does not count, so the next one still follows the crash.
+            FailureAction::Release | FailureAction::Replay => {
+                (ClaimEnd::Release, job.previous_crash.get().copied())
+            }
+            FailureAction::Decline(delay) => {
+                let reason = error.to_string();
+                (
+                    ClaimEnd::Decline { reason, delay },
+                    job.previous_crash.get().copied(),
+                )
+            }
+        };
+
+        let panicked = cause == FailureCause::Panic;
+        let outcome = match end {
+            ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => RunOutcome::Retried { panicked },
+            ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => RunOutcome::Failed { panicked },
+            ClaimEnd::Release if action == FailureAction::Release => RunOutcome::Released,
+            ClaimEnd::Release | ClaimEnd::Snooze(_) | ClaimEnd::Decline { .. } => RunOutcome::Snoozed,
+        };
+        let is_dead = matches!(outcome, RunOutcome::Failed { .. });
+        if is_dead && let Some(step) = &error.step {
+            self.mark_unreadable(step).await;
+        }
+
+        let handle = &job.handle;
+        let write = || {
+            handle
+                .engine
+                .end_claim(handle.queue(), handle.claim.clone(), end.clone(), crash)
+        };
+        let outcome = self.store(outcome, write).await?;
+
+        if matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
+            && let Some(observer) = job.observer.get()
+        {
+            let failure = JobFailure {
+                error: error.text.unwrap_or_default(),
+                cause,
+                attempt,
+                is_dead,
+            };
+            observer.on_stored(job, failure);
+        }
+        Ok(outcome)
+    }
+
+    /// Makes the writes that an isolated run owes before its claim ends. A stop does not wait long for them.
+    async fn prepare(&self, has_crashed: bool) {
+        let writing = async {
+            // If this fails, the job only gains an attempt.
+            let _not_counted = self.job.count_deferred_attempt().await;
+            note_end_of_run(self.job, has_crashed).await;
+        };
+        let time_is_over = async {
+            self.context.grace_expired.cancelled().await;
+            sleep(LAST_WRITES_TIMEOUT).await;
+        };
+        select(pin!(writing), pin!(time_is_over)).await;
+    }
+
+    /// Lets a signal correct the value that the job dies of (CP-10).
+    async fn mark_unreadable(&self, step: &Name) {
+        let handle = &self.job.handle;
+        let mark = self
+            .job
+            .step_call(step, StepAction::MarkUnreadable(handle.claim.clone()));
+        if let Err(error) = handle.engine.step(mark).await {
+            tracing::warn!(
+                target: log_targets::VERDICT,
+                job = self.job.id,
+                error = error.report(),
+                "could not mark a step as unreadable; redrive the job from it"
+            );
+        }
+    }
+
+    /// Returns `outcome` if `write` finds the claim valid. Repeats a failed write while the claim may be.
+    async fn store<F>(&self, outcome: RunOutcome, write: impl Fn() -> F) -> Result<RunOutcome>
+    where
+        F: Future<Output = Result<bool>>,
+    {
+        let grace_expired = self.context.grace_expired;
+        let mut backoff = Backoff::default();
+        let mut may_be_stored = false;
+        loop {
+            let error = match write().await {
+                // If an earlier call lost its answer and the claim is gone now, that call did the work.
+                Ok(was_valid) if was_valid || may_be_stored => return Ok(outcome),
+                Ok(_) => return Ok(RunOutcome::Lost),
+                Err(error) => error,
+            };
+            if !error.is_transient() || self.lease.has_ended() || grace_expired.is_cancelled() {
+                return Err(error);
+            }
+
+            may_be_stored |= error.outcome() == Outcome::Unknown;
+            tracing::warn!(
+                target: log_targets::VERDICT,
+                queue = %self.job.queue,
+                job = self.job.id,
+                error = error.report(),
+                "could not store the result of a job; retrying"
+            );
+            grace_expired.run_until_cancelled(backoff.wait()).await;
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! Workflows: jobs that save steps, and continue from them in a later run (CP-*).
+//!
+//! Each layer uses only those before it:
+//!
+//! 1. `steps.rs`, `step_attempts.rs` and `replay_notes.rs`: what is stored. `signals.rs` and `repair.rs` change it from outside the job.
+//! 2. `replay.rs`: the state of one run, and the order in which it gets its saved answers. It does not call the worker.
+//! 3. `calls.rs`: the methods of [`Attempt`](crate::Attempt) with which a handler runs steps, waits and spawns.
+//! 4. `retries.rs`: steps with their own attempts and saved errors, for all languages.
+
+pub(crate) mod calls;
+pub(crate) mod engine;
+pub(crate) mod repair;
+pub(crate) mod replay;
+pub(crate) mod replay_notes;
+pub(crate) mod retries;
+pub(crate) mod retry_warning;
+pub(crate) mod signals;
+pub(crate) mod step_attempts;
+pub(crate) mod steps;

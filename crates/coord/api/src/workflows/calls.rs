@@ -1,0 +1,417 @@
+//! The steps of a job that save results, and what all calls of a handler share (CP-*).
+
+pub(crate) mod changes;
+mod children;
+mod waits;
+
+use std::sync::{MutexGuard, PoisonError, atomic::Ordering::Relaxed};
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    replay::{
+        Replay,
+        sequencer::{Call, Rank},
+    },
+    steps::{encode, read_all},
+};
+use crate::{
+    Effects, Error, Name, Payload, Step, StepAction, StepCall, StepReply,
+    worker::{Attempt, JobError},
+};
+
+impl Attempt {
+    /// Runs `work` and saves its result, unless an earlier run of the job has saved one under this name (CP-01).
+    ///
+    /// Each run starts the handler from the top, and saved steps return at once. `work` runs again if it fails, or if the process dies
+    /// before its result is saved. For writes to your own database that must happen once, use [`save_in`](Self::save_in). A result has
+    /// at most 1 MiB of JSON. In a loop, number the names.
+    ///
+    /// Steps, sleeps and waits can be combined with `join!` and `select!`, and each run takes the same branch (CP-07).
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError};
+    /// # async fn charge(_: i64) -> std::io::Result<String> { Ok(String::new()) }
+    /// async fn order(job: &Attempt) -> Result<(), JobError> {
+    ///     let receipt = job.step("charge", async || Ok(charge(job.id).await?)).await?;
+    ///     // The job holds no worker while it waits.
+    ///     if job.wait::<bool>("approval", 86_400).await? == Some(true) {
+    ///         println!("{receipt} is approved");
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub async fn step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, JobError>>,
+    {
+        self.count_call();
+        self.run_step(name, work).await
+    }
+
+    /// Like [`step`](Self::step), but does not count as a call of the handler.
+    pub(super) async fn run_step<T, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, JobError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, JobError>>,
+    {
+        let call = self.sequencer.enter();
+        let name = step_name(name)?;
+        let reserved = self.reserve(&name)?;
+
+        let body = async {
+            let value = match self.find(&call, &name).await? {
+                Some(step) if step.value.is_none() || step.children.is_some() => {
+                    return Err(other_use(&name));
+                }
+                Some(step) if step.is_signal() => return Err(taken_by_signal(&name)),
+                Some(step) => self.answer(&call, step, 0, None).await?,
+                None => {
+                    self.admit_new_step(&call, &name).await?;
+                    call.wait_for_permit(Rank::Start).await;
+                    if self.stopping.is_cancelled() {
+                        return Err(JobError::release());
+                    }
+
+                    let value = encode(&call.work(Box::pin(work())).await?).map_err(lasting)?;
+                    self.save(&call, &name, value).await?
+                }
+            };
+
+            reserved.keep();
+            self.decode(&name, &value)
+        };
+        finish(&call, body).await
+    }
+
+    /// Saves the result of a step, and returns the value that counts.
+    async fn save(&self, call: &Call<'_>, name: &Name, value: Payload) -> Result<Payload, JobError> {
+        let order = self.replay().next_order();
+        let mut save = self.step_call(name, StepAction::Save(self.handle.claim.clone(), value.clone()));
+        save.order = Some(order);
+        save.is_answer = true;
+
+        let mut step = Step {
+            name: name.to_string(),
+            ..Step::default()
+        };
+        let reply = self.write(save).await;
+        let has_retried = self.replay().has_retried;
+        match reply {
+            Ok(StepReply::Stored(_)) => {
+                step.value = Some(value);
+                step.begin_order = Some(order);
+                step.answer_order = Some(order);
+                self.replay().remember(name, step.clone());
+            }
+            // The step's own work has saved the value with `save_in`.
+            Ok(StepReply::Value(earlier)) if earlier == value && !has_retried => {
+                step.value = Some(earlier);
+                step.begin_order = Some(order);
+            }
+            // The stored value may also come from a signal, or from a write whose reply was lost.
+            Ok(StepReply::Value(_)) => {
+                step = self.stored_step(name).await?.ok_or_else(lost_claim)?;
+                if step.is_signal() {
+                    return Err(taken_by_signal(name));
+                }
+                self.replay().remember(name, step.clone());
+            }
+            Ok(_) => return Err(other_use(name)),
+            Err(error) => {
+                // The step may be saved, and a replay would then return it before all later answers.
+                call.wait_to_fail(Rank::Recorded(order)).await;
+                return Err(error.after_permit());
+            }
+        }
+
+        self.answer(call, step, 0, None).await
+    }
+
+    /// Returns the value that is saved under a name, if there is one. That includes a signal with this name (CP-14).
+    pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
+        let (call, name) = self.begin_call(name)?;
+        let body = async {
+            let was_loaded = self.replay().is_loaded();
+            match self.find(&call, &name).await?.and_then(|step| step.value) {
+                // A signal may have come since.
+                None if was_loaded => self.read(&name).await,
+                found => Ok(found),
+            }
+        };
+
+        let value = call.run(body).await?;
+        value.map_or(Ok(None), |value| self.decode_unless_empty(&name, &value))
+    }
+
+    /// Saves a step inside the handler's transaction, which therefore commits at most once for this job (CP-02). Call it right before
+    /// the commit. It fails if the step is saved already or the claim was lost; roll the transaction back then.
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError, Store};
+    /// async fn book(job: &Attempt, store: &Store) -> Result<(), JobError> {
+    ///     if job.saved::<i64>("book").await?.is_none() {
+    ///         let mut transaction = store.begin().await?;
+    ///         let offset = transaction.publish("bookings", job.payload.clone()).await?;
+    ///         job.save_in(&mut transaction, "book", &offset).await?;
+    ///         transaction.commit().await?;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub async fn save_in<T: Serialize + ?Sized>(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &str,
+        value: &T,
+    ) -> Result<(), JobError> {
+        let (call, name) = self.begin_call(name)?;
+        let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
+        match call.run(self.write_in(effects, &name, save)).await? {
+            StepReply::Stored(_) => {
+                self.has_saved_in.store(true, Relaxed);
+                Ok(())
+            }
+            _ => Err(JobError::retry(format!(
+                "the step {:?} was saved already",
+                name.as_str()
+            ))),
+        }
+    }
+
+    /// Begins a call of the handler about the step with this name.
+    pub(super) fn begin_call(&self, name: &str) -> Result<(Call<'_>, Name), JobError> {
+        self.count_call();
+        Ok((self.sequencer.enter(), step_name(name)?))
+    }
+
+    /// Returns the number of a new call of the handler.
+    pub(crate) fn count_call(&self) -> u64 {
+        self.calls.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Returns the number of the handler's latest call.
+    pub(super) fn latest_call(&self) -> u64 {
+        self.calls.load(Relaxed)
+    }
+
+    /// Saves a step that no call asks for, even if the worker is stopping. Without an `order`, it comes
+    /// after all others. The run must have read its steps.
+    pub(super) async fn save_note(&self, name: &str, order: Option<i64>) -> Result<(), JobError> {
+        let action = StepAction::Save(self.handle.claim.clone(), Payload::new("true"));
+        let mut save = self.step_call(&step_name(name)?, action);
+        save.order = order.or_else(|| Some(self.replay().next_order()));
+        self.sequencer.enter().run(self.write(save)).await.map(drop)
+    }
+
+    /// Returns a step's place in the order of the job's steps, if this run knows the step.
+    pub(super) fn saved_order(&self, name: &str) -> Option<i64> {
+        let step = self.replay().get(&Name::trusted(name))?;
+        Some(step.begin_order.unwrap_or(0))
+    }
+
+    /// Returns a step as this run knows it. The first call reads all steps.
+    pub(super) async fn find(&self, call: &Call<'_>, name: &Name) -> Result<Option<Step>, JobError> {
+        if !self.replay().is_loaded() {
+            call.wait_for_permit(Rank::Load).await;
+        }
+
+        let (is_loaded, may_be_stale) = {
+            let replay = self.replay();
+            (replay.is_loaded(), replay.may_be_stale(name))
+        };
+        if !is_loaded
+            || may_be_stale && self.act(self.step_call(name, StepAction::Read)).await? != StepReply::Missing
+        {
+            let steps = self.stored_steps().await?;
+            if !is_loaded {
+                self.sequencer.expect(&steps);
+
+                // This run has written these itself, in a transaction.
+                let written = self.replay().unconfirmed_names();
+                for name in written {
+                    self.sequencer.reach(name.as_str());
+                }
+            }
+            self.replay().load(steps, name);
+        }
+
+        self.sequencer.reach(name.as_str());
+        Ok(self.replay().get(name))
+    }
+
+    async fn read(&self, name: &Name) -> Result<Option<Payload>, JobError> {
+        Ok(match self.act(self.step_call(name, StepAction::Read)).await? {
+            StepReply::Value(value) => Some(value),
+            _ => None,
+        })
+    }
+
+    async fn stored_steps(&self) -> Result<Vec<Step>, JobError> {
+        Ok(self
+            .retrying(|| read_all(&*self.handle.engine, &self.queue, self.id))
+            .await?)
+    }
+
+    async fn stored_step(&self, name: &Name) -> Result<Option<Step>, JobError> {
+        let steps = self.stored_steps().await?;
+        Ok(steps.into_iter().find(|step| step.name == name.as_str()))
+    }
+
+    pub(crate) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
+        held(self.retrying(|| self.handle.engine.step(call.clone())).await?)
+    }
+
+    /// Like [`act`](Self::act). The step is unconfirmed until the caller remembers it.
+    pub(super) async fn write(&self, call: StepCall) -> Result<StepReply, JobError> {
+        self.note_write(&call);
+        self.act(call).await
+    }
+
+    /// Saves or spawns inside a transaction. Reading the steps first could wait for that transaction.
+    pub(super) async fn write_in(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &Name,
+        action: StepAction,
+    ) -> Result<StepReply, JobError> {
+        let mut call = self.step_call(name, action);
+        call.order = {
+            let mut replay = self.replay();
+            replay.is_loaded().then(|| replay.next_order())
+        };
+
+        self.note_write(&call);
+        held(self.unless_locked(effects.engine().step(call)).await?)
+    }
+
+    fn note_write(&self, call: &StepCall) {
+        let mut replay = self.replay();
+        replay.mark_unconfirmed(&call.name);
+        replay.has_progressed |= matches!(call.action, StepAction::Save(..) | StepAction::Spawn(_));
+    }
+
+    pub(crate) fn step_call(&self, name: &Name, action: StepAction) -> StepCall {
+        StepCall::new(self.queue.clone(), self.id, name.clone(), action)
+    }
+
+    /// Decodes the value of a step. If the job dies of the error, a signal can correct the value (CP-10).
+    pub(crate) fn decode<T: DeserializeOwned>(&self, name: &Name, value: &Payload) -> Result<T, JobError> {
+        value.decode().map_err(|error| {
+            let text = format!(
+                "the value of the step {:?} cannot be read: {}",
+                name.as_str(),
+                error.report()
+            );
+            self.undecodable(text).about(name.clone())
+        })
+    }
+
+    /// The same for a wait, whose value is empty after a timeout.
+    pub(super) fn decode_unless_empty<T: DeserializeOwned>(
+        &self,
+        name: &Name,
+        value: &Payload,
+    ) -> Result<Option<T>, JobError> {
+        (!value.as_bytes().is_empty())
+            .then(|| self.decode(name, value))
+            .transpose()
+    }
+
+    pub(super) fn reserve(&self, name: &Name) -> Result<Reserved<'_>, JobError> {
+        self.replay().reserve(name)?;
+        Ok(Reserved {
+            attempt: self,
+            name: Some(name.clone()),
+        })
+    }
+
+    /// Reserves the first of the names `name`, `name#2`, … that is free, and returns it.
+    pub(super) fn reserve_next(&self, name: &str) -> (Name, Reserved<'_>) {
+        let name = self.replay().reserve_next(name);
+        (
+            name.clone(),
+            Reserved {
+                attempt: self,
+                name: Some(name),
+            },
+        )
+    }
+
+    pub(crate) fn replay(&self) -> MutexGuard<'_, Replay> {
+        self.replay.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The name of a running call. It is free again if the call fails or is dropped, so that the handler can try once more.
+pub(super) struct Reserved<'a> {
+    attempt: &'a Attempt,
+    name: Option<Name>,
+}
+
+impl Reserved<'_> {
+    pub(super) fn keep(mut self) {
+        self.name = None;
+    }
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        if let Some(name) = &self.name {
+            self.attempt.replay().free(name);
+        }
+    }
+}
+
+/// Runs the body of a call, and holds back its error while other steps run.
+pub(super) fn finish<T>(
+    call: &Call<'_>,
+    body: impl Future<Output = Result<T, JobError>>,
+) -> impl Future<Output = Result<T, JobError>> {
+    let body = Box::pin(body);
+    call.run(async move {
+        let mut result = body.await;
+        if let Err(error) = &mut result
+            && !std::mem::take(&mut error.has_had_permit)
+        {
+            call.wait_to_fail(Rank::Failure).await;
+        }
+        result
+    })
+}
+
+pub(crate) fn step_name(name: &str) -> Result<Name, JobError> {
+    Name::new(name).map_err(lasting)
+}
+
+pub(super) fn held(reply: StepReply) -> Result<StepReply, JobError> {
+    match reply {
+        StepReply::Refused => Err(lost_claim()),
+        reply => Ok(reply),
+    }
+}
+
+/// An error that another attempt would have too.
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+pub(crate) fn lasting(error: Error) -> JobError {
+    JobError::fail(error.report())
+}
+
+pub(super) fn other_use(name: &Name) -> JobError {
+    JobError::fail(format!(
+        "the name {:?} belongs to another kind of step",
+        name.as_str()
+    ))
+}
+
+fn lost_claim() -> JobError {
+    JobError::retry("the claim was lost before the step was saved")
+}
+
+fn taken_by_signal(name: &Name) -> JobError {
+    JobError::fail(format!(
+        "a signal has taken the name of the step {:?}; redrive the job from that step to discard the signal",
+        name.as_str()
+    ))
+}

@@ -1,0 +1,211 @@
+//! Lets a handler spawn child jobs and wait for them (CP-05, CP-12).
+
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::atomic::Ordering::Relaxed,
+};
+
+use super::{finish, held, lasting, other_use, step_name};
+use crate::{
+    Child, Effects, Joined, Name, NewJob, Queue, Step, StepAction, StepReply, Transaction,
+    queues::extras::FullJob,
+    worker::{Attempt, JobError},
+    workflows::{replay::sequencer::Rank, steps::read_children},
+};
+
+impl Attempt {
+    /// Enqueues jobs as children of this one, unless an earlier run has done so under this name (CP-05).
+    /// [`join`](Self::join) waits for them.
+    ///
+    /// A child can be in any queue. It must not have a unique key or an idempotency key. In this job's queue,
+    /// it must not have this job's serial key either.
+    pub async fn spawn(
+        &self,
+        name: &str,
+        queue: &Queue,
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+    ) -> Result<(), JobError> {
+        let (call, name) = self.begin_call(name)?;
+        let reserved = self.reserve(&name)?;
+        let jobs = check_children(queue, jobs)?;
+
+        let body = async {
+            match self.find(&call, &name).await? {
+                Some(step) if step.children.is_none() => return Err(other_use(&name)),
+                Some(step) => {
+                    call.wait_for_permit(Rank::Recorded(step.begin_order.unwrap_or(0)))
+                        .await;
+                }
+                None => {
+                    self.admit_new_step(&call, &name).await?;
+                    call.wait_for_permit(Rank::Start).await;
+
+                    let live = jobs.len() as u64;
+                    let mut transaction =
+                        Transaction::new(self.retrying(|| self.handle.engine.begin()).await?);
+                    if !self.spawn_checked(&mut transaction, &name, queue, jobs).await? {
+                        return Err(other_use(&name));
+                    }
+                    transaction.commit().await?;
+
+                    let mut replay = self.replay();
+                    let step = Step {
+                        name: name.to_string(),
+                        children: Some((Joined::default(), live)),
+                        begin_order: Some(replay.next_order()),
+                        ..Step::default()
+                    };
+                    replay.remember(&name, step);
+                }
+            }
+            reserved.keep();
+            Ok(())
+        };
+        finish(&call, body).await
+    }
+
+    /// Like [`spawn`](Self::spawn), inside the handler's transaction. If that is rolled back, the handler may
+    /// call this again.
+    pub async fn spawn_in(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &str,
+        queue: &Queue,
+        jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+    ) -> Result<(), JobError> {
+        let (call, name) = self.begin_call(name)?;
+        self.refuse_nesting(&call, &name)?;
+        let jobs = check_children(queue, jobs)?;
+
+        // If the step exists, the hash tells a retried call from another call in this run that reuses the
+        // name. It is not stored.
+        let mut hash = DefaultHasher::new();
+        for job in &jobs {
+            (&queue.name, &job.payload).hash(&mut hash);
+        }
+
+        let body = async {
+            let is_new = self.spawn_checked(effects, &name, queue, jobs).await?;
+            self.has_saved_in.fetch_or(is_new, Relaxed);
+            if !is_new
+                && self
+                    .find(&call, &name)
+                    .await?
+                    .is_some_and(|step| step.children.is_none())
+            {
+                return Err(other_use(&name));
+            }
+            self.replay()
+                .reserve_for_children(&name, (!is_new).then(|| hash.finish()))
+        };
+        call.run(body).await
+    }
+
+    /// Saves the step, and enqueues its children. Returns `false` if the step already exists.
+    async fn spawn_checked(
+        &self,
+        effects: &mut Effects<'_>,
+        name: &Name,
+        queue: &Queue,
+        jobs: Vec<FullJob>,
+    ) -> Result<bool, JobError> {
+        let spawn = StepAction::Spawn(self.handle.claim.clone());
+        let StepReply::Stored(parent_key) = self.write_in(effects, name, spawn).await? else {
+            return Ok(false);
+        };
+
+        if parent_key.is_some()
+            && queue.name == self.queue
+            && jobs.iter().any(|job| job.keys.serial_key == parent_key)
+        {
+            return Err(JobError::fail(
+                "a child must not have its parent's serial key, because each would wait for the other",
+            ));
+        }
+
+        if !jobs.is_empty() {
+            let ids = effects.engine().enqueue_full(queue.name.clone(), jobs).await?;
+            held(
+                effects
+                    .engine()
+                    .step(self.step_call(name, StepAction::Adopt(ids)))
+                    .await?,
+            )?;
+        }
+        Ok(true)
+    }
+
+    /// Waits until each child with this name is done, dead or cancelled, and returns the counts (CP-05).
+    /// Meanwhile the job [sleeps](Self::sleep).
+    ///
+    /// The counts are saved. If a dead child is redriven before this job has begun another step, its next run
+    /// joins again.
+    pub async fn join(&self, name: &str) -> Result<Joined, JobError> {
+        let (call, name) = self.begin_call(name)?;
+        let body = async {
+            let found = self
+                .find(&call, &name)
+                .await?
+                .filter(|step| step.children.is_some());
+            let mut step = found.ok_or_else(|| {
+                JobError::fail(format!(
+                    "no children were spawned under the name {:?}",
+                    name.as_str()
+                ))
+            })?;
+
+            // A redriven child reopens the join, unless a later step may depend on the saved counts.
+            if step.has_revived_children()
+                && step
+                    .answer_order
+                    .is_some_and(|order| self.replay().ends_with(order))
+            {
+                let timeouts = self.replay().open_timeouts(&name);
+                for name in timeouts.iter().chain([&name]) {
+                    self.write(self.step_call(name, StepAction::Reopen(self.handle.claim.clone())))
+                        .await?;
+                }
+                step.value = None;
+                step.answer_order = None;
+            }
+
+            Ok(self.answer(&call, step, i64::MAX, None).await?.decode()?)
+        };
+        finish(&call, body).await
+    }
+
+    /// Like [`join`](Self::join), but returns `None` if the children have not ended within `seconds` of the
+    /// first call (CP-12). They keep running, and the job may cancel them or join them again.
+    pub async fn join_within(&self, name: &str, seconds: i64) -> Result<Option<Joined>, JobError> {
+        let timer = self.next_timeout(step_name(name)?.as_str());
+        self.within(&timer, seconds, self.join(name)).await
+    }
+
+    /// Returns the children with this name in the order of their spawn, with their results (CP-12).
+    ///
+    /// The list is not saved. If a later run must see the same list, call this inside a [`step`](Self::step).
+    pub async fn children(&self, name: &str) -> Result<Vec<Child>, JobError> {
+        let call = self.sequencer.enter();
+        let name = step_name(name)?;
+        let read = || read_children(&*self.handle.engine, &self.queue, self.id, name.clone());
+        Ok(call.run(self.retrying(read)).await?)
+    }
+}
+
+fn check_children(
+    queue: &Queue,
+    jobs: impl IntoIterator<Item = impl Into<NewJob>>,
+) -> Result<Vec<FullJob>, JobError> {
+    let jobs = FullJob::batch(jobs, queue.options()).map_err(lasting)?;
+    if jobs.iter().any(|job| job.keys.unique_key.is_some()) {
+        return Err(JobError::fail(
+            "a child must not have a unique key, because another job could take its place",
+        ));
+    }
+    if jobs.iter().any(|job| job.extras.idempotency_key.is_some()) {
+        return Err(JobError::fail(
+            "a child must not have an idempotency key, because another job could take its place",
+        ));
+    }
+    Ok(jobs)
+}

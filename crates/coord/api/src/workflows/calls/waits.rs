@@ -1,0 +1,208 @@
+//! Sleeps, and waits for signals (CP-03, CP-04, CP-09).
+
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
+use serde::de::DeserializeOwned;
+
+use super::{Reserved, finish, other_use, step_name};
+use crate::{
+    Name, Payload, Step, StepAction, StepReply, Timer,
+    worker::{Attempt, JobError},
+    workflows::{
+        replay::sequencer::{Call, Rank},
+        steps::timeout_of,
+    },
+};
+
+impl Attempt {
+    /// Sleeps for `seconds`, counted from the first call (CP-03).
+    ///
+    /// Once no other step runs, the handler is dropped. The sleeping job occupies no worker and uses no
+    /// attempt. When it wakes, the handler runs again from the start.
+    pub async fn sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
+        self.count_call();
+        self.run_sleep(name, seconds).await
+    }
+
+    /// Like [`sleep`](Self::sleep), but does not count as a call of the handler.
+    pub(crate) async fn run_sleep(&self, name: &str, seconds: i64) -> Result<(), JobError> {
+        let name = step_name(name)?;
+        let reserved = self.reserve(&name)?;
+        self.wait_step(&name, Some(reserved), seconds, Some(Timer::Sleep), |_| Ok(()))
+            .await
+    }
+
+    /// Returns the value of the [signal](crate::Queue::signal) with this name, or `None` if none arrives
+    /// within `seconds` of the first call (CP-04). Meanwhile the job [sleeps](Self::sleep).
+    pub async fn wait<T: DeserializeOwned>(&self, name: &str, seconds: i64) -> Result<Option<T>, JobError> {
+        self.count_call();
+        let name = step_name(name)?;
+        let reserved = self.reserve(&name)?;
+        self.wait_step(&name, Some(reserved), seconds, None, |value| {
+            self.decode_unless_empty(&name, value)
+        })
+        .await
+    }
+
+    /// Like [`wait`](Self::wait), but may be called again with the same name. Each call returns the next value that was
+    /// [sent](crate::Queue::send), and has its own timeout (CP-09).
+    ///
+    /// ```
+    /// # use esker_coord_api::{Attempt, JobError};
+    /// # async fn remind() -> std::io::Result<()> { Ok(()) }
+    /// async fn collect(job: &Attempt) -> Result<(), JobError> {
+    ///     for day in 1..=7 {
+    ///         if job.receive::<bool>("paid", 86_400).await? == Some(true) {
+    ///             return Ok(());
+    ///         }
+    ///         job.step(&format!("remind {day}"), async || Ok(remind().await?)).await?;
+    ///     }
+    ///     Err(JobError::fail("not paid"))
+    /// }
+    /// ```
+    pub async fn receive<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        seconds: i64,
+    ) -> Result<Option<T>, JobError> {
+        self.count_call();
+        let (value_step, reserved) = self.reserve_next(step_name(name)?.as_str());
+        let timer = self.next_timeout(name);
+
+        let call = self.sequencer.enter();
+        let found = call.run(self.find(&call, &value_step)).await?;
+        drop(call);
+        let needs_timer =
+            found.is_none_or(|step| step.value.is_none()) || self.replay().get(&timer).is_some();
+
+        // The step that receives the value never expires, so after a timeout the next call can wait on it.
+        let value = self.wait_step(&value_step, Some(reserved), i64::MAX, None, |value| {
+            self.decode_unless_empty(&value_step, value)
+        });
+        if needs_timer {
+            Ok(self.within(&timer, seconds, value).await?.flatten())
+        } else {
+            value.await
+        }
+    }
+
+    /// Reserves the step name for a call's timeout. Each call gets a new name, even if the previous call was
+    /// dropped.
+    pub(super) fn next_timeout(&self, name: &str) -> Name {
+        self.replay().reserve_next(&timeout_of(name))
+    }
+
+    /// Races `answer` against the timeout step `timer`. Returns `None` if `seconds` pass first.
+    pub(super) async fn within<T>(
+        &self,
+        timer: &Name,
+        seconds: i64,
+        answer: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<Option<T>, JobError> {
+        let timeout = self.wait_step(timer, None, seconds, Some(Timer::Timeout), |_| Ok(()));
+        match select(pin!(answer), pin!(timeout)).await {
+            Either::Left((answer, _)) => answer.map(Some),
+            Either::Right((elapsed, _)) => elapsed.map(|()| None),
+        }
+    }
+
+    /// Runs a sleep, a timeout or a wait for a signal as one call, and decodes its answer.
+    async fn wait_step<T>(
+        &self,
+        name: &Name,
+        reserved: Option<Reserved<'_>>,
+        seconds: i64,
+        timer: Option<Timer>,
+        decode: impl FnOnce(&Payload) -> Result<T, JobError>,
+    ) -> Result<T, JobError> {
+        let call = self.sequencer.enter();
+        let body = async {
+            let step = self.find(&call, name).await?;
+            if step.as_ref().is_none_or(Step::is_unread_signal) {
+                self.admit_new_step(&call, name).await?;
+            }
+            let step = step.unwrap_or_else(|| Step {
+                name: name.to_string(),
+                ..Step::default()
+            });
+            if step.children.is_some() {
+                return Err(other_use(name));
+            }
+
+            let value = self.answer(&call, step, seconds, timer).await?;
+            if let Some(reserved) = reserved {
+                reserved.keep();
+            }
+            decode(&value)
+        };
+        finish(&call, body).await
+    }
+
+    /// Returns a step's value once the sequencer permits it. The job sleeps until the step has a value.
+    pub(super) async fn answer(
+        &self,
+        call: &Call<'_>,
+        mut step: Step,
+        seconds: i64,
+        timer: Option<Timer>,
+    ) -> Result<Payload, JobError> {
+        let name = Name::trusted(step.name.as_str());
+        if let (Some(order), Some(value), false) = (step.recorded_as(), &step.value, step.is_unreadable) {
+            call.wait_for_permit(Rank::Recorded(order)).await;
+            self.sequencer.note_answer(step.begin_order, order);
+            return Ok(value.clone());
+        }
+
+        loop {
+            let rank = self.rank_of_answer(&step);
+            match rank {
+                Some(rank) => call.wait_for_permit(rank).await,
+                None if step.deadline.is_some() => call.wait_for(name.clone()).await,
+                None => {}
+            }
+
+            let order = self.replay().next_order();
+            let mut wait = self.step_call(&name, StepAction::Wait(self.handle.claim.clone(), seconds));
+            wait.order = Some(order);
+            wait.is_answer = rank.is_some();
+            wait.timer = timer;
+            step.begin_order.get_or_insert(order);
+            step.is_unreadable = false;
+
+            if let StepReply::Value(value) = self.write(wait).await? {
+                step.value = Some(value.clone());
+                step.children = step.children.map(|_| (value.decode().unwrap_or_default(), 0));
+                if rank.is_some() {
+                    let answer_order = *step.answer_order.get_or_insert(order);
+                    self.sequencer.note_answer(step.begin_order, answer_order);
+                    self.replay().remember(&name, step);
+                    return Ok(value);
+                }
+            } else {
+                // The store has the real deadline and counts. These placeholders only make `rank_of_answer`
+                // treat the step as unanswered.
+                step.value = None;
+                step.deadline = Some(i64::MAX);
+                step.children = step.children.map(|(ended, live)| (ended, live.max(1)));
+                self.replay().remember(&name, step.clone());
+            }
+        }
+    }
+
+    /// Returns the rank of the step's answer, or `None` if this run knows of no answer.
+    fn rank_of_answer(&self, step: &Step) -> Option<Rank> {
+        if let Some(order) = step.recorded_as() {
+            return Some(Rank::Recorded(order));
+        }
+
+        let time = match (&step.value, step.children) {
+            (_, Some((_, live))) => (live == 0 || step.value.is_some()).then_some(i64::MIN)?,
+            (Some(_), None) => step.answered_at.unwrap_or(i64::MAX),
+            (None, None) => step
+                .deadline
+                .filter(|deadline| Some(*deadline) <= self.claimed_at)?,
+        };
+        Some(Rank::Arrived(time, step.signal_order.unwrap_or(0)))
+    }
+}

@@ -1,0 +1,25 @@
+//! The internal calls of an engine for workflows.
+
+use crate::{BoxFuture, Child, Claim, Name, Result, workflows::repair::StepReset};
+
+/// The part of a [`FullEngine`](crate::internal::FullEngine) for workflows.
+pub trait WorkflowEngine: Send + Sync {
+    /// Up to `limit` children of a step whose ids come after this one, ordered by id, within a [`Budget`](crate::Budget) (CP-12).
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>>;
+
+    /// Like [`redrive`](crate::Engine::redrive). If the job is pending again, its steps change in the same transaction (CP-10).
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>>;
+
+    /// Cancels the live ones among a job and its descendants, and returns their number (CP-12).
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>>;
+
+    /// Gives the job of a valid claim the option `attempts_per_step`, unless it has it (CP-11).
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>>;
+}

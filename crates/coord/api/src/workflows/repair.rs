@@ -1,0 +1,157 @@
+//! What an operator does about a job that is stuck: redrive it from a step, run it now, or cancel it with its children.
+
+use super::step_attempts::Note;
+use crate::{Error, Queue, Result, Step, Timer};
+
+/// What a redrive from a step does to a job's steps (CP-10).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct StepReset {
+    /// These are deleted, and their children become ordinary jobs.
+    pub forget: Vec<String>,
+    /// These count as not yet seen by the handler, as after [`StepAction::Reopen`](crate::StepAction::Reopen).
+    pub reopen: Vec<String>,
+}
+
+impl StepReset {
+    /// Undoes `first`, and all that the handler did after it had its answer.
+    fn from(first: &Step, steps: &[Step]) -> Self {
+        let own = first
+            .answer_order
+            .or(first.begin_order.filter(|_| first.value.is_some()));
+        // A call without an answer may have had its timeout instead.
+        let call = first
+            .name
+            .rsplit_once('#')
+            .filter(|(_, number)| number.parse::<u64>().is_ok())
+            .map_or(&*first.name, |(call, _)| call);
+        let timeouts = steps
+            .iter()
+            .filter(|step| step.is_timeout_of(call) || step.is_timeout_of(&first.name));
+        let passed = timeouts
+            .filter_map(|step| step.answer_order)
+            .max()
+            .filter(|_| first.answer_order.is_none());
+        let pivot = passed.or(own);
+        // Steps of earlier releases have only a time, and come before all others.
+        let is_old = |step: &Step| step.begin_order.is_none() && step.signal_order.is_none();
+        let is_later = |step: &Step, order: Option<i64>| match (pivot, order) {
+            (Some(pivot), Some(order)) => order > pivot,
+            (None, Some(_)) => is_old(first),
+            (_, None) => is_old(first) && is_old(step) && step.created_at > first.created_at,
+        };
+        let mut reset = Self::default();
+        for step in steps {
+            let (is_first, has_children) = (step.name == first.name, step.children.is_some());
+            let list = if is_first {
+                if has_children {
+                    &mut reset.reopen
+                } else {
+                    &mut reset.forget
+                }
+            } else if step.timer == Some(Timer::Timeout)
+                && step
+                    .answer_order
+                    .is_none_or(|order| pivot.is_some_and(|pivot| order >= pivot))
+            {
+                &mut reset.forget
+            } else if is_later(step, step.begin_order) {
+                // Nobody would send a signal again.
+                if step.is_signal() {
+                    &mut reset.reopen
+                } else {
+                    &mut reset.forget
+                }
+            } else if has_children && is_later(step, step.answer_order) {
+                &mut reset.reopen
+            } else {
+                continue;
+            };
+            list.push(step.name.clone());
+        }
+        reset.forget_notes(steps);
+        reset
+    }
+
+    /// A step that runs again must not find the notes about its forgotten attempts.
+    fn forget_notes(&mut self, steps: &[Step]) {
+        for step in steps {
+            let outdated = match Note::decode(step) {
+                // This very redrive may write that note.
+                Some((Note::Fatal, attempt)) if self.forget.contains(&step.name) => {
+                    Note::Redriven.name(attempt)
+                }
+                Some((Note::Alone(_) | Note::Survived(_) | Note::OwnProcess(_) | Note::Crashed, _)) => {
+                    step.name.clone()
+                }
+                _ => continue,
+            };
+            if !self.forget.contains(&outdated) {
+                self.forget.push(outdated);
+            }
+        }
+    }
+}
+
+impl Queue {
+    /// Like [`redrive`](Self::redrive), but the job does this step again, and all that came after it (CP-10).
+    ///
+    /// Later signals are kept. If the step is a signal, the job waits for a new one. If it has children, the job joins the same
+    /// children again. Returns [`Error::InvalidOption`] if the dead job has no such step.
+    pub async fn redrive_from(&self, id: i64, step: &str) -> Result<bool> {
+        if self.get_job(id).await?.is_none_or(|job| job.died_at.is_none()) {
+            return Ok(false);
+        }
+        let steps = self.steps(id).await?;
+        let first = steps.iter().find(|found| found.name == step).ok_or_else(|| {
+            let reason =
+                format!("job {id} has no step {step:?}; a step that failed runs again with a plain redrive");
+            Error::option("step", reason)
+        })?;
+        let reset = StepReset::from(first, &steps);
+        self.engine.redrive_from(self.name.clone(), id, reset).await
+    }
+
+    /// Moves the start of a scheduled job up to now, and returns whether it did (CI-05).
+    ///
+    /// That ends a delay, a back-off or a [`sleep`](crate::Attempt::sleep). A job that waits for a signal or for children runs, and
+    /// then waits again.
+    pub async fn run_now(&self, id: i64) -> Result<bool> {
+        self.engine.run_now(self.name.clone(), id).await
+    }
+
+    /// [Cancels](Self::cancel) a job, its children and their children in one transaction, and returns how many jobs that were (CP-12).
+    /// Dead ones among them stay.
+    pub async fn cancel_with_children(&self, id: i64) -> Result<u64> {
+        self.engine.cancel_with_children(self.name.clone(), id).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cp_10_steps_without_an_order_are_later_only_by_their_time() {
+        let step = |name: &str, created_at, order| Step {
+            name: name.to_owned(),
+            created_at,
+            value: Some("1".into()),
+            begin_order: order,
+            answer_order: order,
+            ..Step::default()
+        };
+        let steps = [
+            step("earlier", 4, None),
+            step("first", 5, None),
+            step("same second", 5, None),
+            step("later", 6, None),
+            step("new", 3, Some(1)),
+        ];
+        assert_eq!(
+            StepReset::from(&steps[1], &steps).forget,
+            ["first", "later", "new"]
+        );
+        assert_eq!(StepReset::from(&steps[4], &steps).forget, ["new"]);
+    }
+}

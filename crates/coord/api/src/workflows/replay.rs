@@ -1,0 +1,207 @@
+//! One run's cache of its job's saved steps (CP-08).
+//!
+//! A job that resumes runs its handler from the start. Each step that an earlier run saved returns its stored
+//! value instead of running again: this is *replay*. Steps are matched by name, and `sequencer.rs` delivers
+//! their answers in the recorded order.
+//!
+//! Invariants:
+//! - The first read fills the cache. A later read replaces only the step that was asked for.
+//! - The cache is not trusted for a step with an unconfirmed write. Once another program has the claim's
+//!   token, it is not trusted for a missing step either.
+//! - A name is reserved by one call at a time, so no step gets the value of another.
+//! - Each new order number is higher than all that were loaded or handed out before.
+
+pub(crate) mod catch_up;
+pub(crate) mod sequencer;
+pub(crate) mod unreached;
+
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+
+use super::{signals::numbered_name, step_attempts::Note};
+use crate::{Name, Step, worker::JobError};
+
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
+pub(crate) struct Replay {
+    /// The saved steps by name, or `None` until they are read.
+    steps: Option<BTreeMap<String, Step>>,
+    /// The names under which something may have been written that `steps` lacks.
+    unconfirmed: BTreeSet<Name>,
+    /// True if another program has the claim's token, and may save any step.
+    pub(crate) is_shared: bool,
+    /// True if the run may have saved a step or spawned children.
+    pub(crate) has_progressed: bool,
+    /// True if a call was repeated, so that a save may have found its own value.
+    pub(crate) has_retried: bool,
+    /// True if the run has warned of a changed workflow (CP-17).
+    pub(super) has_warned: bool,
+    last_order: i64,
+    /// The names that calls of this run have reserved.
+    used: BTreeMap<Name, ReservedBy>,
+    /// For each numbered name, a number up to which all are reserved. It keeps a replay linear.
+    reserved_up_to: BTreeMap<String, u64>,
+    /// The step attempts that this run has begun in isolation, each with the note that its end may need (CP-16).
+    pub(super) closing_notes: BTreeMap<String, Note>,
+}
+
+/// The call that has reserved a name.
+#[derive(PartialEq)]
+enum ReservedBy {
+    Step,
+    /// `spawn_in`, whose transaction may have been rolled back since.
+    Spawned,
+    /// `spawn_in`, which has found the children of an earlier run. This is the hash of those that it was given.
+    Replayed(u64),
+}
+
+impl Replay {
+    pub(super) fn is_loaded(&self) -> bool {
+        self.steps.is_some()
+    }
+
+    /// Takes the steps of the store: all at first, and later the one with this name.
+    pub(super) fn load(&mut self, steps: Vec<Step>, name: &Name) {
+        let orders = steps
+            .iter()
+            .filter_map(|step| step.begin_order.max(step.answer_order));
+        self.last_order = orders.fold(self.last_order, i64::max);
+
+        let is_first = !self.is_loaded();
+        let wanted = steps
+            .into_iter()
+            .filter(|step| is_first || step.name == name.as_str());
+        self.steps
+            .get_or_insert_default()
+            .extend(wanted.map(|step| (step.name.clone(), step)));
+    }
+
+    pub(super) fn get(&self, name: &Name) -> Option<Step> {
+        self.steps.as_ref()?.get(name.as_str()).cloned()
+    }
+
+    /// Notes a step as it is stored now.
+    pub(super) fn remember(&mut self, name: &Name, step: Step) {
+        self.unconfirmed.remove(name);
+        self.steps.get_or_insert_default().insert(name.to_string(), step);
+    }
+
+    /// Notes a write whose result is not known yet.
+    pub(super) fn mark_unconfirmed(&mut self, name: &Name) {
+        self.unconfirmed.insert(name.clone());
+    }
+
+    /// The names of the steps whose writes are unconfirmed.
+    pub(super) fn unconfirmed_names(&self) -> Vec<Name> {
+        self.unconfirmed.iter().cloned().collect()
+    }
+
+    /// True if the store may know more about a step.
+    pub(super) fn may_be_stale(&self, name: &Name) -> bool {
+        let is_missing = || {
+            self.steps
+                .as_ref()
+                .is_none_or(|steps| !steps.contains_key(name.as_str()))
+        };
+        self.unconfirmed.contains(name) || self.is_shared && is_missing()
+    }
+
+    /// The number for the next thing that the handler begins or gets.
+    pub(super) fn next_order(&mut self) -> i64 {
+        self.last_order += 1;
+        self.last_order
+    }
+
+    /// True if the handler has begun no step since it got the answer with this number.
+    pub(super) fn ends_with(&self, order: i64) -> bool {
+        let mut steps = self.steps.iter().flat_map(BTreeMap::values);
+        self.unconfirmed.is_empty() && steps.all(|step| step.begin_order <= Some(order))
+    }
+
+    /// The timeouts of the calls with this name that the handler has not seen pass.
+    pub(super) fn open_timeouts(&self, name: &Name) -> Vec<Name> {
+        let steps = self.steps.iter().flat_map(BTreeMap::values);
+        let open = steps.filter(|step| step.is_timeout_of(name.as_str()) && step.answer_order.is_none());
+        open.map(|step| Name::trusted(step.name.as_str())).collect()
+    }
+
+    /// Reserves a name, because a second step with it would silently get the result of the first.
+    pub(super) fn reserve(&mut self, name: &Name) -> Result<(), JobError> {
+        if self.used.contains_key(name) {
+            return Err(clash(name));
+        }
+
+        self.used.insert(name.clone(), ReservedBy::Step);
+        Ok(())
+    }
+
+    /// Reserves the first [numbered](numbered_name) name that is free.
+    pub(super) fn reserve_next(&mut self, name: &str) -> Name {
+        let number = self.reserved_up_to.entry(name.to_owned()).or_default();
+        loop {
+            *number += 1;
+            let candidate = Name::trusted(numbered_name(name, *number));
+            if let Entry::Vacant(free) = self.used.entry(candidate.clone()) {
+                free.insert(ReservedBy::Step);
+                return candidate;
+            }
+        }
+    }
+
+    /// Reserves a name for `spawn_in`, which repeats it when its transaction is retried. `replayed` is the
+    /// hash of its children, if the step was there already.
+    pub(super) fn reserve_for_children(
+        &mut self,
+        name: &Name,
+        replayed: Option<u64>,
+    ) -> Result<(), JobError> {
+        let reserved_by = replayed.map_or(ReservedBy::Spawned, ReservedBy::Replayed);
+        if self.used.get(name).is_some_and(|earlier| *earlier != reserved_by) {
+            return Err(clash(name));
+        }
+
+        self.used.insert(name.clone(), reserved_by);
+        Ok(())
+    }
+
+    /// Ends a reservation, so that the next call can get the same name.
+    pub(super) fn free(&mut self, name: &Name) {
+        self.used.remove(name);
+
+        self.reserved_up_to.remove(name.as_str());
+        if let Some((base, number)) = name.as_str().rsplit_once('#')
+            && let Ok(number) = number.parse::<u64>()
+            && let Some(reserved) = self.reserved_up_to.get_mut(base)
+        {
+            *reserved = number.saturating_sub(1).min(*reserved);
+        }
+    }
+}
+
+fn clash(name: &Name) -> JobError {
+    JobError::fail(format!(
+        "two steps have the name {:?}; in a loop, number them",
+        name.as_str()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cp_09_the_next_name_is_found_without_passing_the_earlier_ones() {
+        let mut replay = Replay::default();
+        replay.reserve(&Name::trusted("m#3")).unwrap();
+        let names = [(); 3].map(|()| replay.reserve_next("m"));
+        assert_eq!(names.each_ref().map(Name::as_str), ["m", "m#2", "m#4"]);
+
+        for name in &names {
+            replay.free(name);
+            assert_eq!(replay.reserve_next("m"), *name);
+        }
+
+        // A search from the start would now find `m`.
+        replay.used.clear();
+        assert_eq!(replay.reserve_next("m").as_str(), "m#5");
+    }
+}

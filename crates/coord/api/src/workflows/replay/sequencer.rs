@@ -1,0 +1,631 @@
+//! Decides in which order a handler's concurrent steps continue, and when its job goes to sleep (CP-07).
+//!
+//! A handler may combine steps with `select!` and `join!`. Each step is a [`Call`], which takes a
+//! [permit](Call::wait_for_permit) before it returns an answer or starts work. The [`Driver`] polls the
+//! handler until it is idle, and then gives one permit, by [`Rank`]. Answers are numbered when the handler
+//! first gets them, so a replay gets them in the same order, and takes the same branches.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    pin::Pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    task::{Context, Poll, Wake, Waker},
+    time::{Duration, Instant},
+};
+
+use esker_db_api::sleep;
+use futures_util::{FutureExt as _, task::AtomicWaker};
+use tokio::sync::Semaphore;
+
+use super::catch_up::{OtherWork, ReplayProgress};
+use crate::{BoxFuture, Name, Step, workflows::replay_notes::CHANGE_NOTE};
+
+/// How long a decision waits for a handler that awaits something other than steps.
+const OTHER_WORK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often waiting calls check the store for their answers while the job stays awake.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of polls of a handler after which the driver yields to other futures.
+const POLLS_IN_A_ROW: usize = 64;
+
+/// If a call is polled this often within one poll of its handler, the handler is blocking on it with its own
+/// executor. The driver cannot run then, so the call continues without a permit.
+const POLLS_WHEN_BLOCKING: u32 = 100;
+
+/// What a call wants its permit for. The lowest goes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    /// Reading the job's steps, which only the first call has to do.
+    Load,
+    /// Passing on the saved error of a workflow's step, whose answer has just had its permit.
+    SavedError,
+    /// Returning the answer with this number.
+    Recorded(i64),
+    /// Deciding whether a patch applies (CP-19).
+    Patch,
+    /// Deciding whether a step that is not saved shows a change of the code (CP-17).
+    NewStep,
+    /// Returning an answer that the handler has not had yet: its time, and its place among the job's signals.
+    Arrived(i64, i64),
+    /// Returning an error, which would make `try_join!` drop the other steps.
+    Failure,
+    /// Starting work. A step that has lost a `select!` is dropped before it gets this permit again.
+    Start,
+}
+
+impl Rank {
+    /// True if the permit has no place in the order of the answers.
+    fn is_decision(self) -> bool {
+        matches!(self, Self::Patch | Self::NewStep)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum State {
+    /// The call is active outside the step's work, for example in the store.
+    Busy,
+    /// The step's work is running.
+    Running,
+    /// The call wants a permit. If it then `fails`, it gets the permit only when no work is running.
+    Ready { rank: Rank, fails: bool },
+    /// The step with this name has no answer.
+    Waiting(Name),
+}
+
+#[derive(Debug)]
+struct Entry {
+    state: State,
+    /// The step whose work has made this call.
+    parent: Option<u64>,
+    waker: Option<Waker>,
+    /// True if the call was woken but not polled, like a pinned future outside its `select!`. A stalled call
+    /// does not hold up the others.
+    is_stalled: bool,
+    /// True once the step's work has started. If the call is dropped, a later run repeats that work.
+    has_begun: bool,
+}
+
+impl Entry {
+    fn wake(&self) {
+        self.waker.iter().for_each(Waker::wake_by_ref);
+    }
+}
+
+#[derive(Debug, Default)]
+struct Calls {
+    entries: BTreeMap<u64, Entry>,
+    last_id: u64,
+    /// The call that is being polled.
+    current: Option<u64>,
+    /// The number of polls of the handler.
+    polls: u64,
+    /// The number of changes to `entries`.
+    changes: u64,
+    /// The numbers of the answers that earlier runs have had, and this one has not.
+    expected: BTreeSet<i64>,
+    /// The order of the last step that earlier runs have begun.
+    last_saved_order: Option<i64>,
+    catch_up: ReplayProgress,
+    /// The waker of the task that runs the handler. It is set once the handler has a [`HandlerWaker`].
+    task: Option<Waker>,
+}
+
+impl Calls {
+    /// The calls that want a permit: the rank and id of each, and whether it then fails.
+    fn ready(&self) -> impl Iterator<Item = (Rank, u64, bool)> {
+        self.entries.iter().filter_map(|(id, entry)| match entry.state {
+            State::Ready { rank, fails } => Some((rank, *id, fails)),
+            _ => None,
+        })
+    }
+
+    /// Returns the call that gets the next permit. A patch goes first if the handler has not reached an
+    /// earlier saved step, because that step may be in the patch's branch.
+    fn next(&self) -> Option<(Rank, u64, bool)> {
+        let lowest = self.ready().min()?;
+        let unreached = self.catch_up.unreached.first_order();
+        if unreached.is_some_and(|order| Rank::Recorded(order) < lowest.0) {
+            return self
+                .ready()
+                .find(|(rank, ..)| *rank == Rank::Patch)
+                .or(Some(lowest));
+        }
+        Some(lowest)
+    }
+
+    /// Gives a call its permit. All calls that start work share one.
+    fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
+        self.catch_up.note_permit(rank, work);
+        while !rank.is_decision()
+            && self
+                .expected
+                .first()
+                .is_some_and(|first| Rank::Recorded(*first) <= rank)
+        {
+            self.expected.pop_first();
+        }
+
+        let starts = State::Ready {
+            rank: Rank::Start,
+            fails: false,
+        };
+        for (entry_id, entry) in &mut self.entries {
+            if *entry_id == id || rank == Rank::Start && entry.state == starts {
+                entry.state = State::Busy;
+                entry.wake();
+            }
+        }
+    }
+}
+
+/// The calls of one run.
+#[derive(Debug, Default)]
+pub(crate) struct Sequencer {
+    calls: Mutex<Calls>,
+    is_used: AtomicBool,
+    /// True if the handler runs in another process, so that its wakers do not show its other work.
+    has_hidden_work: AtomicBool,
+    stays_awake: AtomicBool,
+}
+
+impl Sequencer {
+    /// Registers a new call in the state [`State::Busy`].
+    pub(crate) fn enter(&self) -> Call<'_> {
+        self.is_used.store(true, SeqCst);
+        let mut calls = self.calls();
+        calls.last_id += 1;
+        calls.changes += 1;
+
+        let id = calls.last_id;
+        let parent = calls.current;
+        calls.entries.insert(
+            id,
+            Entry {
+                state: State::Busy,
+                parent,
+                waker: None,
+                is_stalled: false,
+                has_begun: false,
+            },
+        );
+        Call { sequencer: self, id }
+    }
+
+    /// Notes the steps of earlier runs.
+    pub(crate) fn expect(&self, steps: &[Step]) {
+        let mut calls = self.calls();
+        calls.expected = steps.iter().filter_map(|step| step.answer_order).collect();
+        calls.last_saved_order = steps.iter().filter_map(|step| step.begin_order).max();
+        calls.catch_up.unreached.load(steps);
+        calls.catch_up.has_warning = steps.iter().any(|step| step.name == CHANGE_NOTE);
+    }
+
+    /// Notes that the handler has asked for a step.
+    pub(crate) fn reach(&self, name: &str) {
+        self.calls().catch_up.unreached.reach(name);
+    }
+
+    /// Notes that the handler gets the answer of a step with these orders.
+    pub(crate) fn note_answer(&self, begin_order: Option<i64>, answer_order: i64) {
+        let mut calls = self.calls();
+        calls.catch_up.unreached.pass(answer_order);
+
+        // A new step that wants its permit may stand in the place of a skipped result.
+        let has_new_step = calls.ready().any(|(rank, ..)| rank == Rank::NewStep);
+        if let Some(order) = begin_order
+            && begin_order <= calls.last_saved_order
+            && !has_new_step
+        {
+            calls.catch_up.unreached.excuse_results_before(order);
+        }
+    }
+
+    /// Reads or changes the progress of the replay.
+    pub(crate) fn catch_up<T>(&self, access: impl FnOnce(&mut ReplayProgress) -> T) -> T {
+        access(&mut self.calls().catch_up)
+    }
+
+    /// Returns `true` if the caller is part of a step's work.
+    pub(crate) fn is_inside_call(&self) -> bool {
+        self.calls().current.is_some()
+    }
+
+    pub(crate) fn expect_hidden_work(&self, is_possible: bool) {
+        self.has_hidden_work.store(is_possible, SeqCst);
+    }
+
+    pub(crate) fn keep_awake(&self, stays_awake: bool) {
+        self.stays_awake.store(stays_awake, SeqCst);
+    }
+
+    /// A waker that polls the handler, and whose clones do not count as work that keeps the job awake.
+    pub(crate) fn task(&self) -> Option<Waker> {
+        self.calls().task.clone()
+    }
+
+    fn other_work(&self, has_other_futures: bool) -> OtherWork {
+        if has_other_futures || self.stays_awake.load(SeqCst) {
+            OtherWork::Seen
+        } else if self.has_hidden_work.load(SeqCst) {
+            OtherWork::Possible
+        } else {
+            OtherWork::None
+        }
+    }
+
+    fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One call of a step, a wait or the like.
+pub(crate) struct Call<'s> {
+    sequencer: &'s Sequencer,
+    id: u64,
+}
+
+impl Call<'_> {
+    /// Runs the body of the call. The body is boxed, because each level of nested steps would otherwise
+    /// multiply the size of the handler's future.
+    pub(crate) fn run<T>(&self, body: impl Future<Output = T>) -> impl Future<Output = T> {
+        let mut body = Box::pin(body);
+        poll_fn(move |cx| {
+            let _current = self.become_current(cx.waker());
+            body.as_mut().poll(cx)
+        })
+    }
+
+    /// True if the work of a step has made this call.
+    pub(crate) fn is_nested(&self) -> bool {
+        let calls = self.sequencer.calls();
+        calls
+            .entries
+            .get(&self.id)
+            .is_some_and(|entry| entry.parent.is_some())
+    }
+
+    /// Counts as a poll of a call that has no body.
+    pub(crate) fn note_poll(&self, waker: &Waker) {
+        drop(self.become_current(waker));
+    }
+
+    /// Runs the work of a step.
+    pub(crate) async fn work<T>(&self, work: impl Future<Output = T>) -> T {
+        self.set_state(State::Running);
+        self.sequencer
+            .calls()
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.has_begun = true);
+        let result = work.await;
+        self.set_state(State::Busy);
+        result
+    }
+
+    /// Waits until all calls with a lower rank have had their permits.
+    pub(crate) async fn wait_for_permit(&self, rank: Rank) {
+        self.park(State::Ready { rank, fails: false }).await;
+    }
+
+    /// Like [`wait_for_permit`](Self::wait_for_permit), but also waits until no other step is running.
+    pub(crate) async fn wait_to_fail(&self, rank: Rank) {
+        self.park(State::Ready { rank, fails: true }).await;
+    }
+
+    /// Lets the job sleep until this step has an answer. Returns only if the job stays awake, so that the
+    /// caller can check for the answer again.
+    pub(crate) async fn wait_for(&self, step: Name) {
+        self.park(State::Waiting(step)).await;
+    }
+
+    /// Enters `state`, and waits until the driver makes the call busy again.
+    async fn park(&self, state: State) {
+        let needs_permit = matches!(state, State::Ready { .. });
+        let parked_in = self.set_state(state);
+        let mut polls = 0;
+
+        poll_fn(|cx| {
+            let calls = self.sequencer.calls();
+            let is_busy = calls
+                .entries
+                .get(&self.id)
+                .is_none_or(|entry| entry.state == State::Busy);
+            if is_busy || polls == POLLS_WHEN_BLOCKING {
+                return Poll::Ready(());
+            }
+
+            // A blocking executor polls again only after a wake: see `POLLS_WHEN_BLOCKING`.
+            if needs_permit && calls.polls == parked_in {
+                polls += 1;
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await;
+        self.set_state(State::Busy);
+    }
+
+    /// Sets the call's state, and returns the number of the handler's current poll.
+    fn set_state(&self, state: State) -> u64 {
+        let mut calls = self.sequencer.calls();
+        calls.changes += 1;
+        calls
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.state = state);
+        calls.polls
+    }
+
+    fn become_current(&self, waker: &Waker) -> Current<'_> {
+        let mut calls = self.sequencer.calls();
+        calls.entries.entry(self.id).and_modify(|entry| {
+            entry.waker = Some(waker.clone());
+            entry.is_stalled = false;
+        });
+        Current {
+            sequencer: self.sequencer,
+            outer: calls.current.replace(self.id),
+        }
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        let mut calls = self.sequencer.calls();
+        calls.changes += 1;
+        calls.entries.remove(&self.id);
+    }
+}
+
+/// Restores the current call, also after a panic.
+struct Current<'s> {
+    sequencer: &'s Sequencer,
+    outer: Option<u64>,
+}
+
+impl Drop for Current<'_> {
+    fn drop(&mut self) {
+        self.sequencer.calls().current = self.outer;
+    }
+}
+
+/// The waker of a handler. Its clones show whether the handler awaits anything besides its calls.
+#[derive(Default)]
+struct HandlerWaker {
+    task: AtomicWaker,
+    is_woken: AtomicBool,
+}
+
+impl Wake for HandlerWaker {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, SeqCst);
+        self.task.wake();
+    }
+}
+
+/// What the driver does about an idle handler.
+enum Decision {
+    PollAgain,
+    /// Waits for a wake, with an optional timeout.
+    Wait(Option<Duration>),
+    /// Keeps the job awake, and lets the waiting calls check for their answers periodically.
+    Watch,
+    Sleep(Vec<Name>),
+}
+
+/// Polls a handler, and gives its calls their permits.
+pub(crate) struct Driver<'s> {
+    sequencer: &'s Sequencer,
+    /// Made at the first call, so that a handler without steps pays nothing.
+    waker: Option<Arc<HandlerWaker>>,
+    /// The call that was last tested for a stall, and the number of changes then.
+    probed: Option<(u64, u64)>,
+    /// The number of changes at which the wait for other futures began, and the time.
+    waiting_since: Option<(u64, Instant)>,
+    /// How long the job stays awake for a step that has begun its work and then stalled.
+    longest_stall: Duration,
+    stalled_since: Option<Instant>,
+    pause: Option<BoxFuture<'static, ()>>,
+    recheck_timer: Option<BoxFuture<'static, ()>>,
+}
+
+impl<'s> Driver<'s> {
+    pub(crate) fn new(sequencer: &'s Sequencer, longest_stall: Duration) -> Self {
+        Self {
+            sequencer,
+            waker: None,
+            probed: None,
+            waiting_since: None,
+            longest_stall,
+            stalled_since: None,
+            pause: None,
+            recheck_timer: None,
+        }
+    }
+
+    /// Resolves to the handler's result, or to the steps on which its job must sleep.
+    pub(crate) fn poll<F: Future>(
+        &mut self,
+        mut handler: Pin<&mut F>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<F::Output, Vec<Name>>> {
+        if !self.sequencer.is_used.load(SeqCst) {
+            let polled = handler.as_mut().poll(cx);
+            if polled.is_ready() || !self.sequencer.is_used.load(SeqCst) {
+                return polled.map(Ok);
+            }
+        }
+
+        let handler_waker = Arc::clone(self.waker.get_or_insert_default());
+        self.sequencer.calls().task = Some(cx.waker().clone());
+        let waker = Waker::from(Arc::clone(&handler_waker));
+        for _ in 0..POLLS_IN_A_ROW {
+            // A wake during this poll need not wake the task, because the loop checks `is_woken`.
+            handler_waker.task.take();
+            handler_waker.is_woken.store(false, SeqCst);
+            self.sequencer.calls().polls += 1;
+            if let Poll::Ready(result) = handler.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return Poll::Ready(Ok(result));
+            }
+            if !has_budget() {
+                break;
+            }
+
+            // A pending future keeps a clone of the waker, so clones that no call holds reveal other work.
+            // The driver has three references itself.
+            let clones = Arc::strong_count(&handler_waker) - 3;
+            if handler_waker.is_woken.load(SeqCst) {
+                continue;
+            }
+
+            let is_due = match self.decide(&waker, clones) {
+                Decision::PollAgain => true,
+                Decision::Sleep(steps) => return Poll::Ready(Err(steps)),
+                Decision::Wait(pause) => {
+                    self.pause = pause.map(|pause| sleep(pause).boxed());
+                    self.pause
+                        .as_mut()
+                        .is_some_and(|pause| pause.poll_unpin(cx).is_ready())
+                }
+                Decision::Watch => self.recheck_if_due(cx),
+            };
+            handler_waker.task.register(cx.waker());
+            if !is_due && !handler_waker.is_woken.load(SeqCst) {
+                return Poll::Pending;
+            }
+        }
+
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    fn decide(&mut self, waker: &Waker, clones: usize) -> Decision {
+        let mut calls = self.sequencer.calls();
+        let next = calls.next();
+        let Calls {
+            entries,
+            changes,
+            expected,
+            catch_up,
+            ..
+        } = &mut *calls;
+        let is_waiting = entries
+            .values()
+            .any(|entry| matches!(entry.state, State::Waiting(_)));
+        if next.is_none() && !is_waiting {
+            return Decision::Wait(None);
+        }
+
+        let running = first_active(entries, &State::Running);
+        let must_be_alone = next.is_none_or(|(.., fails)| fails);
+        if let Some(id) = first_active(entries, &State::Busy).or(running.filter(|_| must_be_alone)) {
+            if self.probed.replace((id, *changes)) == Some((id, *changes)) {
+                return if is_waiting {
+                    Decision::Watch
+                } else {
+                    Decision::Wait(None)
+                };
+            }
+
+            // A probe: assume that the call is stalled, and wake it. If the handler still polls it,
+            // `become_current` clears the mark. Otherwise it stops holding up the other calls.
+            entries.entry(id).and_modify(|entry| {
+                entry.is_stalled = true;
+                entry.wake();
+            });
+            return Decision::PollAgain;
+        }
+
+        // Another branch may still be on its way to a step. That matters if the job would sleep now, or if an
+        // earlier run got another answer before this call's turn.
+        let is_early = next.is_none_or(|(rank, ..)| {
+            !rank.is_decision()
+                && expected
+                    .first()
+                    .is_some_and(|first| Rank::Recorded(*first) < rank)
+        });
+        let call_wakers = entries
+            .values()
+            .flat_map(|entry| &entry.waker)
+            .filter(|call_waker| call_waker.data() == waker.data());
+        let has_other_futures = clones > call_wakers.count();
+        let work = self.sequencer.other_work(has_other_futures);
+        if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {
+            return Decision::Wait(Some(delay));
+        }
+
+        let has_other_work =
+            has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
+        if is_early && running.is_none() && has_other_work {
+            let since = self.waiting_since.filter(|(seen, _)| seen == changes);
+            let waited = self
+                .waiting_since
+                .insert(since.unwrap_or_else(|| (*changes, Instant::now())))
+                .1
+                .elapsed();
+            if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
+                // Dropping a clone of the waker wakes nobody, so the driver polls, with growing pauses.
+                return Decision::Wait(Some(waited.min(left).max(Duration::from_millis(1))));
+            }
+            expected.clear();
+        }
+
+        let Some((rank, id, _)) = next else {
+            let is_half_done = entries.values().any(|entry| entry.has_begun && entry.is_stalled);
+            if self.sequencer.stays_awake.load(SeqCst)
+                || is_half_done
+                    && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
+            {
+                return Decision::Watch;
+            }
+            let steps = entries.values().filter_map(|entry| match &entry.state {
+                State::Waiting(step) => Some(step.clone()),
+                _ => None,
+            });
+            return Decision::Sleep(steps.collect());
+        };
+
+        self.stalled_since = None;
+        calls.give_permit(rank, id, work);
+        Decision::PollAgain
+    }
+
+    /// Wakes the waiting calls if their next check is due, and returns whether it was.
+    fn recheck_if_due(&mut self, cx: &mut Context<'_>) -> bool {
+        let timer = self
+            .recheck_timer
+            .get_or_insert_with(|| sleep(RECHECK_INTERVAL).boxed());
+        if timer.poll_unpin(cx).is_pending() {
+            return false;
+        }
+
+        self.recheck_timer = None;
+        for entry in self.sequencer.calls().entries.values_mut() {
+            if matches!(entry.state, State::Waiting(_)) {
+                entry.state = State::Busy;
+                entry.wake();
+            }
+        }
+        true
+    }
+}
+
+/// Returns the first call in `state` that is neither stalled nor waiting for a nested call.
+fn first_active(entries: &BTreeMap<u64, Entry>, state: &State) -> Option<u64> {
+    let polled = || entries.iter().filter(|(_, entry)| !entry.is_stalled);
+    let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
+    polled()
+        .find(|(id, entry)| entry.state == *state && !parents.contains(id))
+        .map(|(id, _)| *id)
+}
+
+/// Returns `false` if the task has spent tokio's cooperative budget. `select!` then skips branches that are
+/// ready, so the handler only seems idle.
+fn has_budget() -> bool {
+    Semaphore::new(1).acquire().now_or_never().is_some()
+}

@@ -1,0 +1,155 @@
+//! The saved steps that a replay has not reached yet (CP-17).
+//!
+//! Unchanged code reaches every result without running anything new. The exceptions are the branches that
+//! the handler has dropped, and its reaction to an error that a redrive has undone.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    ops::Range,
+};
+
+use crate::{
+    Step,
+    workflows::{
+        replay_notes::{RESULT_STEP, decode_patch, patch_note, replay_warning},
+        step_attempts::Note,
+    },
+};
+
+/// A step's place in the order of its job, and its stored name.
+type Position = (i64, String);
+
+#[derive(Debug, Default)]
+pub(crate) struct Unreached {
+    orders: HashMap<String, i64>,
+    /// Spawns, and the answers that the handler has had.
+    results: BTreeSet<Position>,
+    /// Waits without an answer, and patches that apply. After a later answer, they may have lost a race.
+    open: BTreeSet<Position>,
+    /// Steps that show how far the job had come, but that unchanged code may skip.
+    optional: BTreeSet<Position>,
+    /// The patches that apply to the job and that the handler has not asked for, by their orders.
+    unknown_patches: BTreeMap<i64, String>,
+    /// True while the handler has no reason to skip a result: it can neither nest steps, nor has it had
+    /// the chance to drop a branch that was on its way to one.
+    pub(crate) needs_all_results: bool,
+}
+
+/// The first saved step that a replay should have reached.
+pub(crate) struct MissedStep {
+    pub(crate) name: String,
+    /// A patch that may have led to the step, and that the handler has not asked for.
+    pub(crate) unknown_patch: Option<String>,
+}
+
+impl Unreached {
+    /// Takes the steps of earlier runs.
+    pub(super) fn load(&mut self, steps: &[Step]) {
+        let undone = undone_by_redrives(steps);
+
+        for step in steps.iter().filter(|step| is_from_call(step)) {
+            let begun = step.begin_order.unwrap_or(0);
+            let is_optional = step.begin_order.is_none() || undone.iter().any(|range| range.contains(&begun));
+            let (set, order) = if is_optional {
+                (&mut self.optional, begun)
+            } else if let Some((patch, true)) = decode_patch(step) {
+                self.unknown_patches.insert(begun, patch.to_owned());
+                (&mut self.open, begun)
+            } else if step.children.is_some() {
+                (&mut self.results, begun)
+            } else if let Some(answered) = step.answer_order {
+                (&mut self.results, answered)
+            } else if step.deadline.is_some() {
+                (&mut self.open, begun)
+            } else {
+                // The work of another step may have saved it with `save_in`.
+                (&mut self.optional, begun)
+            };
+            set.insert((order, step.name.clone()));
+            self.orders.insert(step.name.clone(), order);
+        }
+    }
+
+    /// Notes that the handler has asked for a step.
+    pub(super) fn reach(&mut self, name: &str) {
+        let Some((name, order)) = self.orders.remove_entry(name) else {
+            return;
+        };
+        self.unknown_patches.retain(|_, patch| patch_note(patch) != name);
+
+        let position = (order, name);
+        for set in [&mut self.results, &mut self.open, &mut self.optional] {
+            set.remove(&position);
+        }
+
+        // Code from which a patch was removed goes straight to the steps after it.
+        for (order, patch) in self.unknown_patches.range(..order) {
+            self.open.remove(&(*order, patch_note(patch)));
+        }
+    }
+
+    /// Notes that the handler gets an answer, which may end a race.
+    pub(super) fn pass(&mut self, answer_order: i64) {
+        remove_before(&mut self.open, answer_order);
+        remove_before(&mut self.optional, answer_order);
+    }
+
+    /// Forgets the results before this order, if the handler may have had a reason to skip them.
+    pub(super) fn excuse_results_before(&mut self, order: i64) {
+        if !self.needs_all_results {
+            remove_before(&mut self.results, order);
+        }
+    }
+
+    /// Returns the order of the first step of any kind.
+    pub(crate) fn first_order(&self) -> Option<i64> {
+        let sets = [&self.results, &self.open, &self.optional];
+        sets.into_iter().filter_map(|set| Some(set.first()?.0)).min()
+    }
+
+    pub(super) fn first_result_order(&self) -> Option<i64> {
+        Some(self.results.first()?.0)
+    }
+
+    pub(super) fn has_unknown_patch(&self) -> bool {
+        !self.unknown_patches.is_empty()
+    }
+
+    pub(crate) fn missed_step(&self) -> Option<MissedStep> {
+        let (_, name) = self.results.first().or(self.open.first())?;
+        let (last, _) = self.results.last().max(self.open.last())?;
+        let patch = self.unknown_patches.range(..=*last).next_back();
+        Some(MissedStep {
+            name: name.clone(),
+            unknown_patch: patch.map(|(_, patch)| patch.clone()),
+        })
+    }
+}
+
+fn remove_before(set: &mut BTreeSet<Position>, order: i64) {
+    while set.first().is_some_and(|first| first.0 < order) {
+        set.pop_first();
+    }
+}
+
+/// True if a call of the handler has written or read the step.
+fn is_from_call(step: &Step) -> bool {
+    !step.is_unread_signal()
+        && step.name != RESULT_STEP
+        && Note::decode(step).is_none()
+        && replay_warning(step).is_none()
+}
+
+/// Returns the orders between each fatal error and its redrive. Those steps may be a compensation.
+fn undone_by_redrives(steps: &[Step]) -> Vec<Range<i64>> {
+    let order_of = |name: &str| steps.iter().find(|step| step.name == name)?.begin_order;
+    let range_of = |step: &Step| {
+        let (Note::Redriven, attempt) = Note::decode(step)? else {
+            return None;
+        };
+        // An error can turn out to be fatal after the redrive that covers it (CP-15).
+        let end = step.begin_order.max(order_of(&Note::Fatal.name(attempt)))?;
+        Some(order_of(attempt)? + 1..end)
+    };
+    steps.iter().filter_map(range_of).collect()
+}

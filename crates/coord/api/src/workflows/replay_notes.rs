@@ -1,0 +1,41 @@
+//! The stored form of patches, and of the warnings about a changed workflow (CP-17 to CP-20).
+//!
+//! Each is a step without an answer's number, so workers of earlier releases ignore it:
+//!
+//! | stored name | value |
+//! |---|---|
+//! | `vat (patch)` | the result of `patched("vat")` |
+//! | `vat (patch missing)` | the warning of the first worker whose code lacked that patch |
+//! | `(changed)` | the warning of the first replay that did not match the saved steps |
+
+use crate::Step;
+
+/// The step in which a done job keeps its result. The SQL of `job_status` has this name too.
+pub const RESULT_STEP: &str = "(result)";
+
+pub(crate) const CHANGE_NOTE: &str = "(changed)";
+
+const PATCH_SUFFIX: &str = " (patch)";
+const MISSING_PATCH_SUFFIX: &str = " (patch missing)";
+
+pub(crate) fn patch_note(patch: &str) -> String {
+    format!("{patch}{PATCH_SUFFIX}")
+}
+
+pub(crate) fn missing_patch_note(patch: &str) -> String {
+    format!("{patch}{MISSING_PATCH_SUFFIX}")
+}
+
+/// If a step is the note of a patch, returns the patch's name and whether it applies to the job.
+pub(crate) fn decode_patch(step: &Step) -> Option<(&str, bool)> {
+    let patch = step.name.strip_suffix(PATCH_SUFFIX)?;
+    Some((patch, step.unasked_value()?.decode().ok()?))
+}
+
+/// If a step is a warning about a changed workflow, returns its text.
+pub fn replay_warning(step: &Step) -> Option<String> {
+    if step.name != CHANGE_NOTE && !step.name.ends_with(MISSING_PATCH_SUFFIX) {
+        return None;
+    }
+    step.unasked_value()?.decode().ok()
+}

@@ -1,0 +1,356 @@
+//! The steps of a workflow, for all languages. Each step has its own attempts, and its errors are saved,
+//! so that every replay takes the same branch (WORK-13). [`super::step_attempts`] has the stored form.
+//!
+//! A redrive must retry the step that has ended the job, but never one whose error the handler has dealt
+//! with, for example by paying in another way. So a run that is about to die marks steps as *fatal*, the
+//! redrive marks those as *redriven*, and a replay gives the redriven ones new attempts (CP-15).
+
+use std::{
+    collections::BTreeMap,
+    mem::take,
+    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+};
+
+use serde_json::value::RawValue;
+
+use super::step_attempts::{ErrorRecord, FailedAttempt, MAX_NAME_BYTES, Note, attempt_name, backoff_name};
+use crate::{
+    backoff, log_targets,
+    queues::claim_end::Crash,
+    worker::{Attempt, JobError, error::FailureAction},
+};
+
+type Json = Box<RawValue>;
+
+/// The retries of one step. The defaults are those of its job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StepPolicy {
+    /// The number of attempts.
+    pub max_attempts: Option<i64>,
+    /// The delay after the first attempt. With 0, the step is retried at once.
+    pub backoff_base_s: Option<i64>,
+    /// True if the step fails once it has crashed while its job ran alone (CP-16).
+    pub fails_on_crash: bool,
+}
+
+/// One attempt of a step.
+#[derive(Debug, Clone)]
+pub struct StepAttempt {
+    /// The attempt's number. It starts at 1, and again after a redrive.
+    pub number: i64,
+    /// The step's number of attempts.
+    pub max_attempts: i64,
+    /// The name under which the attempt's value is saved.
+    pub stored_name: String,
+}
+
+/// The outcome of an attempt's work.
+#[derive(Debug)]
+pub enum StepOutcome {
+    /// The work has returned this value.
+    Value(Json),
+    /// The work has failed.
+    Failed {
+        /// The error to save.
+        error: Json,
+        /// The seconds until the next attempt, instead of the back-off.
+        delay: Option<i64>,
+        /// True if the step must not be retried.
+        is_permanent: bool,
+    },
+}
+
+/// The state of one run of a workflow.
+#[derive(Default)]
+pub struct WorkflowRun(Mutex<Failures>);
+
+#[derive(Default)]
+struct Failures {
+    /// The final errors that the handler has received in this run, by the names of their steps.
+    received: BTreeMap<String, FinalFailure>,
+    /// The failures that this run has skipped, each with the order of its redrive.
+    redriven: Vec<(FinalFailure, i64)>,
+}
+
+/// A step that has run out of attempts.
+struct FinalFailure {
+    last_attempt: String,
+    /// The number of the step's call among the calls of the handler.
+    call: u64,
+    /// The number of the handler's latest call when the run reached the failure.
+    latest_call: u64,
+}
+
+impl FinalFailure {
+    /// Any later call may depend on the error.
+    fn is_handled(&self, job: &Attempt) -> bool {
+        job.latest_call() > self.latest_call
+    }
+
+    fn ran_in_parallel_with(&self, other: &Self) -> bool {
+        self.call <= other.latest_call && other.call <= self.latest_call
+    }
+}
+
+impl WorkflowRun {
+    /// Returns a step's value, or the error of its last attempt. The outer error is not saved, so it must
+    /// end the run without reaching the handler.
+    pub async fn step<F>(
+        &self,
+        job: &Attempt,
+        name: &str,
+        policy: StepPolicy,
+        mut work: impl FnMut(StepAttempt) -> F,
+    ) -> Result<Result<Json, Json>, JobError>
+    where
+        F: Future<Output = Result<StepOutcome, JobError>>,
+    {
+        let call = job.count_call();
+        let max_attempts = policy.max_attempts.unwrap_or(job.options.max_attempts);
+        if name.len() > MAX_NAME_BYTES || max_attempts < 1 {
+            return Err(JobError::fail(format!(
+                "the step {name:?} needs a name of at most {MAX_NAME_BYTES} bytes, and at least one attempt"
+            )));
+        }
+
+        let mut attempts = 0;
+        let mut attempts_before_redrive = 0;
+        loop {
+            attempts += 1;
+            let stored_name = attempt_name(name, attempts);
+            let attempt = StepAttempt {
+                number: attempts - attempts_before_redrive,
+                max_attempts,
+                stored_name: stored_name.clone(),
+            };
+            let running = run_attempt(job, attempt, policy, &mut work);
+            let value: Json = job.run_step(&stored_name, || running).await?;
+
+            let Some(failed) = FailedAttempt::decode(value.get().as_bytes()) else {
+                return Ok(Ok(value));
+            };
+            if let Some(delay) = failed.retry_in {
+                if delay > 0 {
+                    job.run_sleep(&backoff_name(name, attempts), delay).await?;
+                }
+                continue;
+            }
+
+            let redrive = redrive_order(job, &stored_name);
+            if redrive.is_none() {
+                job.admit_saved_error().await;
+            }
+            let failure = FinalFailure {
+                last_attempt: stored_name,
+                call,
+                latest_call: job.latest_call(),
+            };
+            let Some(redrive) = redrive else {
+                self.failures().received.insert(name.to_owned(), failure);
+                return Ok(Err(failed.error));
+            };
+            self.failures().redriven.push((failure, redrive));
+            attempts_before_redrive = attempts;
+        }
+    }
+
+    /// Returns the value of the attempt that has succeeded, if one has.
+    pub async fn saved(job: &Attempt, name: &str) -> Result<Option<Json>, JobError> {
+        let mut number = 1;
+        loop {
+            match job.saved::<Json>(&attempt_name(name, number)).await? {
+                Some(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => {
+                    job.sequencer.reach(&backoff_name(name, number));
+                    number += 1;
+                }
+                value => return Ok(value),
+            }
+        }
+    }
+
+    /// Takes the error that has ended the handler, and returns the one to store. If the job dies, this
+    /// marks the steps that a redrive retries: the one that the error is about, and the unhandled ones.
+    pub async fn conclude(&self, job: &Attempt, error: JobError) -> JobError {
+        let failures = take(&mut *self.failures());
+        let (Ok(error) | Err(error)) = failures.prepare_redrive(job, error).await;
+        error
+    }
+
+    fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Failures {
+    async fn prepare_redrive(mut self, job: &Attempt, mut error: JobError) -> Result<JobError, JobError> {
+        let has_unhandled = self.received.values().any(|failure| !failure.is_handled(job));
+        let is_fatal = match error.action {
+            FailureAction::Fail => true,
+            FailureAction::Retry(_) if has_unhandled => {
+                job.counted_attempts().await >= job.options.max_attempts
+            }
+            _ => false,
+        };
+        if !is_fatal {
+            return Ok(error);
+        }
+
+        // Saving a note may reset the job's attempts, so a retry would no longer end it.
+        error.action = FailureAction::Fail;
+        let culprit = error
+            .step
+            .as_ref()
+            .and_then(|step| self.received.remove(step.as_str()));
+        if let Some(culprit) = culprit {
+            // The error is not about a value that a signal could correct.
+            error.step = None;
+            job.save_note(&Note::Fatal.name(&culprit.last_attempt), None)
+                .await?;
+
+            if let Some(redrive) = self.redrive_that_covers(job, &culprit) {
+                job.save_note(&Note::Redriven.name(&culprit.last_attempt), Some(redrive))
+                    .await?;
+                return Ok(JobError::replay());
+            }
+        }
+
+        for failure in self.received.into_values() {
+            if !failure.is_handled(job) {
+                job.save_note(&Note::Fatal.name(&failure.last_attempt), None)
+                    .await?;
+            }
+        }
+        Ok(error)
+    }
+
+    /// Of parallel failures, only one ends the handler, and a clean-up step makes the others look handled.
+    /// The replay after the redrive shows that they were not, so that redrive counts for them too.
+    fn redrive_that_covers(&self, job: &Attempt, failure: &FinalFailure) -> Option<i64> {
+        let failed_at = job.saved_order(&failure.last_attempt)?;
+        self.redriven
+            .iter()
+            .filter(|(other, redriven_at)| failed_at < *redriven_at && other.ran_in_parallel_with(failure))
+            .map(|(_, redriven_at)| *redriven_at)
+            .max()
+    }
+}
+
+/// If a redrive has followed this attempt's fatal error, returns its place in the order of the job's steps.
+fn redrive_order(job: &Attempt, attempt: &str) -> Option<i64> {
+    job.saved_order(&Note::Fatal.name(attempt))?;
+    job.saved_order(&Note::Redriven.name(attempt))
+}
+
+/// Does the work of an attempt that has no saved value, and returns the value to save.
+async fn run_attempt<F>(
+    job: &Attempt,
+    attempt: StepAttempt,
+    policy: StepPolicy,
+    work: impl FnOnce(StepAttempt) -> F,
+) -> Result<Json, JobError>
+where
+    F: Future<Output = Result<StepOutcome, JobError>>,
+{
+    let name = &attempt.stored_name;
+    if policy.fails_on_crash && has_crashed_alone(job, name) {
+        let message =
+            "outcome unknown: the process crashed during this step, so its work may or may not have happened";
+        tracing::warn!(
+            target: log_targets::WORKFLOW,
+            queue = %job.queue,
+            job = job.id,
+            step = name,
+            "{message}"
+        );
+        let error = ErrorRecord::encode(ErrorRecord::OUTCOME_UNKNOWN, message);
+        return Ok(FailedAttempt {
+            error,
+            retry_in: None,
+        }
+        .encode());
+    }
+    if policy.fails_on_crash && job.runs_alone.load(Relaxed) {
+        Box::pin(begin_alone(job, name)).await?;
+    }
+
+    match work(attempt.clone()).await? {
+        StepOutcome::Value(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => {
+            Err(JobError::fail(format!(
+                "the result of the step {name:?} has the reserved key \"(failed)\""
+            )))
+        }
+        StepOutcome::Value(value) => Ok(value),
+        StepOutcome::Failed {
+            error,
+            delay,
+            is_permanent,
+        } => {
+            let usual_delay = match policy.backoff_base_s.unwrap_or(job.options.backoff_base_s) {
+                ..=0 => 0,
+                base => backoff(attempt.number, base),
+            };
+            let is_retried = attempt.number < attempt.max_attempts && !is_permanent;
+            let retry_in = is_retried.then_some(delay.unwrap_or(usual_delay));
+            Ok(FailedAttempt { error, retry_in }.encode())
+        }
+    }
+}
+
+/// Returns the number of runs that have saved this numbered note about an attempt.
+fn count_notes(job: &Attempt, attempt: &str, note: fn(u32) -> Note) -> u32 {
+    let mut runs = 0;
+    while job.saved_order(&note(runs + 1).name(attempt)).is_some() {
+        runs += 1;
+    }
+    runs
+}
+
+fn has_crashed_alone(job: &Attempt, attempt: &str) -> bool {
+    let has_note = |note: Note| job.saved_order(&note.name(attempt)).is_some();
+    let runs = count_notes(job, attempt, Note::Alone);
+    let is_this_run = job.replay().closing_notes.contains_key(attempt);
+
+    has_note(Note::Crashed) || (runs > 0 && !is_this_run && !has_note(Note::Survived(runs)))
+}
+
+/// Notes that an attempt begins in an isolated job.
+///
+/// If the job is alone in its worker, any crash is its own. A dead worker can write nothing, so the crash
+/// shows as the lack of the note that ends every other run. If the job only has a process of its own, another
+/// job may still kill the whole worker. Then only a crash that the worker has seen and noted counts.
+async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
+    let (opening_note, closing_note) = if job.previous_crash.get() == Some(&Crash::Process) {
+        let run = count_notes(job, attempt, Note::OwnProcess) + 1;
+        (Note::OwnProcess(run), Note::Crashed)
+    } else {
+        let run = count_notes(job, attempt, Note::Alone) + 1;
+        (Note::Alone(run), Note::Survived(run))
+    };
+    job.replay()
+        .closing_notes
+        .insert(attempt.to_owned(), closing_note);
+
+    // This is the job's last attempt. Saving the note gives it new ones, so that it outlives the crash.
+    job.count_attempts_per_step().await?;
+    job.save_note(&opening_note.name(attempt), None).await
+}
+
+/// Notes how a run has ended, for each attempt that it has begun in isolation and not finished.
+pub(crate) async fn note_end_of_run(job: &Attempt, has_crashed: bool) {
+    let notes = take(&mut job.replay().closing_notes);
+    for (attempt, note) in notes {
+        let is_true = has_crashed == (note == Note::Crashed);
+        if is_true
+            && job.saved_order(&attempt).is_none()
+            && let Err(error) = Box::pin(job.save_note(&note.name(&attempt), None)).await
+        {
+            tracing::warn!(
+                target: log_targets::WORKFLOW,
+                job = job.id,
+                step = attempt,
+                error = error.text(),
+                "could not note whether an interrupted step has crashed"
+            );
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! The stored form of a workflow's step attempts (WORK-13). Workers of earlier releases and the readers
+//! of `--json` rely on it, so it can only be extended. All other Rust code uses the types of this module.
+//!
+//! Each attempt is an ordinary step, so replays and `redrive --from` need nothing special:
+//!
+//! | stored name | value |
+//! |---|---|
+//! | `pay`, `pay (attempt 2)` | the result, or `{"(failed)": ERROR, "retry_in": SECONDS}` |
+//! | `pay (back-off 1)` | the sleep after the first attempt |
+//! | `pay (attempt 2) (fatal)` | `true`: a [`Note`] about that attempt |
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::replay_notes::replay_warning;
+use crate::{Name, Step, Timer};
+
+/// The longest name of a workflow's step. It leaves space for the suffixes.
+pub(crate) const MAX_NAME_BYTES: usize = 160;
+
+/// The longest message of an error that Rust saves, in bytes.
+const MAX_MESSAGE_BYTES: usize = 8000;
+
+/// Returns the stored name of an attempt. The numbers start at 1, and continue after a redrive.
+pub(crate) fn attempt_name(step: &str, number: i64) -> String {
+    if number == 1 {
+        step.to_owned()
+    } else {
+        format!("{step} (attempt {number})")
+    }
+}
+
+/// Returns the stored name of the sleep that follows an attempt.
+pub(crate) fn backoff_name(step: &str, number: i64) -> String {
+    format!("{step} (back-off {number})")
+}
+
+/// A fact about an attempt. It is stored as a step that no call of the handler asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Note {
+    /// The attempt's error has ended the job.
+    Fatal,
+    /// The job was redriven after that. The engines write this note as part of the redrive.
+    Redriven,
+    /// The attempt's work has begun in a job that ran alone in its worker, for the n-th time.
+    Alone(u32),
+    /// That run has ended without a crash, although the work had not finished.
+    Survived(u32),
+    /// The attempt's work has begun in a process of its own, beside other processes, for the n-th time.
+    OwnProcess(u32),
+    /// The worker has seen that process die before the work had finished.
+    Crashed,
+}
+
+impl Note {
+    /// Returns the stored name of this note about an attempt.
+    pub(crate) fn name(self, attempt: &str) -> String {
+        match self {
+            Self::Fatal => format!("{attempt} (fatal)"),
+            Self::Redriven => format!("{attempt} (redriven)"),
+            Self::Alone(number) => format!("{attempt} (alone {number})"),
+            Self::Survived(number) => format!("{attempt} (survived {number})"),
+            Self::OwnProcess(number) => format!("{attempt} (process {number})"),
+            Self::Crashed => format!("{attempt} (crashed)"),
+        }
+    }
+
+    /// If a stored step is a note, returns it with the name of its attempt.
+    pub(crate) fn decode(step: &Step) -> Option<(Self, &str)> {
+        if step.unasked_value()?.as_bytes() != b"true" {
+            return None;
+        }
+
+        let (attempt, suffix) = step.name.strip_suffix(')')?.rsplit_once(" (")?;
+        let note = match suffix.split_once(' ') {
+            None if suffix == "fatal" => Self::Fatal,
+            None if suffix == "redriven" => Self::Redriven,
+            Some(("alone", number)) => Self::Alone(number.parse().ok()?),
+            Some(("survived", number)) => Self::Survived(number.parse().ok()?),
+            Some(("process", number)) => Self::OwnProcess(number.parse().ok()?),
+            None if suffix == "crashed" => Self::Crashed,
+            _ => return None,
+        };
+        Some((note, attempt))
+    }
+}
+
+/// If this step notes a fatal error, returns the name of the note that a redrive adds for it (CP-15).
+pub fn redrive_note(step: &Step) -> Option<String> {
+    let (note, attempt) = Note::decode(step)?;
+    (note == Note::Fatal).then(|| Note::Redriven.name(attempt))
+}
+
+/// The saved value of an attempt that has failed.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FailedAttempt {
+    #[serde(rename = "(failed)")]
+    pub(crate) error: Box<RawValue>,
+    /// The seconds until the next attempt. `None` after the last.
+    pub(crate) retry_in: Option<i64>,
+}
+
+impl FailedAttempt {
+    /// Returns `None` if the value is a result.
+    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
+        // Serde would also read a struct from an array.
+        let object = Some(value).filter(|json| json.starts_with(b"{"))?;
+        serde_json::from_slice(object).ok()
+    }
+
+    pub(crate) fn encode(&self) -> Box<RawValue> {
+        to_raw_value(self).expect("both fields are JSON")
+    }
+}
+
+/// The fields that Rust, Python and Node all save of an attempt's error.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ErrorRecord {
+    /// The name of the error's class.
+    #[serde(rename = "type")]
+    pub class: String,
+    /// The error's message.
+    pub message: String,
+    /// The stack trace, which may be empty.
+    #[serde(default)]
+    pub stack: String,
+}
+
+impl ErrorRecord {
+    /// The class of the error of a step that has crashed its process (CP-16).
+    pub(crate) const OUTCOME_UNKNOWN: &str = "OutcomeUnknown";
+
+    /// The protocol allows any JSON value as an error. One of another shape becomes the message.
+    pub(crate) fn decode(error: &RawValue) -> Self {
+        let json = error.get();
+        serde_json::from_str(json).unwrap_or_else(|_| Self {
+            class: "Error".to_owned(),
+            message: serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()),
+            stack: String::new(),
+        })
+    }
+
+    pub(crate) fn encode(class: &str, message: &str) -> Box<RawValue> {
+        let message = &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)];
+        let record = serde_json::json!({ "type": class, "message": message, "stack": "", "causes": [] });
+        to_raw_value(&record).expect("the record is JSON")
+    }
+}
+
+/// A step as its handler sees it, with all of its attempts. Waits and plain steps have no failures.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StepHistory {
+    /// The name that the handler has given it.
+    pub name: String,
+    /// The attempts that have failed, in order.
+    pub failures: Vec<AttemptFailure>,
+    /// The stored step that has not failed: a result, a wait, a signal or a spawn.
+    pub outcome: Option<Step>,
+}
+
+/// One failed attempt in a [`StepHistory`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AttemptFailure {
+    /// The stored step, which has the attempt's time and order.
+    pub step: Step,
+    /// The attempt's error.
+    pub error: ErrorRecord,
+    /// True if no attempt was left, so that the handler gets the error.
+    pub is_final: bool,
+    /// The sleep before the next attempt, once it has begun.
+    pub backoff: Option<Step>,
+    /// True if the error has ended the job, so that a redrive retries the step.
+    pub is_fatal: bool,
+    /// True if a redrive has given the step new attempts after this one.
+    pub was_redriven: bool,
+}
+
+impl AttemptFailure {
+    /// Returns the error's class and message, for people.
+    pub fn summary(&self) -> String {
+        let ErrorRecord { class, message, .. } = &self.error;
+        if message.is_empty() {
+            class.clone()
+        } else {
+            format!("{class}: {message}")
+        }
+    }
+}
+
+impl StepHistory {
+    /// Groups the stored steps of a job. Each group takes the place of its first attempt.
+    pub fn group(steps: Vec<Step>) -> Vec<Self> {
+        let names: Vec<String> = steps.iter().map(|step| step.name.clone()).collect();
+        let mut ungrouped: HashMap<String, Step> =
+            steps.into_iter().map(|step| (step.name.clone(), step)).collect();
+
+        // A first attempt has a shorter name than all that belongs to it, so it collects those in time.
+        let mut shortest_first: Vec<&String> = names.iter().collect();
+        shortest_first.sort_by_key(|name| name.len());
+        let mut groups = HashMap::new();
+        for name in shortest_first {
+            if ungrouped
+                .get(name)
+                .is_some_and(|step| Note::decode(step).is_none() && replay_warning(step).is_none())
+            {
+                groups.insert(name, Self::collect(name, &mut ungrouped));
+            }
+        }
+
+        names.iter().filter_map(|name| groups.remove(name)).collect()
+    }
+
+    /// Returns the first of its stored steps, which has the time and order of its beginning.
+    pub fn first(&self) -> &Step {
+        let failed = self.failures.first().map(|failure| &failure.step);
+        failed
+            .or(self.outcome.as_ref())
+            .expect("a group has a stored step")
+    }
+
+    /// Returns the latest attempt, if it has failed.
+    pub fn current_failure(&self) -> Option<&AttemptFailure> {
+        self.failures.last().filter(|_| self.outcome.is_none())
+    }
+
+    /// True if it has run out of attempts.
+    pub fn is_exhausted(&self) -> bool {
+        self.current_failure()
+            .is_some_and(|failure| failure.is_final && !failure.was_redriven)
+    }
+
+    /// True if its error has ended the job, and no attempt has succeeded since.
+    pub fn is_retried_by_redrive(&self) -> bool {
+        let last_final = self.failures.iter().rfind(|failure| failure.is_final);
+        self.outcome.is_none() && last_final.is_some_and(|failure| failure.is_fatal)
+    }
+
+    /// Returns its state in a few words, for people. Only a live job makes further attempts.
+    pub fn state(&self, is_job_live: bool) -> String {
+        let count = self.failures.len();
+        let attempts = if count == 1 { "attempt" } else { "attempts" };
+        match &self.outcome {
+            Some(outcome) if count == 0 => outcome.state(),
+            Some(outcome) => format!("{} after {count} failed {attempts}", outcome.state()),
+            None if is_job_live && !self.is_exhausted() => {
+                format!("retrying after {count} failed {attempts}")
+            }
+            None => format!("failed after {count} {attempts}"),
+        }
+    }
+
+    fn collect(name: &str, ungrouped: &mut HashMap<String, Step>) -> Self {
+        let mut history = Self {
+            name: name.to_owned(),
+            failures: Vec::new(),
+            outcome: None,
+        };
+
+        let mut number = 1;
+        while let Some(step) = ungrouped.remove(&attempt_name(name, number)) {
+            let value = step.value.as_ref().filter(|_| !step.is_signal());
+            let Some(failure) = value.and_then(|value| FailedAttempt::decode(value.as_bytes())) else {
+                history.outcome = Some(step);
+                break;
+            };
+
+            let backoff = backoff_name(name, number);
+            let has_backoff = ungrouped
+                .get(&backoff)
+                .is_some_and(|step| step.timer == Some(Timer::Sleep));
+            let is_fatal = ungrouped.contains_key(&Note::Fatal.name(&step.name));
+            history.failures.push(AttemptFailure {
+                error: ErrorRecord::decode(&failure.error),
+                is_final: failure.retry_in.is_none(),
+                backoff: has_backoff.then(|| ungrouped.remove(&backoff)).flatten(),
+                is_fatal,
+                was_redriven: is_fatal && ungrouped.contains_key(&Note::Redriven.name(&step.name)),
+                step,
+            });
+            number += 1;
+        }
+        history
+    }
+}
+
+/// The source of a [`StepError`](crate::StepError). It names the step, because a wrapper such as `anyhow::Error` hides the
+/// type of the error itself, but not that of its source.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .record.message)]
+pub(crate) struct SavedError {
+    pub(crate) step: Name,
+    pub(crate) record: ErrorRecord,
+}

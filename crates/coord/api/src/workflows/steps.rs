@@ -1,0 +1,449 @@
+//! Steps: the named values of a job, each written once (CP-*). This is the part that engines and other processes see.
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    Budget, ChangedTo, Claim, Error, Name, Outcome, Payload, Queue, Result, engine::full::FullEngine,
+};
+
+/// The most bytes of a step's value, as JSON.
+pub const MAX_STEP_BYTES: usize = 1 << 20;
+
+/// A step of a job, from [`Queue::steps`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Step {
+    /// Its name.
+    pub name: String,
+    /// When it was first written, in unix seconds.
+    pub created_at: i64,
+    /// Its value as JSON. `None` while it is awaited, and empty if that wait has ended without a signal.
+    pub value: Option<Payload>,
+    /// When its wait ends, if it was awaited.
+    pub deadline: Option<i64>,
+    /// The children that have ended, and the number of those that have not, if the step has spawned any.
+    pub children: Option<(Joined, u64)>,
+    /// When it got its value, if that is known.
+    pub answered_at: Option<i64>,
+    /// True if the job has died because it could not decode the value. A signal then corrects it (CP-10).
+    pub is_unreadable: bool,
+    /// Its number among all that the handler has begun and got. A signal that the handler has not asked for has none.
+    #[doc(hidden)]
+    pub begin_order: Option<i64>,
+    /// The number, from the same count, with which the handler first got the value (CP-07).
+    #[doc(hidden)]
+    pub answer_order: Option<i64>,
+    /// Its number among the job's signals.
+    #[doc(hidden)]
+    pub signal_order: Option<i64>,
+    /// Set if it waits only for its deadline.
+    #[doc(hidden)]
+    pub timer: Option<Timer>,
+}
+
+/// The name of the first timeout of the calls with this name. Later ones are numbered.
+pub(crate) fn timeout_of(name: &str) -> String {
+    format!("{name} (timeout)")
+}
+
+/// The purpose of a step that waits only for its deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Timer {
+    /// A sleep, which an operator can end.
+    Sleep,
+    /// The timeout of a `receive` or a join.
+    Timeout,
+}
+
+impl Timer {
+    /// The text in a database.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Sleep => "sleep",
+            Self::Timeout => "timeout",
+        }
+    }
+
+    /// Reads that text.
+    pub fn named(text: Option<&str>) -> Option<Self> {
+        [Self::Sleep, Self::Timeout]
+            .into_iter()
+            .find(|timer| Some(timer.as_str()) == text)
+    }
+}
+
+/// A child of a job, from [`Attempt::children`](crate::Attempt::children).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Child {
+    /// Its id.
+    pub id: i64,
+    /// Its queue, as long as the store has the job.
+    pub queue: Option<String>,
+    /// [`Done`](ChangedTo::Done), [`Dead`](ChangedTo::Dead) or [`Cancelled`](ChangedTo::Cancelled), or `None` while it lives.
+    pub ended: Option<ChangedTo>,
+    /// The last value that its handler has [reported](crate::Attempt::report), as JSON.
+    pub result: Option<Payload>,
+}
+
+impl Child {
+    /// Decodes the result of a child that is done and has reported one.
+    pub fn result_as<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        let result = self
+            .result
+            .as_ref()
+            .filter(|_| self.ended == Some(ChangedTo::Done));
+        result.map(Payload::decode).transpose()
+    }
+
+    /// Its state in a word: `live`, `done`, `dead` or `cancelled`.
+    #[doc(hidden)]
+    pub fn state(&self) -> &'static str {
+        match self.ended {
+            Some(ChangedTo::Done) => "done",
+            Some(ChangedTo::Dead) => "dead",
+            Some(ChangedTo::Cancelled) => "cancelled",
+            _ => "live",
+        }
+    }
+
+    /// A child as a database has it.
+    #[doc(hidden)]
+    pub fn stored(id: i64, queue: Option<String>, ended: Option<&str>, result: Option<Vec<u8>>) -> Self {
+        let ended = ended.map(|ended| match ended {
+            "done" => ChangedTo::Done,
+            "dead" => ChangedTo::Dead,
+            _ => ChangedTo::Cancelled,
+        });
+        Self {
+            id,
+            queue,
+            ended,
+            result: result.map(Payload::new),
+        }
+    }
+}
+
+impl Step {
+    /// The place of its value among the answers of a replay. Steps of earlier releases have no numbers, and come first.
+    pub(crate) fn recorded_as(&self) -> Option<i64> {
+        let is_old = self.value.is_some() && self.begin_order.is_none() && self.signal_order.is_none();
+        self.answer_order.or(is_old.then_some(0))
+    }
+
+    /// True if it is a signal that no wait has asked for.
+    pub(crate) fn is_unread_signal(&self) -> bool {
+        self.begin_order.is_none() && self.signal_order.is_some()
+    }
+
+    /// Returns its value, unless that is a signal or an answer. Notes have such values.
+    pub(crate) fn unasked_value(&self) -> Option<&Payload> {
+        let is_unasked = self.answer_order.is_none() && self.signal_order.is_none();
+        self.value.as_ref().filter(|_| is_unasked)
+    }
+
+    /// True if it is a timeout of the calls with this name.
+    pub(crate) fn is_timeout_of(&self, name: &str) -> bool {
+        self.timer == Some(Timer::Timeout) && self.name.starts_with(&timeout_of(name))
+    }
+
+    /// True if somebody has sent its value. In earlier releases, only a signal that was awaited shows that.
+    #[doc(hidden)]
+    pub fn is_signal(&self) -> bool {
+        let has_value = self
+            .value
+            .as_ref()
+            .is_some_and(|value| !value.as_bytes().is_empty());
+        self.signal_order.is_some() || has_value && self.deadline.is_some() && self.children.is_none()
+    }
+
+    /// True if its join has counted a child as dead that was redriven since.
+    #[doc(hidden)]
+    pub fn has_revived_children(&self) -> bool {
+        let saved = self
+            .value
+            .as_ref()
+            .and_then(|value| value.decode::<Joined>().ok());
+        saved
+            .zip(self.children)
+            .is_some_and(|(saved, (now, _))| now.dead < saved.dead)
+    }
+
+    /// Its state in a few words, for people.
+    pub fn state(&self) -> String {
+        match (&self.value, self.children) {
+            (
+                _,
+                Some((
+                    Joined {
+                        done,
+                        dead,
+                        cancelled,
+                    },
+                    live,
+                )),
+            ) => format!("children: {live} live, {done} done, {dead} dead, {cancelled} cancelled"),
+            (None, None) => "waiting".to_owned(),
+            (Some(_), None) if self.is_unreadable => "cannot be read".to_owned(),
+            (Some(value), None) if value.as_bytes().is_empty() => "time has passed".to_owned(),
+            (Some(_), None) => "saved".to_owned(),
+        }
+    }
+}
+
+/// How the children of a step have ended, from [`Attempt::join`](crate::Attempt::join).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Joined {
+    /// Children that were acknowledged.
+    pub done: u64,
+    /// Children that failed permanently or expired.
+    pub dead: u64,
+    /// Children that were cancelled.
+    pub cancelled: u64,
+}
+
+impl Joined {
+    /// These counts.
+    pub fn new(done: u64, dead: u64, cancelled: u64) -> Self {
+        Self {
+            done,
+            dead,
+            cancelled,
+        }
+    }
+}
+
+/// An operation on a step, for [`Engine::step`]. One that carries an invalid claim is
+/// [`Refused`](StepReply::Refused).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepAction {
+    /// Gives the step's value, or `Open`, or `Missing`.
+    Read,
+    /// Stores a value, and gives `Stored`. If the step exists, it acts as `Read`.
+    Save(Claim, Payload),
+    /// As `Save`, for a step that gets children. `Stored` has the job's serial key.
+    Spawn(Claim),
+    /// Makes new jobs the children of the step that this transaction has spawned. Gives `Stored`.
+    Adopt(Vec<i64>),
+    /// Stores a value, and wakes the job if it sleeps on the step. `Refused` if the job has ended, or if the step has a value or
+    /// children or has passed its deadline.
+    Signal(Payload),
+    /// Gives the step a deadline in so many seconds unless it has one, and then its value or `Open`. It first stores the value that is
+    /// due: an empty one after the deadline, or the [`Joined`] of children that have all ended.
+    Wait(Claim, i64),
+    /// Snoozes the job until the step's deadline, or until it has a value or all its children have ended. Gives `Stored`.
+    Sleep(Claim),
+    /// As `Signal`, under the first of the names `name`, `name#2`, … that takes it. `Refused` only if the job is neither live nor dead.
+    Send(Payload),
+    /// Forgets that the handler has had the step's value. If the step has children, it forgets the value too, and a timeout
+    /// starts anew. Gives `Stored`.
+    Reopen(Claim),
+    /// Lets a signal replace the step's value, also in a dead job. Gives `Stored`.
+    MarkUnreadable(Claim),
+}
+
+/// An action on the step of a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StepCall {
+    /// The job's queue.
+    pub queue: Name,
+    /// The job's id.
+    pub job: i64,
+    /// The step's name.
+    pub name: Name,
+    /// The operation to perform.
+    pub action: StepAction,
+    /// The number for [`Step::begin_order`], unless the step has one. By default, one more than any that the job has.
+    #[doc(hidden)]
+    pub order: Option<i64>,
+    /// True if the handler gets the value of this `Save` or `Wait`. The step then has `order` as its [`Step::answer_order`], unless it
+    /// has one, and is no longer unreadable.
+    #[doc(hidden)]
+    pub is_answer: bool,
+    /// The purpose of a new `Wait`.
+    #[doc(hidden)]
+    pub timer: Option<Timer>,
+    /// The other steps that end a `Sleep`.
+    #[doc(hidden)]
+    pub also_awaited: Vec<Name>,
+}
+
+impl StepCall {
+    /// An action on a step.
+    pub fn new(queue: Name, job: i64, name: Name, action: StepAction) -> Self {
+        Self {
+            queue,
+            job,
+            name,
+            action,
+            order: None,
+            is_answer: false,
+            timer: None,
+            also_awaited: Vec::new(),
+        }
+    }
+
+    /// All steps that end a `Sleep`, one in each line.
+    #[doc(hidden)]
+    pub fn sleeps_on(&self) -> String {
+        let names: Vec<_> = self
+            .also_awaited
+            .iter()
+            .chain([&self.name])
+            .map(Name::as_str)
+            .collect();
+        names.join("\n")
+    }
+
+    /// The claim that the action needs.
+    pub fn claim(&self) -> Option<&Claim> {
+        match &self.action {
+            StepAction::Save(claim, _)
+            | StepAction::Spawn(claim)
+            | StepAction::Wait(claim, _)
+            | StepAction::Sleep(claim)
+            | StepAction::Reopen(claim)
+            | StepAction::MarkUnreadable(claim) => Some(claim),
+            StepAction::Read | StepAction::Adopt(_) | StepAction::Signal(_) | StepAction::Send(_) => None,
+        }
+    }
+
+    /// The call as one parameter of a statement. The value and the worker are in hexadecimal digits.
+    pub fn to_json(&self, now: i64) -> String {
+        let mut call = serde_json::json!({ "queue": self.queue.as_str(), "job": self.job, "name": self.name.as_str(), "now": now });
+        if let Some(claim) = self.claim() {
+            (call["token"], call["worker"]) = (
+                claim.token.into(),
+                const_hex::encode(claim.worker.as_str()).into(),
+            );
+        }
+        (call["order"], call["is_answer"]) = (self.order.into(), self.is_answer.into());
+        call["timer"] = self.timer.map(Timer::as_str).into();
+        match &self.action {
+            StepAction::Sleep(_) => {
+                let names = self.sleeps_on();
+                (call["awaited"], call["sleeps_on"]) = (names.split('\n').collect(), names.as_str().into());
+            }
+            StepAction::Save(_, value) | StepAction::Signal(value) | StepAction::Send(value) => {
+                call["value"] = const_hex::encode(value.as_bytes()).into();
+            }
+            StepAction::Adopt(children) => call["children"] = children.as_slice().into(),
+            StepAction::Wait(_, seconds) => call["seconds"] = (*seconds).into(),
+            StepAction::Read
+            | StepAction::Spawn(_)
+            | StepAction::Reopen(_)
+            | StepAction::MarkUnreadable(_) => {}
+        }
+        call.to_string()
+    }
+
+    /// The error of an engine that does not know the action.
+    pub fn unknown(&self) -> Error {
+        Error::option("the step", format!("the engine cannot do {:?}", self.action))
+    }
+}
+
+/// The answer to a [`StepCall`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepReply {
+    /// Nothing was done.
+    Refused,
+    /// The step does not exist.
+    Missing,
+    /// The step has no value yet.
+    Open,
+    /// The step has this value.
+    Value(Payload),
+    /// The action was done.
+    Stored(Option<String>),
+}
+
+impl StepReply {
+    /// Reads the form in which a database answers: the variant in lower case, and after a colon its bytes in hexadecimal digits.
+    pub fn parse(text: Option<&str>) -> Result<Self> {
+        let text = text.unwrap_or("missing");
+        let (word, bytes) = text
+            .split_once(':')
+            .map_or((text, None), |(word, hex)| (word, const_hex::decode(hex).ok()));
+        Ok(match (word, bytes) {
+            ("refused", _) => Self::Refused,
+            ("missing", _) => Self::Missing,
+            ("open", _) => Self::Open,
+            ("value", Some(bytes)) => Self::Value(Payload::new(bytes)),
+            ("stored", key) => Self::Stored(key.and_then(|key| String::from_utf8(key).ok())),
+            _ => {
+                return Err(Error::database(
+                    format!("unknown answer about a step: {word}"),
+                    Outcome::Unknown,
+                ));
+            }
+        })
+    }
+}
+
+/// The value of a step as JSON.
+pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload> {
+    let value = Payload::json(value)?;
+    if value.as_bytes().len() > MAX_STEP_BYTES {
+        return Err(Error::PayloadTooLarge {
+            limit: MAX_STEP_BYTES,
+        });
+    }
+    Ok(value)
+}
+
+impl Queue {
+    /// Returns the steps of a live or dead job, the oldest first. Those of one second are ordered by name.
+    pub async fn steps(&self, job: i64) -> Result<Vec<Step>> {
+        let mut steps = read_all(&*self.engine, &self.name, job).await?;
+        steps.sort_by_key(|step| step.created_at);
+        Ok(steps)
+    }
+
+    /// Returns the children that a job has spawned under a name, in that order (CP-12).
+    pub async fn children(&self, job: i64, name: &str) -> Result<Vec<Child>> {
+        read_children(&*self.engine, &self.name, job, Name::new(name)?).await
+    }
+}
+
+/// The steps of a job, ordered by name. That is one read, unless their values are large.
+pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) -> Result<Vec<Step>> {
+    let mut steps: Vec<Step> = Vec::new();
+    loop {
+        let after = steps.last().map(|step| step.name.clone()).unwrap_or_default();
+        let page = engine.steps(queue.clone(), job, after).await?;
+        let bytes: usize = page
+            .iter()
+            .flat_map(|step| &step.value)
+            .map(|value| value.as_bytes().len())
+            .sum();
+        steps.extend(page);
+        if bytes < Budget::BYTES {
+            return Ok(steps);
+        }
+    }
+}
+
+pub(crate) async fn read_children(
+    engine: &dyn FullEngine,
+    queue: &Name,
+    job: i64,
+    name: Name,
+) -> Result<Vec<Child>> {
+    let mut children: Vec<Child> = Vec::new();
+    loop {
+        let after = children.last().map_or(0, |child| child.id);
+        let page = engine
+            .children(queue.clone(), job, name.clone(), after, 10_000)
+            .await?;
+        if page.is_empty() {
+            return Ok(children);
+        }
+        children.extend(page);
+    }
+}

@@ -1,0 +1,706 @@
+//! The jobs of all queues, dead or not.
+
+mod claims;
+mod engine;
+mod idempotency;
+mod maintenance;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+};
+
+use esker_coord_api::{
+    Budget, ChangedTo, Claim, DeadPage, Gate, Job, JobChange, JobPage, JobState, Name, Phase, Repeat,
+    clamp_limit, death_reason,
+    internal::{Activity, ClaimEnd, Crash, FullJob, ItemSize, JobExtras, SettingOwners, StepReset},
+    is_claim_expired, last_attempt_error, last_error,
+};
+
+use crate::workflows::steps::Steps;
+
+#[derive(Clone, Default)]
+pub(crate) struct Jobs {
+    last_id: i64,
+    rows: BTreeMap<i64, Row>,
+    /// The done jobs that their queues keep, each with the time of its end.
+    done: BTreeMap<i64, (Row, i64)>,
+    /// By queue and minute.
+    activity: BTreeMap<(Name, i64), Activity>,
+    /// All queues that have or had jobs.
+    queues: BTreeSet<Name>,
+    /// The queues whose new jobs are in a journal.
+    journals: BTreeSet<Name>,
+    /// The jobs that were cancelled since the journals were written.
+    pub(crate) cancelled: Vec<i64>,
+    /// The replaced jobs among them that have a journal. One that was enqueued in the same commit has no entry yet.
+    replaced: Vec<(i64, Noted)>,
+    /// The deadlines of the claims whose jobs were cancelled, by job and token.
+    cancelled_claims: BTreeMap<(i64, i64), i64>,
+    pub(crate) gates: BTreeMap<Name, Gate>,
+    pub(crate) owners: BTreeMap<Name, SettingOwners>,
+    pub(crate) steps: Steps,
+    pub(crate) idempotency_keys: idempotency::IdempotencyKeys,
+    /// The queues of the jobs that were woken since the listeners were.
+    pub(crate) woken: Vec<Name>,
+}
+
+/// The part of a job whose changes a journal has.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Noted {
+    queue: Name,
+    state: JobState,
+    token: i64,
+    attempts: i64,
+    error: Option<String>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Row {
+    pub(crate) job: Job,
+    /// The token of the current claim.
+    token: i64,
+    /// `true` while a transaction is open that has acknowledged the job or met its unique key. Nobody else gets it.
+    is_held: bool,
+    /// The unique key while the job has it, and whether it keeps the key while it runs.
+    unique: Option<(String, bool)>,
+    /// The same after the job has given it up.
+    former: Option<(String, bool)>,
+    /// The serial key and its limit.
+    serial: Option<(String, i64)>,
+    extras: JobExtras,
+    in_journal: bool,
+    /// The claim that put it in line in a fair queue, or 0.
+    fair_round: i64,
+    /// The steps that it sleeps on, one in each line. Empty if it sleeps on none, but has snoozed or written a step before.
+    sleeps_on: Option<String>,
+    /// Its latest report, as JSON.
+    progress: Option<String>,
+    /// The crash that was stored with the end of its previous claim (CJ-21).
+    crash: Option<Crash>,
+}
+
+/// The result of deduplicating a new job by its unique key.
+pub(crate) enum Placement {
+    /// The new job is stored, in place of the job with this id if there is one.
+    New(Option<i64>),
+    /// The job with this id keeps the key. It gets the new start and expiry if it is to be postponed.
+    Taken(i64, Option<(i64, Option<i64>)>),
+}
+
+impl Jobs {
+    /// A new id. Ids are never used twice.
+    pub(crate) fn next_id(&mut self) -> i64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    pub(crate) fn insert(&mut self, mut row: Row) {
+        self.queues.insert(row.job.queue.clone());
+        row.in_journal = self.journals.contains(&row.job.queue);
+        self.idempotency_keys.remember(&row);
+        self.rows.insert(row.job.id, row);
+    }
+
+    /// Stores a job unless its unique key is taken (CJ-12). Returns the id of the job that stands.
+    pub(crate) fn enqueue(&mut self, queue: &Name, job: FullJob, now: i64) -> i64 {
+        if let Some(first) = self.idempotency_keys.first_job(queue, &job, now) {
+            return first;
+        }
+
+        let placement = self.placement(queue, &job, now);
+        let id = match placement {
+            Placement::New(_) => self.next_id(),
+            Placement::Taken(id, _) => id,
+        };
+        self.put(&placement, Row::new(id, queue.clone(), job, now));
+        id
+    }
+
+    /// Decides whether a new job is stored, or yields to the job that has its unique key.
+    pub(crate) fn placement(&self, queue: &Name, job: &FullJob, now: i64) -> Placement {
+        let Some((key, _)) = job.keys.unique() else {
+            return Placement::New(None);
+        };
+        let Some(other) = self.holder(queue, key).filter(|other| !other.is_over(now)) else {
+            return Placement::New(None);
+        };
+        let waits = other.job.state == JobState::Pending && other.sleeps_on.is_none();
+        match job.keys.on_repeat {
+            Repeat::Replace if waits => Placement::New(Some(other.job.id)),
+            Repeat::Postpone if waits => {
+                Placement::Taken(other.job.id, Some((job.run_at(now), job.expires_at(now))))
+            }
+            _ => Placement::Taken(other.job.id, None),
+        }
+    }
+
+    /// The live job that has a unique key.
+    fn holder(&self, queue: &Name, key: &str) -> Option<&Row> {
+        self.rows.values().find(|row| {
+            row.job.queue == *queue
+                && row.job.state != JobState::Dead
+                && row.unique.as_ref().is_some_and(|(taken, _)| taken == key)
+        })
+    }
+
+    /// Takes a unique key from the job that has it.
+    fn free_key(&mut self, queue: &Name, key: &str) {
+        let holder = self.holder(queue, key).map(|row| row.job.id);
+        if let Some(row) = holder.and_then(|id| self.rows.get_mut(&id)) {
+            row.former = row.unique.take();
+        }
+    }
+
+    /// Changes the stored jobs as the placement of a new one says.
+    pub(crate) fn put(&mut self, placement: &Placement, new: Row) {
+        match placement {
+            Placement::New(replaced) => {
+                self.cancelled.extend(replaced);
+                let old = replaced.and_then(|id| self.rows.remove(&id));
+                self.replaced.extend(
+                    old.filter(|row| row.in_journal)
+                        .map(|row| (row.job.id, row.noted())),
+                );
+                if let Some((key, _)) = &new.unique {
+                    self.free_key(&new.job.queue, key);
+                }
+                self.insert(new);
+            }
+            Placement::Taken(id, postponed) => {
+                if let (Some((run_at, expires_at)), Some(row)) = (postponed, self.rows.get_mut(id)) {
+                    row.job.run_at = *run_at;
+                    row.job.expires_at = *expires_at;
+                    row.fair_round = 0;
+                }
+            }
+        }
+    }
+
+    /// Ends a valid claim, and returns whether the job is pending.
+    pub(crate) fn end_claim(&mut self, id: i64, end: ClaimEnd, crash: Option<Crash>, now: i64) -> bool {
+        match end {
+            ClaimEnd::Retry { error, delay } => self.retry(id, error, delay, now),
+            ClaimEnd::Fail(error) => self.fail(id, error, now),
+            ClaimEnd::Release => self.release(id),
+            ClaimEnd::Snooze(delay) => self.snooze(id, now.saturating_add(delay), String::new()),
+            ClaimEnd::Decline { reason, delay } => {
+                self.snooze(id, now.saturating_add(delay), String::new());
+                self.rows
+                    .entry(id)
+                    .and_modify(|row| row.job.last_error = Some(reason));
+            }
+        }
+
+        self.rows.entry(id).and_modify(|row| row.crash = crash);
+        self.state(id) == Some(JobState::Pending)
+    }
+
+    fn fail(&mut self, id: i64, error: Option<String>, now: i64) {
+        let error = error.unwrap_or_else(|| last_error::FAILED.to_owned());
+        self.rows
+            .entry(id)
+            .and_modify(|row| die(&mut row.job, error, now));
+    }
+
+    /// Ends a valid claim as if it had not been made.
+    fn release(&mut self, id: i64) {
+        let Some(row) = self.rows.get(&id) else { return };
+        let is_first = row.job.attempts == 1 && row.sleeps_on.is_none() && !self.steps.has_begun(id);
+        let key = row
+            .former
+            .clone()
+            .filter(|(key, keeps)| is_first && !keeps && self.holder(&row.job.queue, key).is_none());
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.unique = row.unique.take().or(key);
+            row.end_claim(self.steps.has_begun(id));
+            row.job.attempts -= 1;
+        }
+    }
+
+    /// Ends a valid claim until a time, or until a step has an answer.
+    pub(crate) fn snooze(&mut self, id: i64, until: i64, step: String) {
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.end_claim(true);
+            row.job.attempts -= 1;
+            (row.job.run_at, row.sleeps_on) = (until, Some(step));
+            self.woken.push(row.job.queue.clone());
+        }
+    }
+
+    /// [`Engine::retry`](esker_coord_api::Engine::retry) for a valid claim.
+    fn retry(&mut self, id: i64, error: Option<String>, delay: i64, now: i64) {
+        let Some(row) = self.rows.get_mut(&id) else { return };
+        let job = &mut row.job;
+        if job.attempts >= job.options.max_attempts {
+            let error = last_attempt_error(error, job.last_error.clone());
+            die(job, error, now);
+            return;
+        }
+        job.run_at = now.saturating_add(delay);
+        job.last_error = error.or(job.last_error.take());
+        row.end_claim(self.steps.has_begun(id));
+    }
+
+    pub(crate) fn count_attempts_per_step(&mut self, queue: &Name, claim: &Claim, now: i64) {
+        if self.held(queue, claim, now).is_some()
+            && let Some(row) = self.rows.get_mut(&claim.id)
+        {
+            row.extras.attempts_per_step = true;
+        }
+    }
+
+    /// Gives a job its attempts back after a step, if it has them for each (CP-11).
+    pub(crate) fn note_progress(&mut self, id: i64) {
+        if let Some(row) = self.rows.get_mut(&id).filter(|row| row.extras.attempts_per_step) {
+            row.job.attempts = row.job.attempts.min(1);
+        }
+    }
+
+    pub(crate) fn set_progress(&mut self, id: i64, progress: String) {
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.progress = Some(progress);
+        }
+    }
+
+    /// The steps on which a job sleeps.
+    pub(crate) fn sleeps_on(&self, id: i64, now: i64) -> Option<&String> {
+        let row = self
+            .rows
+            .get(&id)
+            .filter(|row| row.job.state == JobState::Pending && row.job.run_at > now)?;
+        row.sleeps_on.as_ref()
+    }
+
+    pub(crate) fn wake(&mut self, id: i64, now: i64) {
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.job.run_at = now;
+            self.woken.push(row.job.queue.clone());
+        }
+    }
+
+    pub(crate) fn state(&self, id: i64) -> Option<JobState> {
+        Some(self.rows.get(&id)?.job.state)
+    }
+
+    pub(crate) fn serial_key(&self, id: i64) -> Option<String> {
+        Some(self.rows.get(&id)?.serial.clone()?.0)
+    }
+
+    pub(crate) fn live(&self, queue: &Name, page: JobPage, now: i64) -> Vec<Job> {
+        let is_asked = |phase| page.phase.map_or(phase != Phase::Dead, |asked| asked == phase);
+        let jobs = self
+            .all()
+            .filter(|job| job.queue == *queue && job.id > page.after && is_asked(Phase::of(job, now)));
+        Budget::new(clamp_limit(page.limit))
+            .take(jobs.cloned(), |job| job.payload.as_bytes().len())
+            .collect()
+    }
+
+    pub(crate) fn ack(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
+        let is_valid = self.held(queue, claim, now).is_some();
+        if is_valid {
+            self.finish(claim.id, now);
+        }
+        is_valid
+    }
+
+    /// Keeps the job of a valid claim from others while a transaction is open that acknowledges it.
+    pub(crate) fn ack_in_transaction(&mut self, queue: &Name, claim: &Claim, now: i64) -> bool {
+        let is_valid = self.held(queue, claim, now).is_some();
+        if is_valid {
+            self.set_held(claim.id, true);
+        }
+        is_valid
+    }
+
+    /// Keeps a job that nobody has claimed or holds from all workers. Returns whether it did.
+    pub(crate) fn hold(&mut self, id: i64) -> bool {
+        let row = self.rows.get_mut(&id);
+        let free = row.filter(|row| !row.is_held && row.job.state == JobState::Pending);
+        free.map(|row| row.is_held = true).is_some()
+    }
+
+    /// Keeps a job from all workers, or not any more.
+    pub(crate) fn set_held(&mut self, id: i64, is_held: bool) {
+        if let Some(row) = self.rows.get_mut(&id) {
+            row.is_held = is_held;
+        }
+    }
+
+    /// Ends a job that was acknowledged.
+    pub(crate) fn finish(&mut self, id: i64, now: i64) {
+        let row = self.rows.remove(&id);
+        if let Some(row) = &row {
+            self.idempotency_keys.end(row, now);
+        }
+        if let Some(mut row) = row.filter(|row| self.gate(&row.job.queue).settings.keep_done_s.is_some()) {
+            pend(&mut row.job);
+            row.job.state = JobState::Dead;
+            self.done.insert(id, (row, now));
+        }
+    }
+
+    /// Removes a live job, and returns its last state.
+    pub(crate) fn cancel(&mut self, queue: &Name, id: i64) -> Option<JobState> {
+        let state = self.get(queue, id)?.state;
+        if state == JobState::Dead {
+            return None;
+        }
+        let row = self.rows.remove(&id)?;
+        if let Some((claimed_at, deadline)) = row.job.claimed_at.zip(row.job.claim_expires_at) {
+            self.cancelled_claims.retain(|_, other| *other >= claimed_at);
+            self.cancelled_claims.insert((id, row.token), deadline);
+        }
+        self.cancelled.push(id);
+        Some(state)
+    }
+
+    pub(crate) fn was_cancelled(&self, claim: &Claim) -> bool {
+        self.cancelled_claims.contains_key(&(claim.id, claim.token))
+    }
+
+    pub(crate) fn get(&self, queue: &Name, id: i64) -> Option<&Job> {
+        let job = &self.rows.get(&id)?.job;
+        (job.queue == *queue).then_some(job)
+    }
+
+    /// The size of a job with its steps and children (CX-17).
+    pub(crate) fn size(&self, id: i64) -> ItemSize {
+        let results = self.steps.result_sizes(id);
+        let own_bytes = self.rows.get(&id).map_or(0, |Row { job, .. }| {
+            job.payload.as_bytes().len() + job.last_error.as_ref().map_or(0, String::len)
+        });
+        ItemSize {
+            key: id,
+            rows: results.len() as u64,
+            bytes: (own_bytes + results.iter().sum::<usize>()) as u64,
+        }
+    }
+
+    /// Sweeps those jobs of the queue whose id is wanted.
+    pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
+        let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted);
+        self.rows.retain(|id, Row { job, .. }| {
+            !(job.queue == *queue && wanted(*id) && is_past_retention(job, now))
+        });
+        moved
+    }
+
+    pub(crate) fn keep_journal(&mut self, queue: Name, keep: bool) {
+        if keep {
+            self.journals.insert(queue);
+        } else {
+            self.journals.remove(&queue);
+        }
+    }
+
+    /// The job of a valid claim, if it is in a journal.
+    pub(crate) fn in_journal(&self, claim: &Claim) -> Option<&Job> {
+        let row = self.rows.get(&claim.id).filter(|row| row.in_journal)?;
+        Some(&row.job)
+    }
+
+    /// The changes of jobs in journals since they were [`noted`](Self::noted), each with its queue (CJ-15).
+    pub(crate) fn changes_since(&mut self, before: &BTreeMap<i64, Noted>) -> Vec<(Name, JobChange)> {
+        let after = self.noted();
+        let (cancelled, replaced) = (take(&mut self.cancelled), take(&mut self.replaced));
+        let rows = &self.rows;
+        let change = |id: i64, noted: &Noted, state| {
+            let job = rows.get(&id).map(|row| &row.job);
+            let change = JobChange {
+                job: id,
+                state,
+                attempts: noted.attempts,
+                worker: job.and_then(|job| job.worker.as_ref()).map(ToString::to_string),
+                error: noted.error.clone(),
+                report: None,
+            };
+            (noted.queue.clone(), change)
+        };
+        let fleeting = replaced
+            .iter()
+            .filter(|(id, _)| !before.contains_key(id))
+            .flat_map(|(id, noted)| {
+                [ChangedTo::Pending, ChangedTo::Cancelled].map(|state| change(*id, noted, state))
+            });
+        let ended = before
+            .iter()
+            .filter(|(id, _)| !after.contains_key(id))
+            .filter_map(|(id, noted)| {
+                let state = if cancelled.contains(id) {
+                    ChangedTo::Cancelled
+                } else {
+                    ChangedTo::Done
+                };
+                // A dead job that was purged ended before.
+                (noted.state != JobState::Dead).then(|| change(*id, noted, state))
+            });
+        let changed = after
+            .iter()
+            // A step that gives the attempts back is no change of state.
+            .filter(|(id, noted)| {
+                before
+                    .get(id)
+                    .is_none_or(|old| (old.state, old.token) != (noted.state, noted.token))
+            })
+            .map(|(id, noted)| {
+                let state = match noted.state {
+                    JobState::Pending => ChangedTo::Pending,
+                    JobState::Processing => ChangedTo::Processing,
+                    JobState::Dead => ChangedTo::Dead,
+                };
+                change(*id, noted, state)
+            });
+        ended.chain(fleeting).chain(changed).collect()
+    }
+
+    /// The jobs in journals.
+    pub(crate) fn noted(&self) -> BTreeMap<i64, Noted> {
+        let rows = self.rows.iter().filter(|(_, row)| row.in_journal);
+        rows.map(|(id, row)| (*id, row.noted())).collect()
+    }
+
+    /// Returns `true` if other jobs may wait for the end of this one.
+    pub(crate) fn is_awaited(&self, id: i64) -> bool {
+        let is_limited =
+            |row: &Row| row.needs_slot() || self.gate(&row.job.queue).settings.concurrency.is_some();
+        self.rows.get(&id).is_some_and(is_limited)
+    }
+
+    pub(crate) fn dead(&self, queue: &Name, page: DeadPage) -> Vec<Job> {
+        let dead = self
+            .all()
+            .filter(|job| job.queue == *queue && job.state == JobState::Dead && job.id > page.after);
+        Budget::new(clamp_limit(page.limit))
+            .take(dead.cloned(), |job| job.payload.as_bytes().len())
+            .collect()
+    }
+
+    /// Makes those dead jobs of the queue pending again whose id is wanted.
+    pub(crate) fn redrive(
+        &mut self,
+        queue: &Name,
+        now: i64,
+        reset: &StepReset,
+        wanted: impl Fn(i64) -> bool,
+    ) -> u64 {
+        let dead = self
+            .of(queue)
+            .filter(|row| row.job.state == JobState::Dead && wanted(row.job.id));
+        let dead: Vec<_> = dead
+            .map(|row| (row.job.id, row.unique.clone().or(row.former.clone())))
+            .collect();
+        let mut redriven = Vec::new();
+        for (id, unique) in dead {
+            if let Some((key, _)) = &unique {
+                if self.holder(queue, key).is_some_and(|other| !other.is_over(now)) {
+                    continue;
+                }
+                self.free_key(queue, key);
+            }
+            let row = self.rows.get_mut(&id).expect("it was just found");
+            (row.unique, row.former, row.fair_round, row.sleeps_on) = (unique, None, 0, None);
+            row.crash = None;
+            let job = &mut row.job;
+            job.state = JobState::Pending;
+            job.run_at = now;
+            job.attempts = 0;
+            job.expires_at = None;
+            job.died_at = None;
+            redriven.push(id);
+        }
+        for id in &redriven {
+            self.steps.reset(*id, reset);
+            self.steps.note_redrive(*id, now);
+            self.mark_begun(*id);
+        }
+        redriven.len() as u64
+    }
+
+    /// A redriven job with steps treats its unique key as a running job does (CI-02).
+    fn mark_begun(&mut self, id: i64) {
+        let has_begun = self.steps.has_begun(id);
+        if let Some(row) = self
+            .rows
+            .get_mut(&id)
+            .filter(|row| has_begun && row.unique.is_some())
+        {
+            row.former = row.unique.take_if(|(_, keeps)| !*keeps);
+            // With a serial key, this would also say that the job has its slot.
+            row.sleeps_on = row.serial.is_none().then(String::new);
+        }
+    }
+
+    pub(crate) fn purge(&mut self, queue: &Name) -> u64 {
+        let before = self.rows.len();
+        self.rows
+            .retain(|_, row| row.job.queue != *queue || row.job.state != JobState::Dead);
+        (before - self.rows.len()) as u64
+    }
+
+    pub(crate) fn delete_dead(&mut self, queue: &Name, id: i64) -> bool {
+        let is_dead = |row: &Row| row.job.queue == *queue && row.job.state == JobState::Dead;
+        self.rows.get(&id).is_some_and(is_dead) && self.rows.remove(&id).is_some()
+    }
+
+    pub(crate) fn cut_leases(&mut self, queue: &Name, now: i64) {
+        use esker_coord_api::internal::CLOCK_TOLERANCE;
+        for Row { job, .. } in self.of(queue) {
+            if job.claimed_at > Some(now.saturating_add(CLOCK_TOLERANCE)) {
+                let end = now.saturating_add(job.options.visibility_timeout_s);
+                job.claimed_at = Some(now);
+                job.claim_expires_at = job.claim_expires_at.min(Some(end));
+            }
+        }
+    }
+
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &Name> {
+        self.queues.iter()
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Job> {
+        self.rows.values().map(|row| &row.job)
+    }
+
+    fn of(&mut self, queue: &Name) -> impl Iterator<Item = &mut Row> {
+        self.rows.values_mut().filter(move |row| row.job.queue == *queue)
+    }
+
+    /// The job of a claim, if the claim is valid (CQ-03).
+    pub(crate) fn held(&mut self, queue: &Name, claim: &Claim, now: i64) -> Option<&mut Job> {
+        let row = self.rows.get_mut(&claim.id)?;
+        let is_valid = row.job.queue == *queue
+            && row.job.state == JobState::Processing
+            && row.job.worker.as_ref() == Some(&claim.worker)
+            && row.token == claim.token
+            && !is_claim_expired(&row.job, now);
+        is_valid.then_some(&mut row.job)
+    }
+
+    /// Moves jobs to dead that have a reason for it, at most `limit` for each reason, and returns their number.
+    fn move_to_dead(
+        &mut self,
+        queue: &Name,
+        now: i64,
+        sweep: bool,
+        limit: usize,
+        wanted: impl Fn(i64) -> bool,
+    ) -> u64 {
+        let (mut expired, mut exhausted) = (0, 0);
+        let live = self
+            .of(queue)
+            .filter(|row| !row.is_held && row.job.state != JobState::Dead && wanted(row.job.id));
+        for Row { job, .. } in live {
+            let (count, error) = match death_reason(job, now, sweep) {
+                None => {
+                    if !sweep && is_claim_expired(job, now) {
+                        // The job has been ready before. It stays ready even if the clock was set back since.
+                        job.run_at = job.run_at.min(now);
+                    }
+                    continue;
+                }
+                Some(last_error::EXPIRED) => (&mut expired, last_error::EXPIRED.to_owned()),
+                Some(_) => (&mut exhausted, last_attempt_error(None, job.last_error.clone())),
+            };
+            if *count < limit {
+                *count += 1;
+                die(job, error, now);
+            }
+        }
+        (expired + exhausted) as u64
+    }
+}
+
+/// True if the job is dead, and its own retention is over.
+pub(crate) fn is_past_retention(job: &Job, now: i64) -> bool {
+    let times = job.died_at.zip(job.options.dead_letter_retention_s);
+    times.is_some_and(|(died_at, retention)| died_at.saturating_add(retention) <= now)
+}
+
+impl Row {
+    pub(crate) fn new(id: i64, queue: Name, full: FullJob, now: i64) -> Self {
+        let FullJob { job: new, extras, .. } = full;
+        let unique = new.keys.unique().map(|(key, keeps)| (key.to_owned(), keeps));
+        let serial = new.keys.serial().map(|(key, limit)| (key.to_owned(), limit));
+        let job = Job {
+            id,
+            queue,
+            state: JobState::Pending,
+            run_at: new.run_at(now),
+            expires_at: new.expires_at(now),
+            payload: new.payload,
+            priority: new.priority,
+            attempts: 0,
+            options: new.options,
+            worker: None,
+            claimed_at: None,
+            claim_expires_at: None,
+            created_at: now,
+            boundary: new.boundary,
+            last_error: None,
+            died_at: None,
+            trace_context: new.trace_context,
+        };
+        Self {
+            job,
+            token: 0,
+            is_held: false,
+            unique,
+            former: None,
+            serial,
+            extras,
+            in_journal: false,
+            fair_round: 0,
+            sleeps_on: None,
+            progress: None,
+            crash: None,
+        }
+    }
+
+    fn noted(&self) -> Noted {
+        Noted {
+            queue: self.job.queue.clone(),
+            state: self.job.state,
+            token: self.token,
+            attempts: self.job.attempts,
+            error: self.job.last_error.clone(),
+        }
+    }
+
+    /// Makes the job pending. It gives up a slot of its tenant.
+    fn end_claim(&mut self, has_begun: bool) {
+        pend(&mut self.job);
+        self.crash = None;
+        self.sleeps_on = (has_begun || self.sleeps_on.is_some()).then(String::new);
+        if self.extras.tenant.is_some() {
+            self.fair_round = 0;
+        }
+    }
+
+    /// True if it needs a slot of a serial key or a tenant.
+    fn needs_slot(&self) -> bool {
+        self.serial.is_some() || self.extras.tenant.is_some()
+    }
+
+    /// Returns `true` if the next claim marks the job as dead.
+    fn is_over(&self, now: i64) -> bool {
+        death_reason(&self.job, now, false).is_some()
+    }
+}
+
+fn die(job: &mut Job, error: String, now: i64) {
+    pend(job);
+    job.state = JobState::Dead;
+    job.trace_context = None;
+    job.last_error = Some(error);
+    job.died_at = Some(now);
+}
+
+/// Ends the job's claim.
+fn pend(job: &mut Job) {
+    job.state = JobState::Pending;
+    job.worker = None;
+    job.claimed_at = None;
+    job.claim_expires_at = None;
+}

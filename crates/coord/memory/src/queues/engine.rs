@@ -1,0 +1,101 @@
+//! The engine's internal calls for queues and their claims.
+
+use esker_coord_api::{
+    BoxFuture, Claim, Name, QueueSettings, Result, channels,
+    internal::{ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, QueueEngine, QueuePoll, SettingsEdit},
+};
+
+use crate::{
+    MemoryEngine,
+    engine::{ack, add_report},
+    transactions::transaction::keys,
+};
+
+impl QueueEngine for MemoryEngine {
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.write_holding(
+            keys(&queue, &jobs),
+            Some(channels::queue(&queue)),
+            move |state, now| {
+                let enqueue = |job| state.jobs.enqueue(&queue, job, now);
+                jobs.into_iter().map(enqueue).collect()
+            },
+        )
+    }
+
+    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
+        self.write(|state, _, wakes| {
+            wakes.extend([channels::queue(&queue), channels::taken(&queue)]);
+            state.jobs.edit_settings(&queue, &edit)
+        })
+    }
+
+    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
+        self.view(|state, now| queues.iter().map(|queue| state.jobs.poll(queue, now)).collect())
+    }
+
+    fn longest_turn(&self) -> usize {
+        usize::MAX
+    }
+
+    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
+        self.write(|state, now, wakes| {
+            let acked = exchange
+                .acks
+                .iter()
+                .map(|(queue, claim)| ack(&mut state.jobs, queue, claim, now, wakes))
+                .collect();
+            let claim = |request| state.jobs.claim(request, &exchange.worker, exchange.token, now);
+            ExchangeReply {
+                acked,
+                claims: exchange.claims.iter().map(claim).collect(),
+            }
+        })
+    }
+
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        self.with_claim(&queue, &claim, |jobs, now| {
+            jobs.end_claim(claim.id, end, crash, now)
+        })
+    }
+
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| {
+            if let Some(job) = state.jobs.held(&queue, &claim, now) {
+                job.attempts = attempts;
+            }
+        })
+    }
+
+    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
+        self.view(|state, _| state.jobs.was_cancelled(&claim))
+    }
+
+    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, wakes| {
+            add_report(state, &queue, &claim, &result, now, wakes);
+        })
+    }
+
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.jobs.cut_leases(&queue, now))
+    }
+
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, now, _| state.jobs.run_now(&queue, id, now))
+    }
+
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, _, _| state.jobs.delete_dead(&queue, id))
+    }
+
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, _, _| state.jobs.idempotency_keys.forget(&queue))
+    }
+}

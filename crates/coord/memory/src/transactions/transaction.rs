@@ -1,0 +1,373 @@
+//! Transactions: recorded changes that the commit applies in one step.
+//!
+//! Recorded changes always succeed, whatever others do meanwhile. Therefore a transaction blocks nobody, except those who
+//! need a part of the store that it holds: the next offset of a stream (CS-04) or the offset of a consumer (CS-06).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::ready,
+    mem,
+    ops::RangeInclusive,
+    sync::Arc,
+};
+
+use esker_coord_api::{
+    BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Error, Job, LocalName, Name,
+    NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
+    internal::FullJob,
+};
+use tokio::sync::oneshot;
+
+use super::lock_manager::{AfterWork, Holder, LockManager, Resource, deadlock};
+use crate::{
+    queues::{Placement, Row},
+    state::{Shared, State},
+    workflows::steps,
+};
+
+/// A change, applied to the state as it is at that moment.
+type Change = Box<dyn Fn(&mut State) + Send>;
+
+pub(crate) struct MemoryTransaction {
+    shared: Arc<Shared>,
+    /// Holds the resources that the transaction has asked for, until its end.
+    holder: Holder,
+    /// `true` if the transaction was rolled back because of a deadlock.
+    rolled_back: bool,
+    committed: bool,
+    changes: Vec<Change>,
+    /// The number of its events in each stream.
+    published: BTreeMap<Name, i64>,
+    wakes: Vec<Channel>,
+    /// The jobs that it has acknowledged.
+    acked: Vec<i64>,
+    /// Jobs of others that have the unique key of a job of its own, and jobs whose steps it has saved. Workers get them after its end.
+    met: Vec<i64>,
+}
+
+impl MemoryTransaction {
+    pub(crate) fn new(shared: Arc<Shared>, handle: u64) -> Self {
+        Self {
+            holder: shared.lock_manager.holder(handle),
+            shared,
+            rolled_back: false,
+            committed: false,
+            changes: Vec::new(),
+            published: BTreeMap::new(),
+            wakes: Vec::new(),
+            acked: Vec::new(),
+            met: Vec::new(),
+        }
+    }
+
+    fn check(&self) -> Result<()> {
+        if self.rolled_back {
+            Err(deadlock())
+        } else if self.shared.is_attached(self.holder.handle) {
+            Ok(())
+        } else {
+            Err(Error::Closed)
+        }
+    }
+
+    fn record(&mut self, wake: Option<Channel>, change: impl Fn(&mut State) + Send + 'static) -> Result<()> {
+        self.check()?;
+        self.changes.push(Box::new(change));
+        self.wakes.extend(wake);
+        Ok(())
+    }
+
+    /// Reads the committed state with the transaction's own changes.
+    fn view<T>(&self, view: impl FnOnce(&mut State) -> T) -> Result<T> {
+        self.check()?;
+        let mut state = self.shared.state().clone();
+        self.apply(&mut state);
+        Ok(view(&mut state))
+    }
+
+    /// Waits until no other holds this part of the store, then holds it until the end.
+    async fn hold(&mut self, resource: Resource) -> Result<()> {
+        self.check()?;
+        let (answer, held) = oneshot::channel();
+        let waiting = Waiting(&self.shared.lock_manager, self.holder);
+        self.shared
+            .lock_manager
+            .with(self.holder, vec![resource], move |free| {
+                let _gone = answer.send(free);
+                AfterWork::Keep
+            });
+        let held = held.await.unwrap_or(Err(Error::Closed));
+        drop(waiting);
+        if matches!(held, Err(Error::Conflict(_))) {
+            self.shared.lock_manager.release(self.holder);
+            self.rolled_back = true;
+        }
+        held.and_then(|()| self.check())
+    }
+
+    /// Holds the stream if the transaction has published to it, because the offsets of its events count from now on.
+    async fn hold_published(&mut self, stream: &Name) -> Result<()> {
+        if self.published.contains_key(stream) {
+            self.hold(Resource::Stream(stream.clone())).await?;
+        }
+        Ok(())
+    }
+
+    /// Records events, and returns their number among the transaction's events in this stream, from the first.
+    fn append(&mut self, stream: Name, events: Vec<NewEvent>) -> Result<RangeInclusive<i64>> {
+        let now = self.shared.clock.now();
+        let count = i64::try_from(events.len()).unwrap_or(i64::MAX);
+        let (wake, name) = (channels::stream(&stream), stream.clone());
+        self.record(Some(wake), move |state| {
+            for event in &events {
+                state.streams.publish(&name, event.clone(), now);
+            }
+        })?;
+        let published = self.published.entry(stream).or_default();
+        *published += count;
+        Ok(*published - count + 1..=*published)
+    }
+
+    /// Records a job unless its unique key is taken, and returns the id of the job that stands.
+    fn enqueue_one(&mut self, queue: &Name, job: FullJob) -> Result<i64> {
+        let now = self.shared.clock.now();
+        if job.extras.idempotency_key.is_some()
+            && let Some(first) = self.view(|state| state.jobs.idempotency_keys.first_job(queue, &job, now))?
+        {
+            return Ok(first);
+        }
+
+        let mut state = self.shared.state();
+        let placement = match job.keys.unique() {
+            None => Placement::New(None),
+            Some(_) => {
+                let mut own = state.clone();
+                self.apply(&mut own);
+                own.jobs.placement(queue, &job, now)
+            }
+        };
+        let met = match placement {
+            Placement::New(replaced) => replaced,
+            Placement::Taken(id, _) => Some(id),
+        };
+        self.met.extend(met.filter(|id| state.jobs.hold(*id)));
+        let id = match placement {
+            // The id is used up even if the transaction is rolled back.
+            Placement::New(_) => state.jobs.next_id(),
+            Placement::Taken(id, _) => id,
+        };
+        drop(state);
+        let row = Row::new(id, queue.clone(), job, now);
+        self.record(Some(channels::queue(queue)), move |state| {
+            state.jobs.put(&placement, row.clone());
+        })?;
+        Ok(id)
+    }
+
+    /// Gives the jobs that it has met to the workers again.
+    fn leave(&self, state: &mut State) {
+        self.met.iter().for_each(|id| state.jobs.set_held(*id, false));
+    }
+
+    fn apply(&self, state: &mut State) {
+        for change in &self.changes {
+            change(state);
+        }
+    }
+}
+
+/// The idempotency keys of new jobs in a fixed order (CJ-34), and their unique keys (CJ-12).
+pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Resource> {
+    let key = |job: &FullJob| Some(Resource::Key(queue.clone(), job.keys.unique()?.0.to_owned()));
+    let sorted: BTreeSet<_> = jobs
+        .iter()
+        .filter_map(|job| job.extras.idempotency_key.clone())
+        .collect();
+    let idempotency_keys = sorted
+        .into_iter()
+        .map(|key| Resource::IdempotencyKey(queue.clone(), key));
+    idempotency_keys.chain(jobs.iter().filter_map(key)).collect()
+}
+
+/// Forgets a wait when it ends, in whatever way.
+struct Waiting<'h>(&'h LockManager, Holder);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.abandon(self.1);
+    }
+}
+
+impl EngineEffects for MemoryTransaction {
+    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        Box::pin(async move {
+            for resource in keys(&queue, &jobs) {
+                self.hold(resource).await?;
+            }
+            let enqueue = |job| self.enqueue_one(&queue, job);
+            jobs.into_iter().map(enqueue).collect()
+        })
+    }
+
+    fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        let now = self.shared.clock.now();
+        let ack = |claim: &Claim| {
+            let jobs = &mut self.shared.state().jobs;
+            let is_new = !self.acked.contains(&claim.id) && jobs.ack_in_transaction(&queue, claim, now);
+            self.acked.extend(is_new.then_some(claim.id));
+            is_new
+        };
+        let acked: Vec<bool> = claims.iter().map(ack).collect();
+        let ids = self.acked.clone();
+        let wake = ids.iter().any(|id| self.shared.state().jobs.is_awaited(*id));
+        let recorded = self.record(wake.then(|| channels::queue(&queue)), move |state| {
+            for id in &ids {
+                state.jobs.finish(*id, now);
+            }
+        });
+        Box::pin(ready(recorded.map(|()| acked)))
+    }
+
+    fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        Box::pin(async move {
+            self.hold(Resource::Stream(stream.clone())).await?;
+            // Nobody else publishes to the stream before the end.
+            let last = self.shared.state().streams.last(&stream);
+            let numbers = self.append(stream, events)?;
+            Ok(numbers.map(|number| last + number).collect())
+        })
+    }
+
+    fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(ready(self.append(stream, events).map(drop)))
+    }
+
+    fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        Box::pin(ready(self.record(Some(channels::notify(&channel)), |_| ())))
+    }
+
+    fn save_offset(
+        &mut self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        Box::pin(async move {
+            // The offset may be that of an event of this transaction.
+            if offset > self.shared.state().streams.last(&stream) {
+                self.hold_published(&stream).await?;
+            }
+            let save = move |state: &mut State| {
+                let streams = &mut state.streams;
+                streams.save_offset(&stream, consumer.clone(), offset, &from)
+            };
+            let saved = self.view(&save)?;
+            self.record(None, move |state| {
+                save(state);
+            })?;
+            Ok(saved)
+        })
+    }
+
+    fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        Box::pin(async move {
+            self.hold(Resource::Consumer(stream.clone(), consumer.clone()))
+                .await?;
+            self.view(|state| state.streams.offset(&stream, &consumer))
+        })
+    }
+
+    fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        Box::pin(ready(self.view(|state| state.jobs.get(&queue, id).cloned())))
+    }
+
+    fn read(
+        &mut self,
+        stream: Name,
+        from: ReadFrom,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        Box::pin(async move {
+            if let ReadFrom::Saved(consumer) = &from {
+                self.hold(Resource::Consumer(stream.clone(), consumer.clone()))
+                    .await?;
+            }
+            self.hold_published(&stream).await?;
+            self.view(|state| state.streams.read(&stream, &from, limit))
+        })
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            for resource in steps::resources(&call) {
+                self.hold(resource).await?;
+            }
+            let now = self.shared.clock.now();
+            let reply = self
+                .view(|state| state.jobs.step(&call, now))?
+                .ok_or_else(|| call.unknown())?;
+            if reply != StepReply::Refused {
+                if call.claim().is_some() {
+                    self.shared.state().jobs.set_held(call.job, true);
+                    self.met.push(call.job);
+                }
+                self.record(None, move |state| drop(state.jobs.step_unchecked(&call, now)))?;
+            }
+            Ok(reply)
+        })
+    }
+}
+
+impl EngineTransaction for MemoryTransaction {
+    fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
+        Box::pin(ready(self.record(Some(channel), |_| ())))
+    }
+
+    fn commit(mut self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        if let Err(error) = self.check() {
+            return Box::pin(ready(Err(error)));
+        }
+        let (answer, committed) = oneshot::channel();
+        let (shared, by) = (self.shared.clone(), self.holder);
+        let streams = mem::take(&mut self.published).into_keys().map(Resource::Stream);
+        // Another transaction may hold one of the streams. This one then follows its end, also if the future is dropped
+        // (CX-10).
+        shared.lock_manager.with(by, streams.collect(), move |free| {
+            if free.is_ok() {
+                let mut state = self.shared.state();
+                let (now, mut noted) = (self.shared.clock.now(), Vec::new());
+                state.change(now, &mut noted, |state| self.apply(state));
+                self.leave(&mut state);
+                drop(state);
+                self.wakes.append(&mut noted);
+                self.shared.wake(&self.wakes);
+                self.committed = true;
+            }
+            let _gone = answer.send(free);
+            AfterWork::Release
+        });
+        Box::pin(async move { committed.await.unwrap_or(Err(Error::Closed)) })
+    }
+
+    fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(ready(self.check()))
+    }
+}
+
+impl Drop for MemoryTransaction {
+    fn drop(&mut self) {
+        // A commit releases by itself.
+        if !self.committed {
+            let mut state = self.shared.state();
+            self.acked.iter().for_each(|id| state.jobs.set_held(*id, false));
+            self.leave(&mut state);
+            drop(state);
+            self.shared.lock_manager.release(self.holder);
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! The engine's internal calls for wakes.
+
+use esker_coord_api::{Channel, internal::WakeEngine};
+
+use crate::MemoryEngine;
+
+impl WakeEngine for MemoryEngine {
+    fn shares_wakes(&self) -> bool {
+        false
+    }
+
+    fn wake_others(&self, _channel: Channel) {}
+}

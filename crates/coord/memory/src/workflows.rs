@@ -1,0 +1,4 @@
+//! Workflows: the steps of jobs, and their children (CP-*).
+
+mod engine;
+pub(crate) mod steps;

@@ -1,0 +1,44 @@
+//! The engine's internal calls for workflows.
+
+use esker_coord_api::{
+    BoxFuture, Child, Claim, Name, Result, channels,
+    internal::{StepReset, WorkflowEngine},
+};
+
+use crate::{MemoryEngine, engine::cancel};
+
+impl WorkflowEngine for MemoryEngine {
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        self.view(|state, _| state.jobs.children(&queue, (job, &step), after, limit))
+    }
+
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        self.write(|state, now, wakes| {
+            let is_redriven = state.jobs.redrive(&queue, now, &reset, |dead| dead == id) > 0;
+            if is_redriven {
+                wakes.push(channels::queue(&queue));
+            }
+            is_redriven
+        })
+    }
+
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.write(|state, _, wakes| {
+            let family = state.jobs.family(&queue, id).into_iter();
+            family
+                .map(|(queue, id)| u64::from(cancel(&mut state.jobs, &queue, id, wakes)))
+                .sum()
+        })
+    }
+
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.jobs.count_attempts_per_step(&queue, &claim, now))
+    }
+}

@@ -1,0 +1,331 @@
+//! The steps of jobs, and their children (CP-*).
+
+use std::collections::BTreeMap;
+
+use esker_coord_api::{
+    Budget, ChangedTo, Child, JobState, Joined, Name, Payload, Step, StepAction, StepCall, StepReply,
+    internal::{StepReset, Timer, numbered, redrive_note},
+};
+
+use crate::{queues::Jobs, transactions::lock_manager::Resource};
+
+#[derive(Clone, Default)]
+pub(crate) struct Steps {
+    /// By job and name. `children` only tells whether the step has any.
+    rows: BTreeMap<(i64, String), Step>,
+    /// The step of each child, and the child without its queue.
+    children: BTreeMap<i64, ((i64, String), Child)>,
+}
+
+impl Steps {
+    fn with_children(&self, key: &(i64, String)) -> Option<Step> {
+        let mut step = self.rows.get(key)?.clone();
+        let count = |end| {
+            self.children
+                .values()
+                .filter(|child| child.0 == *key && child.1.ended == end)
+                .count() as u64
+        };
+        let [done, dead, cancelled] =
+            [ChangedTo::Done, ChangedTo::Dead, ChangedTo::Cancelled].map(|end| count(Some(end)));
+        step.children = step
+            .children
+            .map(|_| (Joined::new(done, dead, cancelled), count(None)));
+        Some(step)
+    }
+
+    fn of(&self, job: i64) -> impl Iterator<Item = &Step> {
+        self.rows
+            .range((job, String::new())..)
+            .take_while(move |(key, _)| key.0 == job)
+            .map(|(_, step)| step)
+    }
+
+    /// True if a handler has written a step of a job.
+    pub(crate) fn has_begun(&self, job: i64) -> bool {
+        self.of(job)
+            .any(|step| step.begin_order.is_some() || step.signal_order.is_none())
+    }
+
+    /// The job and the step that have spawned a child.
+    pub(crate) fn parent(&self, child: i64) -> Option<&(i64, String)> {
+        Some(&self.children.get(&child)?.0)
+    }
+
+    pub(crate) fn children_of(&self, job: i64) -> Vec<i64> {
+        self.children
+            .values()
+            .filter(|(step, _)| step.0 == job)
+            .map(|(_, child)| child.id)
+            .collect()
+    }
+
+    /// The size of the result of each step and each child of a job.
+    pub(crate) fn result_sizes(&self, job: i64) -> Vec<usize> {
+        let children = self.children.values().filter(|(step, _)| step.0 == job);
+        self.of(job)
+            .map(|step| &step.value)
+            .chain(children.map(|(_, child)| &child.result))
+            .map(|result| result.as_ref().map_or(0, |result| result.as_bytes().len()))
+            .collect()
+    }
+
+    pub(crate) fn set_result(&mut self, child: i64, result: Payload) {
+        self.children
+            .entry(child)
+            .and_modify(|(_, child)| child.result = Some(result));
+    }
+
+    pub(crate) fn reset(&mut self, job: i64, reset: &StepReset) {
+        self.rows
+            .retain(|key, _| key.0 != job || !reset.forget.contains(&key.1));
+        for name in &reset.reopen {
+            self.rows.entry((job, name.clone())).and_modify(reopen);
+        }
+    }
+
+    /// Notes a redrive for each of the job's fatal errors that has had none (CP-15).
+    pub(crate) fn note_redrive(&mut self, job: i64, now: i64) {
+        let order = self.next_order(job);
+        let names: Vec<String> = self.of(job).filter_map(redrive_note).collect();
+
+        for name in names {
+            let mut note = new_step(&name, now);
+            note.value = Some(Payload::new("true"));
+            note.answered_at = Some(now);
+            note.begin_order = Some(order);
+            self.rows.entry((job, name)).or_insert(note);
+        }
+    }
+
+    fn next_order(&self, job: i64) -> i64 {
+        let orders = self
+            .of(job)
+            .filter_map(|step| step.begin_order.max(step.answer_order));
+        orders.max().unwrap_or(0) + 1
+    }
+
+    /// Moves the deadlines of the sleeps among these steps up to now.
+    pub(crate) fn end_sleeps(&mut self, job: i64, names: &str, now: i64) {
+        for (key, step) in &mut self.rows {
+            if key.0 == job && is_among(names, &key.1) && step.timer == Some(Timer::Sleep) {
+                step.deadline = step.deadline.min(Some(now));
+            }
+        }
+    }
+}
+
+fn new_step(name: &str, now: i64) -> Step {
+    let mut step = Step::default();
+    (step.name, step.created_at) = (name.to_owned(), now);
+    step
+}
+
+fn is_among(names: &str, name: &str) -> bool {
+    names.split('\n').any(|line| line == name)
+}
+
+/// Gives a step its deadline, and the value that is due.
+fn wait(step: &mut Step, seconds: i64, now: i64) {
+    if step.value.is_some() {
+        return;
+    }
+    let deadline = *step.deadline.get_or_insert(now.saturating_add(seconds));
+    (step.value, step.answered_at) = match step.children {
+        Some((joined, 0)) => (Payload::json(&joined).ok(), Some(now)),
+        None if deadline <= now => (Some(Payload::default()), Some(deadline)),
+        _ => (None, None),
+    };
+}
+
+fn reopen(step: &mut Step) {
+    (step.answer_order, step.is_unreadable) = (None, false);
+    if step.children.is_some() {
+        (step.value, step.answered_at) = (None, None);
+    } else if step.timer == Some(esker_coord_api::internal::Timer::Timeout) {
+        (step.value, step.answered_at, step.deadline) = (None, None, None);
+    } else {
+        step.begin_order = None;
+    }
+}
+
+/// The part of the store that a call writes.
+pub(crate) fn resources(call: &StepCall) -> Vec<Resource> {
+    // No unique key has a control character.
+    let resource = Resource::Key(call.queue.clone(), format!("{}\n{}", call.job, call.name));
+    Vec::from_iter((call.action != StepAction::Read).then_some(resource))
+}
+
+impl Jobs {
+    /// [`Engine::step`](esker_coord_api::Engine::step). `None` if the action is unknown.
+    pub(crate) fn step(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
+        if call
+            .claim()
+            .is_some_and(|claim| self.held(&call.queue, claim, now).is_none())
+        {
+            return Some(StepReply::Refused);
+        }
+        self.step_unchecked(call, now)
+    }
+
+    /// The same for a claim that was valid.
+    pub(crate) fn step_unchecked(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
+        let key = (call.job, call.name.to_string());
+        let found = self
+            .steps
+            .with_children(&key)
+            .filter(|_| self.has_steps(&call.queue, call.job));
+        let mut step = found.clone().unwrap_or_else(|| new_step(&key.1, now));
+        let order = call.order.or_else(|| Some(self.steps.next_order(call.job)));
+        let read = |step: &Step| step.value.clone().map_or(StepReply::Open, StepReply::Value);
+        let mut reply = StepReply::Stored(None);
+        match (&call.action, &found) {
+            (StepAction::Read, None) => return Some(StepReply::Missing),
+            (StepAction::Read | StepAction::Save(..) | StepAction::Spawn(_), Some(found)) => {
+                return Some(read(found));
+            }
+            (StepAction::Save(_, value), None) => {
+                (step.value, step.answered_at) = (Some(value.clone()), Some(now));
+                (step.begin_order, step.answer_order) = (order, order.filter(|_| call.is_answer));
+                self.note_progress(call.job);
+            }
+            (StepAction::Spawn(_), None) => {
+                (step.children, step.begin_order) = (Some(Default::default()), order);
+                reply = StepReply::Stored(self.serial_key(call.job));
+                self.note_progress(call.job);
+            }
+            (StepAction::Adopt(ids), _) => {
+                let child = |id: &i64| (*id, (key.clone(), Child::stored(*id, None, None, None)));
+                self.steps.children.extend(ids.iter().map(child));
+            }
+            (StepAction::Signal(value) | StepAction::Send(value), _) => {
+                return Some(self.signal(call, value, now));
+            }
+            (StepAction::Wait(_, seconds), _) => {
+                if found.is_none() {
+                    (step.begin_order, step.timer) = (order, call.timer);
+                }
+                wait(&mut step, *seconds, now);
+                if call.is_answer && step.value.is_some() {
+                    (step.begin_order, step.answer_order) =
+                        (step.begin_order.or(order), step.answer_order.or(order));
+                    step.is_unreadable = false;
+                }
+                reply = read(&step);
+            }
+            (StepAction::Sleep(_), _) => {
+                let names = call.sleeps_on();
+                let deadlines = self
+                    .steps
+                    .of(call.job)
+                    .filter(|step| is_among(&names, &step.name))
+                    .filter_map(|step| step.deadline);
+                self.snooze(call.job, deadlines.min().unwrap_or(now).max(now), names);
+                return Some(reply);
+            }
+            (StepAction::Reopen(_) | StepAction::MarkUnreadable(_), None) => return Some(reply),
+            (StepAction::Reopen(_), _) => reopen(&mut step),
+            (StepAction::MarkUnreadable(_), _) => step.is_unreadable = true,
+            _ => return None,
+        }
+        self.steps.rows.insert(key, step);
+        Some(reply)
+    }
+
+    fn signal(&mut self, call: &StepCall, value: &Payload, now: i64) -> StepReply {
+        let Some(job) = self.get(&call.queue, call.job) else {
+            return StepReply::Refused;
+        };
+        let repeats = matches!(call.action, StepAction::Send(_));
+        let takes = |step: &Step| {
+            let is_open = step.value.is_none()
+                && step.children.is_none()
+                && step.deadline.is_none_or(|deadline| deadline > now);
+            step.is_unreadable && !repeats || is_open && (repeats || job.state != JobState::Dead)
+        };
+        let names = numbered(call.name.as_str()).take(if repeats { usize::MAX } else { 1 });
+        let mut steps = names.map(|name| {
+            self.steps
+                .rows
+                .get(&(call.job, name.clone()))
+                .cloned()
+                .unwrap_or_else(|| new_step(&name, now))
+        });
+        let Some(mut step) = steps.find(takes) else {
+            return StepReply::Refused;
+        };
+        if step.value.is_none() {
+            let last = self.steps.of(call.job).filter_map(|step| step.signal_order).max();
+            step.signal_order = Some(last.unwrap_or(0) + 1);
+        }
+        (step.value, step.answered_at, step.is_unreadable) = (Some(value.clone()), Some(now), false);
+        self.steps.rows.insert((call.job, step.name.clone()), step);
+        StepReply::Stored(None)
+    }
+
+    /// [`Engine::children`](esker_coord_api::Engine::children).
+    pub(crate) fn children(
+        &self,
+        queue: &Name,
+        (job, step): (i64, &Name),
+        after: i64,
+        limit: usize,
+    ) -> Vec<Child> {
+        let of_step = |((parent, name), child): &&((i64, String), Child)| {
+            *parent == job && name == step.as_str() && child.id > after
+        };
+        let children = self
+            .steps
+            .children
+            .values()
+            .filter(of_step)
+            .filter(|_| self.has_steps(queue, job));
+        let children = children.map(|(_, child)| {
+            let mut child = child.clone();
+            child.queue = self.queue_of(child.id).map(Name::to_string);
+            child
+        });
+        let bytes = |child: &Child| child.result.as_ref().map_or(0, |result| result.as_bytes().len());
+        Budget::new(limit).take(children, bytes).collect()
+    }
+
+    pub(crate) fn steps_after(&self, queue: &Name, job: i64, after: &str) -> Vec<Step> {
+        let keys = self
+            .steps
+            .rows
+            .keys()
+            .filter(|key| key.0 == job && *key.1 > *after && self.has_steps(queue, job));
+        let bytes = |step: &Step| step.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        Budget::new(usize::MAX)
+            .take(keys.filter_map(|key| self.steps.with_children(key)), bytes)
+            .collect()
+    }
+
+    /// Notes the ends of children, forgets the steps of jobs that are gone, and wakes the jobs whose steps have an answer.
+    pub(crate) fn settle_steps(&mut self, now: i64) {
+        let mut steps = std::mem::take(&mut self.steps);
+        steps.rows.retain(|(job, _), _| self.queue_of(*job).is_some());
+        steps
+            .children
+            .retain(|_, (step, _)| steps.rows.contains_key(step));
+        for (child, (_, Child { ended: end, .. })) in &mut steps.children {
+            *end = match self.state(*child) {
+                Some(state) => (state == JobState::Dead).then_some(ChangedTo::Dead),
+                None if self.cancelled.contains(child) => Some(ChangedTo::Cancelled),
+                None => end.or(Some(ChangedTo::Done)),
+            };
+        }
+        for key in steps.rows.keys() {
+            let has_answer =
+                |step: Step| step.value.is_some() || step.children.is_some_and(|(_, live)| live == 0);
+            if self
+                .sleeps_on(key.0, now)
+                .is_some_and(|names| is_among(names, &key.1))
+                && steps.with_children(key).is_some_and(has_answer)
+            {
+                self.wake(key.0, now);
+            }
+        }
+        self.steps = steps;
+    }
+}

@@ -1,0 +1,9 @@
+//! What operators see of a store and do to it (CI-*).
+
+pub(crate) mod details;
+mod engine;
+pub(crate) mod inspect;
+pub(crate) mod rewind;
+mod slices;
+pub(crate) mod snapshots;
+mod tables;

@@ -1,0 +1,133 @@
+//! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
+
+use std::time::Duration;
+
+use esker_coord_api::{
+    Name,
+    internal::{FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
+};
+use esker_db_postgres::{Database, Planner};
+use tokio_postgres::types::Type;
+
+use crate::{
+    Error,
+    queues::job::{self, dead_columns, live_columns, one},
+    text::escape,
+};
+
+const DETAILS: &str = concat!(
+    "SELECT {schema}.job_facts($3, $2)::text, found.* FROM (SELECT ",
+    live_columns!(),
+    " FROM {schema}.live_job($2) j WHERE j.queue = $1 UNION ALL SELECT ",
+    dead_columns!(),
+    " FROM {schema}.dead_job($2) d WHERE d.queue = $1 UNION ALL SELECT id, 'dead', payload, priority, run_at, attempts, max_attempts, \
+     visibility_timeout_s, backoff_base_s, NULL, NULL, NULL, NULL, created_at, NULL, NULL, last_error, NULL, NULL \
+     FROM {schema}.done_jobs WHERE id = $2 AND queue = $1) found"
+);
+
+pub(crate) async fn details(database: &Database, queue: &Name, id: i64) -> Result<Option<JobDetails>, Error> {
+    let parameters = [
+        (&queue.as_str() as _, Type::TEXT),
+        (&id as _, Type::INT8),
+        (&database.now() as _, Type::INT8),
+    ];
+    let rows = database.read(DETAILS, &parameters).await?;
+    Ok(rows.first().map(|row| {
+        JobDetails::new(
+            job::read(row, 1, queue),
+            JobFacts::from_json(row.get(0)).unwrap_or_default(),
+        )
+    }))
+}
+
+const SCAN: &str = "SELECT c.now_s, s.* FROM (SELECT {schema}.clock($1) AS now_s) c, \
+    LATERAL (SELECT coalesce(array_agg(id), '{}'), coalesce(array_agg(run_at), '{}') FROM {schema}.scan_jobs(c.now_s, $2, $3, $4)) s";
+
+pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Result<JobScan, Error> {
+    let most = i64::try_from(MAX_SCANNED + 1).expect("the limit is small");
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&list.as_str() as _, Type::TEXT),
+        (&most as _, Type::INT8),
+    ];
+    let rows = database.read(SCAN, &parameters).await?;
+    let now = one(&rows)?;
+    let (ids, starts): (Vec<i64>, Vec<i64>) = (rows[0].get(1), rows[0].get(2));
+    Ok(JobScan::of(list, ids.into_iter().zip(starts), now))
+}
+
+/// Counts as [`JobScan::of`] does, so that no ids are sent.
+const COUNT: &str = "SELECT c.now_s, counted.* FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c, \
+    unnest($2) WITH ORDINALITY q (name, place), unnest($3) WITH ORDINALITY l (name, place), \
+    LATERAL (SELECT count(*) FILTER (WHERE is_listed), \
+            min(run_at) FILTER (WHERE is_listed AND l.name = 'ready'), count(*) > $4 \
+        FROM (SELECT s.run_at, s.ordinality <= $4 AND CASE l.name WHEN 'ready' THEN s.run_at <= c.now_s \
+                WHEN 'scheduled' THEN s.run_at > c.now_s ELSE true END AS is_listed \
+            FROM {schema}.scan_jobs(c.now_s, q.name, l.name, $4 + 1) WITH ORDINALITY s) entries) counted \
+    ORDER BY q.place, l.place";
+
+pub(crate) async fn count(database: &Database, queues: &[Name]) -> Result<Vec<JobCount>, Error> {
+    let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
+    let lists = JobList::ALL.map(JobList::as_str).to_vec();
+    let most = i64::try_from(MAX_SCANNED).expect("the limit is small");
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queues as _, Type::TEXT_ARRAY),
+        (&lists as _, Type::TEXT_ARRAY),
+        (&most as _, Type::INT8),
+    ];
+    let rows = database
+        .read_planned(Planner::ByIndex, Duration::MAX, COUNT, &parameters)
+        .await?;
+
+    let counts = rows.iter().map(|row| {
+        let now: i64 = row.get(0);
+        let oldest: Option<i64> = row.get(2);
+        JobCount {
+            jobs: row.get::<_, i64>(1).unsigned_abs(),
+            oldest_ready_s: oldest.map(|since| now.saturating_sub(since)),
+            is_cut: row.get(3),
+        }
+    });
+    Ok(counts.collect())
+}
+
+pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
+    let mut found = FoundJobs::default();
+    let id = text.parse::<i64>().ok();
+    let queue: Option<String> = one(&database
+        .read("SELECT {schema}.queue_of($1)", &[(&id, Type::INT8)])
+        .await?)?;
+    found.jobs.extend(queue.zip(id));
+
+    for (table, former) in [
+        ("jobs", "former_key"),
+        ("dead_jobs", "NULL"),
+        ("done_jobs", "NULL"),
+    ] {
+        let cut = format!("SELECT id FROM {{schema}}.{table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
+        let cut = database
+            .read_planned(Planner::ByIndex, Duration::MAX, &cut, &[])
+            .await?;
+        let cut: Option<i64> = cut.first().filter(|_| !is_thorough).map(|row| row.get(0));
+        found.is_cut |= cut.is_some();
+
+        let select = format!(
+            "SELECT queue, id FROM {{schema}}.{table} WHERE id > $3 AND id IS DISTINCT FROM $4 \
+             AND ($1 IN (unique_key, {former}, serial_key, {{schema}}.tenant(options)) OR position($2 IN payload) > 0 \
+                OR strpos(last_error, $1) > 0) ORDER BY id DESC LIMIT {MAX_FOUND}"
+        );
+        let parameters = [
+            (&escape(text) as _, Type::TEXT),
+            (&text.as_bytes() as _, Type::BYTEA),
+            (&cut.unwrap_or(0) as _, Type::INT8),
+            (&id as _, Type::INT8),
+        ];
+        let rows = database
+            .read_planned(Planner::ByIndex, Duration::MAX, &select, &parameters)
+            .await?;
+        found.jobs.extend(rows.iter().map(|row| (row.get(0), row.get(1))));
+    }
+    Ok(found)
+}

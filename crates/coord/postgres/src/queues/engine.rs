@@ -1,0 +1,85 @@
+//! The engine's internal calls for queues and their claims.
+
+use std::sync::Arc;
+
+use esker_coord_api::{
+    BoxFuture, Claim, Name, QueueSettings, Result,
+    internal::{ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, QueueEngine, QueuePoll, SettingsEdit},
+};
+
+use crate::{
+    PostgresEngine,
+    admin::rewind,
+    engine::share,
+    queues::{self, Enqueue, exchange, exchange::ExchangeCall, settings},
+    worker::maintenance,
+    workflows::repair,
+};
+
+impl QueueEngine for PostgresEngine {
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        share(&self.enqueues, Enqueue { queue, jobs })
+    }
+
+    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
+        self.run(move |database| async move { settings::edit(&database, &queue, &edit).await })
+    }
+
+    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
+        let snapshots = Arc::clone(&self.snapshots);
+        self.run(move |database| async move { exchange::poll(&database, &snapshots, &queues).await })
+    }
+
+    fn longest_turn(&self) -> usize {
+        usize::MAX
+    }
+
+    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
+        let snapshots = Arc::clone(&self.snapshots);
+        share(&self.exchanges, ExchangeCall { exchange, snapshots })
+    }
+
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { queues::end(&database, &queue, &claim, end, crash).await })
+    }
+
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        self.run(
+            move |database| async move { queues::set_attempts(&database, &queue, &claim, attempts).await },
+        )
+    }
+
+    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { queues::was_cancelled(&database, &claim).await })
+    }
+
+    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move {
+            queues::report(&database, queues::REPORT_RESULT, &queue, &claim, &result)
+                .await
+                .map(drop)
+        })
+    }
+
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { rewind::cut_leases(&database, &queue).await })
+    }
+
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { repair::run_now(&database, &queue, id).await })
+    }
+
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { queues::delete_dead(&database, &queue, id).await })
+    }
+
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { maintenance::forget_idempotency_keys(&database, &queue).await })
+    }
+}

@@ -1,0 +1,276 @@
+//! Claims, the acknowledgements that share their statement, and polls of many queues (CQ-20).
+
+use std::{borrow::Cow, sync::Arc};
+
+use esker_coord_api::{
+    Claimed, MAX_EXPIRED_PER_CLAIM, Name,
+    internal::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
+};
+use esker_db_postgres::{Call, Database, Error as DatabaseError};
+use tokio_postgres::{Row, types::Type};
+
+use super::{
+    Claims,
+    bookmarks::{Bookmarks, SnapshotWatch},
+    job, next_time,
+};
+use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
+
+/// Acknowledges before it claims, so that the claims can use the slots of the finished jobs.
+///
+/// The column [`REQUEST`] says what a row means:
+/// - -1: a valid acknowledgement, whose position is in [`RANK`].
+/// - 0: a count of further dead rows for the vacuum, in [`RANK`].
+/// - 1 or more: a job for the claim request with that number.
+/// - [`BOOKMARK_ROW`]: a queue's new bookmark.
+///
+/// The subquery hides an empty list from the planner. Otherwise a plan without that branch looks cheaper than
+/// the generic one, and the server plans each claim of an idle worker again.
+const EXCHANGE: &str = "SELECT -1, a, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL \
+    FROM {schema}.ack($1, $2, $3, $4, $5) a WHERE (SELECT cardinality($3) > 0) \
+    UNION ALL SELECT * FROM {schema}.claim($1, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
+
+// The positions of columns in the rows of `EXCHANGE`. The job's own columns follow `RANK`.
+const REQUEST: usize = 0;
+const RANK: usize = 1;
+const STATE: usize = 3;
+const VISIBILITY_TIMEOUT: usize = 9;
+
+/// The request of a row that has a queue's new bookmark.
+const BOOKMARK_ROW: i32 = -2;
+
+/// One caller's exchange.
+pub(crate) struct ExchangeCall {
+    pub(crate) exchange: Exchange,
+    /// All calls of a store share this watch, so a batch uses that of its first call.
+    pub(crate) snapshots: Arc<SnapshotWatch>,
+}
+
+impl Call for ExchangeCall {
+    type Answer = ExchangeReply;
+
+    /// A claim has a high fixed cost, so larger batches are worth their wait.
+    const IN_FLIGHT: usize = 1;
+
+    fn weight(&self) -> usize {
+        self.exchange.claims.iter().map(|request| request.count).sum()
+    }
+
+    /// A batch that finds no job writes nothing, so that nothing is flushed.
+    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<ExchangeReply>, DatabaseError> {
+        let mut replies: Vec<ExchangeReply> = calls.iter().map(|call| call.exchange.empty_reply()).collect();
+        let wanted = calls
+            .iter()
+            .map(|call| call.weight())
+            .fold(0, usize::saturating_add);
+        let bookmarks = calls[0].snapshots.bookmarks(database, wanted).await;
+
+        if let [call] = calls
+            && bookmarks.is_none()
+            && let Some(claimed) = call.claim_single(database).await?
+        {
+            database.note_dead_rows("jobs", 1);
+            replies[0].claims[0].jobs.push(claimed);
+            return Ok(replies);
+        }
+
+        let requests = Requests::new(calls);
+        let acks = calls
+            .iter()
+            .flat_map(|call| &call.exchange.acks)
+            .map(|(queue, claim)| (queue, claim));
+        let acks = Claims::new(database.now(), acks);
+        let mut rows = requests.send(database, &acks, bookmarks.as_deref()).await?;
+        rows.sort_by_cached_key(|row| row.get::<_, i64>(RANK));
+
+        let mut acked = vec![false; calls.iter().map(|call| call.exchange.acks.len()).sum()];
+        let mut dead_rows = rows.len() as u64;
+        for row in &rows {
+            let rank: i64 = row.get(RANK);
+            match usize::try_from(row.get::<_, i32>(REQUEST)) {
+                Err(_) => acked[usize::try_from(rank - 1).expect("positions are counted from 1")] = true,
+                Ok(0) => dead_rows += rank.unsigned_abs(),
+                Ok(request) => {
+                    let (call, claim) = requests.origins[request - 1];
+                    let exchange = &calls[call].exchange;
+                    read_row(
+                        row,
+                        &exchange.claims[claim].queue,
+                        exchange.token,
+                        &mut replies[call].claims[claim],
+                    );
+                }
+            }
+        }
+        database.note_dead_rows("jobs", dead_rows);
+
+        let mut acked = acked.into_iter();
+        for (call, reply) in calls.iter().zip(&mut replies) {
+            reply.acked.extend(acked.by_ref().take(call.exchange.acks.len()));
+        }
+        Ok(replies)
+    }
+}
+
+impl ExchangeCall {
+    /// Tries the cheaper statement for one job. That statement never takes a job that is suspected of a
+    /// crash, but it cannot apply a request's other restrictions.
+    async fn claim_single(&self, database: &Database) -> Result<Option<Claimed>, DatabaseError> {
+        let Exchange {
+            acks,
+            claims,
+            worker,
+            token,
+        } = &self.exchange;
+        match &claims[..] {
+            [
+                ClaimRequest {
+                    queue,
+                    count: 1,
+                    min_priority: i64::MIN,
+                    admission,
+                },
+            ] if acks.is_empty() && *admission != Admission::NoLastAttempts => {
+                single_row::claim(database, queue, worker, *token).await
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Adds a row of the function `claim` to the reply of its request.
+fn read_row(row: &Row, queue: &Name, token: i64, reply: &mut ClaimReply) {
+    let state: &str = row.get(STATE);
+    let is_claimed = !matches!(state, "suspect" | "last_attempt");
+    if is_claimed {
+        reply.jobs.push(Claimed {
+            job: job::read(row, RANK + 1, queue),
+            token,
+        });
+    }
+
+    if !is_claimed || state == "alone" {
+        reply.risky = Some(RiskyJob {
+            is_suspect: state != "last_attempt",
+            is_claimed,
+            visibility_timeout_s: row.get(VISIBILITY_TIMEOUT),
+        });
+    }
+}
+
+/// The claim requests of a batch as parameters. They are sorted by queue, so that the requests for one queue
+/// share an index search.
+#[derive(Default)]
+struct Requests<'a> {
+    /// The position of each request's call, and its position in that call.
+    origins: Vec<(usize, usize)>,
+    queues: Vec<&'a str>,
+    workers: Vec<Cow<'a, str>>,
+    tokens: Vec<i64>,
+    counts: Vec<i64>,
+    isolates: Vec<bool>,
+    min_priorities: Vec<i64>,
+    max_risks: Vec<i32>,
+}
+
+impl<'a> Requests<'a> {
+    fn new(calls: &[&'a ExchangeCall]) -> Self {
+        let mut all = Self::default();
+        for (position, call) in calls.iter().enumerate() {
+            all.origins
+                .extend((0..call.exchange.claims.len()).map(|claim| (position, claim)));
+        }
+        all.origins
+            .sort_by_key(|&(call, claim)| &calls[call].exchange.claims[claim].queue);
+
+        for &(call, claim) in &all.origins {
+            let exchange = &calls[call].exchange;
+            let request = &exchange.claims[claim];
+            all.queues.push(request.queue.as_str());
+            all.workers.push(escape(exchange.worker.as_str()));
+            all.tokens.push(exchange.token);
+            all.counts.push(i64::try_from(request.count).unwrap_or(i64::MAX));
+            all.isolates.push(request.admission == Admission::UpToSuspect);
+            all.min_priorities.push(request.min_priority);
+            all.max_risks.push(match request.admission {
+                Admission::NoLastAttempts => 0,
+                Admission::NoSuspects => 1,
+                Admission::UpToSuspect | Admission::All => 2,
+            });
+        }
+        all
+    }
+
+    /// Runs [`EXCHANGE`]. It stores the new bookmarks, and returns the other rows.
+    async fn send(
+        &self,
+        database: &Database,
+        acks: &Claims<'_>,
+        bookmarks: Option<&Bookmarks>,
+    ) -> Result<Vec<Row>, DatabaseError> {
+        let max_expired = i64::try_from(MAX_EXPIRED_PER_CLAIM).expect("the limit is small");
+        let known = bookmarks.map(|bookmarks| bookmarks.get(&self.queues));
+
+        let mut parameters = acks.parameters().to_vec();
+        parameters.extend([
+            (&self.queues as _, Type::TEXT_ARRAY),
+            (&self.workers as _, Type::TEXT_ARRAY),
+            (&self.tokens as _, Type::INT8_ARRAY),
+            (&self.counts as _, Type::INT8_ARRAY),
+            (&max_expired as _, Type::INT8),
+            (&MAX_BYTES as _, Type::INT8),
+            (&self.isolates as _, Type::BOOL_ARRAY),
+            (&self.min_priorities as _, Type::INT8_ARRAY),
+            (&self.max_risks as _, Type::INT4_ARRAY),
+            (&known as _, Type::TEXT_ARRAY),
+        ]);
+        let mut rows = database.write(EXCHANGE, &parameters).await?;
+
+        if let Some(bookmarks) = bookmarks {
+            for row in rows.extract_if(.., |row| row.get::<_, i32>(REQUEST) == BOOKMARK_ROW) {
+                let rank: i64 = row.get(RANK);
+                let request = usize::try_from(rank - 1).expect("positions are counted from 1");
+                bookmarks.set(self.queues[request], row.get(STATE));
+            }
+        }
+        Ok(rows)
+    }
+}
+
+const POLL: &str = "SELECT ready_at, wait_ms, top_priority FROM {schema}.poll_queues($1, $2)";
+const POLL_BOOKMARKS: &str =
+    "SELECT ready_at, wait_ms, top_priority, bookmark FROM {schema}.poll_bookmarks($1, $2, $3)";
+
+/// Tells a dispatcher how urgent each queue is, or when to poll it again.
+///
+/// It claims nothing, but may write: it handles the queue's `unsettled_keys`, which can make a job ready.
+pub(crate) async fn poll(
+    database: &Database,
+    snapshots: &SnapshotWatch,
+    queues: &[Name],
+) -> Result<Vec<QueuePoll>, Error> {
+    let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
+    let rows = if let Some(bookmarks) = snapshots.bookmarks(database, 0).await {
+        let parameters = [
+            (&database.now() as _, Type::INT8),
+            (&queues as _, Type::TEXT_ARRAY),
+            (&bookmarks.get(&queues) as _, Type::TEXT_ARRAY),
+        ];
+        let rows = database.read(POLL_BOOKMARKS, &parameters).await?;
+        for (queue, row) in queues.iter().zip(&rows) {
+            bookmarks.set(queue, row.get(3));
+        }
+        rows
+    } else {
+        let parameters = [
+            (&database.now() as _, Type::INT8),
+            (&queues as _, Type::TEXT_ARRAY),
+        ];
+        database.read(POLL, &parameters).await?
+    };
+
+    Ok(rows
+        .iter()
+        .map(|row| QueuePoll::new(next_time(row.get(0), row.get(1)), row.get(2)))
+        .collect())
+}

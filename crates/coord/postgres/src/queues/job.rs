@@ -1,0 +1,233 @@
+//! Jobs as rows of the database.
+
+use esker_coord_api::{
+    Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, Start, internal::FullJob,
+};
+use esker_db_postgres::{Database, Error, Parameter};
+use tokio_postgres::{
+    Row,
+    types::{FromSql, Type},
+};
+
+use crate::{
+    record::Columns,
+    text::{escape, unescape},
+};
+
+/// The columns that [`read`] needs, of a live job `j`.
+macro_rules! live_columns {
+    () => {
+        "j.id, j.state, j.payload, j.priority, j.run_at, j.attempts, \
+         j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, j.claimed_at, \
+         j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error, NULL::bigint, j.trace_context"
+    };
+}
+
+/// The columns that [`read`] needs, of a dead job `d`.
+macro_rules! dead_columns {
+    () => {
+        "d.id, 'dead', d.payload, d.priority, d.run_at, d.attempts, d.max_attempts, d.visibility_timeout_s, \
+         d.backoff_base_s, d.dead_letter_retention_s, NULL::text, NULL::bigint, NULL::bigint, d.created_at, \
+         d.expires_at, d.boundary, d.last_error, d.died_at, NULL::text"
+    };
+}
+
+/// The call that stores jobs, with the parameters of [`NewJobs`].
+macro_rules! enqueue {
+    ($function:literal) => {
+        concat!(
+            "{schema}.",
+            $function,
+            "($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)"
+        )
+    };
+}
+
+pub(crate) use dead_columns;
+pub(crate) use live_columns;
+
+/// The contract's state for a state in SQL, which `tables.sql` explains.
+pub(crate) fn state(name: &str) -> JobState {
+    match name {
+        "pending" | "waiting" | "tenant_waiting" => JobState::Pending,
+        "dead" => JobState::Dead,
+        // "processing", "final_attempt" or "expired_claim".
+        _ => JobState::Processing,
+    }
+}
+
+/// Reads a job from a row whose first column of the job is `from`.
+pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
+    let text = |column| row.get::<Option<String>>(from + column).map(unescape);
+    Job {
+        id: row.get(from),
+        queue: queue.clone(),
+        state: state(row.get(from + 1)),
+        payload: Payload::from(row.get::<Vec<u8>>(from + 2)),
+        priority: row.get(from + 3),
+        run_at: row.get(from + 4),
+        attempts: row.get(from + 5),
+        options: QueueOptions {
+            max_attempts: row.get(from + 6),
+            visibility_timeout_s: row.get(from + 7),
+            backoff_base_s: row.get(from + 8),
+            dead_letter_retention_s: row.get(from + 9),
+        },
+        worker: text(10).map(LocalName::trusted),
+        claimed_at: row.get(from + 11),
+        claim_expires_at: row.get(from + 12),
+        created_at: row.get(from + 13),
+        expires_at: row.get(from + 14),
+        boundary: row.get(from + 15),
+        last_error: text(16),
+        died_at: row.get(from + 17),
+        trace_context: row.get(from + 18),
+    }
+}
+
+/// The parameters of an enqueue: each column of the jobs as an array.
+#[derive(Default)]
+pub(crate) struct NewJobs<'a> {
+    now: Option<i64>,
+    names: Vec<&'a str>,
+    /// The position of each job's queue in `names`, counted from 1.
+    queues: Vec<i32>,
+    delays: Vec<Option<i64>>,
+    run_ats: Vec<Option<i64>>,
+    priorities: Vec<i64>,
+    expiries: Vec<Option<i64>>,
+    attempts: Vec<i64>,
+    visibilities: Vec<i64>,
+    backoffs: Vec<i64>,
+    retentions: Vec<Option<i64>>,
+    boundaries: Vec<Option<i64>>,
+    payloads: Vec<&'a [u8]>,
+    unique_keys: Option<Vec<Option<&'a str>>>,
+    repeats: Option<Vec<Option<&'a str>>>,
+    serial_keys: Option<Vec<Option<&'a str>>>,
+    serial_limits: Option<Vec<Option<i64>>>,
+    trace_contexts: Option<Vec<Option<&'a str>>>,
+    options: Option<Vec<Option<String>>>,
+}
+
+impl<'a> NewJobs<'a> {
+    pub(crate) const SQL: &'static str = concat!("SELECT ", enqueue!("enqueue_once"));
+
+    /// As [`SQL`](Self::SQL), but without a wait: null if another transaction has locked one of the unique keys.
+    pub(crate) const UNLESS_HELD: &'static str = concat!(
+        "SELECT CASE WHEN $14::text[] IS NULL OR {schema}.try_keys($2, $3, $14) THEN ",
+        enqueue!("enqueue"),
+        " END"
+    );
+
+    /// As [`UNLESS_HELD`](Self::UNLESS_HELD), for jobs of which some have idempotency keys.
+    pub(crate) const ONCE_UNLESS_HELD: &'static str = concat!("SELECT ", enqueue!("try_enqueue_once"));
+
+    /// Starts an empty batch. `now` is the time of a test's clock, or of an earlier statement.
+    pub(crate) fn new(now: Option<i64>) -> Self {
+        Self {
+            now,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn push(&mut self, queue: &'a Name, job: &'a FullJob) {
+        let name = queue.as_str();
+        let index = self
+            .names
+            .iter()
+            .position(|known| *known == name)
+            .unwrap_or_else(|| {
+                self.names.push(name);
+                self.names.len() - 1
+            });
+
+        let before = self.queues.len();
+        let unique = job.keys.unique();
+        let serial = job.keys.serial();
+        add_optional(&mut self.unique_keys, before, unique.map(|(key, _)| key));
+        add_optional(
+            &mut self.repeats,
+            before,
+            unique.map(|_| job.keys.on_repeat.as_str()),
+        );
+        add_optional(&mut self.serial_keys, before, serial.map(|(key, _)| key));
+        add_optional(&mut self.serial_limits, before, serial.map(|(_, limit)| limit));
+        add_optional(&mut self.trace_contexts, before, job.trace_context.as_deref());
+        add_optional(&mut self.options, before, job.extras.to_json());
+
+        self.queues
+            .push(i32::try_from(index + 1).expect("a batch is bounded"));
+        let (delay, run_at) = match job.start {
+            Start::Now => (None, None),
+            Start::After(delay) => (Some(delay), None),
+            Start::At(time) => (None, Some(time)),
+        };
+        self.delays.push(delay);
+        self.run_ats.push(run_at);
+        self.priorities.push(job.priority);
+        self.expiries.push(job.expires_after);
+        self.attempts.push(job.options.max_attempts);
+        self.visibilities.push(job.options.visibility_timeout_s);
+        self.backoffs.push(job.options.backoff_base_s);
+        self.retentions.push(job.options.dead_letter_retention_s);
+        self.boundaries.push(job.boundary);
+        self.payloads.push(job.payload.as_bytes());
+    }
+
+    pub(crate) fn parameters(&self) -> [Parameter<'_>; 19] {
+        [
+            (&self.now, Type::INT8),
+            (&self.names, Type::TEXT_ARRAY),
+            (&self.queues, Type::INT4_ARRAY),
+            (&self.delays, Type::INT8_ARRAY),
+            (&self.run_ats, Type::INT8_ARRAY),
+            (&self.priorities, Type::INT8_ARRAY),
+            (&self.expiries, Type::INT8_ARRAY),
+            (&self.attempts, Type::INT8_ARRAY),
+            (&self.visibilities, Type::INT8_ARRAY),
+            (&self.backoffs, Type::INT8_ARRAY),
+            (&self.retentions, Type::INT8_ARRAY),
+            (&self.boundaries, Type::INT8_ARRAY),
+            (&self.payloads, Type::BYTEA_ARRAY),
+            (&self.unique_keys, Type::TEXT_ARRAY),
+            (&self.repeats, Type::TEXT_ARRAY),
+            (&self.serial_keys, Type::TEXT_ARRAY),
+            (&self.serial_limits, Type::INT8_ARRAY),
+            (&self.trace_contexts, Type::TEXT_ARRAY),
+            (&self.options, Type::TEXT_ARRAY),
+        ]
+    }
+}
+
+/// Adds a value of the next job. There is no column as long as no job has a value.
+fn add_optional<T: Clone>(column: &mut Option<Vec<Option<T>>>, before: usize, value: Option<T>) {
+    if column.is_some() || value.is_some() {
+        column.get_or_insert_with(|| vec![None; before]).push(value);
+    }
+}
+
+/// Runs a statement about a claim. Its parameters are the time, the queue, the job, the token and the worker,
+/// and then `more`.
+pub(crate) async fn with_claim(
+    database: &Database,
+    template: &str,
+    queue: &Name,
+    claim: &Claim,
+    more: &[Parameter<'_>],
+) -> Result<Vec<Row>, Error> {
+    let first = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&claim.id as _, Type::INT8),
+        (&claim.token as _, Type::INT8),
+        (&escape(claim.worker.as_str()) as _, Type::TEXT),
+    ];
+    database.write(template, &[&first, more].concat()).await
+}
+
+/// The only value of an answer with one row and one column.
+pub(crate) fn one<'r, T: FromSql<'r>>(rows: &'r [Row]) -> Result<T, Error> {
+    let row = rows.first().ok_or(Error::Lost)?;
+    Ok(row.try_get(0)?)
+}

@@ -1,0 +1,22 @@
+//! The engine's internal calls for schedules.
+
+use esker_coord_api::{
+    BoxFuture, CheckedSchedule, Name, Result,
+    internal::{JobExtras, ScheduleEngine},
+};
+
+use crate::{PostgresEngine, admin::rewind, schedules};
+
+impl ScheduleEngine for PostgresEngine {
+    fn schedule_full(&self, schedule: CheckedSchedule, extras: JobExtras) -> BoxFuture<'_, Result<i64>> {
+        self.run(move |database| async move { schedules::set(&database, &schedule, &extras).await })
+    }
+
+    fn retract_schedule(&self, name: Name, app: String) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { schedules::retract(&database, &name, &app).await })
+    }
+
+    fn rewind_schedules(&self) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { rewind::rewind_schedules(&database).await })
+    }
+}

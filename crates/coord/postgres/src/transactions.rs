@@ -1,0 +1,4 @@
+//! Transactions, the store's own and those of an application (CT-*).
+
+pub(crate) mod joined;
+pub(crate) mod transaction;

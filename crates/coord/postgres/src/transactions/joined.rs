@@ -1,0 +1,338 @@
+//! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
+//!
+//! They happen in the functions of `plain.sql`, which assign offsets and wake listeners at the commit.
+//! So that any driver can run them, all statements take text and return at most one text value.
+
+use std::{borrow::Cow, ops::RangeInclusive};
+
+use esker_coord_api::{
+    BoxFuture, CheckedJob, Claim, Effects, EngineEffects, Error, ForeignError, ForeignTransaction, Job,
+    LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, Store,
+    StreamEvent, channels,
+    foreign::{
+        StoredEvent, StoredJob, StoredOffset, claims_to_json, events_to_json, from_json, full_jobs_to_json,
+    },
+    internal::FullJob,
+};
+use esker_db_postgres::Database;
+use tokio_postgres::{Transaction, types::Type};
+
+use crate::{
+    Error as EngineError, queues,
+    queues::job,
+    single_row,
+    streams::MAX_BYTES,
+    text::{escape, key, unescape},
+    workflows::steps::StepStatement,
+};
+
+/// Returns the ids of the jobs, followed by the id of the transaction.
+const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2, $3::json, $4::boolean) \
+    || pg_current_xact_id()::text::bigint)::text";
+
+const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT array_agg($2) AS queues, \
+        array_agg(c.id) AS ids, array_agg(c.token) AS tokens, \
+        array_agg(convert_from(decode(c.worker, 'hex'), 'UTF8')) AS workers \
+        FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, \
+    {schema}.ack($1::bigint, c.queues, c.ids, c.tokens, c.workers) AS a (rank)";
+
+/// Appends a `FROM` clause that decodes the JSON events in `$3` into the arrays `e.keys` and `e.payloads`.
+macro_rules! with_events {
+    ($select:literal) => {
+        concat!(
+            $select,
+            " FROM (SELECT array_agg(convert_from(decode(e.key, 'hex'), 'UTF8')) AS keys, \
+                array_agg(decode(e.payload, 'hex')) AS payloads \
+            FROM json_to_recordset($3::json) AS e (key text, payload text)) e"
+        )
+    };
+}
+
+const PUBLISH: &str =
+    with_events!("SELECT array_to_json({schema}.publish_events($1::bigint, $2, e.keys, e.payloads))::text");
+const PUBLISH_AT_COMMIT: &str =
+    with_events!("SELECT {schema}.publish_events_at_commit($1::bigint, $2, e.keys, e.payloads)::text");
+
+const NOTIFY: &str = "SELECT pg_notify($1, $2)::text";
+
+const SAVE_OFFSET: &str = "SELECT row_to_json(s)::text \
+    FROM {schema}.save_consumer($1, $2, $3, $4::bigint, $5::bigint, $6::bigint) s";
+
+const GET_OFFSET: &str = "SELECT {schema}.lock_offset($1, $2, $3)::text";
+
+const READ: &str = "SELECT coalesce(json_agg(json_build_object('offset', e.event_offset, 'created_at', e.created_at, \
+        'key', e.key, 'payload', encode(e.payload, 'hex'))), '[]')::text \
+    FROM {schema}.read_own($1, $2::bigint, $3, $4, $5::bigint, $6::bigint) e";
+
+/// Builds the query for one job. It takes text parameters, and returns the JSON of a [`StoredJob`].
+fn get_job_sql() -> String {
+    format!(
+        "SELECT row_to_json(j)::text FROM (SELECT j.id, j.state, encode(j.payload, 'hex') AS payload, j.priority, j.run_at, \
+            j.attempts, j.max_attempts, j.visibility_timeout_s, j.backoff_base_s, j.dead_letter_retention_s, j.worker, \
+            j.claimed_at, j.claim_expires_at, j.created_at, j.expires_at, j.boundary, j.last_error, j.died_at, j.trace_context \
+        FROM ({}) AS j (id, state, payload, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
+            backoff_base_s, dead_letter_retention_s, worker, claimed_at, claim_expires_at, created_at, expires_at, boundary, \
+            last_error, died_at, trace_context)) j",
+        queues::GET.replace("$2", "$2::bigint")
+    )
+}
+
+pub(crate) struct Joined<'t> {
+    database: Database,
+    transaction: Box<dyn ForeignTransaction + 't>,
+}
+
+impl<'t> Joined<'t> {
+    pub(crate) fn new(database: Database, transaction: Box<dyn ForeignTransaction + 't>) -> Self {
+        Self {
+            database,
+            transaction,
+        }
+    }
+
+    async fn query(&mut self, template: &str, parameters: &[Option<&str>]) -> Result<Option<String>> {
+        if self.database.is_closed() {
+            return Err(Error::Closed);
+        }
+        let sql = self.database.sql(template);
+        Ok(self.transaction.run(&sql, parameters).await?)
+    }
+
+    /// The time of a test's clock, as a parameter.
+    fn now(&self) -> Option<String> {
+        self.database.now().map(|now| now.to_string())
+    }
+
+    /// Stores a plain job with a simpler statement. Returns `None` if its queue does not exist yet.
+    async fn enqueue_plain(
+        &mut self,
+        queue: &Name,
+        job: &CheckedJob,
+        notifies: bool,
+    ) -> Result<Option<String>> {
+        let number = |number: i64| Some(number.to_string());
+        let parameters = [
+            self.now(),
+            Some(queue.to_string()),
+            number(job.priority),
+            number(job.options.max_attempts),
+            number(job.options.visibility_timeout_s),
+            number(job.options.backoff_base_s),
+            job.options.dead_letter_retention_s.and_then(number),
+            Some(const_hex::encode(job.payload.as_bytes())),
+            job.trace_context.clone(),
+            Some(notifies.to_string()),
+        ];
+        self.query(
+            single_row::ENQUEUE_JOINED,
+            &parameters.each_ref().map(Option::as_deref),
+        )
+        .await
+    }
+
+    async fn publish_with(
+        &mut self,
+        template: &str,
+        stream: &Name,
+        events: &[NewEvent],
+    ) -> Result<Option<String>> {
+        let now = self.now();
+        let events = events_to_json(events, escape);
+        let parameters = [now.as_deref(), Some(stream.as_str()), Some(&events)];
+        self.query(template, &parameters).await
+    }
+}
+
+impl EngineEffects for Joined<'_> {
+    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        Box::pin(async move {
+            let notifies = self.database.should_notify();
+            let mut stored = match &jobs[..] {
+                [job] if single_row::is_plain(job) => self.enqueue_plain(&queue, job, notifies).await?,
+                _ => None,
+            };
+            if stored.is_none() {
+                let now = self.now();
+                let jobs = full_jobs_to_json(&jobs);
+                let notifies = notifies.to_string();
+                stored = self
+                    .query(
+                        ENQUEUE,
+                        &[now.as_deref(), Some(queue.as_str()), Some(&jobs), Some(&notifies)],
+                    )
+                    .await?;
+            }
+
+            // The last id is the transaction's. If its commit does not notify, the handle wakes the workers
+            // once the transaction has ended.
+            let mut ids: Vec<i64> = from_json(stored)?;
+            if let Some(transaction) = ids.pop().filter(|_| !notifies) {
+                self.database.wake_after(transaction, channels::queue(&queue));
+            }
+            Ok(ids)
+        })
+    }
+
+    fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        Box::pin(async move {
+            let now = self.now();
+            let json = claims_to_json(&claims, escape);
+            let parameters = [now.as_deref(), Some(queue.as_str()), Some(&json)];
+            let ranks: Vec<usize> = from_json(self.query(ACK, &parameters).await?)?;
+            Ok((1..=claims.len()).map(|rank| ranks.contains(&rank)).collect())
+        })
+    }
+
+    fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        Box::pin(async move { from_json(self.publish_with(PUBLISH, &stream, &events).await?) })
+    }
+
+    fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let published = self.publish_with(PUBLISH_AT_COMMIT, &stream, &events);
+            published.await.map(drop)
+        })
+    }
+
+    fn notify(&mut self, channel: Name, payload: Payload) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let channel = channels::notify(&channel);
+            let calls = self.database.notifications(&channel, payload.as_bytes());
+            for [channel, payload] in calls.map_err(EngineError::from)? {
+                self.query(NOTIFY, &[Some(&channel), Some(&payload)]).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn save_offset(
+        &mut self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        Box::pin(async move {
+            let (key, long_name) = key(consumer.as_str());
+            let [new, lowest, highest] =
+                [offset, *from.start(), *from.end()].map(|number| number.to_string());
+            let parameters = [
+                Some(stream.as_str()),
+                Some(&key),
+                long_name.as_deref(),
+                Some(&new),
+                Some(&lowest),
+                Some(&highest),
+            ];
+            let answer: StoredOffset = from_json(self.query(SAVE_OFFSET, &parameters).await?)?;
+            Ok(answer.answer(offset))
+        })
+    }
+
+    fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        Box::pin(async move {
+            let escaped = escape(consumer.as_str());
+            let key = key(consumer.as_str()).0;
+            let parameters = [Some(stream.as_str()), Some(&escaped), Some(&key)];
+            from_json(self.query(GET_OFFSET, &parameters).await?)
+        })
+    }
+
+    fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        Box::pin(async move {
+            let found = self
+                .query(&get_job_sql(), &[Some(queue.as_str()), Some(&id.to_string())])
+                .await?;
+            let Some(found) = found else { return Ok(None) };
+
+            let mut stored: StoredJob = from_json(Some(found))?;
+            stored.worker = stored.worker.map(unescape);
+            stored.last_error = stored.last_error.map(unescape);
+            stored.into_job(&queue, job::state).map(Some)
+        })
+    }
+
+    fn read(
+        &mut self,
+        stream: Name,
+        from: ReadFrom,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        Box::pin(async move {
+            let (after, consumer) = match &from {
+                ReadFrom::After(offset) => (*offset, None),
+                ReadFrom::Saved(consumer) => (0, Some((escape(consumer.as_str()), key(consumer.as_str()).0))),
+            };
+            let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+            let [after, limit, bytes] = [after, limit, MAX_BYTES].map(|number| number.to_string());
+            let parameters = [
+                Some(stream.as_str()),
+                Some(&after),
+                consumer
+                    .as_ref()
+                    .map(|(escaped, _): &(Cow<'_, str>, _)| &**escaped),
+                consumer.as_ref().map(|(_, key): &(_, Cow<'_, str>)| &**key),
+                Some(&limit),
+                Some(&bytes),
+            ];
+
+            let events: Vec<StoredEvent> = from_json(self.query(READ, &parameters).await?)?;
+            let event = |event: StoredEvent| {
+                let key = event.key.map(unescape);
+                StoredEvent { key, ..event }.into_event(&stream)
+            };
+            events.into_iter().map(event).collect()
+        })
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let StepStatement(parameters) = StepStatement::new(self.database.now(), &call)?;
+            StepReply::parse(
+                self.query(StepStatement::SQL, &parameters.each_ref().map(Option::as_deref))
+                    .await?
+                    .as_deref(),
+            )
+        })
+    }
+}
+
+/// Joins transactions of tokio-postgres (CJ-01).
+pub trait Join {
+    /// Joins a transaction that the application has opened on the store's database. Jobs, events and offsets commit with it.
+    fn join<'t>(&self, transaction: &'t mut Transaction<'_>) -> Result<Effects<'t>>;
+}
+
+impl Join for Store {
+    fn join<'t>(&self, transaction: &'t mut Transaction<'_>) -> Result<Effects<'t>> {
+        self.join_foreign(Foreign(transaction))
+    }
+}
+
+struct Foreign<'t, 'c>(&'t Transaction<'c>);
+
+impl ForeignTransaction for Foreign<'_, '_> {
+    fn database(&self) -> &'static str {
+        "postgres"
+    }
+
+    fn run<'a>(
+        &'a mut self,
+        sql: &'a str,
+        parameters: &'a [Option<&'a str>],
+    ) -> BoxFuture<'a, Result<Option<String>, ForeignError>> {
+        Box::pin(async move {
+            let typed: Vec<_> = parameters.iter().map(|text| (text as _, Type::TEXT)).collect();
+            let rows = self.0.query_typed(sql, &typed).await;
+            let answer = rows.and_then(|rows| rows.first().map_or(Ok(None), |row| row.try_get(0)));
+            answer.map_err(|error| ForeignError {
+                code: error.code().map(|state| state.code().to_owned()),
+                source: error.into(),
+            })
+        })
+    }
+}

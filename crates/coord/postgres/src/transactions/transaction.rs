@@ -1,0 +1,270 @@
+//! Transactions of callers: their own SQL and its side effects commit together (CT-*).
+
+use std::{any::Any, collections::BTreeMap, future::Future, ops::RangeInclusive};
+
+use esker_coord_api::{
+    BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
+    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels, internal::FullJob,
+};
+use esker_db_postgres::HeldTransaction;
+use tokio_postgres::{Client, types::Type};
+
+use crate::{
+    Error,
+    queues::{
+        self, Claims,
+        job::{self, NewJobs, one},
+    },
+    streams::{Append, Consumer, GET_OFFSET, LateEvent, Mode, SAVE_OFFSET, StreamRead, save_answer, saved},
+    text::escape,
+    workflows::steps::StepStatement,
+};
+
+/// Locks a name until the transaction ends. Names with the same hash wait for each other, which is harmless.
+const LOCK: &str = "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))";
+
+/// Coordination's side effects in a transaction of the database handle. Dropping it rolls back.
+///
+/// From the moment that an event has its offset, other publishers of its stream wait. Events that the commit
+/// appends are therefore kept back until then, or until the transaction itself publishes to their stream or
+/// reads it.
+pub struct PostgresTransaction {
+    held: HeldTransaction,
+    late: BTreeMap<Name, Vec<LateEvent>>,
+}
+
+impl PostgresTransaction {
+    /// Adds coordination's side effects to a transaction in which other components write too. The database must have been
+    /// opened with [`SCHEMA`](crate::SCHEMA) among its schemas. Commit through [`EngineTransaction::commit`], which stores
+    /// the events.
+    pub fn on(held: HeldTransaction) -> Self {
+        Self {
+            held,
+            late: BTreeMap::new(),
+        }
+    }
+
+    /// The engine's transaction behind the contract's, if that is of a [`PostgresEngine`](crate::PostgresEngine).
+    pub fn of(transaction: &mut esker_coord_api::Transaction) -> Option<&mut Self> {
+        transaction.engine_mut()
+    }
+
+    /// The transaction of the database handle, for other components.
+    pub fn held_mut(&mut self) -> &mut HeldTransaction {
+        &mut self.held
+    }
+
+    /// The connection of the transaction, for the caller's own statements (CT-02): see [`HeldTransaction::client`].
+    pub fn client(&self) -> Result<&Client, Error> {
+        self.held.check_open()?;
+        Ok(self.held.client()?)
+    }
+
+    /// Keeps events back until the commit.
+    fn keep_back(&mut self, stream: Name, events: Vec<NewEvent>, now: Option<i64>) {
+        self.held.wake(channels::stream(&stream));
+        let late = events.into_iter().map(|event| LateEvent::new(now, event));
+        self.late.entry(stream).or_default().extend(late);
+    }
+
+    /// Appends the events of one stream that were kept back, and returns their offsets. Other publishers of
+    /// the stream wait from now on.
+    async fn append(&mut self, stream: &Name, now: Option<i64>) -> Result<Vec<i64>, Error> {
+        let Some(events) = self.late.remove(stream) else {
+            return Ok(Vec::new());
+        };
+
+        let append = Append::late(now, Mode::Hold, [(stream, &events)].into_iter());
+        let rows = self.held.query(Append::SQL, &append.parameters()).await?;
+        Ok(append.offsets(&rows)?.into_iter().flatten().collect())
+    }
+
+    /// Locks the consumer's offset until the end of the transaction. Another transaction that does the same
+    /// consumer's work waits, and continues after the offset that this one saves (CS-06).
+    async fn lock_offset(&mut self, stream: &Name, consumer: &LocalName) -> Result<(), Error> {
+        let consumer = escape(consumer.as_str());
+        let name = format!("{}\n{stream}\n{consumer}", self.held.schema());
+        self.held.query(LOCK, &[(&name, Type::TEXT)]).await?;
+        Ok(())
+    }
+
+    async fn finish(self) -> Result<(), Error> {
+        let Self { held, late } = self;
+        if late.is_empty() {
+            held.commit().await?;
+        } else {
+            let append = Append::late(held.now(), Mode::Wait, late.iter());
+            held.commit_with(Append::SQL, &append.parameters()).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs one call, unless the store was closed.
+    fn if_open<'t, T, F>(
+        &'t mut self,
+        work: impl FnOnce(&'t mut Self) -> F + Send + 't,
+    ) -> BoxFuture<'t, Result<T>>
+    where
+        F: Future<Output = Result<T, Error>> + Send + 't,
+    {
+        Box::pin(async move {
+            self.held.check_open().map_err(Error::from)?;
+            Ok(work(self).await?)
+        })
+    }
+}
+
+impl EngineEffects for PostgresTransaction {
+    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.if_open(move |this| async move {
+            let mut all = NewJobs::new(this.held.now());
+            for job in &jobs {
+                all.push(&queue, job);
+            }
+
+            let rows = this.held.query(NewJobs::SQL, &all.parameters()).await?;
+            this.held.wake(channels::queue(&queue));
+            Ok(one(&rows)?)
+        })
+    }
+
+    fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        self.if_open(move |this| async move {
+            let claims = Claims::new(this.held.now(), claims.iter().map(|claim| (&queue, claim)));
+            let rows = this.held.query(Claims::ACK, &claims.parameters()).await?;
+            Ok(claims.acked(&rows))
+        })
+    }
+
+    fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.if_open(move |this| async move {
+            let now = this.held.now();
+            let count = events.len();
+
+            this.keep_back(stream.clone(), events, now);
+            let mut offsets = this.append(&stream, now).await?;
+            // Events that were kept back before have the first offsets.
+            Ok(offsets.split_off(offsets.len().saturating_sub(count)))
+        })
+    }
+
+    fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
+        self.if_open(move |this| async move {
+            let now = this.held.now();
+            this.keep_back(stream, events, now);
+            Ok(())
+        })
+    }
+
+    fn notify(&mut self, channel: Name, payload: Payload) -> BoxFuture<'_, Result<()>> {
+        self.if_open(move |this| async move {
+            let channel = channels::notify(&channel);
+            Ok(this.held.notify(&channel, payload.as_bytes()).await?)
+        })
+    }
+
+    fn save_offset(
+        &mut self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        self.if_open(move |this| async move {
+            let consumer = Consumer::new(&stream, &consumer);
+            let saving = consumer.saving(&offset, &from);
+            match save_answer(&this.held.query(SAVE_OFFSET, &saving).await?, offset)? {
+                // The offset may be that of an event of this transaction, which has none yet.
+                SavedOffset::BeyondNewest(_) if this.late.contains_key(&stream) => {
+                    let now = this.held.now();
+                    this.append(&stream, now).await?;
+                    Ok(save_answer(
+                        &this.held.query(SAVE_OFFSET, &saving).await?,
+                        offset,
+                    )?)
+                }
+                answer => Ok(answer),
+            }
+        })
+    }
+
+    fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        self.if_open(move |this| async move {
+            this.lock_offset(&stream, &consumer).await?;
+            let consumer = Consumer::new(&stream, &consumer);
+            Ok(saved(&this.held.query(GET_OFFSET, &consumer.parameters()).await?))
+        })
+    }
+
+    fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        self.if_open(move |this| async move {
+            let parameters = [(&queue.as_str() as _, Type::TEXT), (&id as _, Type::INT8)];
+            let rows = this.held.query(queues::GET, &parameters).await?;
+            Ok(rows.first().map(|row| job::read(row, 0, &queue)))
+        })
+    }
+
+    fn read(
+        &mut self,
+        stream: Name,
+        from: ReadFrom,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        self.if_open(move |this| async move {
+            if let ReadFrom::Saved(consumer) = &from {
+                this.lock_offset(&stream, consumer).await?;
+            }
+
+            // A transaction must see its own events, so those that were kept back are appended first.
+            let now = this.held.now();
+            this.append(&stream, now).await?;
+
+            let reading = StreamRead::new(stream, from, limit);
+            let rows = this.held.query(StreamRead::SQL, &reading.parameters()).await?;
+            Ok(reading.events(&rows))
+        })
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let statement = StepStatement::new(self.held.now(), &call)?;
+            let answer = self.if_open(move |this| async move {
+                let rows = this
+                    .held
+                    .query(StepStatement::SQL, &statement.parameters())
+                    .await?;
+                Ok(one::<Option<String>>(&rows)?)
+            });
+            StepReply::parse(answer.await?.as_deref())
+        })
+    }
+}
+
+impl EngineTransaction for PostgresTransaction {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        Some(&mut self.held)
+    }
+
+    fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
+        self.if_open(move |this| async move {
+            this.held.wake(channel);
+            Ok(())
+        })
+    }
+
+    fn commit(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        let Self { held, late } = *self;
+        Box::pin(async move {
+            let committed = held.end_with(|held| Self { held, late }.finish());
+            Ok(committed.await?)
+        })
+    }
+
+    fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move { Ok(self.held.rollback().await.map_err(Error::from)?) })
+    }
+}

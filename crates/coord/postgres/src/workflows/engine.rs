@@ -1,0 +1,40 @@
+//! The engine's internal calls for workflows.
+
+use esker_coord_api::{
+    BoxFuture, Child, Claim, Name, Result,
+    internal::{StepReset, WorkflowEngine},
+};
+
+use crate::{
+    PostgresEngine, queues,
+    workflows::{repair, steps},
+};
+
+impl WorkflowEngine for PostgresEngine {
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        self.run(move |database| async move {
+            steps::children(&database, &queue, (job, &step), after, limit).await
+        })
+    }
+
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        self.run(move |database| async move { repair::redrive_from(&database, &queue, id, &reset).await })
+    }
+
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.run(move |database| async move { repair::cancel_with_children(&database, &queue, id).await })
+    }
+
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        self.run(
+            move |database| async move { queues::count_attempts_per_step(&database, &queue, &claim).await },
+        )
+    }
+}

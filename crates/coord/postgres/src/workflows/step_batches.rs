@@ -1,0 +1,153 @@
+//! The two calls on steps that nearly every run makes. Concurrent runs share their statements.
+
+use std::borrow::Cow;
+
+use esker_coord_api::{Claim, Name, Payload, Step, StepAction, StepCall};
+use esker_db_postgres::{Call, Database, Error};
+use tokio_postgres::types::Type;
+
+use super::{steps, steps::StepStatement};
+use crate::{
+    queues::{Claims, job::one},
+    streams::BYTES_PER_ITEM,
+};
+
+/// The result of a step that a handler waits for.
+pub(crate) struct Save {
+    now: Option<i64>,
+    queue: Name,
+    claim: Claim,
+    name: Name,
+    result: Payload,
+    order: i64,
+}
+
+const SAVE: &str = "SELECT {schema}.save_steps($1, $2, $3, $4, $5, $6, $7, $8)";
+
+impl Save {
+    /// Returns `None` unless the call saves such a result for its own job.
+    pub(crate) fn of(now: Option<i64>, call: &StepCall) -> Option<Self> {
+        let StepAction::Save(claim, result) = &call.action else {
+            return None;
+        };
+        let order = call.order.filter(|_| call.is_answer && call.job == claim.id)?;
+        Some(Self {
+            now,
+            queue: call.queue.clone(),
+            claim: claim.clone(),
+            name: call.name.clone(),
+            result: result.clone(),
+            order,
+        })
+    }
+
+    /// The general statement for this call, which may wait for a transaction that has written the step.
+    fn statement(&self) -> StepStatement {
+        let save = StepAction::Save(self.claim.clone(), self.result.clone());
+        let mut call = StepCall::new(self.queue.clone(), self.claim.id, self.name.clone(), save);
+        call.order = Some(self.order);
+        call.is_answer = true;
+        StepStatement::new(self.now, &call).expect("saving is a known action")
+    }
+}
+
+impl Call for Save {
+    /// The text of a [`StepReply`](esker_coord_api::StepReply).
+    type Answer = Option<String>;
+
+    /// A statement costs as much as ten steps, so larger batches are worth their wait.
+    const IN_FLIGHT: usize = 1;
+
+    fn weight(&self) -> usize {
+        1 + self.result.as_bytes().len() / BYTES_PER_ITEM
+    }
+
+    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Self::Answer>, Error> {
+        let mut replies = Vec::new();
+        for call in calls {
+            let statement = call.statement();
+            let rows = database
+                .write_waiting(StepStatement::SQL, &statement.parameters())
+                .await?;
+            replies.push(one(&rows)?);
+        }
+        Ok(replies)
+    }
+
+    async fn run_unless_held(
+        database: &Database,
+        calls: &[&Self],
+    ) -> Result<Vec<Option<Self::Answer>>, Error> {
+        let now = calls.iter().map(|call| call.now).max().flatten();
+        let claims = Claims::new(now, calls.iter().map(|call| (&call.queue, &call.claim)));
+        let names: Vec<_> = calls.iter().map(|call| call.name.as_str()).collect();
+        let results: Vec<_> = calls.iter().map(|call| call.result.as_bytes()).collect();
+        let orders: Vec<_> = calls.iter().map(|call| call.order).collect();
+        let own = [
+            (&names as _, Type::TEXT_ARRAY),
+            (&results as _, Type::BYTEA_ARRAY),
+            (&orders as _, Type::INT8_ARRAY),
+        ];
+        let rows = database
+            .write(SAVE, &[&claims.parameters()[..], &own].concat())
+            .await?;
+
+        // A call that the statement did not store gets no answer here, and so moves to its lane.
+        let stored: Vec<i64> = one::<Option<_>>(&rows)?.unwrap_or_default();
+        let reply = |(rank, _)| stored.contains(&rank).then(|| Some("stored".to_owned()));
+        Ok((1..).zip(calls).map(reply).collect())
+    }
+
+    fn lane(&self) -> Option<Cow<'_, str>> {
+        Some(format!("{} {}", self.claim.id, self.name).into())
+    }
+}
+
+/// A page of a job's steps. Most jobs have none when they begin.
+pub(crate) struct Load {
+    pub(crate) queue: Name,
+    pub(crate) job: i64,
+    pub(crate) after: String,
+}
+
+const WITH_STEPS: &str = "SELECT {schema}.jobs_with_steps($1)";
+
+impl Call for Load {
+    type Answer = Vec<Step>;
+
+    const IN_FLIGHT: usize = 1;
+
+    fn weight(&self) -> usize {
+        1
+    }
+
+    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Self::Answer>, Error> {
+        let mut pages = Vec::new();
+        for call in calls {
+            pages.push(steps::page(database, &call.queue, call.job, &call.after).await?);
+        }
+        Ok(pages)
+    }
+
+    /// Each job that has steps goes to its lane, so that all are read at the same time.
+    async fn run_unless_held(
+        database: &Database,
+        calls: &[&Self],
+    ) -> Result<Vec<Option<Self::Answer>>, Error> {
+        if calls.len() == 1 {
+            return Ok(Self::run(database, calls).await?.into_iter().map(Some).collect());
+        }
+
+        let jobs: Vec<_> = calls.iter().map(|call| call.job).collect();
+        let rows = database.read(WITH_STEPS, &[(&jobs, Type::INT8_ARRAY)]).await?;
+        let with_steps: Vec<i64> = one(&rows)?;
+        Ok(jobs
+            .iter()
+            .map(|job| (!with_steps.contains(job)).then(Vec::new))
+            .collect())
+    }
+
+    fn lane(&self) -> Option<Cow<'_, str>> {
+        Some(self.job.to_string().into())
+    }
+}

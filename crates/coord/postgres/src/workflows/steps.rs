@@ -1,0 +1,136 @@
+//! The steps of jobs (CP-*). The function `step` of `steps.sql` does the work.
+
+use esker_coord_api::{Child, Joined, Name, Payload, Step, StepAction, StepCall, internal::Timer};
+use esker_db_postgres::{Database, Parameter};
+use tokio_postgres::{Row, types::Type};
+
+use crate::{Error, queues::job::one, streams::MAX_BYTES, text::escape};
+
+/// A call as the parameters of its statement. They are text, so that they suit joined transactions too.
+pub(crate) struct StepStatement(pub(crate) [Option<String>; 11]);
+
+impl StepStatement {
+    pub(crate) const SQL: &'static str = "SELECT {schema}.step($1::bigint, $2, $3, $4::bigint, $5, $6::bigint, $7, $8, $9::bigint, $10::boolean, $11)";
+
+    pub(crate) fn new(now: Option<i64>, call: &StepCall) -> esker_coord_api::Result<Self> {
+        let (verb, argument) = match &call.action {
+            StepAction::Read => ("read", None),
+            StepAction::Save(_, value) => ("save", Some(const_hex::encode(value.as_bytes()))),
+            StepAction::Spawn(_) => ("spawn", None),
+            StepAction::Adopt(ids) => (
+                "adopt",
+                Some(format!(
+                    "{{{}}}",
+                    ids.iter().map(i64::to_string).collect::<Vec<_>>().join(",")
+                )),
+            ),
+            StepAction::Signal(value) => ("signal", Some(const_hex::encode(value.as_bytes()))),
+            StepAction::Wait(_, seconds) => ("wait", Some(seconds.to_string())),
+            StepAction::Sleep(_) => ("sleep", Some(call.sleeps_on())),
+            StepAction::Send(value) => ("send", Some(const_hex::encode(value.as_bytes()))),
+            StepAction::Reopen(_) => ("reopen", None),
+            StepAction::MarkUnreadable(_) => ("mark_unreadable", None),
+            _ => return Err(call.unknown()),
+        };
+
+        Ok(Self([
+            now.map(|now| now.to_string()),
+            Some(verb.to_owned()),
+            Some(call.queue.to_string()),
+            Some(call.job.to_string()),
+            Some(call.name.to_string()),
+            call.claim().map(|claim| claim.token.to_string()),
+            call.claim()
+                .map(|claim| escape(claim.worker.as_str()).into_owned()),
+            argument,
+            call.order.map(|order| order.to_string()),
+            Some(call.is_answer.to_string()),
+            call.timer.map(|timer| timer.as_str().to_owned()),
+        ]))
+    }
+
+    pub(crate) fn parameters(&self) -> [Parameter<'_>; 11] {
+        self.0.each_ref().map(|text| (text as _, Type::TEXT))
+    }
+
+    /// Runs the call by itself. A write may wait for a transaction that has written the step.
+    pub(crate) async fn run(self, database: Database, reads: bool) -> Result<Option<String>, Error> {
+        let rows = if reads {
+            database.read(Self::SQL, &self.parameters()).await?
+        } else {
+            database.write_waiting(Self::SQL, &self.parameters()).await?
+        };
+        Ok(one(&rows)?)
+    }
+}
+
+const PAGE: &str = "SELECT s.name, s.created_at, s.value, s.deadline, s.has_children, c.*, s.answered_at, \
+    s.begin_order, s.answer_order, s.signal_order, s.timer, s.is_unreadable FROM (SELECT *, \
+        sum(coalesce(octet_length(value), 0)) OVER (ORDER BY name ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before \
+        FROM {schema}.job_steps WHERE job_id = $2 AND name > $3 AND {schema}.is_in_queue($2, $1)) s, \
+    {schema}.children($2, s.name) c WHERE coalesce(s.before, 0) < $4 ORDER BY s.name";
+
+/// The steps of a job whose names come after this one.
+pub(crate) async fn page(
+    database: &Database,
+    queue: &Name,
+    job: i64,
+    after: &str,
+) -> Result<Vec<Step>, esker_db_postgres::Error> {
+    let parameters = [
+        (&queue.as_str() as _, Type::TEXT),
+        (&job as _, Type::INT8),
+        (&after as _, Type::TEXT),
+        (&MAX_BYTES as _, Type::INT8),
+    ];
+    Ok(database.read(PAGE, &parameters).await?.iter().map(read).collect())
+}
+
+/// Reads a row of [`PAGE`].
+fn read(row: &Row) -> Step {
+    let mut step = Step::default();
+    step.name = row.get(0);
+    step.created_at = row.get(1);
+    step.value = row.get::<_, Option<Vec<u8>>>(2).map(Payload::from);
+    step.deadline = row.get(3);
+
+    let has_children: bool = row.get(4);
+    let count = |column| row.get::<_, i64>(column).unsigned_abs();
+    step.children = has_children.then(|| (Joined::new(count(5), count(6), count(7)), count(8)));
+
+    step.answered_at = row.get(9);
+    step.begin_order = row.get(10);
+    step.answer_order = row.get(11);
+    step.signal_order = row.get(12);
+    step.timer = Timer::named(row.get(13));
+    step.is_unreadable = row.get(14);
+    step
+}
+
+const CHILDREN: &str = "SELECT c.child_id, {schema}.queue_of(c.child_id), c.ended, c.result FROM (SELECT *, \
+        sum(coalesce(octet_length(result), 0)) OVER (ORDER BY child_id ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before \
+        FROM (SELECT * FROM {schema}.job_children WHERE job_id = $2 AND name = $3 AND child_id > $4 AND {schema}.is_in_queue($2, $1) \
+            ORDER BY child_id + 0 LIMIT $5) page) c WHERE coalesce(c.before, 0) < $6 ORDER BY c.child_id";
+
+/// [`Engine::children`](esker_coord_api::Engine::children).
+pub(crate) async fn children(
+    database: &Database,
+    queue: &Name,
+    (job, step): (i64, &Name),
+    after: i64,
+    limit: usize,
+) -> Result<Vec<Child>, Error> {
+    let parameters = [
+        (&queue.as_str() as _, Type::TEXT),
+        (&job as _, Type::INT8),
+        (&step.as_str() as _, Type::TEXT),
+        (&after as _, Type::INT8),
+        (&i64::try_from(limit).unwrap_or(i64::MAX) as _, Type::INT8),
+        (&MAX_BYTES as _, Type::INT8),
+    ];
+    let rows = database.read(CHILDREN, &parameters).await?;
+    Ok(rows
+        .iter()
+        .map(|row| Child::stored(row.get(0), row.get(1), row.get(2), row.get(3)))
+        .collect())
+}

@@ -1,0 +1,190 @@
+//! What the dashboard and `esker queue show` read (CI-04, CI-06). Only a thorough search costs more as the store grows.
+
+use esker_coord_api::{
+    Name, Phase,
+    internal::{FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
+};
+use rusqlite::{Connection, OptionalExtension, params, types::Type};
+
+use crate::{
+    Error,
+    queues::{
+        claims,
+        jobs::{find_dead, find_live, find_queue, live_payload, queue_id_of, read_dead},
+        state::claimable,
+    },
+};
+
+const DONE: &str = "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, NULL, created_at, \
+     NULL, NULL, last_error, payload, NULL FROM esker_done_jobs WHERE id = ?1 AND queue_id = ?2";
+
+/// Selects [`JobFacts`]. The arguments are the members that differ between the tables, and the table.
+macro_rules! facts {
+    ($own:literal, $from:literal) => {
+        concat!(
+            "SELECT json_object('now', ?2, 'serial_key', serial_key, 'serial_limit', serial_limit, 'options', json(options), \
+             'progress', (SELECT progress FROM esker_job_reports WHERE job_id = ?1), \
+             'parent', json((SELECT json_object('queue', q.name, 'id', c.job_id, 'step', c.name) FROM esker_job_children c \
+             CROSS JOIN esker_queues q ON q.id = ",
+            queue_id_of!("c.job_id"),
+            " WHERE child_id = ?1)), ",
+            $own,
+            ") FROM ",
+            $from,
+            " WHERE id = ?1"
+        )
+    };
+}
+const LIVE_FACTS: &str = facts!(
+    "'unique_key', ifnull(unique_key, former_key), 'in_journal', json(iif(in_journal, 'true', 'false')), 'sleeps_on', sleeps_on, \
+     'crash', crash, \
+     'serial_holders', json(iif(waits, (SELECT json_group_array(job_id) FROM (SELECT job_id FROM esker_job_keys WHERE queue_id = k.queue_id \
+        AND serial_key = k.serial_key AND serial_limit = k.serial_limit AND waits = 0 ORDER BY +job_id LIMIT 10)), NULL)), \
+     'tenant_holders', json(iif(tenant_waits, (SELECT json_group_array(job_id) FROM (SELECT job_id FROM esker_job_keys \
+        WHERE queue_id = k.queue_id AND tenant_waits = 0 AND tenant = k.tenant ORDER BY +job_id LIMIT 10)), NULL))",
+    "esker_jobs LEFT JOIN esker_job_keys k ON job_id = id"
+);
+const DEAD_FACTS: &str = facts!(
+    "'unique_key', unique_key, 'in_journal', json(iif(in_journal, 'true', 'false'))",
+    "esker_dead_jobs"
+);
+const DONE_FACTS: &str = facts!("'unique_key', unique_key, 'done_at', done_at", "esker_done_jobs");
+
+// These select ids and starts.
+pub(crate) const DUE: &str = concat!(
+    "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority = ?2 AND run_at <= ?3 AND token IS NULL"
+);
+pub(crate) const NOT_DUE: &str = concat!(
+    "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority = ?2 AND run_at > ?3 AND token IS NULL"
+);
+pub(crate) const BEHIND_KEY: &str = "SELECT job_id, run_at FROM esker_job_keys INDEXED BY esker_job_keys_serial \
+     WHERE queue_id = ?1 AND serial_key IS NOT NULL AND waits = 1";
+pub(crate) const BEHIND_TENANT: &str = "SELECT job_id, run_at FROM esker_job_keys INDEXED BY esker_job_keys_tenant WHERE queue_id = ?1 AND tenant_waits = 1";
+pub(crate) const RUNNING: &str = "SELECT id, run_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND claim_expires_at IS NOT NULL";
+pub(crate) const ALL_DEAD: &str = "SELECT id, 0 FROM esker_dead_jobs WHERE queue_id = ?1 ORDER BY id";
+pub(crate) const ALL_DONE: &str =
+    "SELECT id, 0 FROM esker_done_jobs WHERE queue_id = ?1 ORDER BY done_at DESC, id DESC";
+
+/// The tables that a search reads, each with its payload and what else it has.
+const SEARCHED: [(&str, &str, &str); 3] = [
+    (
+        "esker_jobs",
+        live_payload!(),
+        "LEFT JOIN esker_job_keys ON job_id = esker_jobs.id",
+    ),
+    ("esker_dead_jobs", "payload", ""),
+    ("esker_done_jobs", "payload", ""),
+];
+const QUEUE_OF: &str = concat!(
+    "SELECT name, ?1 FROM esker_queues WHERE id = ",
+    queue_id_of!("?1")
+);
+
+pub(crate) fn details(
+    conn: &Connection,
+    queue: &Name,
+    id: i64,
+    now: i64,
+) -> Result<Option<JobDetails>, Error> {
+    let Some(of) = find_queue(conn, queue)? else {
+        return Ok(None);
+    };
+
+    let (job, facts) = if let Some(job) = find_live(conn, of, queue, id)? {
+        (job, LIVE_FACTS)
+    } else if let Some(job) = find_dead(conn, of, queue, id)? {
+        (job, DEAD_FACTS)
+    } else if let Some(job) = conn
+        .prepare_cached(DONE)?
+        .query_one([id, of], |row| read_dead(row, queue))
+        .optional()?
+    {
+        (job, DONE_FACTS)
+    } else {
+        return Ok(None);
+    };
+
+    let facts = conn.prepare_cached(facts)?.query_one([id, now], |row| {
+        JobFacts::from_json(row.get_ref(0)?.as_str()?)
+            .map_err(|error| rusqlite::Error::FromSqlConversionFailure(0, Type::Text, error.into()))
+    })?;
+    Ok(Some(JobDetails::new(job, facts)))
+}
+
+pub(crate) fn scan(conn: &Connection, queue: &Name, list: JobList, now: i64) -> Result<JobScan, Error> {
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(JobScan::default());
+    };
+
+    let mut entries: Vec<(i64, i64)> = Vec::new();
+    // The closure returns whether the scan has space for further entries.
+    let mut read = |sql: &str, values: &[i64]| {
+        let mut select = conn.prepare_cached(sql)?;
+        let found = select.query_map(rusqlite::params_from_iter(values), |row| row.try_into())?;
+        for entry in found.take(MAX_SCANNED + 1 - entries.len()) {
+            entries.push(entry?);
+        }
+        Ok::<_, rusqlite::Error>(entries.len() <= MAX_SCANNED)
+    };
+
+    match list {
+        JobList::In(phase @ (Phase::Ready | Phase::Scheduled)) => {
+            let mut next = claims::first_priority(conn, id)?;
+            while let Some(priority) = next
+                && read(
+                    if phase == Phase::Ready { DUE } else { NOT_DUE },
+                    &[id, priority, now],
+                )?
+            {
+                next = claims::next_priority(conn, id, priority)?;
+            }
+            read(BEHIND_KEY, &[id])? && read(BEHIND_TENANT, &[id])?
+        }
+        JobList::In(Phase::Running) => read(RUNNING, &[id])?,
+        JobList::In(_) => read(ALL_DEAD, &[id])?,
+        _ => read(ALL_DONE, &[id])?,
+    };
+    Ok(JobScan::of(list, entries, now))
+}
+
+pub(crate) fn count(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<JobCount>, Error> {
+    let mut counts = Vec::new();
+    for queue in queues {
+        for list in JobList::ALL {
+            counts.push(scan(conn, queue, list, now)?.count());
+        }
+    }
+    Ok(counts)
+}
+
+pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {
+    let mut found = FoundJobs::default();
+    let id = text.parse::<i64>().ok();
+    found
+        .jobs
+        .extend(conn.query_one(QUEUE_OF, [id], |row| row.try_into()).optional()?);
+
+    for (table, payload, join) in SEARCHED {
+        let cut = format!("SELECT id FROM {table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
+        let cut: Option<i64> = conn
+            .query_one(&cut, [], |row| row.get(0))
+            .optional()?
+            .filter(|_| !is_thorough);
+        found.is_cut |= cut.is_some();
+
+        let former = if join.is_empty() { "NULL" } else { "former_key" };
+        let mut select = conn.prepare(&format!(
+            "SELECT (SELECT name FROM esker_queues WHERE id = {table}.queue_id), id FROM {table} {join} WHERE id > ?2 AND id IS NOT ?3 \
+             AND (?1 IN (unique_key, {former}, serial_key, options ->> 'tenant') OR instr({payload}, CAST(?1 AS BLOB)) OR instr(last_error, ?1)) \
+             ORDER BY id DESC LIMIT {MAX_FOUND}"
+        ))?;
+        for job in select.query_map(params![text, cut.unwrap_or(0), id], |row| row.try_into())? {
+            found.jobs.push(job?);
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,60 @@
+//! The engine's internal calls for the dashboard and the commands.
+
+use esker_coord_api::{
+    BoxFuture, Inspection, Name, Result,
+    internal::{
+        ActivityByQueue, AdminEngine, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList, JobScan,
+        Owners, SliceEngine, Tables,
+    },
+};
+
+use crate::{
+    SqliteEngine,
+    admin::{details, inspect},
+    queues::settings,
+    worker::maintenance,
+};
+
+impl AdminEngine for SqliteEngine {
+    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
+        self.read_at(|snapshot, now| inspect::outline(snapshot.connection(), now))
+    }
+
+    fn owners(&self) -> BoxFuture<'_, Result<Owners>> {
+        self.read_at(|snapshot, _| settings::owners(snapshot.connection()))
+    }
+
+    fn job_details(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<JobDetails>>> {
+        self.read_at(move |snapshot, now| details::details(snapshot.connection(), &queue, id, now))
+    }
+
+    fn scan_jobs(&self, queue: Name, list: JobList) -> BoxFuture<'_, Result<JobScan>> {
+        self.read_at(move |snapshot, now| details::scan(snapshot.connection(), &queue, list, now))
+    }
+
+    fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
+        self.read_at(move |snapshot, now| details::count(snapshot.connection(), &queues, now))
+    }
+
+    fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
+        self.read_at(move |snapshot, _| details::search(snapshot.connection(), &text, is_thorough))
+    }
+
+    fn recent_activity(&self, queues: Vec<Name>, minutes: i64) -> BoxFuture<'_, Result<ActivityByQueue>> {
+        self.read_at(move |snapshot, now| {
+            maintenance::recent_activity(snapshot.connection(), &queues, minutes, now)
+        })
+    }
+
+    fn oldest_snapshot(&self) -> BoxFuture<'_, Result<Option<HeldSnapshot>>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn slices(&self) -> Option<&dyn SliceEngine> {
+        Some(self)
+    }
+
+    fn tables(&self) -> Option<&dyn Tables> {
+        Some(self)
+    }
+}

@@ -1,0 +1,215 @@
+//! The inspection of the store (CI-01). It reads indexes only, so it stays fast beside many jobs.
+
+use esker_coord_api::{
+    ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
+};
+use rusqlite::{Connection, OptionalExtension, params};
+
+use crate::{
+    Error,
+    queues::{
+        claims,
+        state::{claimable, state},
+    },
+    streams::event_key,
+};
+
+pub(crate) const QUEUES: &str = "SELECT id, name FROM esker_queues ORDER BY name";
+/// The due jobs of one priority, with those whose claim has expired.
+pub(crate) const READY: &str = concat!(
+    "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority = ?2 AND run_at <= ?3"
+);
+pub(crate) const SCHEDULED: &str = concat!(
+    "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority = ?2 AND run_at > ?3"
+);
+/// The first due job of one priority, without those whose claim has expired.
+pub(crate) const OLDEST: &str = concat!(
+    "SELECT run_at FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority = ?2 AND run_at <= ?3 AND claim_expires_at IS NULL ORDER BY run_at LIMIT 1"
+);
+/// The due jobs that wait for others with their serial key, those that are not due, and the start of the first.
+pub(crate) const WAITING: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
+     min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_serial \
+     WHERE queue_id = ?1 AND serial_key IS NOT NULL AND waits = 1";
+/// The same for a slot of their tenant.
+pub(crate) const BEHIND_TENANT: &str = "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2), \
+     min(run_at) FROM esker_job_keys INDEXED BY esker_job_keys_tenant WHERE queue_id = ?1 AND tenant_waits = 1";
+pub(crate) const RUNNING: &str = "SELECT count(*) FROM esker_jobs INDEXED BY esker_jobs_claimed \
+     WHERE queue_id = ?1 AND claim_expires_at IS NOT NULL";
+/// The jobs with an expired claim that [`READY`] counts, and those that [`SCHEDULED`] counts after the clock was set
+/// back.
+pub(crate) const EXPIRED_CLAIMS: &str = concat!(
+    "SELECT count(*) FILTER (WHERE run_at <= ?2), count(*) FILTER (WHERE run_at > ?2) \
+     FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(ExpiredClaim),
+    " AND claim_expires_at IS NOT NULL"
+);
+pub(crate) const DEAD: &str = "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1";
+pub(crate) const STREAMS: &str =
+    "SELECT id, name, last_offset, resumed_at FROM esker_streams WHERE last_offset > 0 ORDER BY name";
+pub(crate) const FIRST: &str = "SELECT stream_and_offset FROM esker_stream_events \
+     WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2 ORDER BY stream_and_offset LIMIT 1";
+const BETWEEN: &str =
+    "SELECT count(*) FROM esker_stream_events WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2";
+pub(crate) const CONSUMERS: &str =
+    "SELECT consumer, saved_offset FROM esker_consumers WHERE stream_id = ?1 ORDER BY consumer";
+const LOCKS: &str = "SELECT name, owner, fence, expires_at FROM esker_locks INDEXED BY esker_locks_held \
+     WHERE owner IS NOT NULL AND expires_at > ?1 ORDER BY name";
+pub(crate) const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM esker_schedules ORDER BY name";
+
+/// The contents of the store now.
+pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> {
+    Ok(Inspection {
+        queues: queues(conn, now)?,
+        ..outline(conn, now)?
+    })
+}
+
+/// Like [`inspect`], without the numbers of jobs.
+pub(crate) fn outline(conn: &Connection, now: i64) -> Result<Inspection, Error> {
+    let mut all = conn.prepare_cached(QUEUES)?;
+    let queues = all.query_map([], |row| {
+        Ok(QueueInspection {
+            name: row.get(1)?,
+            ..QueueInspection::default()
+        })
+    })?;
+    Ok(Inspection {
+        queues: queues.collect::<Result<_, _>>()?,
+        streams: streams(conn)?,
+        locks: locks(conn, now)?,
+        schedules: schedules(conn)?,
+        size_bytes: None,
+    })
+}
+
+fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
+    let mut all = conn.prepare_cached(QUEUES)?;
+    let mut rows = all.query([])?;
+    let mut queues = Vec::new();
+    while let Some(row) = rows.next()? {
+        let id: i64 = row.get(0)?;
+        let mut queue = QueueInspection {
+            name: row.get(1)?,
+            ..QueueInspection::default()
+        };
+
+        let mut oldest: Option<i64> = None;
+        let mut next = claims::first_priority(conn, id)?;
+        while let Some(priority) = next {
+            let due = params![id, priority, now];
+            queue.ready += count(conn, READY, due)?;
+            queue.scheduled += count(conn, SCHEDULED, due)?;
+            let since = conn
+                .prepare_cached(OLDEST)?
+                .query_one(due, |row| row.get(0))
+                .optional()?;
+            oldest = oldest.into_iter().chain(since).min();
+            next = claims::next_priority(conn, id, priority)?;
+        }
+
+        let (ready, scheduled): (u64, u64) = conn
+            .prepare_cached(EXPIRED_CLAIMS)?
+            .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        queue.ready -= ready;
+        queue.scheduled -= scheduled;
+
+        for waiting in [WAITING, BEHIND_TENANT] {
+            let (ready, scheduled, since): (u64, u64, Option<i64>) = conn
+                .prepare_cached(waiting)?
+                .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))?;
+            queue.ready += ready;
+            queue.scheduled += scheduled;
+            oldest = oldest
+                .into_iter()
+                .chain(since.filter(|since| *since <= now))
+                .min();
+        }
+
+        queue.oldest_ready_s = oldest.map(|since| now.saturating_sub(since));
+        queue.running = count(conn, RUNNING, [id])?;
+        queue.dead = count(conn, DEAD, [id])?;
+        queues.push(queue);
+    }
+    Ok(queues)
+}
+
+fn streams(conn: &Connection) -> Result<Vec<StreamInspection>, Error> {
+    let mut all = conn.prepare_cached(STREAMS)?;
+    let mut rows = all.query([])?;
+    let mut streams = Vec::new();
+    while let Some(row) = rows.next()? {
+        let id: i64 = row.get(0)?;
+        let last: i64 = row.get(2)?;
+        let first = conn
+            .prepare_cached(FIRST)?
+            .query_one([event_key(id, 0), event_key(id, i64::MAX)], |row| {
+                row.get::<_, i64>(0)
+            })
+            .optional()?;
+
+        let resumed_at: i64 = row.get(3)?;
+        // The offsets that a jump has skipped do not count as lag.
+        let skipped = |saved: i64| {
+            if saved >= resumed_at {
+                return Ok(0);
+            }
+            let events = count(conn, BETWEEN, [event_key(id, saved), event_key(id, resumed_at)]);
+            events.map(|events| resumed_at - saved - events.cast_signed())
+        };
+        let consumers = conn
+            .prepare_cached(CONSUMERS)?
+            .query_map([id], |row| {
+                let saved = row.get(1)?;
+                Ok(ConsumerInspection::new(
+                    row.get(0)?,
+                    saved,
+                    last - skipped(saved)?,
+                ))
+            })?
+            .collect::<rusqlite::Result<_>>()?;
+
+        streams.push(StreamInspection {
+            name: row.get(1)?,
+            first: first.map(|found| found - event_key(id, 0)),
+            last,
+            consumers,
+        });
+    }
+    Ok(streams)
+}
+
+fn locks(conn: &Connection, now: i64) -> Result<Vec<LockInspection>, Error> {
+    let mut held = conn.prepare_cached(LOCKS)?;
+    let locks = held.query_map([now], |row| {
+        Ok(LockInspection {
+            name: row.get(0)?,
+            owner: row.get(1)?,
+            fence: row.get(2)?,
+            expires_in_s: row.get::<_, i64>(3)?.saturating_sub(now),
+        })
+    })?;
+    Ok(locks.collect::<rusqlite::Result<_>>()?)
+}
+
+fn schedules(conn: &Connection) -> Result<Vec<ScheduleInspection>, Error> {
+    let mut all = conn.prepare_cached(SCHEDULES)?;
+    let schedules = all.query_map([], |row| {
+        Ok(ScheduleInspection {
+            name: row.get(0)?,
+            spec: row.get(1)?,
+            queue: row.get(2)?,
+            next: row.get(3)?,
+        })
+    })?;
+    Ok(schedules.collect::<rusqlite::Result<_>>()?)
+}
+
+fn count(conn: &Connection, sql: &str, params: impl rusqlite::Params) -> rusqlite::Result<u64> {
+    conn.prepare_cached(sql)?.query_one(params, |row| row.get(0))
+}

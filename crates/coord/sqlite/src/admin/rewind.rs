@@ -1,0 +1,82 @@
+//! Cuts the claims, rates and schedules that lie in the future because the clock was set back (CX-14).
+
+use esker_coord_api::{
+    Gate, Name, channels,
+    internal::{CLOCK_TOLERANCE, rewind_schedule},
+};
+use rusqlite::{Connection, params};
+
+use crate::{
+    Error, Savepoint,
+    queues::{jobs::find_queue, settings, state::claimable},
+};
+
+macro_rules! future_claims {
+    () => {
+        "queue_id = ?1 AND claim_expires_at IS NOT NULL AND claimed_at > ?2 + ?3"
+    };
+}
+const HAS_FUTURE_CLAIMS: &str = concat!(
+    "SELECT EXISTS (SELECT 1 FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE ",
+    future_claims!(),
+    ")"
+);
+const CUT_CLAIMS: &str = concat!(
+    "UPDATE esker_jobs INDEXED BY esker_jobs_claimed \
+     SET claimed_at = ?2, claim_expires_at = min(claim_expires_at, ?2 + visibility_timeout_s) WHERE ",
+    future_claims!()
+);
+/// Any other job with a round (`turn`) may have got its start from a retry or a sleep since.
+const REWIND_ROUNDS: &str = concat!(
+    "UPDATE esker_jobs SET run_at = ?2 WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND run_at > ?2 AND turn <> 0 AND token IS NULL \
+     AND (attempts = 0 AND sleeps_on IS NULL OR options ->> 'tenant' IS NOT NULL)"
+);
+const SCHEDULES: &str = "SELECT id, spec, next_at FROM esker_schedules";
+const MOVE_SCHEDULE: &str = "UPDATE esker_schedules SET next_at = ?2 WHERE id = ?1";
+
+/// True if [`cut_leases`] has work. This needs no write lock.
+pub(crate) fn has_future_leases(conn: &Connection, queue: &Name, now: i64) -> Result<bool, Error> {
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(false);
+    };
+    Ok(conn.query_row(HAS_FUTURE_CLAIMS, [id, now, CLOCK_TOLERANCE], |row| row.get(0))?)
+}
+
+/// Shortens the claims that were made in the future, as if they had been made now.
+pub(crate) fn cut_leases(tx: &mut Savepoint<'_>, queue: &Name, now: i64) -> Result<(), Error> {
+    let conn = tx.connection();
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(());
+    };
+    conn.execute(CUT_CLAIMS, [id, now, CLOCK_TOLERANCE])?;
+    tx.wake(&channels::queue(queue));
+    Ok(())
+}
+
+/// Undoes what a claim in the future has done to the rate limit and to the rounds of a fair queue.
+pub(crate) fn rewind_gate(conn: &Connection, queue: i64, gate: &mut Gate, now: i64) -> rusqlite::Result<()> {
+    gate.slot_second = 0;
+    gate.slot_part = 0;
+    conn.execute(REWIND_ROUNDS, [queue, now])?;
+    settings::store(conn, queue, gate)
+}
+
+pub(crate) fn rewind_schedules(conn: &Connection, now: i64) -> Result<(), Error> {
+    let schedules: Vec<(i64, String, i64)> = conn
+        .prepare(SCHEDULES)?
+        .query_map([], |row| row.try_into())?
+        .collect::<Result<_, _>>()?;
+
+    for (id, spec, next) in schedules {
+        if let Some(next) = spec
+            .parse()
+            .ok()
+            .and_then(|spec| rewind_schedule(&spec, next, now))
+        {
+            conn.execute(MOVE_SCHEDULE, params![id, next])?;
+        }
+    }
+    Ok(())
+}

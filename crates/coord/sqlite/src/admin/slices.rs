@@ -1,0 +1,204 @@
+//! Bulk operations in slices (CX-16). Selecting and measuring are reads, which take no write lock.
+
+use std::ops::RangeInclusive;
+
+use esker_coord_api::{
+    BoxFuture, Engine, Name, Result, channels,
+    internal::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine},
+};
+use rusqlite::{Connection, OptionalExtension, Params, Row};
+
+use super::details::ALL_DEAD;
+use crate::{
+    Error, Savepoint, SqliteEngine,
+    queues::{
+        dead,
+        jobs::{find_queue, live_jobs_without_payload, move_if_dead, read_live},
+        state::{State, state},
+    },
+    streams,
+    streams::event_key,
+    worker::maintenance::PAST_OWN_RETENTION,
+};
+
+pub(crate) const EXPIRED: &str = "SELECT id FROM esker_jobs INDEXED BY esker_jobs_expiring \
+     WHERE queue_id = ?1 AND state = ?2 AND expires_at <= ?3";
+pub(crate) const OUT_OF_ATTEMPTS: &str = concat!(
+    "SELECT id FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(FinalAttempt),
+    " AND claim_expires_at < ?2"
+);
+
+/// `length` does not load a blob.
+const JOB_SIZE: &str = "SELECT ?1, ifnull(sum(is_part), 0), ifnull(sum(bytes), 0) FROM ( \
+     SELECT 1 AS is_part, length(value) AS bytes FROM esker_job_steps WHERE job_id = ?1 \
+     UNION ALL SELECT 1, length(result) FROM esker_job_children WHERE job_id = ?1 \
+     UNION ALL SELECT 0, length(payload) FROM esker_job_payloads WHERE job_id = ?1 \
+     UNION ALL SELECT 0, ifnull(length(payload), 0) + ifnull(length(CAST(last_error AS BLOB)), 0) \
+        FROM esker_jobs WHERE id = ?1 \
+     UNION ALL SELECT 0, length(payload) + length(CAST(last_error AS BLOB)) \
+        FROM esker_dead_jobs WHERE id = ?1)";
+/// For a job with any key, the larger limit of its serial key and tenant. Moving it reads that many jobs.
+const KEY_LIMIT: &str = "SELECT max(ifnull(serial_limit, 0), ifnull(tenant_limit, 0)) \
+     FROM esker_job_keys WHERE job_id = ?1 \
+     UNION ALL SELECT max(ifnull(serial_limit, 0), ifnull(options ->> 'tenant_limit', 0)) \
+     FROM esker_dead_jobs WHERE id = ?1 AND coalesce(unique_key, serial_key, options ->> 'tenant') NOT NULL";
+/// The triggers for keys make a job several times as costly, whatever its limit is.
+const MIN_ROWS_FOR_KEYS: u64 = 100;
+/// A higher limit is seldom reached, and would give each job a commit of its own.
+const MAX_ROWS_FOR_KEYS: u64 = 500;
+
+pub(crate) const LIVE: &str = live_jobs_without_payload!("WHERE id = ?1 AND queue_id = ?2");
+pub(crate) const DELETE_IF_OLD: &str =
+    "DELETE FROM esker_dead_jobs WHERE id = ?1 AND queue_id = ?2 AND delete_at <= ?3";
+pub(crate) const COUNT_DEAD: &str =
+    "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3";
+
+const LAST_OFFSET: &str = "SELECT ifnull(max(last_offset), 0) FROM esker_streams WHERE name = ?1";
+pub(crate) const EVENT_SIZES: &str = "SELECT stream_and_offset - ?1, 1, length(payload) \
+     FROM esker_stream_events WHERE stream_and_offset > ?2 AND stream_and_offset <= ?3 \
+     ORDER BY stream_and_offset LIMIT ?4";
+
+impl SliceEngine for SqliteEngine {
+    fn has_single_writer(&self) -> bool {
+        true
+    }
+
+    fn select_jobs(&self, queue: Name, action: BulkAction) -> BoxFuture<'_, Result<(Vec<i64>, i64)>> {
+        self.read_at(move |snapshot, now| Ok((select(snapshot.connection(), &queue, action, now)?, now)))
+    }
+
+    fn job_sizes(&self, action: BulkAction, ids: Vec<i64>) -> BoxFuture<'_, Result<Vec<ItemSize>>> {
+        self.read_at(move |snapshot, _| {
+            let conn = snapshot.connection();
+            ids.iter().map(|id| job_size(conn, action, *id)).collect()
+        })
+    }
+
+    fn change_jobs(&self, slice: JobSlice) -> BoxFuture<'_, Result<SliceCounts>> {
+        self.write_alone_at(move |tx, now| change(tx, &slice, now))
+    }
+
+    fn last_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
+        self.read_at(move |snapshot, _| {
+            let conn = snapshot.connection();
+            Ok(conn.query_one(LAST_OFFSET, [stream.as_str()], |row| row.get(0))?)
+        })
+    }
+
+    fn event_sizes(
+        &self,
+        stream: Name,
+        after: i64,
+        horizon: i64,
+        limit: u32,
+    ) -> BoxFuture<'_, Result<Vec<ItemSize>>> {
+        self.read_at(move |snapshot, _| {
+            let conn = snapshot.connection();
+            let Some(id) = streams::find(conn, &stream)? else {
+                return Ok(Vec::new());
+            };
+
+            let values = (
+                event_key(id, 0),
+                event_key(id, after),
+                event_key(id, horizon),
+                limit,
+            );
+            let mut statement = conn.prepare_cached(EVENT_SIZES)?;
+            let sizes = statement.query_map(values, read_size)?;
+            Ok(sizes.collect::<rusqlite::Result<_>>()?)
+        })
+    }
+
+    fn trim_slice(&self, stream: Name, offsets: RangeInclusive<i64>) -> BoxFuture<'_, Result<u64>> {
+        self.trim_to(stream, *offsets.end())
+    }
+}
+
+fn select(conn: &Connection, queue: &Name, action: BulkAction, now: i64) -> Result<Vec<i64>, Error> {
+    let Some(queue) = find_queue(conn, queue)? else {
+        return Ok(Vec::new());
+    };
+    if action != BulkAction::Sweep {
+        return Ok(read_ids(conn, ALL_DEAD, [queue])?);
+    }
+
+    let mut ids = read_ids(conn, PAST_OWN_RETENTION, [queue, now])?;
+    ids.extend(read_ids(conn, OUT_OF_ATTEMPTS, [queue, now])?);
+    for state in State::ALL {
+        ids.extend(read_ids(conn, EXPIRED, (queue, state.text(), now))?);
+    }
+    Ok(ids)
+}
+
+fn read_ids(conn: &Connection, sql: &str, values: impl Params) -> rusqlite::Result<Vec<i64>> {
+    conn.prepare_cached(sql)?
+        .query_map(values, |row| row.get(0))?
+        .collect()
+}
+
+fn job_size(conn: &Connection, action: BulkAction, id: i64) -> Result<ItemSize, Error> {
+    let mut size = conn.prepare_cached(JOB_SIZE)?.query_one([id], read_size)?;
+
+    if action != BulkAction::Purge {
+        let mut statement = conn.prepare_cached(KEY_LIMIT)?;
+        let limit: Option<u64> = statement.query_row([id], |row| row.get(0)).optional()?;
+        size.rows += limit.map_or(0, |limit| limit.clamp(MIN_ROWS_FOR_KEYS, MAX_ROWS_FOR_KEYS));
+    }
+    Ok(size)
+}
+
+fn read_size(row: &Row<'_>) -> rusqlite::Result<ItemSize> {
+    Ok(ItemSize {
+        key: row.get(0)?,
+        rows: row.get(1)?,
+        bytes: row.get(2)?,
+    })
+}
+
+fn change(tx: &mut Savepoint<'_>, slice: &JobSlice, now: i64) -> Result<SliceCounts, Error> {
+    let mut counts = SliceCounts::default();
+    let Some(queue) = find_queue(tx.connection(), &slice.queue)? else {
+        return Ok(counts);
+    };
+
+    // A range must have no gap, because a job in the gap may have died since the selection.
+    let runs = slice.ids.chunk_by(|id, next| id + 1 == *next);
+    for ids in runs.map(|run| run[0]..=run[run.len() - 1]) {
+        match slice.action {
+            BulkAction::Redrive => {
+                counts.changed += dead::redrive(tx, &slice.queue, &ids, None, slice.selected_at)?;
+                let mut count = tx.connection().prepare_cached(COUNT_DEAD)?;
+                let still_dead: u64 = count.query_one((queue, ids.start(), ids.end()), |row| row.get(0))?;
+                counts.blocked += still_dead;
+            }
+            BulkAction::Purge => counts.changed += dead::delete(tx.connection(), queue, &ids)?,
+            BulkAction::Sweep => {
+                for id in ids {
+                    counts.changed += u64::from(sweep(tx.connection(), queue, &slice.queue, id, now)?);
+                }
+            }
+        }
+    }
+
+    if slice.action == BulkAction::Sweep && counts.changed > 0 {
+        tx.wake(&channels::taken(&slice.queue));
+        tx.wake(&channels::queue(&slice.queue));
+    }
+    Ok(counts)
+}
+
+/// Sweeps one job, and returns whether it has died of that.
+fn sweep(conn: &Connection, queue: i64, name: &Name, id: i64, now: i64) -> rusqlite::Result<bool> {
+    let live = conn
+        .prepare_cached(LIVE)?
+        .query_one([id, queue], |row| read_live(row, name));
+    let has_died = match live.optional()? {
+        Some(job) => move_if_dead(conn, queue, &job, now, true)?,
+        None => false,
+    };
+
+    conn.prepare_cached(DELETE_IF_OLD)?.execute([id, queue, now])?;
+    Ok(has_died)
+}

@@ -1,0 +1,453 @@
+//! Claiming jobs, and finding out when a claim will next succeed (CQ-02, CQ-08).
+//!
+//! A claim runs inside one write, and SQLite has one writer at a time, so no two workers get the same job.
+//! It first handles expired claims and jobs. Then it asks the queue's gate (its settings and the state of its
+//! limits) how many jobs may start, reads that many due jobs, and marks them with a token and a deadline.
+//!
+//! The other entry points only read, so that an idle worker never takes the write lock.
+
+use std::{cmp::Reverse, collections::BinaryHeap};
+
+use esker_coord_api::{
+    Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime,
+    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, is_ahead},
+};
+use rusqlite::{Connection, OptionalExtension, params};
+
+use super::{
+    jobs::{self, find_queue, live_jobs, live_jobs_without_payload, payload_bytes, read_crash, read_live},
+    settings,
+    state::{State, claimable, state, unclaimed},
+};
+use crate::{Error, admin::rewind};
+
+/// The condition for jobs with a serial key or a tenant.
+macro_rules! needs_slot {
+    () => {
+        "EXISTS (SELECT 1 FROM esker_job_keys WHERE job_id = esker_jobs.id AND ifnull(serial_key, tenant) IS NOT NULL)"
+    };
+}
+
+/// Expired claims of one state: `processing` or `final_attempt`.
+pub(crate) const EXPIRED_CLAIMS: &str = live_jobs_without_payload!(
+    "INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ?2 AND claim_expires_at < ?3 \
+     ORDER BY claim_expires_at LIMIT ?4"
+);
+/// The next second in which claims expired whose jobs can be claimed again.
+pub(crate) const NEXT_EXPIRY: &str = concat!(
+    "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(Processing),
+    " AND claim_expires_at > ?2 AND claim_expires_at < ?3 ORDER BY claim_expires_at LIMIT 1"
+);
+/// The jobs whose claims expired in one second, in the order of claims.
+pub(crate) const EXPIRED_IN_SECOND: &str = concat!(
+    "SELECT priority, run_at, id FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(Processing),
+    " AND claim_expires_at = ?2 AND (expires_at IS NULL OR expires_at > ?3) ORDER BY priority DESC, run_at, id"
+);
+/// Expired jobs without a current claim.
+pub(crate) const EXPIRED_JOBS: &str = live_jobs_without_payload!(
+    "INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND ",
+    unclaimed!(),
+    " AND expires_at <= ?2 AND (claim_expires_at IS NULL OR claim_expires_at < ?2) LIMIT ?3"
+);
+/// The job was due before its claim, so it stays due even if the clock was set back since.
+pub(crate) const MARK_CLAIM_EXPIRED: &str = concat!(
+    "UPDATE esker_jobs SET state = ",
+    state!(ExpiredClaim),
+    ", run_at = min(run_at, ?2) WHERE id = ?1"
+);
+pub(crate) const FIRST_PRIORITY: &str = concat!(
+    "SELECT priority FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " ORDER BY priority DESC LIMIT 1"
+);
+pub(crate) const NEXT_PRIORITY: &str = concat!(
+    "SELECT priority FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority < ?2 ORDER BY priority DESC LIMIT 1"
+);
+/// The jobs of one priority that are due. A claim that had expired is valid again after the clock was set
+/// back, so its job is left out. The column `turn` is the job's round in a fair queue (CQ-14).
+pub(crate) const DUE: &str = live_jobs!(
+    "INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority = ?2 AND run_at <= ?3 AND (expires_at IS NULL OR expires_at > ?3) \
+     AND (claim_expires_at IS NULL OR claim_expires_at < ?3) ORDER BY run_at, turn, id"
+);
+pub(crate) const CLAIM: &str = "UPDATE esker_jobs SET state = ?2, attempts = ?3, claim_expires_at = ?4, \
+     claimed_at = ?5, token = ?6, worker = ?7 WHERE id = ?1";
+const FREE_KEY: &str = "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL \
+     WHERE job_id = ?1 AND unique_key IS NOT NULL AND NOT key_until_done";
+
+/// The time at which the first job of one priority is ready, without those that have expired by then. A job
+/// with a serial key counts although it has expired, because its end unblocks the next one (CJ-12).
+pub(crate) const FIRST_READY: &str = concat!(
+    "SELECT max(run_at, ifnull(claim_expires_at + 1, run_at)) FROM esker_jobs INDEXED BY esker_jobs_claimable \
+     WHERE queue_id = ?1 AND ",
+    claimable!(),
+    " AND priority = ?2 AND (expires_at IS NULL OR expires_at > max(run_at, ?3) OR ",
+    needs_slot!(),
+    ") \
+     ORDER BY run_at LIMIT 1"
+);
+/// The first deadline after which a job can be claimed again.
+pub(crate) const FIRST_DEADLINE: &str = concat!(
+    "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(Processing),
+    " AND claim_expires_at IS NOT NULL AND (expires_at IS NULL OR expires_at > max(claim_expires_at + 1, ?2) \
+     OR ",
+    needs_slot!(),
+    ") ORDER BY claim_expires_at LIMIT 1"
+);
+/// The first deadline after which a job with a serial key is dead, so that the next one can be claimed.
+pub(crate) const FIRST_LAST_DEADLINE: &str = concat!(
+    "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(FinalAttempt),
+    " AND claim_expires_at IS NOT NULL AND ",
+    needs_slot!(),
+    " ORDER BY claim_expires_at LIMIT 1"
+);
+/// True if the queue has expired jobs or claims that [`expire`] has not handled.
+pub(crate) const HAS_EXPIRED: &str = concat!(
+    "SELECT EXISTS (SELECT 1 FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(Processing),
+    " AND claim_expires_at < ?2) \
+     OR EXISTS (SELECT 1 FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(FinalAttempt),
+    " AND claim_expires_at < ?2) \
+     OR EXISTS (SELECT 1 FROM esker_jobs INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND ",
+    unclaimed!(),
+    " AND expires_at <= ?2)"
+);
+
+/// The first deadline of a last attempt.
+const FIRST_FINAL: &str = concat!(
+    "SELECT claim_expires_at FROM esker_jobs INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(FinalAttempt),
+    " AND claim_expires_at IS NOT NULL ORDER BY claim_expires_at LIMIT 1"
+);
+/// The first expiry in each other state, and the deadline of that job's claim.
+const FIRST_EXPIRIES: &str = concat!(
+    "SELECT expires_at, claim_expires_at FROM (VALUES (",
+    state!(Pending),
+    "), (",
+    state!(Processing),
+    "), (",
+    state!(ExpiredClaim),
+    "), (",
+    state!(Waiting),
+    ")) CROSS JOIN esker_jobs ON id = \
+     (SELECT id FROM esker_jobs INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND state = column1 AND expires_at IS NOT NULL \
+      ORDER BY expires_at LIMIT 1)"
+);
+
+/// Claims the jobs of a request.
+pub(crate) fn claim(
+    conn: &Connection,
+    request: &ClaimRequest,
+    worker: &LocalName,
+    token: i64,
+    now: i64,
+) -> Result<ClaimReply, Error> {
+    let queue = &request.queue;
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(ClaimReply::default());
+    };
+    expire(conn, id, queue, request.count, now)?;
+
+    let mut gate = settings::gate(conn, id)?;
+    if is_ahead(&gate, now) {
+        rewind::rewind_gate(conn, id, &mut gate, now)?;
+    }
+    let (held, _) = settings::held(conn, id, &gate, now)?;
+    let free_slots = gate.room(request.count, held, now);
+    if free_slots > 0 && gate.settings.fair {
+        settings::assign_round(conn, id, &gate, now)?;
+    }
+
+    let (mut claimed, crashes) = due(conn, id, queue, free_slots, now)?;
+    let (count, risky) = request.select(claimed.iter().zip(crashes), gate.settings.isolate);
+    claimed.truncate(count);
+
+    if !claimed.is_empty() && gate.counts_claims() {
+        gate.spend(claimed.len(), now);
+        settings::store(conn, id, &gate)?;
+    }
+
+    // A unique key deduplicates only until its job starts, unless the job keeps it until it is done.
+    if !claimed.is_empty() && jobs::features_in_use(conn)?.keys {
+        let mut free = conn.prepare_cached(FREE_KEY)?;
+        for job in &claimed {
+            free.execute([job.id])?;
+        }
+    }
+
+    let mut mark = conn.prepare_cached(CLAIM)?;
+    for job in &mut claimed {
+        job.state = JobState::Processing;
+        job.attempts += 1;
+        job.worker = Some(worker.clone());
+        job.claimed_at = Some(now);
+        let deadline = now.saturating_add(job.options.visibility_timeout_s);
+        job.claim_expires_at = Some(deadline);
+        mark.execute(params![
+            job.id,
+            jobs::claimed_state(job).text(),
+            job.attempts,
+            deadline,
+            now,
+            token,
+            worker.as_str()
+        ])?;
+    }
+
+    Ok(ClaimReply {
+        jobs: claimed.into_iter().map(|job| Claimed { job, token }).collect(),
+        risky,
+    })
+}
+
+/// Handles expired claims and expired jobs. A job with an expired claim becomes claimable, and keeps that
+/// claim until the next. If it has no attempt left or has expired, it is moved to the dead ones.
+///
+/// One call handles a bounded number. The first `n` claimable jobs, in the order of claims, are among them.
+fn expire(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Result<(), Error> {
+    let mut mark = conn.prepare_cached(MARK_CLAIM_EXPIRED)?;
+    for state in [State::Processing, State::FinalAttempt] {
+        let expired = select(
+            conn,
+            EXPIRED_CLAIMS,
+            params![queue, state.text(), now, most_expired()],
+            name,
+        )?;
+        let may_be_more = expired.len() == MAX_EXPIRED_PER_CLAIM;
+        for job in expired {
+            if !jobs::move_if_dead(conn, queue, &job, now, false)? {
+                mark.execute([job.id, now])?;
+            }
+        }
+
+        // The batch was chosen by deadline, so it may have missed the jobs that must be claimed first.
+        if may_be_more && state == State::Processing {
+            for (_, _, id) in first_expired(conn, queue, n, now)? {
+                mark.execute([id, now])?;
+            }
+        }
+    }
+
+    for job in select(conn, EXPIRED_JOBS, params![queue, now, most_expired()], name)? {
+        jobs::move_if_dead(conn, queue, &job, now, false)?;
+    }
+    Ok(())
+}
+
+/// The position of a job in the order of claims: its priority, start and id.
+type ClaimOrder = (Reverse<i64>, i64, i64);
+
+/// The first `n` jobs with an expired claim. Each second in which claims expired costs one index search,
+/// however many they are.
+fn first_expired(
+    conn: &Connection,
+    queue: i64,
+    n: usize,
+    now: i64,
+) -> rusqlite::Result<BinaryHeap<ClaimOrder>> {
+    // The top of the heap is the job that would be claimed last, which a better one evicts.
+    let mut first: BinaryHeap<ClaimOrder> = BinaryHeap::new();
+    let mut next = conn.prepare_cached(NEXT_EXPIRY)?;
+    let mut in_second = conn.prepare_cached(EXPIRED_IN_SECOND)?;
+
+    let mut second = i64::MIN;
+    while let Some(expiry) = next
+        .query_one([queue, second, now], |row| row.get(0))
+        .optional()?
+    {
+        second = expiry;
+        let mut rows = in_second.query([queue, second, now])?;
+        while let Some(row) = rows.next()? {
+            let position = (Reverse(row.get(0)?), row.get(1)?, row.get(2)?);
+            if first.len() >= n {
+                if first.peek().is_none_or(|last| *last < position) {
+                    break;
+                }
+                first.pop();
+            }
+            first.push(position);
+        }
+    }
+    Ok(first)
+}
+
+/// The first `n` jobs that are due, or fewer if they are large, and the stored crash of each.
+///
+/// The index has the due jobs of a priority before the others, so this reads only jobs that it returns. Each
+/// further priority costs one index search.
+fn due(
+    conn: &Connection,
+    queue: i64,
+    name: &Name,
+    n: usize,
+    now: i64,
+) -> Result<(Vec<Job>, Vec<Option<Crash>>), Error> {
+    let mut crashes = Vec::new();
+    let mut found = Vec::new();
+    let mut budget = Budget::new(n);
+    let mut due = conn.prepare_cached(DUE)?;
+
+    let mut next = first_priority(conn, queue)?;
+    while let Some(priority) = next {
+        let jobs = due.query_map([queue, priority, now], |row| {
+            crashes.push(read_crash(row)?);
+            read_live(row, name)
+        })?;
+        for job in budget.take(jobs, payload_bytes) {
+            found.push(job?);
+        }
+        if !budget.is_left() {
+            break;
+        }
+        next = next_priority(conn, queue, priority)?;
+    }
+    Ok((found, crashes))
+}
+
+/// Returns `true` if a claim would change anything. This needs no write lock.
+pub(crate) fn has_work(conn: &Connection, queue: &Name, now: i64) -> Result<bool, Error> {
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(false);
+    };
+    Ok(urgency(conn, id, now)?.is_some())
+}
+
+/// The highest priority that a claim could get, or `None` if it would change nothing.
+fn urgency(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<Option<i64>> {
+    if conn
+        .prepare_cached(HAS_EXPIRED)?
+        .query_one([queue, now], |row| row.get(0))?
+    {
+        return Ok(Some(i64::MAX));
+    }
+
+    let (ready, priority) = first_ready(conn, queue, now)?;
+    let is_allowed = allowed(conn, queue, ready, now)?.is_some_and(|at| at <= now);
+    Ok(is_allowed.then(|| priority.unwrap_or(i64::MAX)))
+}
+
+/// Tells a dispatcher how urgent a queue is, or when to look at it again (CQ-20).
+pub(crate) fn poll(conn: &Connection, queue: &Name, now: i64) -> Result<QueuePoll, Error> {
+    if let Some(id) = find_queue(conn, queue)?
+        && let Some(priority) = urgency(conn, id, now)?
+    {
+        return Ok(QueuePoll::Ready { priority, now });
+    }
+    Ok(QueuePoll::new(
+        next_work(conn, queue, now)?.map(|at| NextTime::new(at, now)),
+        None,
+    ))
+}
+
+/// The time at which a claim will next find a job (CQ-07).
+pub(crate) fn next_ready(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
+    find_queue(conn, queue)?.map_or(Ok(None), |id| next_claim(conn, id, now))
+}
+
+fn next_claim(conn: &Connection, id: i64, now: i64) -> Result<Option<i64>, Error> {
+    let deadline: Option<i64> = conn
+        .prepare_cached(FIRST_DEADLINE)?
+        .query_one([id, now], |row| row.get(0))
+        .optional()?;
+    let last_deadline: Option<i64> = if jobs::features_in_use(conn)?.keys {
+        conn.prepare_cached(FIRST_LAST_DEADLINE)?
+            .query_one([id], |row| row.get(0))
+            .optional()?
+    } else {
+        None
+    };
+
+    let deadlines = deadline.into_iter().chain(last_deadline);
+    let expired = deadlines.map(|deadline| deadline.saturating_add(1));
+    let (ready, _) = first_ready(conn, id, now)?;
+    Ok(allowed(conn, id, expired.chain(ready).min(), now)?)
+}
+
+/// Like [`next_ready`], but no later than the time at which a claim would mark a job as dead.
+fn next_work(conn: &Connection, queue: &Name, now: i64) -> Result<Option<i64>, Error> {
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(None);
+    };
+
+    let after = |deadline: Option<i64>| deadline.map(|deadline| deadline.saturating_add(1));
+    let last = conn
+        .prepare_cached(FIRST_FINAL)?
+        .query_one([id], |row| row.get(0))
+        .optional()?;
+    let mut expiries = conn.prepare_cached(FIRST_EXPIRIES)?;
+    let expiries = expiries.query_map([id], |row| {
+        Ok(row.get::<_, Option<i64>>(0)?.max(after(row.get(1)?)))
+    })?;
+
+    let mut times: Vec<Option<i64>> = expiries.collect::<Result<_, _>>()?;
+    times.extend([after(last), next_claim(conn, id, now)?]);
+    Ok(times.into_iter().flatten().min().map(|at| at.max(now)))
+}
+
+/// The time from which the queue's settings allow the claim of a job that is ready at `ready`.
+fn allowed(conn: &Connection, queue: i64, ready: Option<i64>, now: i64) -> rusqlite::Result<Option<i64>> {
+    let gate = settings::gate(conn, queue)?;
+    if is_ahead(&gate, now) {
+        // The clock was set back, and a claim must run to correct the gate.
+        return Ok(Some(now));
+    }
+
+    let Some(ready) = ready else { return Ok(None) };
+    let (held, deadline) = settings::held(conn, queue, &gate, now)?;
+    Ok(gate.allows_from(ready.max(now), held, deadline))
+}
+
+/// The time at which a job is ready. If that time has come, also the highest priority of such a job.
+fn first_ready(conn: &Connection, queue: i64, now: i64) -> rusqlite::Result<(Option<i64>, Option<i64>)> {
+    let mut first = None;
+    let mut next = first_priority(conn, queue)?;
+    while let Some(priority) = next {
+        let ready: Option<i64> = conn
+            .prepare_cached(FIRST_READY)?
+            .query_one(params![queue, priority, now], |row| row.get(0))
+            .optional()?;
+        first = first.into_iter().chain(ready).min();
+        if first.is_some_and(|at| at <= now) {
+            break;
+        }
+        next = next_priority(conn, queue, priority)?;
+    }
+    Ok((first, next))
+}
+
+/// The highest priority among the queue's claimable jobs.
+pub(crate) fn first_priority(conn: &Connection, queue: i64) -> rusqlite::Result<Option<i64>> {
+    conn.prepare_cached(FIRST_PRIORITY)?
+        .query_one([queue], |row| row.get(0))
+        .optional()
+}
+
+/// The next lower priority among the queue's claimable jobs.
+pub(crate) fn next_priority(conn: &Connection, queue: i64, below: i64) -> rusqlite::Result<Option<i64>> {
+    conn.prepare_cached(NEXT_PRIORITY)?
+        .query_one([queue, below], |row| row.get(0))
+        .optional()
+}
+
+fn select(
+    conn: &Connection,
+    sql: &str,
+    params: impl rusqlite::Params,
+    queue: &Name,
+) -> rusqlite::Result<Vec<Job>> {
+    let mut statement = conn.prepare_cached(sql)?;
+    let jobs = statement.query_map(params, |row| read_live(row, queue))?;
+    jobs.collect()
+}
+
+fn most_expired() -> i64 {
+    i64::try_from(MAX_EXPIRED_PER_CLAIM).unwrap_or(i64::MAX)
+}

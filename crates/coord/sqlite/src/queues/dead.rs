@@ -1,0 +1,239 @@
+//! Dead jobs: the sweep that finds them, and the operations on them (CQ-06, CI-02).
+
+use std::ops::RangeInclusive;
+
+use esker_coord_api::{Budget, DeadPage, Job, Name, channels, clamp_limit, internal::StepReset};
+use rusqlite::{Connection, OptionalExtension, Params, params};
+
+use super::{
+    HAS_BEGUN,
+    jobs::{
+        MAX_INLINE_BYTES, dead_jobs, find_queue, live_jobs_without_payload, move_if_dead, payload_bytes,
+        read_dead, read_live, take_key,
+    },
+    state::{State, state},
+};
+use crate::{Error, Savepoint, workflows::steps};
+
+/// Expired jobs of one state, also claimed ones.
+pub(crate) const EXPIRED: &str = live_jobs_without_payload!(
+    "INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND state = ?2 AND expires_at <= ?3 LIMIT ?4"
+);
+/// Expired claims of jobs without an attempt left.
+pub(crate) const OUT_OF_ATTEMPTS: &str = live_jobs_without_payload!(
+    "INDEXED BY esker_jobs_claimed WHERE queue_id = ?1 AND state = ",
+    state!(FinalAttempt),
+    " AND claim_expires_at < ?2 LIMIT ?3"
+);
+pub(crate) const DELETE_OLD: &str = "DELETE FROM esker_dead_jobs WHERE queue_id = ?1 AND delete_at <= ?2";
+pub(crate) const PAGE: &str = dead_jobs!("WHERE queue_id = ?1 AND id > ?2 ORDER BY id");
+pub(crate) const REDRIVE: &str = concat!(
+    "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
+     backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, in_journal, options, payload) \
+     SELECT id, queue_id, iif(ifnull(serial_key, options ->> 'tenant') IS NULL, ",
+    state!(Pending),
+    ", ",
+    state!(Waiting),
+    "), priority, ?4, 0, max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, \
+     boundary, last_error, in_journal, options, iif(length(payload) > ?5, NULL, payload) FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3"
+);
+/// Large payloads have a table of their own.
+pub(crate) const REDRIVE_PAYLOADS: &str = "INSERT INTO esker_job_payloads (job_id, payload) \
+     SELECT id, payload FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND length(payload) > ?4";
+pub(crate) const REDRIVE_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
+     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
+     SELECT id, queue_id, unique_key, key_until_done, serial_key, serial_limit, ?4, serial_key IS NOT NULL, options ->> 'tenant', \
+     options ->> 'tenant_limit', iif(options ->> 'tenant' IS NOT NULL AND serial_key IS NULL, 1, NULL) FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND coalesce(serial_key, unique_key, options ->> 'tenant') IS NOT NULL";
+const SETTLE_TENANTS: &str = "INSERT INTO esker_settle_tenant SELECT DISTINCT queue_id, options ->> 'tenant' FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND options ->> 'tenant' IS NOT NULL";
+const NEXT_WITH_KEY: &str = "SELECT id, unique_key FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND unique_key IS NOT NULL ORDER BY id LIMIT 1";
+pub(crate) const SETTLE: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
+     SELECT DISTINCT queue_id, serial_key, serial_limit FROM esker_dead_jobs \
+     WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3 AND serial_key IS NOT NULL";
+/// A redriven job with steps treats its unique key as a running job does. With a serial key, `sleeps_on` would also say
+/// that the job has its slot, so it stays null there.
+const MARK_BEGUN: [&str; 2] = [
+    "UPDATE esker_job_keys SET former_key = unique_key, unique_key = NULL WHERE job_id = ?1 AND key_until_done IS NOT 1",
+    "UPDATE esker_jobs SET sleeps_on = '' WHERE id = ?1 AND (SELECT serial_key IS NULL FROM esker_job_keys WHERE job_id = ?1)",
+];
+pub(crate) const DELETE: &str = "DELETE FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3";
+
+/// The number of jobs that are loaded at once.
+const SLICE: i64 = 256;
+
+/// The ids of all jobs.
+pub(crate) const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
+
+/// Moves all jobs that have expired or used their last attempt to the dead ones, and deletes dead jobs after their
+/// retention. Returns the number of moved jobs.
+pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result<u64, Error> {
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(0);
+    };
+
+    let mut moved = 0;
+    for state in State::ALL {
+        moved += move_all(
+            conn,
+            EXPIRED,
+            params![id, state.text(), now, SLICE],
+            id,
+            queue,
+            now,
+        )?;
+    }
+    moved += move_all(conn, OUT_OF_ATTEMPTS, params![id, now, SLICE], id, queue, now)?;
+
+    conn.prepare_cached(DELETE_OLD)?.execute([id, now])?;
+    Ok(moved)
+}
+
+/// A page of the dead jobs, by id.
+pub(crate) fn page(conn: &Connection, queue: &Name, page: DeadPage) -> Result<Vec<Job>, Error> {
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(Vec::new());
+    };
+
+    let mut find = conn.prepare_cached(PAGE)?;
+    let jobs = find.query_map([id, page.after], |row| read_dead(row, queue))?;
+    let mut budget = Budget::new(clamp_limit(page.limit));
+    Ok(budget
+        .take(jobs, payload_bytes)
+        .collect::<rusqlite::Result<_>>()?)
+}
+
+/// Makes the dead jobs with these ids pending, and returns their number. They are ready now, have all their attempts again
+/// and no longer expire. A job stays dead while another has its unique key (CI-02). `reset` is for a single job (CP-10).
+pub(crate) fn redrive(
+    tx: &mut Savepoint<'_>,
+    queue: &Name,
+    ids: &RangeInclusive<i64>,
+    reset: Option<&StepReset>,
+    now: i64,
+) -> Result<u64, Error> {
+    let conn = tx.connection();
+    let Some(id) = find_queue(conn, queue)? else {
+        return Ok(0);
+    };
+
+    // The range is revived in parts that end at each job with a unique key. The next job with that key then
+    // finds it taken, and stays dead.
+    let mut first = *ids.start();
+    let last = *ids.end();
+    let mut redriven = 0;
+    let mut with_keys: Vec<i64> = Vec::new();
+    let mut find = conn.prepare_cached(NEXT_WITH_KEY)?;
+    while let Some((job, key)) = find
+        .query_one([id, first, last], |row| {
+            Ok((row.get(0)?, row.get::<_, String>(1)?))
+        })
+        .optional()?
+    {
+        let is_free = take_key(conn, id, &key, None, now)?.is_none();
+        let part_end: i64 = if is_free { job } else { job - 1 };
+        redriven += revive(conn, id, &(first..=part_end), reset, now)?;
+        if is_free {
+            with_keys.push(job);
+        }
+        first = job + 1;
+    }
+    drop(find);
+    redriven += revive(conn, id, &(first..=last), reset, now)?;
+
+    for job in with_keys {
+        let has_begun: bool = conn
+            .prepare_cached(HAS_BEGUN)?
+            .query_one([job], |row| row.get(0))?;
+        if has_begun {
+            for statement in MARK_BEGUN {
+                conn.prepare_cached(statement)?.execute([job])?;
+            }
+        }
+    }
+
+    if redriven > 0 {
+        tx.wake(&channels::queue(queue));
+    }
+    Ok(redriven)
+}
+
+/// Makes a range of dead jobs pending. The caller has checked that their unique keys are free.
+fn revive(
+    conn: &Connection,
+    id: i64,
+    ids: &RangeInclusive<i64>,
+    reset: Option<&StepReset>,
+    now: i64,
+) -> rusqlite::Result<u64> {
+    let first = ids.start();
+    let last = ids.end();
+    conn.prepare_cached(REDRIVE_PAYLOADS)?
+        .execute(params![id, first, last, MAX_INLINE_BYTES])?;
+    let revived = conn
+        .prepare_cached(REDRIVE)?
+        .execute(params![id, first, last, now, MAX_INLINE_BYTES])?;
+    conn.prepare_cached(REDRIVE_KEYS)?
+        .execute([id, *first, *last, now])?;
+
+    for settle in [SETTLE, SETTLE_TENANTS] {
+        conn.prepare_cached(settle)?.execute([id, *first, *last])?;
+    }
+    if let Some(reset) = reset.filter(|_| revived > 0) {
+        steps::reset(conn, *last, reset)?;
+    }
+
+    // A trigger on this deletion notes the redrive among the steps that are left (CP-15).
+    delete(conn, id, ids)
+}
+
+/// Deletes all dead jobs. Returns their number.
+pub(crate) fn purge(conn: &Connection, queue: &Name) -> Result<u64, Error> {
+    match find_queue(conn, queue)? {
+        Some(id) => Ok(delete(conn, id, &ALL)?),
+        None => Ok(0),
+    }
+}
+
+/// Deletes one dead job, and returns whether the queue had it.
+pub(crate) fn delete_one(conn: &Connection, queue: &Name, id: i64) -> Result<bool, Error> {
+    match find_queue(conn, queue)? {
+        Some(queue) => Ok(delete(conn, queue, &(id..=id))? > 0),
+        None => Ok(false),
+    }
+}
+
+pub(crate) fn delete(conn: &Connection, queue: i64, ids: &RangeInclusive<i64>) -> rusqlite::Result<u64> {
+    let deleted = conn
+        .prepare_cached(DELETE)?
+        .execute([queue, *ids.start(), *ids.end()])?;
+    Ok(u64::try_from(deleted).unwrap_or(u64::MAX))
+}
+
+/// Moves the jobs that the statement finds to the dead ones, until it finds none.
+fn move_all(
+    conn: &Connection,
+    sql: &str,
+    params: impl Params + Copy,
+    queue: i64,
+    name: &Name,
+    now: i64,
+) -> Result<u64, Error> {
+    let mut moved = 0;
+    let mut find = conn.prepare_cached(sql)?;
+    loop {
+        let jobs: Vec<Job> = find
+            .query_map(params, |row| read_live(row, name))?
+            .collect::<rusqlite::Result<_>>()?;
+
+        let before = moved;
+        for job in jobs {
+            moved += u64::from(move_if_dead(conn, queue, &job, now, true)?);
+        }
+        if moved == before {
+            return Ok(moved);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The engine's internal calls for queues and their claims.
+
+use esker_coord_api::{
+    BoxFuture, Claim, Name, QueueSettings, Result,
+    internal::{ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, QueueEngine, QueuePoll, SettingsEdit},
+};
+
+use crate::{
+    SqliteEngine,
+    admin::rewind,
+    queues::{self, claims, dead, exchange, idempotency, journal, settings},
+    workflows::repair,
+};
+
+impl QueueEngine for SqliteEngine {
+    fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
+    }
+
+    fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {
+        self.write_at(move |tx, _| settings::edit(tx, &queue, &edit))
+    }
+
+    fn poll_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<QueuePoll>>> {
+        self.read_at(move |snapshot, now| {
+            queues
+                .iter()
+                .map(|queue| claims::poll(snapshot.connection(), queue, now))
+                .collect()
+        })
+    }
+
+    /// A claim from one more queue costs little on SQLite. Jobs are stored in the order of their enqueues, so
+    /// taking many from a single queue writes more pages.
+    fn longest_turn(&self) -> usize {
+        10
+    }
+
+    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
+        Box::pin(exchange::run(self, exchange))
+    }
+
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| queues::end_claim(tx, &queue, &claim, end, crash, now))
+    }
+
+    fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, now| queues::set_attempts(tx, &queue, &claim, attempts, now))
+    }
+
+    fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
+        self.read_at(move |snapshot, _| queues::was_cancelled(snapshot.connection(), &claim))
+    }
+
+    fn report_result(&self, queue: Name, claim: Claim, result: String) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let id = claim.id;
+            let has_reader = self.read_at(move |snapshot, _| journal::has_reader(snapshot.connection(), id));
+            if has_reader.await? {
+                self.write_at(move |tx, now| journal::report(tx, &queue, &claim, &result, now))
+                    .await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn cut_leases(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let of = queue.clone();
+            let has_work =
+                self.read_at(move |snapshot, now| rewind::has_future_leases(snapshot.connection(), &of, now));
+            if has_work.await? {
+                self.write_at(move |tx, now| rewind::cut_leases(tx, &queue, now))
+                    .await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn run_now(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| repair::run_now(tx, &queue, id, now))
+    }
+
+    fn delete_dead(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, _| dead::delete_one(tx.connection(), &queue, id))
+    }
+
+    fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, _| Ok(idempotency::forget(tx.connection(), &queue)?))
+    }
+}

@@ -1,0 +1,478 @@
+//! The rows of jobs: reading, inserting, and moving them between the live and the dead ones.
+
+use std::collections::BTreeSet;
+
+use esker_coord_api::{
+    CheckedJob, Claim, Job, JobState, LocalName, Name, Payload, QueueOptions, death_reason,
+    internal::{Crash, FullJob},
+    is_claimable, last_attempt_error, last_error,
+};
+use rusqlite::{Connection, OptionalExtension, Row, params};
+
+use super::{
+    idempotency,
+    state::{State, state},
+};
+use crate::{Error, workflows::steps};
+
+/// The size in bytes up to which a payload is kept in its job's row.
+pub(crate) const MAX_INLINE_BYTES: usize = 1024;
+
+/// The payload of a live job, wherever it is.
+macro_rules! live_payload {
+    () => {
+        "ifnull(payload, (SELECT payload FROM esker_job_payloads WHERE job_id = esker_jobs.id))"
+    };
+}
+
+/// Selects live jobs for [`read_live`]. The arguments of the macro are the rest of the statement.
+macro_rules! live_jobs {
+    ($($rest:tt)+) => {
+        $crate::queues::jobs::select_live!($crate::queues::jobs::live_payload!(), $($rest)+)
+    };
+}
+
+/// Selects live jobs without their payloads, which may be large and many. [`read_live`] gives them empty ones.
+macro_rules! live_jobs_without_payload {
+    ($($rest:tt)+) => {
+        $crate::queues::jobs::select_live!("x''", $($rest)+)
+    };
+}
+
+macro_rules! select_live {
+    ($payload:expr, $($rest:tt)+) => {
+        concat!(
+            "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
+             dead_letter_retention_s, created_at, expires_at, boundary, last_error, ",
+            $payload,
+            ", worker, claimed_at, claim_expires_at, trace_context, crash FROM esker_jobs ",
+            $($rest)+
+        )
+    };
+}
+pub(crate) use live_jobs;
+pub(crate) use live_jobs_without_payload;
+pub(crate) use live_payload;
+pub(crate) use select_live;
+
+/// Selects dead jobs for [`read_dead`]. The argument of the macro is the rest of the statement.
+macro_rules! dead_jobs {
+    ($rest:literal) => {
+        concat!(
+            "SELECT id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
+             dead_letter_retention_s, created_at, expires_at, boundary, last_error, payload, died_at \
+             FROM esker_dead_jobs ",
+            $rest
+        )
+    };
+}
+pub(crate) use dead_jobs;
+
+/// The id of the queue of a live, dead or done job. The argument is the job's id.
+macro_rules! queue_id_of {
+    ($id:literal) => {
+        concat!(
+            "coalesce((SELECT queue_id FROM esker_jobs WHERE id = ",
+            $id,
+            "), (SELECT queue_id FROM esker_dead_jobs WHERE id = ",
+            $id,
+            "), (SELECT queue_id FROM esker_done_jobs WHERE id = ",
+            $id,
+            "))"
+        )
+    };
+}
+pub(crate) use queue_id_of;
+
+pub(crate) const FIND_QUEUE: &str = "SELECT id FROM esker_queues WHERE name = ?1";
+const QUEUE_OF_NEW: &str = "SELECT id, keeps_journal FROM esker_queues WHERE name = ?1";
+const ADD_QUEUE: &str = "INSERT INTO esker_queues (name) VALUES (?1)";
+pub(crate) const NEXT_IDS: &str = "UPDATE esker_job_ids SET last_id = last_id + ?1 RETURNING last_id";
+pub(crate) const INSERT: &str = concat!(
+    "INSERT INTO esker_jobs (id, queue_id, state, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
+     backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, payload, in_journal, trace_context, options) \
+     VALUES (?1, ?2, iif(?13, ",
+    state!(Waiting),
+    ", ",
+    state!(Pending),
+    "), ?3, ?4, 0, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?14, ?15, ?16)"
+);
+const INSERT_KEYS: &str = "INSERT INTO esker_job_keys (job_id, queue_id, unique_key, key_until_done, serial_key, \
+     serial_limit, run_at, waits, tenant, tenant_limit, tenant_waits) \
+     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?5 IS NOT NULL, ?8, ?9, iif(?8 IS NOT NULL AND ?5 IS NULL, 1, NULL))";
+const SETTLE_TENANT: &str = "INSERT INTO esker_settle_tenant VALUES (?1, ?2)";
+const REJOIN_TENANT: &str = "INSERT INTO esker_rejoin_tenant VALUES (?1)";
+const DELETE_KEYS: &str = "DELETE FROM esker_job_keys WHERE job_id = ?1";
+const TAKE_KEY: &str = "INSERT INTO esker_take_key (queue_id, unique_key, on_repeat, run_at, expires_at, taken_at) \
+     VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
+const STANDING: &str = "SELECT standing_id FROM esker_job_ids";
+const SERIAL: &str =
+    "SELECT serial_key, serial_limit, tenant IS NOT NULL FROM esker_job_keys WHERE job_id = ?1";
+const SETTLE_JOB: &str = "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) \
+     SELECT queue_id, serial_key, serial_limit FROM esker_job_keys WHERE job_id = ?1 AND serial_key IS NOT NULL";
+pub(crate) const SETTLE: &str =
+    "INSERT INTO esker_settle_key (queue_id, serial_key, serial_limit) VALUES (?1, ?2, ?3)";
+pub(crate) const INSERT_PAYLOAD: &str = "INSERT INTO esker_job_payloads (job_id, payload) VALUES (?1, ?2)";
+/// For [`features_in_use`].
+pub(crate) const FEATURES_IN_USE: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_payloads), EXISTS (SELECT 1 FROM esker_job_keys), \
+     EXISTS (SELECT 1 FROM esker_job_steps NOT INDEXED), EXISTS (SELECT 1 FROM esker_queue_settings)";
+pub(crate) const DELETE: &str = "DELETE FROM esker_jobs WHERE id = ?1 AND queue_id = ?2";
+pub(crate) const DELETE_PAYLOAD: &str = "DELETE FROM esker_job_payloads WHERE job_id = ?1";
+pub(crate) const LIVE: &str = live_jobs!("WHERE id = ?1 AND queue_id = ?2");
+pub(crate) const CLAIMED: &str = live_jobs_without_payload!(
+    "WHERE id = ?1 AND queue_id = ?2 AND token = ?3 AND worker = ?4 AND claim_expires_at >= ?5"
+);
+pub(crate) const DEAD: &str = dead_jobs!("WHERE id = ?1 AND queue_id = ?2");
+pub(crate) const INSERT_DEAD: &str = concat!(
+    "INSERT INTO esker_dead_jobs (id, queue_id, priority, run_at, attempts, max_attempts, visibility_timeout_s, \
+     backoff_base_s, dead_letter_retention_s, created_at, expires_at, boundary, last_error, died_at, delete_at, \
+     serial_key, serial_limit, unique_key, key_until_done, in_journal, options, payload) \
+     SELECT id, esker_jobs.queue_id, priority, esker_jobs.run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
+     dead_letter_retention_s, created_at, expires_at, boundary, ?2, ?3, ?4, \
+     serial_key, serial_limit, ifnull(unique_key, former_key), key_until_done, in_journal, options, ",
+    live_payload!(),
+    " FROM esker_jobs LEFT JOIN esker_job_keys ON job_id = id WHERE id = ?1"
+);
+
+/// The id of a queue, if it has ever had a job or settings.
+pub(crate) fn find_queue(conn: &Connection, queue: &Name) -> rusqlite::Result<Option<i64>> {
+    conn.prepare_cached(FIND_QUEUE)?
+        .query_one([queue.as_str()], |row| row.get(0))
+        .optional()
+}
+
+/// The id of a queue, which need not exist yet.
+pub(crate) fn find_or_add_queue(conn: &Connection, queue: &Name) -> rusqlite::Result<i64> {
+    if let Some(queue) = find_queue(conn, queue)? {
+        return Ok(queue);
+    }
+    conn.prepare_cached(ADD_QUEUE)?.execute([queue.as_str()])?;
+    Ok(conn.last_insert_rowid())
+}
+
+/// Stores jobs, and returns their ids in order. A job whose unique key or idempotency key is taken gets the
+/// id of the job that has the key (CJ-12).
+pub(crate) fn insert(conn: &Connection, queue: &Name, jobs: &[FullJob], now: i64) -> Result<Vec<i64>, Error> {
+    let count = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
+    let found = conn
+        .prepare_cached(QUEUE_OF_NEW)?
+        .query_one([queue.as_str()], |row| Ok((row.get(0)?, row.get(1)?)));
+    let (queue, in_journal): (i64, Option<bool>) = match found.optional()? {
+        Some(found) => found,
+        None => (find_or_add_queue(conn, queue)?, None),
+    };
+
+    let last: i64 = conn
+        .prepare_cached(NEXT_IDS)?
+        .query_one([count], |row| row.get(0))?;
+    let mut ids: Vec<i64> = (last - count + 1..=last).collect();
+
+    let mut insert = conn.prepare_cached(INSERT)?;
+    for (job, id) in jobs.iter().zip(&mut ids) {
+        if let Some(key) = job.extras.idempotency()
+            && let Some(first) = idempotency::take(conn, queue, key, *id, now)?
+        {
+            *id = first;
+            continue;
+        }
+
+        let unique = job.keys.unique();
+        if let Some((key, _)) = unique
+            && let Some(standing) = take_key(conn, queue, key, Some(&job.job), now)?
+        {
+            *id = standing;
+            continue;
+        }
+
+        let serial = job.keys.serial();
+        let tenant = &job.extras.tenant;
+        insert.execute(params![
+            *id,
+            queue,
+            job.priority,
+            job.run_at(now),
+            job.options.max_attempts,
+            job.options.visibility_timeout_s,
+            job.options.backoff_base_s,
+            job.options.dead_letter_retention_s,
+            now,
+            job.expires_at(now),
+            job.boundary,
+            inline(conn, *id, &job.payload)?,
+            serial.is_some() || tenant.is_some(),
+            in_journal,
+            job.trace_context,
+            job.extras.to_json(),
+        ])?;
+
+        if unique.is_some() || serial.is_some() || tenant.is_some() {
+            conn.prepare_cached(INSERT_KEYS)?.execute(params![
+                *id,
+                queue,
+                unique.map(|(key, _)| key),
+                unique.map(|(_, until_done)| until_done),
+                serial.map(|(key, _)| key),
+                serial.map(|(_, limit)| limit),
+                job.run_at(now),
+                tenant,
+                job.extras.tenant_limit,
+            ])?;
+        }
+    }
+
+    // Jobs with a serial key or a tenant were stored as waiting. Which of them can be claimed is decided once
+    // for each key and tenant, not once for each job.
+    let serials: BTreeSet<(&str, i64)> = jobs.iter().filter_map(|job| job.keys.serial()).collect();
+    for (key, limit) in serials {
+        settle(conn, queue, key, limit)?;
+    }
+    let tenants: BTreeSet<&String> = jobs.iter().filter_map(|job| job.extras.tenant.as_ref()).collect();
+    for tenant in tenants {
+        conn.prepare_cached(SETTLE_TENANT)?
+            .execute(params![queue, tenant])?;
+    }
+    Ok(ids)
+}
+
+/// Which optional features the store uses at present. Each costs a job further statements.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(crate) struct FeaturesInUse {
+    /// Some job has a large payload.
+    pub(crate) payloads: bool,
+    /// Some job has a key.
+    pub(crate) keys: bool,
+    /// Some job has a step.
+    pub(crate) steps: bool,
+    /// Some queue has settings.
+    pub(crate) settings: bool,
+}
+
+pub(crate) fn features_in_use(conn: &Connection) -> rusqlite::Result<FeaturesInUse> {
+    conn.prepare_cached(FEATURES_IN_USE)?.query_one([], |row| {
+        Ok(FeaturesInUse {
+            payloads: row.get(0)?,
+            keys: row.get(1)?,
+            steps: row.get(2)?,
+            settings: row.get(3)?,
+        })
+    })
+}
+
+/// Deletes the keys of a job that has ended, and unblocks the next job with its serial key or its tenant.
+/// Returns whether it had either.
+pub(crate) fn leave_keys(conn: &Connection, queue: i64, id: i64) -> rusqlite::Result<bool> {
+    let keys: Option<(Option<String>, Option<i64>, bool)> = conn
+        .prepare_cached(SERIAL)?
+        .query_one([id], |row| row.try_into())
+        .optional()?;
+    let Some((key, limit, has_tenant)) = keys else {
+        return Ok(false);
+    };
+
+    conn.prepare_cached(DELETE_KEYS)?.execute([id])?;
+    if let (Some(key), Some(limit)) = (&key, limit) {
+        settle(conn, queue, key, limit)?;
+    }
+    Ok(key.is_some() || has_tenant)
+}
+
+/// Makes a pending job compete for its tenant's slots again, if it has a tenant (CQ-16).
+pub(crate) fn rejoin_tenant(conn: &Connection, id: i64) -> rusqlite::Result<()> {
+    conn.prepare_cached(REJOIN_TENANT)?.execute([id]).map(drop)
+}
+
+/// Settles the serial key of a job, if it has one.
+pub(crate) fn settle_job(conn: &Connection, id: i64) -> rusqlite::Result<()> {
+    conn.prepare_cached(SETTLE_JOB)?.execute([id]).map(drop)
+}
+
+/// Decides which jobs with a serial key can be claimed, after one was added, ended or moved (CJ-12).
+pub(crate) fn settle(conn: &Connection, queue: i64, key: &str, limit: i64) -> rusqlite::Result<()> {
+    conn.prepare_cached(SETTLE)?
+        .execute(params![queue, key, limit])
+        .map(drop)
+}
+
+/// Takes a unique key for a new job, or for a dead one that is given as `None`. If another job keeps the key,
+/// this returns that job's id.
+pub(crate) fn take_key(
+    conn: &Connection,
+    queue: i64,
+    key: &str,
+    job: Option<&CheckedJob>,
+    now: i64,
+) -> rusqlite::Result<Option<i64>> {
+    let repeat = job.map_or("skip", |job| job.keys.on_repeat.as_str());
+    let run_at = job.map(|job| job.run_at(now));
+    let expires_at = job.and_then(|job| job.expires_at(now));
+
+    // A trigger makes the decision. It cannot return a value, so it leaves the id in a table.
+    conn.prepare_cached(TAKE_KEY)?
+        .execute(params![queue, key, repeat, run_at, expires_at, now])?;
+    conn.prepare_cached(STANDING)?.query_one([], |row| row.get(0))
+}
+
+/// The payload for the job's row, or `None` for a large one, which this stores in its own table.
+fn inline<'p>(conn: &Connection, id: i64, payload: &'p Payload) -> rusqlite::Result<Option<&'p [u8]>> {
+    let bytes = payload.as_bytes();
+    if bytes.len() <= MAX_INLINE_BYTES {
+        return Ok(Some(bytes));
+    }
+    conn.prepare_cached(INSERT_PAYLOAD)?.execute(params![id, bytes])?;
+    Ok(None)
+}
+
+/// Deletes a live job, which is now `dead` or `cancelled`, and its payload. Returns whether the queue had it.
+pub(crate) fn delete(conn: &Connection, queue: i64, id: i64, how: &str, now: i64) -> rusqlite::Result<bool> {
+    let deleted = conn.prepare_cached(DELETE)?.execute([id, queue])? > 0;
+    if deleted {
+        conn.prepare_cached(DELETE_PAYLOAD)?.execute([id])?;
+        leave_keys(conn, queue, id)?;
+        steps::end(conn, id, how, now)?;
+    }
+    Ok(deleted)
+}
+
+/// Moves a live job to the dead ones (CQ-05).
+pub(crate) fn move_to_dead(
+    conn: &Connection,
+    queue: i64,
+    job: &Job,
+    error: &str,
+    now: i64,
+) -> rusqlite::Result<()> {
+    let delete_at = job
+        .options
+        .dead_letter_retention_s
+        .map(|retention| now.saturating_add(retention));
+    conn.prepare_cached(INSERT_DEAD)?
+        .execute(params![job.id, error, now, delete_at])?;
+    delete(conn, queue, job.id, "dead", now)?;
+    Ok(())
+}
+
+/// Moves a live job to the dead ones if it has expired or has used its last attempt. Returns whether it did.
+pub(crate) fn move_if_dead(
+    conn: &Connection,
+    queue: i64,
+    job: &Job,
+    now: i64,
+    sweep: bool,
+) -> rusqlite::Result<bool> {
+    let error = match death_reason(job, now, sweep) {
+        None => return Ok(false),
+        Some(last_error::MAX_ATTEMPTS) => last_attempt_error(None, job.last_error.clone()),
+        Some(error) => error.to_owned(),
+    };
+
+    move_to_dead(conn, queue, job, &error, now)?;
+    Ok(true)
+}
+
+/// The state of a claimed job.
+pub(crate) fn claimed_state(job: &Job) -> State {
+    let expired = job.claim_expires_at.map(|deadline| deadline.saturating_add(1));
+    if expired.is_some_and(|time| is_claimable(job, time)) {
+        State::Processing
+    } else {
+        State::FinalAttempt
+    }
+}
+
+/// A live job of the queue.
+pub(crate) fn find_live(
+    conn: &Connection,
+    queue: i64,
+    name: &Name,
+    id: i64,
+) -> rusqlite::Result<Option<Job>> {
+    conn.prepare_cached(LIVE)?
+        .query_one([id, queue], |row| read_live(row, name))
+        .optional()
+}
+
+/// A dead job of the queue.
+pub(crate) fn find_dead(
+    conn: &Connection,
+    queue: i64,
+    name: &Name,
+    id: i64,
+) -> rusqlite::Result<Option<Job>> {
+    conn.prepare_cached(DEAD)?
+        .query_one([id, queue], |row| read_dead(row, name))
+        .optional()
+}
+
+/// The job of a claim that has not expired (CQ-03).
+pub(crate) fn find_claimed(
+    conn: &Connection,
+    queue: i64,
+    name: &Name,
+    claim: &Claim,
+    now: i64,
+) -> rusqlite::Result<Option<Job>> {
+    let claim = params![claim.id, queue, claim.token, claim.worker.as_str(), now];
+    conn.prepare_cached(CLAIMED)?
+        .query_one(claim, |row| read_live(row, name))
+        .optional()
+}
+
+pub(crate) fn read_live(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
+    let worker: Option<String> = row.get(13)?;
+    Ok(Job {
+        state: match worker {
+            Some(_) => JobState::Processing,
+            None => JobState::Pending,
+        },
+        worker: worker.map(LocalName::trusted),
+        claimed_at: row.get(14)?,
+        claim_expires_at: row.get(15)?,
+        trace_context: row.get(16)?,
+        ..common(row, queue)?
+    })
+}
+
+/// Reads the stored crash from a row for [`read_live`].
+pub(crate) fn read_crash(row: &Row<'_>) -> rusqlite::Result<Option<Crash>> {
+    Ok(row.get_ref(17)?.as_str_or_null()?.and_then(Crash::named))
+}
+
+pub(crate) fn read_dead(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
+    Ok(Job {
+        died_at: row.get(13)?,
+        ..common(row, queue)?
+    })
+}
+
+/// The size of a job's payload, for the budget of an answer.
+pub(crate) fn payload_bytes(job: &rusqlite::Result<Job>) -> usize {
+    job.as_ref().map_or(0, |job| job.payload.as_bytes().len())
+}
+
+/// Reads the columns that live and dead jobs share. The caller fills in the others.
+fn common(row: &Row<'_>, queue: &Name) -> rusqlite::Result<Job> {
+    Ok(Job {
+        id: row.get(0)?,
+        queue: queue.clone(),
+        state: JobState::Dead,
+        payload: Payload::new(row.get::<_, Vec<u8>>(12)?),
+        priority: row.get(1)?,
+        run_at: row.get(2)?,
+        attempts: row.get(3)?,
+        options: QueueOptions {
+            max_attempts: row.get(4)?,
+            visibility_timeout_s: row.get(5)?,
+            backoff_base_s: row.get(6)?,
+            dead_letter_retention_s: row.get(7)?,
+        },
+        worker: None,
+        claimed_at: None,
+        claim_expires_at: None,
+        created_at: row.get(8)?,
+        expires_at: row.get(9)?,
+        boundary: row.get(10)?,
+        last_error: row.get(11)?,
+        died_at: None,
+        trace_context: None,
+    })
+}

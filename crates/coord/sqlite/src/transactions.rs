@@ -1,0 +1,5 @@
+//! Transactions, the store's own and those of an application (CT-*).
+
+pub(crate) mod effects;
+pub(crate) mod joined;
+pub(crate) mod transaction;

@@ -1,0 +1,335 @@
+//! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
+//!
+//! New jobs, events and wakes go through the views of `plain.sql`, and acknowledgements through that of
+//! `ack.sql`. So that any driver can run them, all statements take text and return at most one text value.
+
+use std::ops::RangeInclusive;
+
+use esker_coord_api::{
+    BoxFuture, Budget, CheckedJob, Claim, Clock, Effects, EngineEffects, Error, ForeignError,
+    ForeignTransaction, Job, JobState, LocalName, Name, NewEvent, Payload, ReadFrom, Result, SavedOffset,
+    StepCall, StepReply, Store, StreamEvent,
+    foreign::{StoredEvent, StoredJob, events_to_json, from_json, full_jobs_to_json, text_from_hex},
+    internal::FullJob,
+};
+use esker_db_sqlite::Database;
+use rusqlite::{Connection, OptionalExtension, params_from_iter};
+
+use crate::{
+    queues::jobs::live_payload,
+    streams::{SAVE, event_key},
+    workflows::steps,
+};
+
+/// Takes the write lock. Transactions of other drivers often begin without it, and one that has read cannot
+/// wait for it any more.
+const LOCK: &str = "DELETE FROM esker_wakes WHERE id = 0";
+
+const ENQUEUE: &str = "INSERT INTO esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts, \
+     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat, serial_key, \
+     serial_limit, trace_context, tenant, tenant_limit, options, idempotency_key, idempotency_ttl_s) \
+     SELECT ?1, unhex(value ->> 'payload'), value ->> 'priority', value ->> 'delay', value ->> 'run_at', \
+     value ->> 'expires_after', value ->> 'max_attempts', value ->> 'visibility_timeout_s', value ->> 'backoff_base_s', \
+     value ->> 'dead_letter_retention_s', CAST(?3 AS INTEGER), value ->> 'unique_key', value ->> 'on_repeat', \
+     value ->> 'serial_key', iif(value ->> 'serial_key' IS NULL, NULL, value ->> 'serial_limit'), value ->> 'trace_context', \
+     value ->> 'options' ->> 'tenant', value ->> 'options' ->> 'tenant_limit', value ->> 'options', \
+     value ->> 'options' ->> 'idempotency_key', value ->> 'options' ->> 'idempotency_ttl_s' \
+     FROM json_each(?2) ORDER BY key";
+const NEWEST_JOB: &str = "SELECT CAST(id AS TEXT) FROM esker_newest_job";
+const ACK: &str = "INSERT INTO esker_ack_job (id, token, acked_at) SELECT id, token, CAST(?5 AS INTEGER) FROM esker_jobs \
+     WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2) \
+     AND token = ?3 AND worker = ?4 AND claim_expires_at >= CAST(?5 AS INTEGER) RETURNING 'done'";
+const PUBLISH: &str = "INSERT INTO esker_publish_event (stream, payload, key, created_at) \
+     SELECT ?1, unhex(value ->> 'payload'), CAST(unhex(value ->> 'key') AS TEXT), CAST(?3 AS INTEGER) \
+     FROM json_each(?2) ORDER BY key";
+const NOTIFY: &str = "INSERT INTO esker_notify_listeners (channel) VALUES (?1)";
+const STREAM: &str = "SELECT json_array(id, last_offset) FROM esker_streams WHERE name = ?1";
+const BEGIN_CONSUMER: &str =
+    "INSERT INTO esker_save_offset (stream, consumer, new_offset) VALUES (?1, ?2, 0)";
+const SAVED_OFFSET: &str =
+    "SELECT CAST(saved_offset AS TEXT) FROM esker_saved_offset WHERE stream = ?1 AND consumer = ?2";
+
+/// Whole events up to a number and to a size. The sizes are added up before a payload is read.
+const READ: &str = "SELECT json_group_array(json_object('offset', stream_and_offset & 1099511627775, \
+         'created_at', created_at, 'key', iif(key IS NULL, NULL, hex(key)), 'payload', hex(payload)) \
+         ORDER BY stream_and_offset) \
+     FROM (SELECT id, sum(bytes) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - bytes AS before \
+         FROM (SELECT stream_and_offset AS id, length(payload) AS bytes FROM esker_stream_events \
+             WHERE stream_and_offset > CAST(?1 AS INTEGER) AND stream_and_offset <= CAST(?2 AS INTEGER) \
+             ORDER BY stream_and_offset LIMIT CAST(?3 AS INTEGER))) \
+     JOIN esker_stream_events ON stream_and_offset = id WHERE before < CAST(?4 AS INTEGER)";
+
+/// Selects a job in JSON. The arguments are its payload, the columns that only its table has, and the table.
+macro_rules! job {
+    ($payload:expr, $own:literal, $table:literal) => {
+        concat!(
+            "SELECT json_object('id', id, 'payload', hex(",
+            $payload,
+            "), 'priority', priority, 'run_at', run_at, 'attempts', attempts, 'max_attempts', max_attempts, \
+             'visibility_timeout_s', visibility_timeout_s, 'backoff_base_s', backoff_base_s, \
+             'dead_letter_retention_s', dead_letter_retention_s, 'created_at', created_at, 'expires_at', expires_at, \
+             'boundary', boundary, 'last_error', iif(last_error IS NULL, NULL, hex(last_error)), ",
+            $own,
+            ") FROM ",
+            $table,
+            " WHERE id = ?1 AND queue_id = (SELECT id FROM esker_queues WHERE name = ?2)"
+        )
+    };
+}
+const LIVE_JOB: &str = job!(
+    live_payload!(),
+    "'state', iif(worker IS NULL, 'pending', 'processing'), 'worker', iif(worker IS NULL, NULL, hex(worker)), \
+     'claimed_at', claimed_at, 'claim_expires_at', claim_expires_at, 'trace_context', trace_context",
+    "esker_jobs"
+);
+const DEAD_JOB: &str = job!(
+    "payload",
+    "'state', 'dead', 'died_at', died_at",
+    "esker_dead_jobs"
+);
+
+pub(crate) struct Joined<'t> {
+    database: Database,
+    clock: Clock,
+    transaction: Box<dyn ForeignTransaction + 't>,
+}
+
+impl<'t> Joined<'t> {
+    pub(crate) fn new(
+        database: Database,
+        clock: Clock,
+        transaction: Box<dyn ForeignTransaction + 't>,
+    ) -> Self {
+        Self {
+            database,
+            clock,
+            transaction,
+        }
+    }
+
+    async fn ask(&mut self, sql: &str, parameters: &[&str]) -> Result<Option<String>> {
+        if self.database.is_closed() {
+            return Err(Error::Closed);
+        }
+        let parameters: Vec<Option<&str>> = parameters.iter().copied().map(Some).collect();
+        Ok(self.transaction.run(sql, &parameters).await?)
+    }
+
+    /// Runs a statement whose parameters are the name of a queue or stream, a value, and the current time.
+    async fn ask_now(&mut self, sql: &str, of: &str, value: &str) -> Result<()> {
+        let now = self.clock.now().to_string();
+        self.ask(sql, &[of, value, &now]).await.map(drop)
+    }
+
+    /// The id and the newest offset of a stream, if it exists.
+    async fn stream(&mut self, stream: &Name) -> Result<Option<(i64, i64)>> {
+        let found = self.ask(STREAM, &[stream.as_str()]).await?;
+        found.map(|found| from_json(Some(found))).transpose()
+    }
+
+    async fn saved_offset(&mut self, stream: &Name, consumer: &LocalName) -> Result<i64> {
+        let of = [stream.as_str(), consumer.as_str()];
+        let saved = self.ask(SAVED_OFFSET, &of).await?;
+        saved.map_or(Ok(0), |saved| from_json(Some(saved)))
+    }
+}
+
+/// The ids or offsets of the newest rows.
+async fn newest(count: usize, last: impl Future<Output = Result<i64>>) -> Result<Vec<i64>> {
+    let count = i64::try_from(count).unwrap_or(i64::MAX);
+    let last = last.await?;
+    Ok((last - count + 1..=last).collect())
+}
+
+impl EngineEffects for Joined<'_> {
+    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        Box::pin(async move {
+            // New jobs get consecutive ids. A job with a key may get another job's id, so it is sent alone.
+            let is_new = |job: &FullJob| job.keys.unique().is_none() && job.extras.idempotency().is_none();
+            let parts = jobs.chunk_by(|one, next| is_new(one) && is_new(next));
+
+            let mut ids = Vec::with_capacity(jobs.len());
+            for part in parts {
+                let json = full_jobs_to_json(part);
+                self.ask_now(ENQUEUE, queue.as_str(), &json).await?;
+                let last = async { from_json(self.ask(NEWEST_JOB, &[]).await?) };
+                ids.extend(newest(part.len(), last).await?);
+            }
+            Ok(ids)
+        })
+    }
+
+    fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        Box::pin(async move {
+            let now = self.clock.now().to_string();
+            let mut acked = Vec::with_capacity(claims.len());
+            for claim in &claims {
+                let [id, token] = [claim.id, claim.token].map(|number| number.to_string());
+                let parameters = [&*id, queue.as_str(), &*token, claim.worker.as_str(), &now];
+                acked.push(self.ask(ACK, &parameters).await?.is_some());
+            }
+            Ok(acked)
+        })
+    }
+
+    fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        Box::pin(async move {
+            let json = events_to_json(&events, |text| text.into());
+            self.ask_now(PUBLISH, stream.as_str(), &json).await?;
+            let last = async { Ok(self.stream(&stream).await?.map_or(0, |(_, newest)| newest)) };
+            newest(events.len(), last).await
+        })
+    }
+
+    fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
+        // No other write can publish before the commit, so the offsets can be assigned now.
+        let published = self.publish(stream, events);
+        Box::pin(async move { published.await.map(drop) })
+    }
+
+    fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.ask(NOTIFY, &[channel.as_str()]).await.map(drop) })
+    }
+
+    fn save_offset(
+        &mut self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        Box::pin(async move {
+            self.ask(LOCK, &[]).await?;
+            let found = self.stream(&stream).await?;
+            let newest = found.map_or(0, |(_, newest)| newest);
+            if offset > newest {
+                return Ok(SavedOffset::BeyondNewest(newest));
+            }
+
+            let Some((id, _)) = found else {
+                // A consumer can begin before the first event.
+                self.ask(BEGIN_CONSUMER, &[stream.as_str(), consumer.as_str()])
+                    .await?;
+                return Ok(SavedOffset::Now(0));
+            };
+
+            let [id, new, lowest, highest] =
+                [id, offset.max(0), *from.start(), *from.end()].map(|number| number.to_string());
+            self.ask(SAVE, &[&id, consumer.as_str(), &new, &lowest, &highest])
+                .await?;
+            Ok(SavedOffset::Now(self.saved_offset(&stream, &consumer).await?))
+        })
+    }
+
+    fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        Box::pin(async move {
+            self.ask(LOCK, &[]).await?;
+            self.saved_offset(&stream, &consumer).await
+        })
+    }
+
+    fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        Box::pin(async move {
+            let id = id.to_string();
+            for table in [LIVE_JOB, DEAD_JOB] {
+                let Some(found) = self.ask(table, &[&id, queue.as_str()]).await? else {
+                    continue;
+                };
+                let mut stored: StoredJob = from_json(Some(found))?;
+                stored.worker = stored.worker.as_deref().map(text_from_hex).transpose()?;
+                stored.last_error = stored.last_error.as_deref().map(text_from_hex).transpose()?;
+                return stored.into_job(&queue, state).map(Some);
+            }
+            Ok(None)
+        })
+    }
+
+    fn read(
+        &mut self,
+        stream: Name,
+        from: ReadFrom,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        Box::pin(async move {
+            let after = match from {
+                ReadFrom::After(offset) => offset,
+                ReadFrom::Saved(consumer) => self.get_offset(stream.clone(), consumer).await?,
+            };
+            let Some((id, _)) = self.stream(&stream).await? else {
+                return Ok(Vec::new());
+            };
+
+            let [after, last] = [event_key(id, after), event_key(id, i64::MAX)].map(|key| key.to_string());
+            let [limit, bytes] = [limit, Budget::BYTES].map(|number| number.to_string());
+            let events: Vec<StoredEvent> =
+                from_json(self.ask(READ, &[&after, &last, &limit, &bytes]).await?)?;
+
+            let event = |event: StoredEvent| {
+                let key = event.key.as_deref().map(text_from_hex).transpose()?;
+                StoredEvent { key, ..event }.into_event(&stream)
+            };
+            events.into_iter().map(event).collect()
+        })
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let json = call.to_json(self.clock.now());
+            for statement in steps::statements(&call)? {
+                if let Some(answer) = self.ask(statement, &[&json]).await? {
+                    return StepReply::parse(Some(&answer));
+                }
+            }
+            Ok(StepReply::Missing)
+        })
+    }
+}
+
+/// Joins transactions of rusqlite (CJ-01).
+pub trait Join {
+    /// Lets `work` use a transaction that the application has opened on the store's file. Its jobs, events
+    /// and offsets commit with that transaction. This thread waits for `work`.
+    fn join<T, E: From<Error>>(
+        &self,
+        transaction: &Connection,
+        work: impl AsyncFnOnce(&mut Effects<'_>) -> Result<T, E>,
+    ) -> Result<T, E>;
+}
+
+impl Join for Store {
+    fn join<T, E: From<Error>>(
+        &self,
+        transaction: &Connection,
+        work: impl AsyncFnOnce(&mut Effects<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.join_blocking(
+            "sqlite",
+            |sql, parameters| run(transaction, sql, parameters),
+            work,
+        )
+    }
+}
+
+fn run(conn: &Connection, sql: &str, parameters: &[Option<&str>]) -> Result<Option<String>, ForeignError> {
+    let found = conn.prepare_cached(sql).and_then(|mut statement| {
+        statement
+            .query_row(params_from_iter(parameters), |row| row.get(0))
+            .optional()
+    });
+    found.map(Option::flatten).map_err(|error| ForeignError {
+        code: error.sqlite_error().map(|error| error.extended_code.to_string()),
+        source: error.into(),
+    })
+}
+
+fn state(state: &str) -> JobState {
+    match state {
+        "pending" => JobState::Pending,
+        "processing" => JobState::Processing,
+        _ => JobState::Dead,
+    }
+}

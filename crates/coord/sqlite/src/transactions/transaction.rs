@@ -1,0 +1,141 @@
+//! A held transaction that takes jobs, events and the caller's own SQL (CT-*).
+
+use std::{any::Any, ops::RangeInclusive};
+
+use esker_coord_api::{
+    BoxFuture, Channel, CheckedJob, Claim, Clock, EngineEffects, EngineTransaction, Job, LocalName, Name,
+    NewEvent, Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, channels,
+    internal::FullJob,
+};
+use esker_db_sqlite::{HeldTransaction, Savepoint};
+
+use super::effects::{CallerError, with_caller_error};
+use crate::{Error, queues, streams, workflows::steps};
+
+/// The transaction of a [`SqliteEngine`](crate::SqliteEngine). Every other write to the file waits until it
+/// ends, so keep it short (CT-05). [`SqliteEngine::write`](crate::SqliteEngine::write) does not make others
+/// wait.
+pub struct SqliteTransaction {
+    held: HeldTransaction,
+    clock: Clock,
+}
+
+impl SqliteTransaction {
+    pub(crate) fn new(held: HeldTransaction, clock: Clock) -> Self {
+        Self { held, clock }
+    }
+
+    /// The engine's part of a store's transaction, if the engine is a [`SqliteEngine`](crate::SqliteEngine).
+    pub fn of(transaction: &mut esker_coord_api::Transaction) -> Option<&mut Self> {
+        transaction.engine_mut()
+    }
+
+    /// Runs the caller's own statements in a savepoint of the transaction: see [`HeldTransaction::run`].
+    pub async fn run<T, E, F>(&mut self, work: F) -> Result<T, E>
+    where
+        F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
+        T: Send + 'static,
+        E: From<Error> + Send + 'static,
+    {
+        self.held
+            .run(with_caller_error(work))
+            .await
+            .map_err(|CallerError(error)| error)
+    }
+
+    fn write_at<T, F>(&mut self, work: F) -> BoxFuture<'_, Result<T>>
+    where
+        F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
+        T: Send + 'static,
+    {
+        let clock = self.clock.clone();
+        Box::pin(async move { Ok(self.held.run(move |tx| work(tx, clock.now())).await?) })
+    }
+}
+
+impl EngineEffects for SqliteTransaction {
+    fn enqueue(&mut self, queue: Name, jobs: Vec<CheckedJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.enqueue_full(queue, FullJob::plain(jobs))
+    }
+
+    fn enqueue_full(&mut self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
+    }
+
+    fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        self.write_at(move |tx, now| queues::ack(tx, &queue, &claims, now))
+    }
+
+    fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
+        self.write_at(move |tx, now| streams::publish(tx, &stream, &events, now))
+    }
+
+    fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
+        // No other write can publish before the commit, so the offsets can be assigned now.
+        let published = self.publish(stream, events);
+        Box::pin(async move { published.await.map(drop) })
+    }
+
+    fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, _| {
+            tx.wake(&channels::notify(&channel));
+            Ok(())
+        })
+    }
+
+    fn save_offset(
+        &mut self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        self.write_at(move |tx, _| streams::save_offset(tx.connection(), &stream, &consumer, offset, &from))
+    }
+
+    fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
+        self.write_at(move |tx, _| streams::get_offset(tx.connection(), &stream, &consumer))
+    }
+
+    fn get_job(&mut self, queue: Name, id: i64) -> BoxFuture<'_, Result<Option<Job>>> {
+        self.write_at(move |tx, _| queues::get_job(tx.connection(), &queue, id))
+    }
+
+    fn read(
+        &mut self,
+        stream: Name,
+        from: ReadFrom,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<StreamEvent>>> {
+        self.write_at(move |tx, _| streams::read(tx.connection(), &stream, &from, limit))
+    }
+
+    fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        Box::pin(async move {
+            let statements = steps::statements(&call)?;
+            let answer = self.write_at(move |tx, now| steps::run(tx.connection(), statements, &call, now));
+            StepReply::parse(answer.await?.as_deref())
+        })
+    }
+}
+
+impl EngineTransaction for SqliteTransaction {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        Some(&mut self.held)
+    }
+
+    fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, _| {
+            tx.wake(&channel);
+            Ok(())
+        })
+    }
+
+    fn commit(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move { Ok(self.held.commit().await.map_err(Error::from)?) })
+    }
+
+    fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move { Ok(self.held.rollback().await.map_err(Error::from)?) })
+    }
+}

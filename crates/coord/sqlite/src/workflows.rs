@@ -1,0 +1,5 @@
+//! Workflows: the steps of jobs, and their children (CP-*).
+
+mod engine;
+pub(crate) mod repair;
+pub(crate) mod steps;

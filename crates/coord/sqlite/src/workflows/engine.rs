@@ -1,0 +1,39 @@
+//! The engine's internal calls for workflows.
+
+use esker_coord_api::{
+    BoxFuture, Child, Claim, Name, Result,
+    internal::{StepReset, WorkflowEngine},
+};
+
+use crate::{
+    SqliteEngine, queues,
+    queues::dead,
+    workflows::{repair, steps},
+};
+
+impl WorkflowEngine for SqliteEngine {
+    fn children(
+        &self,
+        queue: Name,
+        job: i64,
+        step: Name,
+        after: i64,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Child>>> {
+        self.read_at(move |snapshot, _| {
+            steps::children(snapshot.connection(), &queue, (job, &step), after, limit)
+        })
+    }
+
+    fn redrive_from(&self, queue: Name, id: i64, reset: StepReset) -> BoxFuture<'_, Result<bool>> {
+        self.write_at(move |tx, now| Ok(dead::redrive(tx, &queue, &(id..=id), Some(&reset), now)? > 0))
+    }
+
+    fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
+        self.write_alone_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
+    }
+
+    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, now| queues::count_attempts_per_step(tx, &queue, &claim, now))
+    }
+}

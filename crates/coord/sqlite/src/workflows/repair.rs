@@ -1,0 +1,63 @@
+//! What an operator does about a job that is stuck (CP-12, CI-05).
+
+use esker_coord_api::{Name, channels};
+
+use crate::{
+    Error, Savepoint, queues,
+    queues::jobs::{find_queue, queue_id_of, rejoin_tenant, settle_job},
+};
+
+const MOVE_UP: &str =
+    "UPDATE esker_jobs SET run_at = ?3 WHERE id = ?1 AND queue_id = ?2 AND token IS NULL AND run_at > ?3";
+const MOVE_KEYS: &str = "UPDATE esker_job_keys SET run_at = min(run_at, ?2) WHERE job_id = ?1";
+const END_SLEEPS: &str = "UPDATE esker_job_steps SET deadline = min(deadline, ?2) WHERE job_id = ?1 AND timer = 'sleep' \
+     AND (SELECT instr(char(10) || sleeps_on || char(10), char(10) || name || char(10)) FROM esker_jobs WHERE id = ?1)";
+/// The children that are still stored, if the job is in the queue.
+const CHILDREN: &str = concat!(
+    "SELECT q.name, child_id FROM esker_job_children CROSS JOIN esker_queues q ON q.id = ",
+    queue_id_of!("child_id"),
+    " WHERE job_id = ?1 AND ",
+    queue_id_of!("?1"),
+    " = ?2"
+);
+
+/// Makes a scheduled or sleeping job due now. Returns `false` if the queue has no such job.
+pub(crate) fn run_now(tx: &mut Savepoint<'_>, queue: &Name, id: i64, now: i64) -> Result<bool, Error> {
+    let conn = tx.connection();
+    if conn.execute(MOVE_UP, (id, find_queue(conn, queue)?, now))? == 0 {
+        return Ok(false);
+    }
+
+    conn.execute(MOVE_KEYS, [id, now])?;
+    conn.execute(END_SLEEPS, [id, now])?;
+    settle_job(conn, id)?;
+    rejoin_tenant(conn, id)?;
+
+    tx.wake(&channels::queue(queue));
+    Ok(true)
+}
+
+/// Cancels a job and all its descendants, and returns the number of cancelled jobs.
+pub(crate) fn cancel_with_children(
+    tx: &mut Savepoint<'_>,
+    queue: Name,
+    id: i64,
+    now: i64,
+) -> Result<u64, Error> {
+    let mut left = vec![(queue, id)];
+    let mut cancelled = 0;
+    while let Some((queue, id)) = left.pop() {
+        let conn = tx.connection();
+        let mut find = conn.prepare_cached(CHILDREN)?;
+        for child in find.query_map((id, find_queue(conn, &queue)?), |row| {
+            <(String, i64)>::try_from(row)
+        })? {
+            let (queue, id) = child?;
+            left.push((Name::trusted(queue), id));
+        }
+        drop(find);
+
+        cancelled += u64::from(queues::cancel(tx, &queue, id, now)?);
+    }
+    Ok(cancelled)
+}
