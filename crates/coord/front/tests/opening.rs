@@ -274,7 +274,8 @@ fn every_name_of_the_api_is_in_this_crate() {
     {
         let paths = exported.split(['{', '}', ',', ' ', '\n']);
         let names = paths.filter_map(|path| path.rsplit("::").next());
-        for name in names.filter(|name| !name.is_empty()) {
+        // Only Esker's own engines need the module `foreign`. Its items for adapters have paths of their own.
+        for name in names.filter(|name| !["", "foreign"].contains(name)) {
             assert!(here.contains(&name), "{name}");
         }
     }
