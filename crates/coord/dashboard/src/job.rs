@@ -142,30 +142,16 @@ fn badge(list: JobList) -> Markup {
     html! { span.badge.good[list == JobList::Done].bad[list == JobList::In(Phase::Dead)] { (list.as_str()) } }
 }
 
-fn fields(JobDetails { job, facts, .. }: &JobDetails) -> Markup {
+fn fields(details: &JobDetails) -> Markup {
+    let (job, facts) = (&details.job, &details.facts);
     let options = facts.options.clone().unwrap_or_default();
-    let limited = |(key, limit): (String, i64)| format!("{key}, {limit} at a time");
-    let per_step = if options.attempts_per_step {
-        " for each step"
-    } else {
-        ""
-    };
     let fields = [
         ("Priority", Some(job.priority.to_string())),
-        (
-            "Attempts",
-            Some(format!(
-                "{} of {}{per_step}",
-                job.attempts, job.options.max_attempts
-            )),
-        ),
+        ("Attempts", Some(details.describe_attempts())),
         ("Unique key", facts.unique_key.clone()),
         ("Idempotency key", options.idempotency_key),
-        (
-            "Serial key",
-            facts.serial_key.clone().zip(facts.serial_limit).map(limited),
-        ),
-        ("Tenant", options.tenant.zip(options.tenant_limit).map(limited)),
+        ("Serial key", details.describe_serial_key()),
+        ("Tenant", details.describe_tenant()),
         ("Created", Some(time(job.created_at))),
         ("Runs from", Some(time(job.run_at))),
         ("Expires", job.expires_at.map(time)),

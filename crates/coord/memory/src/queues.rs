@@ -242,11 +242,12 @@ impl Jobs {
         row.end_claim(self.steps.has_begun(id));
     }
 
-    pub(crate) fn count_attempts_per_step(&mut self, queue: &Name, claim: &Claim, now: i64) {
+    /// Merges options into a claimed job.
+    pub(crate) fn add_options(&mut self, queue: &Name, claim: &Claim, options: &JobExtras, now: i64) {
         if self.held(queue, claim, now).is_some()
             && let Some(row) = self.rows.get_mut(&claim.id)
         {
-            row.extras.attempts_per_step = true;
+            row.extras.merge(options);
         }
     }
 

@@ -14,7 +14,7 @@ use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
     Claim, DeadPage, Job, JobPage, Name, NextTime, Phase, channels,
-    internal::{ClaimEnd, Crash, FullJob},
+    internal::{ClaimEnd, Crash, FullJob, JobExtras},
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
@@ -266,15 +266,24 @@ pub(crate) async fn set_attempts(
     Ok(())
 }
 
-const COUNT_ATTEMPTS_PER_STEP: &str = "SELECT {schema}.count_attempts_per_step($1, $2, $3, $4, $5)";
+/// Merging in SQL keeps the options that only a newer version knows. Workers of 0.1.3 call a function in
+/// `workflows/steps.sql` instead, which must stay for them.
+const ADD_OPTIONS: &str = "UPDATE {schema}.jobs SET options = coalesce(options, '{}')::jsonb || $6::jsonb \
+    WHERE queue = $2 AND id = $3 AND token = $4 AND worker = $5 AND claim_expires_at >= {schema}.clock($1) \
+        AND (options IS NULL OR options::jsonb || $6::jsonb <> options::jsonb)";
 
-/// Gives a claimed job the option `attempts_per_step` (CP-11).
-pub(crate) async fn count_attempts_per_step(
+/// Merges options into a claimed job, unless it has them.
+pub(crate) async fn add_options(
     database: &Database,
     queue: &Name,
     claim: &Claim,
+    options: &JobExtras,
 ) -> Result<(), Error> {
-    with_claim(database, COUNT_ATTEMPTS_PER_STEP, queue, claim, &[]).await?;
+    let Some(json) = options.to_json() else {
+        return Ok(());
+    };
+
+    with_claim(database, ADD_OPTIONS, queue, claim, &[(&json, Type::TEXT)]).await?;
     Ok(())
 }
 

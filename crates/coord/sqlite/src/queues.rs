@@ -14,7 +14,7 @@ pub(crate) mod state;
 
 use esker_coord_api::{
     Budget, Claim, Job, JobPage, Name, Phase, channels, clamp_limit,
-    internal::{ClaimEnd, Crash, FullJob},
+    internal::{ClaimEnd, Crash, FullJob, JobExtras},
     last_attempt_error, last_error,
 };
 use rusqlite::{Connection, OptionalExtension, params};
@@ -49,9 +49,9 @@ pub(crate) const MAKE_PENDING: &str = concat!(
      claim_expires_at = NULL, claimed_at = NULL, token = NULL, worker = NULL, crash = ?6 WHERE id = ?1"
 );
 const SET_ATTEMPTS: &str = "UPDATE esker_jobs SET attempts = ?2, state = ?3 WHERE id = ?1";
-const COUNT_ATTEMPTS_PER_STEP: &str = "UPDATE esker_jobs \
-     SET options = json_set(ifnull(options, '{}'), '$.attempts_per_step', json('true')) \
-     WHERE id = ?1 AND options ->> 'attempts_per_step' IS NOT TRUE";
+/// Merging in SQL keeps the options that only a newer version knows.
+const ADD_OPTIONS: &str = "UPDATE esker_jobs SET options = json_patch(ifnull(options, '{}'), ?2) \
+     WHERE id = ?1 AND json_patch(ifnull(options, '{}'), ?2) IS NOT json(options)";
 /// True if a handler has written a step of a job.
 pub(crate) const HAS_BEGUN: &str = "SELECT EXISTS (SELECT 1 FROM esker_job_steps WHERE job_id = ?1 AND (begin_order IS NOT NULL OR signal_order IS NULL))";
 const KEEP_DONE: &str = "INSERT INTO esker_keep_done SELECT id, ?5 FROM esker_jobs \
@@ -203,17 +203,22 @@ pub(crate) fn set_attempts(
     .map(drop)
 }
 
-/// Gives a claimed job the option `attempts_per_step` (CP-11).
-pub(crate) fn count_attempts_per_step(
+/// Merges options into a claimed job, unless it has them.
+pub(crate) fn add_options(
     tx: &mut Savepoint<'_>,
     queue: &Name,
     claim: &Claim,
+    options: &JobExtras,
     now: i64,
 ) -> Result<(), Error> {
+    let Some(json) = options.to_json() else {
+        return Ok(());
+    };
+
     with_claimed(tx, queue, claim, now, |tx, _, job| {
         tx.connection()
-            .prepare_cached(COUNT_ATTEMPTS_PER_STEP)?
-            .execute([job.id])?;
+            .prepare_cached(ADD_OPTIONS)?
+            .execute(params![job.id, json])?;
         Ok(())
     })
     .map(drop)

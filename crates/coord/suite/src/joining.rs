@@ -344,6 +344,7 @@ impl<E: Engine + FullEngine> QueueEngine for Joining<E> {
         exchange(exchange: Exchange) -> ExchangeReply;
         end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool;
         set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
+        add_options(queue: Name, claim: Claim, options: JobExtras) -> ();
         was_cancelled(claim: Claim) -> bool;
         report_result(queue: Name, claim: Claim, result: String) -> ();
         cut_leases(queue: Name) -> ();
@@ -376,7 +377,6 @@ impl<E: Engine + FullEngine> WorkflowEngine for Joining<E> {
         children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
         redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
         cancel_with_children(queue: Name, id: i64) -> u64;
-        count_attempts_per_step(queue: Name, claim: Claim) -> ();
     }
 }
 

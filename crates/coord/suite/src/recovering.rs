@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Claim, JobState, NewJob, SettingsChange, Step, StepAction, StepCall, StepReply,
-    internal::{Admission, ClaimEnd, ClaimReply, Crash, Exchange, JobFacts, ObjectKind},
+    internal::{Admission, ClaimEnd, ClaimReply, Crash, Exchange, JobExtras, JobFacts, ObjectKind},
 };
 
 use crate::{
@@ -214,6 +214,9 @@ pub async fn cj_21_an_attempt_that_is_taken_back_outlives_its_claim(world: World
 }
 
 pub async fn cp_11_a_valid_claim_can_begin_to_count_attempts_per_step(world: World) {
+    let mut per_step = JobExtras::default();
+    per_step.attempts_per_step = true;
+
     let jobs = world.queue_with("q", options(10, 2));
     for (new, token, state) in [
         (NewJob::new("x"), 1, JobState::Processing),
@@ -232,7 +235,7 @@ pub async fn cp_11_a_valid_claim_can_begin_to_count_attempts_per_step(world: Wor
         expected.attempts_per_step = given == last;
         world
             .inner()
-            .count_attempts_per_step(name("q"), given)
+            .add_options(name("q"), given, per_step.clone())
             .await
             .unwrap();
         assert_eq!(facts(&world, id).await.options.unwrap_or_default(), expected);

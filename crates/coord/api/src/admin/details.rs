@@ -311,10 +311,37 @@ fn backoff_text(sleep: &Step, histories: &[StepHistory]) -> Option<String> {
     ))
 }
 
+fn describe_limit(key: &str, limit: i64) -> String {
+    format!("{key}, {limit} at a time")
+}
+
 impl JobDetails {
     /// Combines both parts.
     pub fn new(job: Job, facts: JobFacts) -> Self {
         Self { job, facts }
+    }
+
+    /// Describes the attempts that the job has used, such as `2 of 3 for each step`.
+    pub fn describe_attempts(&self) -> String {
+        let (used, allowed) = (self.job.attempts, self.job.options.max_attempts);
+        match &self.facts.options {
+            Some(options) if options.attempts_per_step => format!("{used} of {allowed} for each step"),
+            _ => format!("{used} of {allowed}"),
+        }
+    }
+
+    /// Describes the job's serial key and its limit, if it has one.
+    pub fn describe_serial_key(&self) -> Option<String> {
+        Some(describe_limit(
+            self.facts.serial_key.as_ref()?,
+            self.facts.serial_limit?,
+        ))
+    }
+
+    /// Describes the job's tenant and its limit, if it has one.
+    pub fn describe_tenant(&self) -> Option<String> {
+        let options = self.facts.options.as_ref()?;
+        Some(describe_limit(options.tenant.as_ref()?, options.tenant_limit?))
     }
 
     /// The list that has the job.

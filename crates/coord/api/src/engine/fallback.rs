@@ -98,6 +98,11 @@ impl QueueEngine for Fallback {
         Box::pin(async { Ok(()) })
     }
 
+    fn add_options(&self, queue: Name, claim: Claim, options: JobExtras) -> BoxFuture<'_, Result<()>> {
+        let _ = (queue, claim, options);
+        Box::pin(async { Ok(()) })
+    }
+
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {
         let _ = claim;
         Box::pin(async { Ok(false) })
@@ -192,11 +197,6 @@ impl WorkflowEngine for Fallback {
     fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
         let _ = (queue, id);
         lacking("cancel children")
-    }
-
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        let _ = (queue, claim);
-        Box::pin(async { Ok(()) })
     }
 }
 

@@ -5,7 +5,7 @@ use crate::{
     queues::{
         claim_end::{ClaimEnd, Crash},
         exchange::{Exchange, ExchangeReply, QueuePoll},
-        extras::FullJob,
+        extras::{FullJob, JobExtras},
         owners::SettingsEdit,
     },
 };
@@ -39,6 +39,12 @@ pub trait QueueEngine: Send + Sync {
 
     /// Sets the number of attempts that the job of a valid claim has used (CJ-21).
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>>;
+
+    /// [Merges](JobExtras::merge) options into the job of a valid claim, and writes nothing if the job has them.
+    ///
+    /// This changes only the column `options`. Do not pass a tenant or an idempotency key, which engines also
+    /// store elsewhere.
+    fn add_options(&self, queue: Name, claim: Claim, options: JobExtras) -> BoxFuture<'_, Result<()>>;
 
     /// Returns whether a job was cancelled under this claim (CJ-23). The engine may forget that once the claim has expired.
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>>;

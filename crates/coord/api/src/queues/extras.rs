@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, ops::Deref};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::options::positive;
 use crate::{CheckedJob, Error, Name, NewJob, Outcome, QueueOptions, QueueSettings, Result};
@@ -48,6 +48,19 @@ impl JobExtras {
             declared_by: BTreeSet::new(),
             ..self.clone()
         }
+    }
+
+    /// Overrides these options with those that are set in `other`, and keeps the rest.
+    pub fn merge(&mut self, other: &Self) {
+        // Only the options that are set appear in the JSON.
+        let mut merged = json!(self);
+        if let Value::Object(added) = json!(other) {
+            for (name, value) in added {
+                merged[name] = value;
+            }
+        }
+
+        *self = serde_json::from_value(merged).expect("each value comes from the field of its name");
     }
 
     /// The text of the column, or `None` if no option is set.
@@ -139,7 +152,7 @@ pub fn settings_to_options(settings: &QueueSettings, earlier: Option<&str>) -> O
     let mut options: Map<String, Value> = earlier
         .and_then(|json| serde_json::from_str(json).ok())
         .unwrap_or_default();
-    if let Value::Object(known) = serde_json::json!(settings) {
+    if let Value::Object(known) = json!(settings) {
         options.extend(known);
     }
     options.retain(|name, value| !value.is_null() && !SEARCHED_SETTINGS.contains(&name.as_str()));

@@ -22,7 +22,7 @@ use super::{executors::ExecutorSlot, served_queue::ServedQueue};
 use crate::{
     Effects, Error, Job, JobError, JobFailure, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
     log_targets,
-    queues::claim_end::Crash,
+    queues::{claim_end::Crash, extras::JobExtras},
     workflows::replay::{
         Replay,
         sequencer::{Driver, Sequencer},
@@ -313,10 +313,14 @@ impl Attempt {
     /// Lets each further step give the job its attempts back (CP-11).
     pub(crate) async fn count_attempts_per_step(&self) -> Result<()> {
         let handle = &self.handle;
+        let options = JobExtras {
+            attempts_per_step: true,
+            ..JobExtras::default()
+        };
         let write = || {
             handle
                 .engine
-                .count_attempts_per_step(handle.queue(), handle.claim.clone())
+                .add_options(handle.queue(), handle.claim.clone(), options.clone())
         };
         Box::pin(self.retrying(write)).await
     }

@@ -1,6 +1,6 @@
 //! The internal calls of an engine for workflows.
 
-use crate::{BoxFuture, Child, Claim, Name, Result, workflows::repair::StepReset};
+use crate::{BoxFuture, Child, Name, Result, workflows::repair::StepReset};
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for workflows.
 pub trait WorkflowEngine: Send + Sync {
@@ -19,7 +19,4 @@ pub trait WorkflowEngine: Send + Sync {
 
     /// Cancels the live ones among a job and its descendants, and returns their number (CP-12).
     fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>>;
-
-    /// Gives the job of a valid claim the option `attempts_per_step`, unless it has it (CP-11).
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>>;
 }

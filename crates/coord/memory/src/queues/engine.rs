@@ -2,7 +2,9 @@
 
 use esker_coord_api::{
     BoxFuture, Claim, Name, QueueSettings, Result, channels,
-    internal::{ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, QueueEngine, QueuePoll, SettingsEdit},
+    internal::{
+        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
+    },
 };
 
 use crate::{
@@ -71,6 +73,10 @@ impl QueueEngine for MemoryEngine {
                 job.attempts = attempts;
             }
         })
+    }
+
+    fn add_options(&self, queue: Name, claim: Claim, options: JobExtras) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, _| state.jobs.add_options(&queue, &claim, &options, now))
     }
 
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {

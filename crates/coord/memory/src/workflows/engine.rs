@@ -1,7 +1,7 @@
 //! The engine's internal calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Claim, Name, Result, channels,
+    BoxFuture, Child, Name, Result, channels,
     internal::{StepReset, WorkflowEngine},
 };
 
@@ -36,9 +36,5 @@ impl WorkflowEngine for MemoryEngine {
                 .map(|(queue, id)| u64::from(cancel(&mut state.jobs, &queue, id, wakes)))
                 .sum()
         })
-    }
-
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        self.write(|state, now, _| state.jobs.count_attempts_per_step(&queue, &claim, now))
     }
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use esker_coord_api::{
     BoxFuture, Claim, Name, QueueSettings, Result,
-    internal::{ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, QueueEngine, QueuePoll, SettingsEdit},
+    internal::{
+        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
+    },
 };
 
 use crate::{
@@ -52,6 +54,12 @@ impl QueueEngine for PostgresEngine {
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
         self.run(
             move |database| async move { queues::set_attempts(&database, &queue, &claim, attempts).await },
+        )
+    }
+
+    fn add_options(&self, queue: Name, claim: Claim, options: JobExtras) -> BoxFuture<'_, Result<()>> {
+        self.run(
+            move |database| async move { queues::add_options(&database, &queue, &claim, &options).await },
         )
     }
 

@@ -1,12 +1,12 @@
 //! The engine's internal calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Claim, Name, Result,
+    BoxFuture, Child, Name, Result,
     internal::{StepReset, WorkflowEngine},
 };
 
 use crate::{
-    PostgresEngine, queues,
+    PostgresEngine,
     workflows::{repair, steps},
 };
 
@@ -30,11 +30,5 @@ impl WorkflowEngine for PostgresEngine {
 
     fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
         self.run(move |database| async move { repair::cancel_with_children(&database, &queue, id).await })
-    }
-
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        self.run(
-            move |database| async move { queues::count_attempts_per_step(&database, &queue, &claim).await },
-        )
     }
 }

@@ -20,6 +20,7 @@ mod key_locks;
 mod keys;
 mod old_snapshots;
 mod open;
+mod options;
 mod plain_sql;
 mod processes;
 mod queues;

@@ -2,7 +2,9 @@
 
 use esker_coord_api::{
     BoxFuture, Claim, Name, QueueSettings, Result,
-    internal::{ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, QueueEngine, QueuePoll, SettingsEdit},
+    internal::{
+        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
+    },
 };
 
 use crate::{
@@ -52,6 +54,10 @@ impl QueueEngine for SqliteEngine {
 
     fn set_attempts(&self, queue: Name, claim: Claim, attempts: i64) -> BoxFuture<'_, Result<()>> {
         self.write_at(move |tx, now| queues::set_attempts(tx, &queue, &claim, attempts, now))
+    }
+
+    fn add_options(&self, queue: Name, claim: Claim, options: JobExtras) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, now| queues::add_options(tx, &queue, &claim, &options, now))
     }
 
     fn was_cancelled(&self, claim: Claim) -> BoxFuture<'_, Result<bool>> {

@@ -1,12 +1,12 @@
 //! The engine's internal calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Claim, Name, Result,
+    BoxFuture, Child, Name, Result,
     internal::{StepReset, WorkflowEngine},
 };
 
 use crate::{
-    SqliteEngine, queues,
+    SqliteEngine,
     queues::dead,
     workflows::{repair, steps},
 };
@@ -31,9 +31,5 @@ impl WorkflowEngine for SqliteEngine {
 
     fn cancel_with_children(&self, queue: Name, id: i64) -> BoxFuture<'_, Result<u64>> {
         self.write_alone_at(move |tx, now| repair::cancel_with_children(tx, queue, id, now))
-    }
-
-    fn count_attempts_per_step(&self, queue: Name, claim: Claim) -> BoxFuture<'_, Result<()>> {
-        self.write_at(move |tx, now| queues::count_attempts_per_step(tx, &queue, &claim, now))
     }
 }

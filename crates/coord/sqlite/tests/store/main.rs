@@ -9,6 +9,7 @@ mod costs;
 mod counters;
 mod idempotency;
 mod joined;
+mod options;
 mod plain_sql;
 mod processes;
 mod schedules;

@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Claim, Engine, JobPage, Name, Phase, Result, SettingsChange, StepAction, StepCall, StepReply,
-    internal::{ClaimEnd, Crash, FullEngine, Timer},
+    internal::{ClaimEnd, Crash, FullEngine, JobExtras, Timer},
 };
 use esker_testing::random::Random;
 
@@ -194,9 +194,9 @@ async fn run(
             told(ending.await?)
         }
         Act::CountAttemptsPerStep => {
-            engine
-                .count_attempts_per_step(queue.clone(), claim.clone())
-                .await?;
+            let mut options = JobExtras::default();
+            options.attempts_per_step = true;
+            engine.add_options(queue.clone(), claim.clone(), options).await?;
             StepReply::Stored(None)
         }
         Act::DieAndRedrive => {

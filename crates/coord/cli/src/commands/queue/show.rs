@@ -70,13 +70,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
 fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> {
     let (job, facts) = (&details.job, &details.facts);
     let options = facts.options.clone().unwrap_or_default();
-    let limited = |(key, limit): (String, i64)| format!("{key}, {limit} at a time");
     let why: Vec<_> = reasons.iter().map(Reason::sentence).collect();
-    let per_step = if options.attempts_per_step {
-        " for each step"
-    } else {
-        ""
-    };
     let time = |time: Option<i64>| time.map(table::time);
     let lines = [
         ("id", Some(job.id.to_string())),
@@ -92,19 +86,10 @@ fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> 
         ),
         ("unique key", facts.unique_key.clone()),
         ("idempotency", options.idempotency_key),
-        (
-            "serial key",
-            facts.serial_key.clone().zip(facts.serial_limit).map(limited),
-        ),
-        ("tenant", options.tenant.zip(options.tenant_limit).map(limited)),
+        ("serial key", details.describe_serial_key()),
+        ("tenant", details.describe_tenant()),
         ("priority", Some(job.priority.to_string())),
-        (
-            "attempts",
-            Some(format!(
-                "{} of {}{per_step}",
-                job.attempts, job.options.max_attempts
-            )),
-        ),
+        ("attempts", Some(details.describe_attempts())),
         ("created", time(Some(job.created_at))),
         ("run at", time(Some(job.run_at))),
         ("boundary", time(job.boundary)),
