@@ -27,7 +27,7 @@
 //! The folders are the subjects of `esker-coord-api`. `engine.rs` has the released calls, and a subject's `engine.rs` the internal ones.
 //! The functions that their statements call are in the `.sql` files beside them.
 //!
-//! - `schema.rs`: the tables, their upgrades and the list of functions.
+//! - `schema.rs`: the tables, their upgrades and the list of functions. `schema/current.sql` shows the result.
 //! - `queues/exchange.rs`: a worker's acknowledgements and claims in one statement.
 //! - `single_row.rs`: shorter statements for a batch of one.
 //! - `queues/bookmarks.rs`: claims and polls while an old snapshot blocks the vacuum.

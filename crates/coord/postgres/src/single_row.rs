@@ -103,7 +103,7 @@ pub(crate) async fn ack(database: &Database, queue: &Name, claim: &Claim) -> Res
     one(&with_claim(database, ACK, queue, claim, &[]).await?)
 }
 
-/// `streams.sql` explains the locks.
+/// `streams/streams.sql` explains the locks.
 const PUBLISH: &str = "WITH counted AS (UPDATE {schema}.streams SET last_offset = last_offset + 1 WHERE name = $2 \
         AND (timeline <> (SELECT {schema}.timeline())) IS NOT TRUE \
         AND (SELECT pg_try_advisory_xact_lock_shared(hashtextextended('{schema}' || chr(10) || $2, 0))) RETURNING last_offset) \

@@ -36,7 +36,8 @@
 //!
 //! The folders are the subjects of `esker-coord-api`. `engine.rs` has the released calls, and a subject's `engine.rs` the internal ones.
 //!
-//! - `schema.rs`: the tables. `queues/state.rs`: the states of a job in SQL.
+//! - `schema.rs`: the tables and their upgrades. `schema/current.sql` shows the result.
+//! - `queues/state.rs`: the states of a job in SQL.
 //! - `queues/exchange.rs`: a worker's acknowledgements and claims in one commit.
 //! - `transactions/joined.rs`: effects in a transaction of the application.
 //! - `schema/plain.sql`, `queues/enqueue.sql`, `queues/ack.sql` and `workflows/steps.sql`: the SQL interface for other programs.

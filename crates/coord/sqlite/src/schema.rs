@@ -66,7 +66,7 @@ pub const SCHEMA: Schema = Schema {
 /// Dead jobs have a table of their own, so that claims do not meet them. Large payloads have one too, so that a claim
 /// rewrites a small row.
 ///
-/// A new store also runs the upgrades at the end of this text, so later columns are explained in `upgrades/`.
+/// A new store also runs the upgrades at the end of this text, so later columns are explained in `schema/upgrades/`.
 const TABLES: &str = concat!(
     "
     CREATE TABLE esker_streams (

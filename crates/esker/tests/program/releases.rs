@@ -4,6 +4,7 @@ mod community;
 mod files;
 mod mirror;
 mod requests;
+mod schema;
 mod steps;
 
 use std::fs;

@@ -46,7 +46,7 @@ macro_rules! enqueue {
 pub(crate) use dead_columns;
 pub(crate) use live_columns;
 
-/// The contract's state for a state in SQL, which `tables.sql` explains.
+/// The contract's state for a state in SQL, which `schema/tables.sql` explains.
 pub(crate) fn state(name: &str) -> JobState {
     match name {
         "pending" | "waiting" | "tenant_waiting" => JobState::Pending,

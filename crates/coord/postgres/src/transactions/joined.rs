@@ -1,6 +1,6 @@
 //! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
 //!
-//! They happen in the functions of `plain.sql`, which assign offsets and wake listeners at the commit.
+//! They happen in the functions of `schema/plain.sql`, which assign offsets and wake listeners at the commit.
 //! So that any driver can run them, all statements take text and return at most one text value.
 
 use std::{borrow::Cow, ops::RangeInclusive};

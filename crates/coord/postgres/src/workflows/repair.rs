@@ -1,4 +1,4 @@
-//! What an operator does about a job that is stuck (CP-10, CP-12, CI-05). The functions are in `maintenance.sql`.
+//! What an operator does about a job that is stuck (CP-10, CP-12, CI-05). The functions are in `worker/maintenance.sql`.
 
 use esker_coord_api::{Name, internal::StepReset};
 use esker_db_postgres::Database;

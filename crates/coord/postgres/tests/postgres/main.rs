@@ -9,6 +9,7 @@ mod clock;
 mod components;
 mod contract;
 mod counters;
+mod current_schema;
 mod dispatching;
 mod failing_over;
 mod faults;

@@ -1,4 +1,4 @@
--- The views that end a claimed job (CJ-04, CJ-11). What plain.sql says of its views holds for these too.
+-- The views that end a claimed job (CJ-04, CJ-11). What schema/plain.sql says of its views holds for these too.
 
 CREATE VIEW esker_ack_job (id, token, acked_at) AS SELECT NULL, NULL, NULL WHERE false;
 CREATE TRIGGER esker_ack_job_insert INSTEAD OF INSERT ON esker_ack_job

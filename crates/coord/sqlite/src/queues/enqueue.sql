@@ -1,8 +1,8 @@
 
--- The options of a new job in plain SQL, as of version 15. These definitions replace those of plain.sql and
--- of version 14, because SQLite cannot add a column to a view. idempotency.sql has the view's other trigger.
+-- The options of a new job in plain SQL, as of version 15. Stores of versions 12 to 14 have an older view, which this
+-- one replaces because SQLite cannot add a column to a view. idempotency.sql has the view's other trigger.
 
-DROP VIEW esker_enqueue_job;
+DROP VIEW IF EXISTS esker_enqueue_job;
 CREATE VIEW esker_enqueue_job (queue, payload, priority, delay, run_at, expires_after, max_attempts,
     visibility_timeout_s, backoff_base_s, dead_letter_retention_s, created_at, unique_key, on_repeat,
     serial_key, serial_limit, trace_context, tenant, tenant_limit, attempts_per_step, options,

@@ -1,5 +1,5 @@
 
--- Idempotency keys (CJ-32), a part of version 15. What plain.sql says of its views holds here too.
+-- Idempotency keys (CJ-32), a part of version 15. What schema/plain.sql says of its views holds here too.
 
 CREATE TABLE esker_idempotency_keys (
     queue_id INTEGER NOT NULL,

@@ -1,7 +1,7 @@
 //! Side effects in a transaction that an application opened with its own driver (CJ-01, CJ-02).
 //!
-//! New jobs, events and wakes go through the views of `plain.sql`, and acknowledgements through that of
-//! `ack.sql`. So that any driver can run them, all statements take text and return at most one text value.
+//! New jobs, events and wakes go through the views of `schema/plain.sql`, and acknowledgements through that of
+//! `queues/ack.sql`. So that any driver can run them, all statements take text and return at most one text value.
 
 use std::ops::RangeInclusive;
 

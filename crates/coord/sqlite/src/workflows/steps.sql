@@ -1,4 +1,4 @@
--- The views for the steps of jobs (CP-*). What plain.sql says of its views holds for these too.
+-- The views for the steps of jobs (CP-*). What schema/plain.sql says of its views holds for these too.
 
 -- Wakes a job that sleeps on a step, if the step has an answer. `sleeps_on` has one name in each line.
 CREATE VIEW esker_wake_job (id, name, woken_at) AS SELECT NULL, NULL, NULL WHERE false;

@@ -7,6 +7,7 @@
 
 mod costs;
 mod counters;
+mod current_schema;
 mod idempotency;
 mod joined;
 mod options;

@@ -1,5 +1,5 @@
 
--- High-water marks of the job ids (see `counters.sql`). Only the greatest `id` matters. `writer` lets two
+-- High-water marks of the job ids (see `admin/counters.sql`). Only the greatest `id` matters. `writer` lets two
 -- transactions add the same mark without waiting for each other.
 CREATE TABLE {schema}.job_id_marks (
     id bigint NOT NULL,

@@ -1,5 +1,5 @@
 
--- Idempotency keys (CJ-32). `idempotency.sql` has their functions.
+-- Idempotency keys (CJ-32). `queues/idempotency.sql` has their functions.
 CREATE TABLE {schema}.idempotency_keys (
     queue text COLLATE "C" NOT NULL,
     idempotency_key text COLLATE "C" NOT NULL,

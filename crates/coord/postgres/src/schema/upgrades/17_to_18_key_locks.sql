@@ -1,5 +1,5 @@
 
--- The row locks for unique keys (see `key_locks.sql`). No row is ever committed.
+-- The row locks for unique keys (see `queues/key_locks.sql`). No row is ever committed.
 CREATE UNLOGGED TABLE {schema}.locked_keys (
     number bigint PRIMARY KEY
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);

@@ -1,5 +1,5 @@
 
--- `written_by` is the transaction that has put a row at its place in the indexes of claims. `bookmarks.sql`
+-- `written_by` is the transaction that has put a row at its place in the indexes of claims. `queues/bookmarks.sql`
 -- explains its use. Existing rows need none, because every bookmark is younger than they are.
 ALTER TABLE {schema}.jobs ADD written_by xid8;
 ALTER TABLE {schema}.jobs ALTER written_by SET DEFAULT pg_current_xact_id();

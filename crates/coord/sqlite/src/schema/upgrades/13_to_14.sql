@@ -9,7 +9,7 @@ CREATE TABLE esker_cancelled_claims (
 ) STRICT;
 CREATE INDEX esker_cancelled_claims_expiry ON esker_cancelled_claims (expires_at);
 
--- The jobs of the last insert into esker_enqueue_jobs (CJ-25). What plain.sql says of its views holds for these too.
+-- The jobs of the last insert into esker_enqueue_jobs (CJ-25). What schema/plain.sql says of its views holds for these too.
 CREATE TABLE esker_batch_ids (
     position INTEGER PRIMARY KEY,
     job_id INTEGER NOT NULL

@@ -18,7 +18,7 @@ BEGIN
         ON CONFLICT DO NOTHING;
 END;
 
--- A dead job lives again, or is gone. This replaces the trigger of steps.sql, so that the redrives of older
+-- A dead job lives again, or is gone. This replaces the trigger of workflows/steps.sql, so that the redrives of older
 -- programs are noted too. A second trigger would slow down every purge.
 DROP TRIGGER esker_dead_jobs_leave_steps;
 CREATE TRIGGER esker_dead_jobs_leave_steps AFTER DELETE ON esker_dead_jobs
