@@ -135,7 +135,7 @@ pub mod internal {
             dispatcher::{Execution, Placement, dispatch},
             engine::WorkerEngine,
             executors::{Executor, ExecutorId, ExecutorSlot, Executors},
-            isolation::DispatcherGroup,
+            isolation::{DispatcherGroup, SimulatedProcess},
             maintenance::{MAX_PRUNED, next_pruning},
             presence::{LiveWorker, WORKER_TTL_S, is_unserved, live_workers},
             remote::Remote,

@@ -1,13 +1,8 @@
 //! The store, from which an application gets everything else.
 
-use std::{
-    any::Any,
-    pin::pin,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{any::Any, pin::pin, sync::Arc, time::Duration};
 
-use esker_db_api::sleep;
+use esker_db_api::{internal::Instant, sleep};
 use futures_util::future::select;
 
 use crate::{

@@ -34,6 +34,7 @@ mod verdict;
 
 use std::{process, time::Duration};
 
+use esker_db_api::internal::random;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
@@ -76,7 +77,7 @@ pub struct WorkOptions {
 impl Default for WorkOptions {
     fn default() -> Self {
         Self {
-            worker: format!("worker-{}-{:08x}", process::id(), fastrand::u32(..)),
+            worker: format!("worker-{}-{:08x}", process::id(), random(|rng| rng.u32(..))),
             concurrency: 10,
             prefetch: 0,
             heartbeats: 3,

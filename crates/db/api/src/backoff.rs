@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use fastrand::Rng;
+
+use crate::random::random;
+
 /// Exponential back-off with jitter. Each pause is twice as long as the last, up to a limit. Half of it is random, so
 /// that many clients do not try again at the same moment.
 #[derive(Debug, Clone)]
@@ -25,7 +29,7 @@ impl Backoff {
     pub fn pause(&mut self) -> Duration {
         let step = self.first.saturating_mul(1 << self.taken.min(31));
         self.taken = self.taken.saturating_add(1);
-        step.min(self.longest).mul_f64(0.5 + fastrand::f64() / 2.0)
+        step.min(self.longest).mul_f64(0.5 + random(Rng::f64) / 2.0)
     }
 
     /// Waits for the next pause, in real time. It needs no runtime.

@@ -5,12 +5,13 @@ use std::{
     future::{Future, poll_fn},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Poll, Waker},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
-use futures_timer::Delay;
-
-use crate::BoxFuture;
+use crate::{
+    BoxFuture,
+    time::{since_epoch, sleep},
+};
 
 /// The source of a store's time. Each operation reads it once.
 #[derive(Clone)]
@@ -110,14 +111,6 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// The longest sleep, a year. Timers cannot hold every duration, so longer ones are cut to this.
-pub const LONGEST_SLEEP: Duration = Duration::from_hours(24 * 365);
-
-/// Resolves after this much real time. The timer needs no runtime.
-pub async fn sleep(wait: Duration) {
-    Delay::new(wait.min(LONGEST_SLEEP)).await;
-}
-
 /// Sleeps until the clock shows `at`. A timer ignores changes of the clock and the time of a suspend, and it may end
 /// early. Therefore the clock is read again after each slice.
 async fn sleep_in_slices<F: Future>(at: Duration, now: impl Fn() -> Duration, sleep: impl Fn(Duration) -> F) {
@@ -125,10 +118,6 @@ async fn sleep_in_slices<F: Future>(at: Duration, now: impl Fn() -> Duration, sl
     while let Some(left) = at.checked_sub(now()).filter(|left| !left.is_zero()) {
         sleep(left.min(SLICE)).await;
     }
-}
-
-fn since_epoch() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Ignores poisoning: the state is consistent at every moment.

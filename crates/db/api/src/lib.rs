@@ -15,21 +15,28 @@ mod duration;
 pub mod location;
 mod outcome;
 mod panic;
+mod random;
+mod time;
 mod versions;
 mod wake;
 
 pub use backoff::Backoff;
 pub use blocking::{block_on, block_on_with};
-pub use clock::{Clock, LONGEST_SLEEP, sleep};
+pub use clock::Clock;
 pub use counter::Counter;
 pub use outcome::Outcome;
 pub use panic::panic_message;
+pub use time::{LONGEST_SLEEP, sleep};
 pub use wake::{Channel, Closed, RECONNECTED, RESERVED, Wake, WakeHub, WakeReceiver};
 
 /// Parts that Esker's other crates share with this one. They may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::duration::{parse_duration, parse_seconds};
+    pub use crate::{
+        duration::{parse_duration, parse_seconds},
+        random::{random, seed_random},
+        time::{Instant, SimulatedTime, simulate, since_epoch},
+    };
 
     /// The versions of tables.
     pub mod versions {

@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::future::{Either, select};
 
-use crate::clock::sleep;
+use crate::time::sleep;
 
 /// The prefix of the channels that belong to the store itself. Applications cannot use them.
 pub const RESERVED: &str = "__alkstore_";

@@ -6,14 +6,13 @@ use std::{
     pin::{Pin, pin},
     sync::{Mutex, PoisonError},
     task::Poll,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use esker_db_api::{Backoff, LONGEST_SLEEP, sleep};
+use esker_db_api::{Backoff, LONGEST_SLEEP, internal::Instant, sleep};
 use futures_util::{FutureExt as _, future::Shared, select_biased};
-use tokio::sync::watch;
 
-use crate::{BoxFuture, Error, Outcome, Result};
+use crate::{BoxFuture, Error, Outcome, Result, wakes::change_signal::ChangeReceiver};
 
 /// A lock or a claim as its holder sees it, by this process's clock.
 pub(crate) struct Lease {
@@ -27,7 +26,7 @@ pub(crate) struct Lease {
     /// The time from one renewal to the next.
     interval: Duration,
     /// Changes when the lease may have been lost, so that it is renewed at once.
-    renewal_triggers: Option<watch::Receiver<()>>,
+    renewal_triggers: Option<ChangeReceiver>,
     /// Stands in for the timer of the first renewal.
     shared_timer: Option<SharedTimer>,
 }
@@ -96,7 +95,7 @@ impl Lease {
     }
 
     /// Renews at once when `renewal_triggers` changes.
-    pub(crate) fn renewed_early_by(self, renewal_triggers: Option<watch::Receiver<()>>) -> Self {
+    pub(crate) fn renewed_early_by(self, renewal_triggers: Option<ChangeReceiver>) -> Self {
         Self {
             renewal_triggers,
             ..self
@@ -237,13 +236,10 @@ async fn renewed<F: Future<Output = Result<bool>>>(
 }
 
 /// Resolves at the next change. Never if there can be none.
-async fn triggered(renewal_triggers: &mut Option<watch::Receiver<()>>) {
-    let changed = match renewal_triggers {
-        Some(renewal_triggers) => renewal_triggers.changed().await.is_ok(),
-        None => false,
-    };
-    if !changed {
-        pending::<()>().await;
+async fn triggered(renewal_triggers: &mut Option<ChangeReceiver>) {
+    match renewal_triggers {
+        Some(renewal_triggers) => renewal_triggers.changed().await,
+        None => pending().await,
     }
 }
 

@@ -1,12 +1,14 @@
 //! Locks, which expire and have fences (CL-*).
 
 use std::{
-    hash::{BuildHasher as _, RandomState},
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use esker_db_api::LONGEST_SLEEP;
+use esker_db_api::{
+    LONGEST_SLEEP,
+    internal::{Instant, random},
+};
 
 use super::lease::Lease;
 use crate::{
@@ -115,9 +117,11 @@ impl Lock {
 
 /// Returns an owner that no other call has. The process id helps an operator to find the holder.
 pub(crate) fn unique_owner() -> String {
-    // The operating system seeds this hasher. An app can seed `fastrand`, and its copies would then collide.
-    let random = RandomState::new().hash_one(Instant::now());
-    format!("process-{}-{random:016x}", std::process::id())
+    format!(
+        "process-{}-{:016x}",
+        std::process::id(),
+        random(|rng| rng.u64(..))
+    )
 }
 
 fn seconds(ttl: i64) -> Duration {

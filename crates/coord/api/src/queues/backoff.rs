@@ -1,5 +1,7 @@
 //! The delay before a failed job is tried again (CQ-04).
 
+use esker_db_api::internal::random;
+
 /// The longest delay, in seconds.
 const LONGEST: i64 = 3600;
 
@@ -9,7 +11,7 @@ const LONGEST: i64 = 3600;
 /// least 1.
 pub fn backoff(attempts: i64, base: i64) -> i64 {
     let (low, high) = bounds(attempts, base);
-    fastrand::i64(low..=high)
+    random(|rng| rng.i64(low..=high))
 }
 
 /// The shortest and the longest possible delay.

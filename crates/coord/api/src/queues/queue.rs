@@ -1,7 +1,8 @@
 //! Queues and the handles of claimed jobs (CQ-*).
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
+use esker_db_api::internal::{Instant, random};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -211,7 +212,7 @@ impl Queue {
 
 /// A random token, so that no two claims share one and nobody can guess it.
 pub(crate) fn new_token() -> i64 {
-    fastrand::i64(1..)
+    random(|rng| rng.i64(1..))
 }
 
 /// A claimed job.

@@ -1,13 +1,11 @@
 //! The runner of the schedules (CD-02).
 
-use std::{
-    convert::Infallible,
-    pin::pin,
-    process,
-    time::{Duration, Instant},
-};
+use std::{convert::Infallible, pin::pin, process, time::Duration};
 
-use esker_db_api::Backoff;
+use esker_db_api::{
+    Backoff,
+    internal::{Instant, random},
+};
 use futures_util::{FutureExt as _, select_biased};
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +38,11 @@ impl Default for SchedulerOptions {
 /// Validates a runner's options, and generates its name as the owner of the leader lock.
 fn new_owner(options: SchedulerOptions) -> Result<LocalName> {
     renewable("ttl_s", options.ttl_s)?;
-    LocalName::new(&format!("scheduler-{}-{:016x}", process::id(), fastrand::u64(..)))
+    LocalName::new(&format!(
+        "scheduler-{}-{:016x}",
+        process::id(),
+        random(|rng| rng.u64(..))
+    ))
 }
 
 /// Fires the schedules that are due, unless a runner leads. This is for tests that move the clock.

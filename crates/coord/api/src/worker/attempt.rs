@@ -8,10 +8,10 @@ use std::{
         Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use esker_db_api::{Backoff, Outcome, sleep};
+use esker_db_api::{Backoff, Outcome, internal::Instant, sleep};
 use futures_util::future::{Either, select};
 use serde::Serialize;
 use serde_json::value::RawValue;

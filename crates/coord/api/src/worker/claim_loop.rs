@@ -18,10 +18,10 @@ use std::{
     pin::pin,
     sync::Arc,
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use esker_db_api::{Backoff, sleep};
+use esker_db_api::{Backoff, internal::Instant, sleep};
 use futures_util::future::{select, try_join};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -392,7 +392,7 @@ impl ClaimLoop<'_> {
             });
             receivers.push((
                 queue.taken.subscribe(),
-                queue.may_prefetch().then(|| queue.settings.subscribe()),
+                queue.may_prefetch().then(|| queue.configured.subscribe()),
             ));
         }
 
@@ -413,7 +413,7 @@ impl ClaimLoop<'_> {
         let first_renewals = Arc::default();
         let mut suspect = None;
         let mut jobs = Vec::new();
-        for ((quota, reply), (taken, settings)) in quotas.iter().zip(reply.claims).zip(receivers) {
+        for ((quota, reply), (taken, configured)) in quotas.iter().zip(reply.claims).zip(receivers) {
             for claimed in reply.jobs {
                 let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
                 jobs.push(ClaimedJob {
@@ -427,7 +427,7 @@ impl ClaimLoop<'_> {
                         slot: self.slots.occupy(quota.queue),
                         first_renewals: Arc::clone(&first_renewals),
                         taken: taken.clone(),
-                        settings: settings.clone(),
+                        configured: configured.clone(),
                         alone: None,
                     },
                 });

@@ -1,11 +1,7 @@
 //! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18). Every worker is one,
 //! in any language: it alone owns the slots, the isolation after crashes, and the queues' current settings.
 
-use std::{
-    future::pending,
-    pin::pin,
-    sync::{Arc, atomic::AtomicU64},
-};
+use std::{future::pending, pin::pin, sync::Arc};
 
 use esker_db_api::sleep;
 use futures_util::{
@@ -14,7 +10,7 @@ use futures_util::{
     select_biased,
     stream::{self, FuturesUnordered},
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -29,8 +25,8 @@ use super::{
     slots::{Slot, Slots},
 };
 use crate::{
-    BoxFuture, Error, JobHandle, LocalName, Queue, QueueSettings, Result, engine::full::FullEngine,
-    locks::lease::FirstRenewals, log_targets, queues::claim_end::Crash,
+    BoxFuture, Error, JobHandle, LocalName, Queue, Result, engine::full::FullEngine,
+    locks::lease::FirstRenewals, log_targets, queues::claim_end::Crash, wakes::change_signal::ChangeReceiver,
 };
 
 /// The place in which a dispatcher's handlers run.
@@ -99,9 +95,9 @@ pub(super) struct Assignment {
     /// The timers that the job shares with those that were claimed together with it.
     pub(super) first_renewals: Arc<FirstRenewals>,
     /// Changes when the job may have been cancelled, so that its claim is checked at once.
-    pub(super) taken: watch::Receiver<()>,
+    pub(super) taken: ChangeReceiver,
     /// For a job that may be prefetched: changes with the queue's settings.
-    pub(super) settings: Option<watch::Receiver<Option<QueueSettings>>>,
+    pub(super) configured: Option<ChangeReceiver>,
     /// For a suspect: cancelled when the dispatcher's other jobs have ended (CJ-21).
     pub(super) alone: Option<CancellationToken>,
 }
@@ -169,13 +165,7 @@ impl Dispatcher {
         for (queue, prefetch) in queues {
             check_prefetch(prefetch)?;
             if served.iter().all(|other| other.name != queue.name) {
-                served.push(Arc::new(ServedQueue {
-                    name: queue.name,
-                    prefetch,
-                    taken: watch::Sender::new(()),
-                    settings: watch::Sender::new(None),
-                    unread_changes: AtomicU64::new(0),
-                }));
+                served.push(Arc::new(ServedQueue::new(queue.name, prefetch)));
             }
         }
 

@@ -7,7 +7,7 @@
 //!   and the permits of this module for the last attempts of other workers in the process.
 //! - If only one of the worker's processes has died, the job gets a process of its own.
 
-use std::{pin::pin, sync::Once, time::Duration};
+use std::{cell::Cell, pin::pin, sync::Once, time::Duration};
 
 use esker_db_api::sleep;
 use futures_util::{FutureExt as _, select_biased};
@@ -22,16 +22,38 @@ const ALL: u32 = 1 << 28;
 /// last attempt is lost with its process even if it has not started.
 static LAST_ATTEMPTS: Semaphore = Semaphore::const_new(ALL as usize);
 
+thread_local! {
+    static PROCESS: Cell<&'static Semaphore> = const { Cell::new(&LAST_ATTEMPTS) };
+}
+
+/// What the workers of one process share. A simulation runs many processes on one thread, so it gives each its own.
+pub struct SimulatedProcess(&'static Semaphore);
+
+impl Default for SimulatedProcess {
+    fn default() -> Self {
+        Self(Box::leak(Box::new(Semaphore::new(ALL as usize))))
+    }
+}
+
+impl SimulatedProcess {
+    /// Runs `work` as a part of this process.
+    pub fn run(&self, work: impl FnOnce()) {
+        let outer = PROCESS.replace(self.0);
+        work();
+        PROCESS.set(outer);
+    }
+}
+
 pub(super) type Permits = SemaphorePermit<'static>;
 
 /// Returns the permits for so many last attempts, unless a suspect runs or waits.
 pub(super) fn try_reserve(jobs: usize) -> Option<Permits> {
-    LAST_ATTEMPTS.try_acquire_many(u32::try_from(jobs).ok()?).ok()
+    PROCESS.get().try_acquire_many(u32::try_from(jobs).ok()?).ok()
 }
 
 /// Waits until a suspect may be claimed, but no longer than this.
 pub(super) async fn reserve_all(longest: Duration) -> Option<Permits> {
-    acquire_within(&LAST_ATTEMPTS, ALL, longest).await
+    acquire_within(PROCESS.get(), ALL, longest).await
 }
 
 /// The dispatchers of one worker. A supervisor has one dispatcher for each kind of process.

@@ -124,10 +124,7 @@ pub(super) async fn read_settings(
     for (queue, changes) in queues.iter().zip(changes) {
         let read = controls.of_queue(queue.name.as_str());
         let prefetch = queue.prefetch();
-        if queue
-            .settings
-            .send_if_modified(|known| known.replace(read) != Some(read))
-        {
+        if queue.set_settings(read) {
             lock(&maintenance.configured).insert(queue.name.clone());
             maintenance.has_configured.notify_one();
         }
@@ -165,7 +162,7 @@ async fn watch_taken(
 
     let mark_stale = |queue: usize| {
         queues[queue].unread_changes.fetch_add(1, SeqCst);
-        queues[queue].taken.send_replace(());
+        queues[queue].taken.notify();
         maintenance.settings_are_stale.notify_one();
     };
 
@@ -203,11 +200,7 @@ async fn prune(
         let mut due = take(&mut *lock(&maintenance.configured));
         let mut has_retention = false;
         for queue in queues {
-            if queue
-                .settings
-                .borrow()
-                .is_some_and(|settings| settings.has_retention())
-            {
+            if queue.settings().is_some_and(|settings| settings.has_retention()) {
                 due.insert(queue.name.clone());
                 has_retention = true;
             }

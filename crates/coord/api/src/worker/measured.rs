@@ -1,7 +1,6 @@
 //! Metrics of jobs, through the facade of the crate `metrics` (CJ-16).
 
-use std::time::Instant;
-
+use esker_db_api::internal::Instant;
 use metrics::{counter, histogram};
 
 use super::run::RunOutcome;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use esker_db_api::{RESERVED, sleep};
+use esker_db_api::{RESERVED, internal::random, sleep};
 use futures_util::{
     FutureExt as _,
     future::{Shared, pending, select},
@@ -79,7 +79,7 @@ impl Presence {
         let queues = queues.into_iter().map(|queue| queue.to_string());
         Self {
             engine,
-            id: fastrand::i64(1..),
+            id: random(|rng| rng.i64(1..)),
             worker: LiveWorker {
                 name: worker.to_owned(),
                 host: host_name(),

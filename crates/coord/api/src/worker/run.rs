@@ -202,7 +202,7 @@ async fn call_handler(
     #[cfg(feature = "metrics")]
     let _timer = super::measured::Timer {
         queue: job.queue.as_str(),
-        begun: std::time::Instant::now(),
+        begun: esker_db_api::internal::Instant::now(),
     };
 
     let handler = pin!(async { handler(job).await }.instrument(span));

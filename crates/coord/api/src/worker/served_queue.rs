@@ -1,28 +1,56 @@
 //! What a dispatcher knows about one of its queues.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{
+    Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicU64, Ordering::SeqCst},
+};
 
-use tokio::sync::watch;
-
-use crate::{Name, QueueSettings};
+use crate::{Name, QueueSettings, wakes::change_signal::ChangeSignal};
 
 /// A queue of a dispatcher.
 pub(super) struct ServedQueue {
     pub(super) name: Name,
-    pub(super) prefetch: usize,
+    prefetch: usize,
     /// Changes when jobs were taken from their workers, or the queue was configured.
-    pub(super) taken: watch::Sender<()>,
+    pub(super) taken: ChangeSignal,
     /// `None` until they are read.
-    pub(super) settings: watch::Sender<Option<QueueSettings>>,
+    settings: Mutex<Option<QueueSettings>>,
+    /// Changes when other settings are read.
+    pub(super) configured: ChangeSignal,
     /// The number of wakes that may have announced newer settings than those.
     pub(super) unread_changes: AtomicU64,
 }
 
 impl ServedQueue {
+    pub(super) fn new(name: Name, prefetch: usize) -> Self {
+        Self {
+            name,
+            prefetch,
+            taken: ChangeSignal::default(),
+            settings: Mutex::default(),
+            configured: ChangeSignal::default(),
+            unread_changes: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns the settings that were last read.
+    pub(super) fn settings(&self) -> Option<QueueSettings> {
+        *self.lock_settings()
+    }
+
     /// Returns the queue's settings, unless they are about to be read again.
     pub(super) fn current_settings(&self) -> Option<QueueSettings> {
         let is_current = self.unread_changes.load(SeqCst) == 0;
-        self.settings.borrow().filter(|_| is_current)
+        self.settings().filter(|_| is_current)
+    }
+
+    /// Notes the settings that were read, and returns whether they have changed.
+    pub(super) fn set_settings(&self, read: QueueSettings) -> bool {
+        let has_changed = self.lock_settings().replace(read) != Some(read);
+        if has_changed {
+            self.configured.notify();
+        }
+        has_changed
     }
 
     pub(super) fn may_prefetch(&self) -> bool {
@@ -31,11 +59,12 @@ impl ServedQueue {
 
     /// Under a rate, prefetched jobs would gather and then start all at once (CJ-18).
     pub(super) fn prefetch(&self) -> usize {
-        let is_allowed = self.may_prefetch()
-            && self
-                .settings
-                .borrow()
-                .is_some_and(|settings| settings.rate.is_none());
+        let is_allowed =
+            self.may_prefetch() && self.settings().is_some_and(|settings| settings.rate.is_none());
         if is_allowed { self.prefetch } else { 0 }
+    }
+
+    fn lock_settings(&self) -> MutexGuard<'_, Option<QueueSettings>> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

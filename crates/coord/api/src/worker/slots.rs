@@ -8,10 +8,10 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use esker_db_api::sleep;
+use esker_db_api::{internal::Instant, sleep};
 use tokio::sync::{mpsc, oneshot};
 
 use super::executors::Executors;

@@ -21,10 +21,14 @@ use std::{
     mem::take,
     sync::Arc,
     task::{Context, Poll, Waker},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use esker_db_api::{RECONNECTED, sleep};
+use esker_db_api::{
+    RECONNECTED,
+    internal::{Instant, random},
+    sleep,
+};
 use futures_util::{FutureExt as _, StreamExt as _, future::try_join_all};
 
 use super::alarms::Wakes;
@@ -165,7 +169,7 @@ impl Standby {
             let head_start = (self.round_trip * HEAD_START_ROUND_TRIPS).clamp(MIN_HEAD_START, MAX_HEAD_START);
             let spread = (self.round_trip * SPREAD_ROUND_TRIPS).clamp(MIN_SPREAD, MAX_SPREAD);
             // The root makes short waits rare, so that the first to look can announce before many follow.
-            let wait = head_start + spread.mul_f64(fastrand::f64().sqrt());
+            let wait = head_start + spread.mul_f64(random(|rng| rng.f64().sqrt()));
             self.timer = Some(sleep(wait).boxed());
         }
         !role.is_deferred

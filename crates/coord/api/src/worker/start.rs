@@ -76,7 +76,7 @@ impl Dispatcher {
             .store(follows_crash && permits.group.is_some(), Relaxed);
 
         job.count_deferred_attempt().await.ok()?;
-        let may_be_cancelled = has_waited && assignment.taken.has_changed().unwrap_or(false);
+        let may_be_cancelled = has_waited && assignment.taken.has_changed();
         if may_be_cancelled && !job.handle.heartbeat(timeout_s).await.ok()? {
             return None;
         }
@@ -138,8 +138,12 @@ impl Attempt {
 
 /// Resolves when the settings under which a job was prefetched have changed.
 async fn prefetch_is_outdated(assignment: &Assignment) {
-    match assignment.settings.clone().filter(|_| assignment.alone.is_none()) {
-        Some(mut settings) => drop(settings.changed().await),
+    match assignment
+        .configured
+        .clone()
+        .filter(|_| assignment.alone.is_none())
+    {
+        Some(mut configured) => configured.changed().await,
         None => pending().await,
     }
 }

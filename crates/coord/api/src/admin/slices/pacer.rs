@@ -3,7 +3,9 @@
 //! SQLite has no queue of writers. Its busy handler sleeps up to 100 ms between two attempts, so a waiting
 //! application can miss any number of shorter gaps.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::Duration;
+
+use esker_db_api::internal::{Instant, since_epoch};
 
 use crate::sleep;
 
@@ -26,9 +28,8 @@ impl Pacer {
     /// Waits until the next slice may begin.
     pub(super) async fn wait(&mut self) {
         let began = *self.burst_began.get_or_insert_with(Instant::now);
-        let unix_time = UNIX_EPOCH.elapsed().unwrap_or_default();
 
-        if let Some(pause) = pause_after(began.elapsed(), unix_time) {
+        if let Some(pause) = pause_after(began.elapsed(), since_epoch()) {
             sleep(pause).await;
             self.burst_began = Some(Instant::now());
         }

@@ -3,7 +3,9 @@
 //! The sequencer says whether the handler has work outside of its calls. Without any, nothing waits. The
 //! limits exist because that work may never end, as with a heartbeat.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use esker_db_api::internal::Instant;
 
 use super::{sequencer::Rank, unreached::Unreached};
 

@@ -14,10 +14,10 @@ use std::{
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::{Context, Poll, Wake, Waker},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use esker_db_api::sleep;
+use esker_db_api::{internal::Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
