@@ -36,6 +36,7 @@ fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
 /// - Listing or cancelling children, `redrive_from`, `run_now`, searching jobs, deleting one dead job, and the
 ///   declarations of Python and Node apps fail with an error.
 /// - A worker makes one call for each of its queues, and they take turns whatever their priorities are (CQ-20).
+/// - If the answer to a claim is lost, its jobs wait for their visibility timeout, and lose an attempt (CQ-03).
 /// - Crashes of processes are not stored (CJ-21), and a clock that is set back is not noticed (CX-14).
 /// - Bulk operations are one transaction each (CX-16), and the store cannot be copied (CX-15).
 pub trait Engine: Any + Send + Sync {

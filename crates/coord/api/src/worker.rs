@@ -1,6 +1,7 @@
 //! Workers, which claim jobs and run a handler for each (CQ-07, CO-02).
 //!
 //! - `dispatcher.rs` runs the jobs of many queues. `claim_loop.rs` claims them, in the order that `claim_planner.rs` decides.
+//!   `lost_claims.rs` gives back the jobs of a claim whose answer was lost.
 //! - `start.rs`, `run.rs` and `verdict.rs` take one job from its claim to its stored outcome. Its handler gets an [`Attempt`].
 //! - `maintenance.rs` applies retention, and `presence.rs` lists the live workers.
 //! - `typed.rs` is the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers in other processes.
@@ -15,6 +16,7 @@ pub(crate) mod engine;
 pub(crate) mod error;
 pub(crate) mod executors;
 pub(crate) mod isolation;
+mod lost_claims;
 pub(crate) mod maintenance;
 #[cfg(feature = "metrics")]
 mod measured;

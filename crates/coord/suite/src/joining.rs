@@ -343,6 +343,7 @@ impl<E: Engine + FullEngine> QueueEngine for Joining<E> {
         poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
         exchange(exchange: Exchange) -> ExchangeReply;
         end_claim(queue: Name, claim: Claim, end: ClaimEnd, crash: Option<Crash>) -> bool;
+        find_claims(queue: Name, worker: LocalName, token: i64) -> Vec<(i64, Option<Crash>)>;
         set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
         add_options(queue: Name, claim: Claim, options: JobExtras) -> ();
         was_cancelled(claim: Claim) -> bool;

@@ -329,6 +329,7 @@ macro_rules! all_rules {
                 ci_03_jobs_are_listed_by_phase_in_pages,
             ],
             recovering: [
+                cq_03_the_claims_of_a_call_are_found_by_its_token,
                 cj_21_a_crash_is_stored_until_the_next_claim_ends,
                 cj_21_only_a_last_attempt_after_a_crash_of_the_worker_is_a_suspect,
                 cx_15_a_crash_is_among_the_rows_of_its_queue,

@@ -1,4 +1,4 @@
-//! CJ-21, CP-11 and CP-15: what a store remembers of crashes and redrives.
+//! CQ-03, CJ-21, CP-11 and CP-15: what a store remembers of claims, crashes and redrives.
 
 use esker_coord_api::{
     Claim, JobState, NewJob, SettingsChange, Step, StepAction, StepCall, StepReply,
@@ -307,4 +307,37 @@ pub async fn cp_15_a_step_that_only_looks_like_a_fatal_error_gets_no_note(world:
 
     assert!(jobs.redrive(id).await.unwrap());
     assert_eq!(redrive_notes(&world, id).await, []);
+}
+
+/// Neither another call of the same worker nor another worker's call with the same token counts.
+pub async fn cq_03_the_claims_of_a_call_are_found_by_its_token(world: World) {
+    let queue = world.queue("q");
+    let crashed = queue.enqueue("crashed").await.unwrap();
+    attempt(&world, RETRY, Some(Crash::Process)).await;
+    let single = queue
+        .enqueue(NewJob::new("single").max_attempts(1))
+        .await
+        .unwrap();
+    queue.enqueue_batch(["other call", "other worker"]).await.unwrap();
+
+    for (worker, token, count) in [("w", 7, 2), ("w", 8, 1), ("v", 7, 1)] {
+        let exchange = Exchange::claim(name("q"), local(worker), token, count, Admission::All);
+        world.inner().exchange(exchange).await.unwrap();
+    }
+    let find = async |queue| {
+        let mut found = world
+            .inner()
+            .find_claims(name(queue), local("w"), 7)
+            .await
+            .unwrap();
+        found.sort_by_key(|(id, _)| *id);
+        found
+    };
+
+    // A claim is still valid in the second of its deadline.
+    world.advance(queue.options().visibility_timeout_s).await;
+    assert_eq!(find("q").await, [(crashed, Some(Crash::Process)), (single, None)]);
+    assert_eq!(find("other").await, []);
+    world.advance(1).await;
+    assert_eq!(find("q").await, []);
 }

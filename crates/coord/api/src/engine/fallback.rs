@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{full::FullEngine, lacking};
 use crate::{
     BoxFuture, Channel, CheckedSchedule, Child, Claim, Clock, DeadPage, Engine, Error, Inspection, JobPage,
-    Name, NextTime, Outcome, QueueSettings, Result,
+    LocalName, Name, NextTime, Outcome, QueueSettings, Result,
     admin::{
         details::{
             Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
@@ -75,6 +75,16 @@ impl QueueEngine for Fallback {
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
         Box::pin(exchange_in_parts(&*self.0, exchange))
+    }
+
+    fn find_claims(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+    ) -> BoxFuture<'_, Result<Vec<(i64, Option<Crash>)>>> {
+        let _ = (queue, worker, token);
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     fn end_claim(

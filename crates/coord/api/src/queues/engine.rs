@@ -1,7 +1,7 @@
 //! The internal calls of an engine for queues and their claims.
 
 use crate::{
-    BoxFuture, Claim, Name, QueueSettings, Result,
+    BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
     queues::{
         claim_end::{ClaimEnd, Crash},
         exchange::{Exchange, ExchangeReply, QueuePoll},
@@ -26,6 +26,14 @@ pub trait QueueEngine: Send + Sync {
 
     /// Acknowledges jobs and claims others, in one transaction (CQ-20).
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>>;
+
+    /// Returns the jobs that one call has claimed from a queue and still holds, each with its stored crash (CQ-03).
+    fn find_claims(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+    ) -> BoxFuture<'_, Result<Vec<(i64, Option<Crash>)>>>;
 
     /// Ends a valid claim without acknowledging its job. A job that stays live keeps `crash` until its next
     /// claim ends, and every other way to end a claim clears it (CJ-21).

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - The loop listens for wakes before its first claim, so it misses no enqueue between the two.
-//! - At most one exchange is in flight. A stop lets it finish, unless the grace period expires.
+//! - At most one exchange is in flight. A stop lets it finish. If its outcome is unknown, its claims go to `lost_claims.rs`.
 //! - Each claimed job occupies a slot before the dispatcher receives it.
 //! - A *suspect*, a job that may have crashed a worker, starts only after the dispatcher's other jobs have
 //!   ended. Nothing is claimed while it runs (CJ-21).
@@ -32,12 +32,13 @@ use super::{
     dispatcher::{Assignment, ClaimedJob, Dispatcher},
     isolation,
     isolation::Permits,
+    lost_claims::UnansweredClaim,
     maintenance,
     slots::Slots,
     standby::Standby,
 };
 use crate::{
-    BoxFuture, Error, JobHandle, NextTime, Result, log_targets,
+    BoxFuture, Error, JobHandle, NextTime, Outcome, Result, log_targets,
     queues::{
         exchange::{Admission, ClaimReply, ClaimRequest, Exchange, QueuePoll, RiskyJob},
         queue::new_token,
@@ -96,6 +97,9 @@ pub(super) fn run(
                 }
             }
         }
+
+        drop(claims);
+        dispatcher.lost_claims.finish(&dispatcher.grace_expired).await;
         Ok(())
     })
 }
@@ -371,15 +375,15 @@ impl ClaimLoop<'_> {
             engine,
             queues,
             worker,
-            grace_expired,
             ..
         } = self.dispatcher;
 
+        let token = new_token();
         let mut exchange = Exchange {
             acks: self.slots.acks(),
             claims: Vec::new(),
             worker: worker.clone(),
-            token: new_token(),
+            token,
         };
         let mut receivers = Vec::new();
         for quota in quotas {
@@ -398,10 +402,12 @@ impl ClaimLoop<'_> {
 
         let asked = Instant::now();
         // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
-        let Some(reply) = grace_expired.run_until_cancelled(engine.exchange(exchange)).await else {
-            return Ok(None);
-        };
-        let reply = reply.inspect_err(|error| self.slots.fail_acks(error))?;
+        let reply = engine.exchange(exchange).await.inspect_err(|error| {
+            self.slots.fail_acks(error);
+            if error.outcome() == Outcome::Unknown {
+                self.note_unanswered(quotas, admission, token);
+            }
+        })?;
 
         self.slots.confirm_acks(&reply.acked);
         self.slots.begin_batch(asked.elapsed());
@@ -454,6 +460,17 @@ impl ClaimLoop<'_> {
             unreachable!("jobs are received until this sender is dropped")
         }
         Ok(suspect)
+    }
+
+    fn note_unanswered(&self, quotas: &[QueueQuota], admission: Admission, token: i64) {
+        for quota in quotas {
+            self.dispatcher.lost_claims.add(UnansweredClaim {
+                queue: self.dispatcher.queues[quota.queue].name.clone(),
+                token,
+                admits_suspect: admission == Admission::UpToSuspect,
+                failed_at: Instant::now(),
+            });
+        }
     }
 
     /// Updates each queue's readiness and history from the jobs that its claim returned.

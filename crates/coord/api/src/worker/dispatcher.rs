@@ -6,7 +6,7 @@ use std::{future::pending, pin::pin, sync::Arc};
 use esker_db_api::sleep;
 use futures_util::{
     FutureExt as _, StreamExt as _,
-    future::{Either, join, join3, select},
+    future::{Either, join, join4, select},
     select_biased,
     stream::{self, FuturesUnordered},
 };
@@ -17,6 +17,7 @@ use super::{
     Attempt, JobError, WorkOptions, WorkReport, check_prefetch, claim_loop,
     executors::Executors,
     isolation::{DispatcherGroup, Permits},
+    lost_claims::LostClaims,
     maintenance,
     maintenance::Maintenance,
     presence::Presence,
@@ -115,6 +116,7 @@ pub(super) struct Dispatcher {
     /// Cancelled after the grace period: handlers are dropped.
     pub(super) grace_expired: CancellationToken,
     pub(super) maintenance: Maintenance,
+    pub(super) lost_claims: LostClaims,
     presence: Presence,
     pub(super) placement: Placement,
     pub(super) executors: Arc<Executors>,
@@ -170,9 +172,11 @@ impl Dispatcher {
         }
 
         let names = served.iter().map(|queue| queue.name.clone()).collect();
+        let worker = LocalName::new(&options.worker)?;
         Ok(Self {
+            lost_claims: LostClaims::new(engine.clone(), worker.clone()),
             presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
-            worker: LocalName::new(&options.worker)?,
+            worker,
             placement: execution.placement,
             executors: execution.executors(),
             group: Arc::clone(&execution.group),
@@ -196,7 +200,13 @@ impl Dispatcher {
             pending::<()>().await;
         };
 
-        let all = join3(maintenance::run(self), self.presence.keep(), grace).map(drop);
+        let all = join4(
+            maintenance::run(self),
+            self.presence.keep(),
+            self.lost_claims.watch(),
+            grace,
+        )
+        .map(drop);
         // In a set of its own, the background work is polled only when it is woken, and not for each job.
         FuturesUnordered::from_iter([all]).collect().boxed()
     }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use esker_coord_api::{
     Budget, Claimed, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name,
     NextTime, QueueSettings, claim_sort_key,
-    internal::{ClaimReply, ClaimRequest, QueuePoll, SettingsEdit, is_ahead},
-    is_claimable,
+    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, SettingsEdit, is_ahead},
+    is_claim_expired, is_claimable,
 };
 
 use super::{Jobs, Row};
@@ -77,6 +77,25 @@ impl Jobs {
                 .spend(claimed.len(), now);
         }
         ClaimReply { jobs: claimed, risky }
+    }
+
+    /// The jobs whose valid claims have this token, each with its stored crash.
+    pub(crate) fn find_claims(
+        &self,
+        queue: &Name,
+        worker: &LocalName,
+        token: i64,
+        now: i64,
+    ) -> Vec<(i64, Option<Crash>)> {
+        let is_held = |row: &&Row| {
+            let job = &row.job;
+            job.queue == *queue
+                && job.worker.as_ref() == Some(worker)
+                && row.token == token
+                && !is_claim_expired(job, now)
+        };
+        let held = self.rows.values().filter(is_held);
+        held.map(|row| (row.job.id, row.crash)).collect()
     }
 
     pub(crate) fn poll(&self, queue: &Name, now: i64) -> QueuePoll {

@@ -1,7 +1,7 @@
 //! The engine's internal calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, Claim, Name, QueueSettings, Result, channels,
+    BoxFuture, Claim, LocalName, Name, QueueSettings, Result, channels,
     internal::{
         ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
     },
@@ -53,6 +53,15 @@ impl QueueEngine for MemoryEngine {
                 claims: exchange.claims.iter().map(claim).collect(),
             }
         })
+    }
+
+    fn find_claims(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+    ) -> BoxFuture<'_, Result<Vec<(i64, Option<Crash>)>>> {
+        self.view(|state, now| state.jobs.find_claims(&queue, &worker, token, now))
     }
 
     fn end_claim(

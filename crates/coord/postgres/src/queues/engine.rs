@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use esker_coord_api::{
-    BoxFuture, Claim, Name, QueueSettings, Result,
+    BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
     internal::{
         ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
     },
@@ -39,6 +39,17 @@ impl QueueEngine for PostgresEngine {
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
         let snapshots = Arc::clone(&self.snapshots);
         share(&self.exchanges, ExchangeCall { exchange, snapshots })
+    }
+
+    fn find_claims(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+    ) -> BoxFuture<'_, Result<Vec<(i64, Option<Crash>)>>> {
+        self.run(
+            move |database| async move { exchange::find_claims(&database, &queue, &worker, token).await },
+        )
     }
 
     fn end_claim(

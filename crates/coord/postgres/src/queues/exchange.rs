@@ -3,8 +3,8 @@
 use std::{borrow::Cow, sync::Arc};
 
 use esker_coord_api::{
-    Claimed, MAX_EXPIRED_PER_CLAIM, Name,
-    internal::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
+    Claimed, LocalName, MAX_EXPIRED_PER_CLAIM, Name,
+    internal::{Admission, ClaimReply, ClaimRequest, Crash, Exchange, ExchangeReply, QueuePoll, RiskyJob},
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError};
 use tokio_postgres::{Row, types::Type};
@@ -273,4 +273,29 @@ pub(crate) async fn poll(
         .iter()
         .map(|row| QueuePoll::new(next_time(row.get(0), row.get(1)), row.get(2)))
         .collect())
+}
+
+/// Each state has an index of its own.
+const CLAIMS_OF_CALL: &str = "SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'processing' \
+        AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4 \
+    UNION ALL SELECT id, crash FROM {schema}.jobs WHERE queue = $2 AND state = 'final_attempt' \
+        AND claim_expires_at >= (SELECT {schema}.clock($1)) AND token = $3 AND worker = $4";
+
+/// Returns the jobs that one call has claimed and still holds, each with its stored crash (CQ-03).
+pub(crate) async fn find_claims(
+    database: &Database,
+    queue: &Name,
+    worker: &LocalName,
+    token: i64,
+) -> Result<Vec<(i64, Option<Crash>)>, Error> {
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queue.as_str() as _, Type::TEXT),
+        (&token as _, Type::INT8),
+        (&escape(worker.as_str()) as _, Type::TEXT),
+    ];
+    let rows = database.read(CLAIMS_OF_CALL, &parameters).await?;
+
+    let crash = |row: &Row| row.get::<_, Option<&str>>(1).and_then(Crash::named);
+    Ok(rows.iter().map(|row| (row.get(0), crash(row))).collect())
 }

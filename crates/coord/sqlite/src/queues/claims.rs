@@ -45,6 +45,9 @@ pub(crate) const EXPIRED_IN_SECOND: &str = concat!(
     state!(Processing),
     " AND claim_expires_at = ?2 AND (expires_at IS NULL OR expires_at > ?3) ORDER BY priority DESC, run_at, id"
 );
+/// The valid claims of one state that a call has made.
+pub(crate) const CLAIMS_OF_CALL: &str = "SELECT id, crash FROM esker_jobs INDEXED BY esker_jobs_claimed \
+     WHERE queue_id = ?1 AND state = ?2 AND claim_expires_at >= ?3 AND token = ?4 AND worker = ?5";
 /// Expired jobs without a current claim.
 pub(crate) const EXPIRED_JOBS: &str = live_jobs_without_payload!(
     "INDEXED BY esker_jobs_expiring WHERE queue_id = ?1 AND ",
@@ -450,4 +453,28 @@ fn select(
 
 fn most_expired() -> i64 {
     i64::try_from(MAX_EXPIRED_PER_CLAIM).unwrap_or(i64::MAX)
+}
+
+/// Returns the jobs that one call has claimed and still holds, each with its stored crash (CQ-03).
+pub(crate) fn find(
+    conn: &Connection,
+    queue: &Name,
+    worker: &LocalName,
+    token: i64,
+    now: i64,
+) -> Result<Vec<(i64, Option<Crash>)>, Error> {
+    let Some(queue_id) = find_queue(conn, queue)? else {
+        return Ok(Vec::new());
+    };
+
+    let mut statement = conn.prepare_cached(CLAIMS_OF_CALL)?;
+    let mut found = Vec::new();
+    for state in [State::Processing, State::FinalAttempt] {
+        let mut rows = statement.query(params![queue_id, state.text(), now, token, worker.as_str()])?;
+        while let Some(row) = rows.next()? {
+            let crash: Option<String> = row.get(1)?;
+            found.push((row.get(0)?, crash.as_deref().and_then(Crash::named)));
+        }
+    }
+    Ok(found)
 }

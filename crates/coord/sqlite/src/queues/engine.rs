@@ -1,7 +1,7 @@
 //! The engine's internal calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, Claim, Name, QueueSettings, Result,
+    BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
     internal::{
         ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
     },
@@ -40,6 +40,15 @@ impl QueueEngine for SqliteEngine {
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
         Box::pin(exchange::run(self, exchange))
+    }
+
+    fn find_claims(
+        &self,
+        queue: Name,
+        worker: LocalName,
+        token: i64,
+    ) -> BoxFuture<'_, Result<Vec<(i64, Option<Crash>)>>> {
+        self.read_at(move |snapshot, now| claims::find(snapshot.connection(), &queue, &worker, token, now))
     }
 
     fn end_claim(

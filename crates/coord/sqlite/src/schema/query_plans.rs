@@ -50,6 +50,10 @@ fn cq_08_each_statement_of_a_claim_is_one_search_of_its_key() {
             format!("{claimed} (queue_id=? AND state=? AND claim_expires_at<?)"),
         ),
         (
+            claims::CLAIMS_OF_CALL,
+            format!("{claimed} (queue_id=? AND state=? AND claim_expires_at>?)"),
+        ),
+        (
             claims::NEXT_EXPIRY,
             "SEARCH esker_jobs USING COVERING INDEX esker_jobs_claimed \
              (queue_id=? AND state=? AND claim_expires_at>? AND claim_expires_at<?)"

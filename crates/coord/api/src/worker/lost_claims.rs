@@ -1,0 +1,131 @@
+//! Gives back the jobs of a claim whose answer was lost (CQ-03).
+//!
+//! Such a claim may have committed, and its jobs would then wait for their visibility timeout and lose an attempt.
+//! Each call has its own token, so the worker can find exactly those jobs, and no other worker's. It releases
+//! them, which needs no slot and also works during a stop.
+//!
+//! Finding nothing proves nothing, because the call may still be on its way. So the worker keeps looking for a while.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use esker_db_api::{Backoff, internal::Instant};
+use futures_util::future::try_join_all;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Claim, LocalName, Name, Result,
+    engine::full::FullEngine,
+    log_targets,
+    queues::claim_end::{ClaimEnd, Crash},
+};
+
+/// How long after its failure a call is still expected to commit. Jobs that it claims later wait for their timeout.
+const LATE_COMMIT_WINDOW: Duration = Duration::from_mins(5);
+
+/// A claim from one queue that has failed with an unknown outcome.
+#[derive(Clone, PartialEq)]
+pub(super) struct UnansweredClaim {
+    pub(super) queue: Name,
+    pub(super) token: i64,
+    /// True if it may have taken a suspect, which must stay one (CJ-21).
+    pub(super) admits_suspect: bool,
+    pub(super) failed_at: Instant,
+}
+
+pub(super) struct LostClaims {
+    engine: Arc<dyn FullEngine>,
+    worker: LocalName,
+    unanswered: Mutex<Vec<UnansweredClaim>>,
+    added: Notify,
+}
+
+impl LostClaims {
+    pub(super) fn new(engine: Arc<dyn FullEngine>, worker: LocalName) -> Self {
+        Self {
+            engine,
+            worker,
+            unanswered: Mutex::default(),
+            added: Notify::new(),
+        }
+    }
+
+    pub(super) fn add(&self, claim: UnansweredClaim) {
+        self.unanswered().push(claim);
+        self.added.notify_one();
+    }
+
+    /// Looks for the jobs of unanswered claims, with growing pauses. It never resolves.
+    pub(super) async fn watch(&self) {
+        loop {
+            self.added.notified().await;
+
+            let mut backoff = Backoff::default();
+            while !self.unanswered().is_empty() {
+                // The claim loop logs that the database fails.
+                let _repeated = self.release_all().await;
+                backoff.wait().await;
+            }
+        }
+    }
+
+    /// Looks for the last time, before the worker exits. It retries until the grace period has expired.
+    pub(super) async fn finish(&self, grace_expired: &CancellationToken) {
+        let mut backoff = Backoff::default();
+        while let Err(error) = self.release_all().await
+            && error.is_transient()
+            && !grace_expired.is_cancelled()
+        {
+            grace_expired.run_until_cancelled(backoff.wait()).await;
+        }
+    }
+
+    async fn release_all(&self) -> Result<()> {
+        let unanswered = self.unanswered().clone();
+        for claim in unanswered {
+            let is_last_look = claim.failed_at.elapsed() > LATE_COMMIT_WINDOW;
+            if self.release(&claim).await? > 0 || is_last_look {
+                self.unanswered().retain(|other| *other != claim);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of jobs that the claim still had.
+    async fn release(&self, unanswered: &UnansweredClaim) -> Result<usize> {
+        let UnansweredClaim { queue, token, .. } = unanswered;
+        let found = self
+            .engine
+            .find_claims(queue.clone(), self.worker.clone(), *token)
+            .await?;
+
+        let release = |(id, crash): (i64, Option<Crash>)| {
+            let claim = Claim {
+                id,
+                worker: self.worker.clone(),
+                token: *token,
+            };
+            let crash = unanswered.admits_suspect.then_some(Crash::Worker).or(crash);
+            self.engine
+                .end_claim(queue.clone(), claim, ClaimEnd::Release, crash)
+        };
+        let jobs = try_join_all(found.into_iter().map(release)).await?.len();
+
+        if jobs > 0 {
+            tracing::warn!(
+                target: log_targets::CLAIM_LOOP,
+                queue = queue.as_str(),
+                jobs,
+                "the answer to a claim was lost; its jobs were released without using an attempt"
+            );
+        }
+        Ok(jobs)
+    }
+
+    fn unanswered(&self) -> MutexGuard<'_, Vec<UnansweredClaim>> {
+        self.unanswered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
