@@ -5,6 +5,7 @@ use std::{convert::Infallible, pin::pin, process, time::Duration};
 use esker_db_api::{
     Backoff,
     internal::{Instant, random},
+    sleep,
 };
 use futures_util::{FutureExt as _, select_biased};
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,7 @@ use crate::{
     queues::options::renewable,
     wakes::{
         channels,
-        wait::{Waiting, Woken},
+        wait::{LAST_CALLS_TIMEOUT, Waiting, Woken},
     },
 };
 
@@ -129,6 +130,23 @@ impl Store {
 
     /// Becomes the leader, and fires the schedules until `stop` is cancelled or an error occurs.
     async fn lead(
+        &self,
+        options: SchedulerOptions,
+        owner: &LocalName,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        let time_is_over = async {
+            stop.cancelled().await;
+            sleep(LAST_CALLS_TIMEOUT).await;
+        };
+        select_biased! {
+            led = pin!(self.lead_and_release(options, owner, stop).fuse()) => led,
+            // A lock that is left behind expires.
+            () = pin!(time_is_over.fuse()) => Ok(()),
+        }
+    }
+
+    async fn lead_and_release(
         &self,
         options: SchedulerOptions,
         owner: &LocalName,

@@ -10,6 +10,9 @@ use crate::{BoxFuture, NextTime, WakeReceiver, engine::full::FullEngine};
 /// A wait for a time ends so much later than planned, whatever the clock shows.
 const OVERDUE: Duration = Duration::from_secs(2);
 
+/// How long a loop that must stop still waits for the answers to its last calls (CJ-39).
+pub(crate) const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Resolves at a time of the store's clock, if there is one.
 pub(crate) fn until(engine: &dyn FullEngine, time: Option<NextTime>) -> BoxFuture<'static, ()> {
     let Some(time) = time else {

@@ -1,12 +1,12 @@
 //! The dispatcher, which runs the jobs of any number of queues in shared slots (CQ-18). Every worker is one,
 //! in any language: it alone owns the slots, the isolation after crashes, and the queues' current settings.
 
-use std::{future::pending, pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc};
 
 use esker_db_api::sleep;
 use futures_util::{
     FutureExt as _, StreamExt as _,
-    future::{Either, join, join4, select},
+    future::{Either, join, join3, select},
     select_biased,
     stream::{self, FuturesUnordered},
 };
@@ -26,8 +26,12 @@ use super::{
     slots::{Slot, Slots},
 };
 use crate::{
-    BoxFuture, Error, JobHandle, LocalName, Queue, Result, engine::full::FullEngine,
-    locks::lease::FirstRenewals, log_targets, queues::claim_end::Crash, wakes::change_signal::ChangeReceiver,
+    BoxFuture, Error, JobHandle, LocalName, Queue, Result,
+    engine::full::FullEngine,
+    locks::lease::FirstRenewals,
+    log_targets,
+    queues::claim_end::Crash,
+    wakes::{change_signal::ChangeReceiver, wait::LAST_CALLS_TIMEOUT},
 };
 
 /// The place in which a dispatcher's handlers run.
@@ -136,17 +140,44 @@ pub async fn dispatch(
         .then(|| dispatcher.executors.add(dispatcher.options.concurrency));
 
     let (sender, claimed) = mpsc::unbounded_channel();
-    // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
-    let work = join(
-        dispatcher.run_jobs(&handler, claimed),
-        claim_loop::run(&dispatcher, execution.slots, sender),
-    );
-    let Either::Right(((report, claiming), _)) = select(dispatcher.background(), pin!(work)).await else {
-        unreachable!("the background work never ends")
+    let mut tally = Tally::default();
+    let claiming = {
+        // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
+        let work = join(
+            dispatcher.run_jobs(&handler, claimed, &mut tally),
+            claim_loop::run(&dispatcher, execution.slots, sender),
+        );
+        match select(dispatcher.background(), pin!(work)).await {
+            Either::Right((((), claiming), _)) => claiming,
+            Either::Left(_) => {
+                tracing::warn!(
+                    target: log_targets::DISPATCHER,
+                    "the database has not answered after the grace period; unfinished jobs run again when their claims expire"
+                );
+                Ok(())
+            }
+        }
     };
 
     dispatcher.leave().await;
-    claiming.map(|()| report)
+    claiming.map(|()| tally.into_report())
+}
+
+/// The jobs that a dispatcher has received.
+#[derive(Default)]
+struct Tally {
+    ended: WorkReport,
+    received: u64,
+}
+
+impl Tally {
+    /// A job whose outcome the stop has not waited for counts as lost.
+    fn into_report(mut self) -> WorkReport {
+        for _ in self.ended.claimed..self.received {
+            self.ended.count(RunOutcome::Lost);
+        }
+        self.ended
+    }
 }
 
 impl Dispatcher {
@@ -190,23 +221,27 @@ impl Dispatcher {
         })
     }
 
-    /// Does the maintenance, and ends the grace period. It never resolves.
+    /// Does the maintenance, and ends the grace period. It resolves when the stop must wait no longer (CJ-39).
     fn background(&self) -> BoxFuture<'_, ()> {
-        let grace = async {
+        let stop = async {
             self.stopping.cancelled().await;
             self.log_stop();
-            sleep(self.options.grace).await;
+            self.grace_expired
+                .run_until_cancelled(sleep(self.options.grace))
+                .await;
+
             self.grace_expired.cancel();
-            pending::<()>().await;
+            sleep(LAST_CALLS_TIMEOUT).await;
         };
 
-        let all = join4(
-            maintenance::run(self),
-            self.presence.keep(),
-            self.lost_claims.watch(),
-            grace,
-        )
-        .map(drop);
+        let all = async {
+            let endless = join3(
+                maintenance::run(self),
+                self.presence.keep(),
+                self.lost_claims.watch(),
+            );
+            select(pin!(stop), pin!(endless)).await;
+        };
         // In a set of its own, the background work is polled only when it is woken, and not for each job.
         FuturesUnordered::from_iter([all]).collect().boxed()
     }
@@ -238,20 +273,21 @@ impl Dispatcher {
         &self,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
         mut claimed: mpsc::UnboundedReceiver<Vec<ClaimedJob>>,
-    ) -> WorkReport {
-        let mut report = WorkReport::default();
+        tally: &mut Tally,
+    ) {
         let mut running = FuturesUnordered::new();
         let mut claimed = stream::poll_fn(move |cx| claimed.poll_recv(cx)).fuse();
 
         loop {
             select_biased! {
                 jobs = claimed.select_next_some() => {
+                    tally.received += jobs.len() as u64;
                     for job in jobs {
                         running.push(self.run_job(job, handler));
                     }
                 }
-                outcome = running.select_next_some() => report.count(outcome),
-                complete => return report,
+                outcome = running.select_next_some() => tally.ended.count(outcome),
+                complete => return,
             }
         }
     }
