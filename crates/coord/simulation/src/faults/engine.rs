@@ -1,0 +1,279 @@
+//! Every call of an engine, passed through the layer. The calls that change a claimed job report their effects.
+
+use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
+
+use esker_coord_api::{
+    BoxFuture, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
+    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name,
+    NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepCall, StepReply,
+    StreamEvent, WakeReceiver,
+    internal::{
+        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs,
+        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, Owners,
+        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables, WakeEngine,
+        WorkerEngine, WorkflowEngine, engine,
+    },
+};
+
+use super::{Effect, FaultyEngine, transaction::FaultyTransaction};
+
+/// The body of a method that makes one call on the wrapped engine.
+macro_rules! send {
+    ($this:ident, $call:ident, |$engine:ident, $faults:pat_param| $effect:expr) => {{
+        let store = $this.store.clone();
+        let $faults = Arc::clone(&$this.layer.0);
+        let effect = async move {
+            let $engine = engine(&store);
+            $effect
+        };
+        $this.layer.send(stringify!($call), Box::pin(effect))
+    }};
+}
+
+macro_rules! forward {
+    ($($call:ident($($argument:ident: $type:ty),*) -> $value:ty;)*) => {$(
+        fn $call(&self, $($argument: $type),*) -> BoxFuture<'_, Result<$value>> {
+            send!(self, $call, |inner, _| inner.$call($($argument),*).await)
+        }
+    )*};
+}
+
+impl FullEngine for FaultyEngine {
+    fn released(&self) -> &dyn Engine {
+        self
+    }
+}
+
+// A default would silently replace the wrapped engine's method.
+#[deny(clippy::missing_trait_methods)]
+impl Engine for FaultyEngine {
+    esker_coord_api::derived_engine_calls!();
+
+    forward! {
+        notify(channel: Name, payload: Payload) -> ();
+        publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
+        read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
+        save_offset(stream: Name, consumer: LocalName, offset: i64, from: RangeInclusive<i64>) -> SavedOffset;
+        get_offset(stream: Name, consumer: LocalName) -> i64;
+        trim_to(stream: Name, horizon: i64) -> u64;
+        cancel(queue: Name, id: i64) -> bool;
+        get_job(queue: Name, id: i64) -> Option<Job>;
+        sweep_expired(queue: Name) -> u64;
+        keep_journal(queue: Name, keep: bool) -> ();
+        job_changes(queue: Name, job: i64, after: i64) -> Vec<StreamEvent>;
+        report(queue: Name, claim: Claim, report: String) -> bool;
+        next_ready(queue: Name) -> Option<NextTime>;
+        dead_jobs(queue: Name, page: DeadPage) -> Vec<Job>;
+        redrive_all(queue: Name) -> u64;
+        purge_dead(queue: Name) -> u64;
+        try_lock(name: Name, owner: LocalName, ttl: i64) -> LockAttempt;
+        renew_lock(name: Name, fence: i64, ttl: i64) -> bool;
+        release_lock(name: Name, fence: i64) -> bool;
+        unschedule(name: Name) -> bool;
+        fire_schedules(lock: Name, fence: i64) -> Firing;
+        inspect() -> Inspection;
+        secret(name: Name, new: Vec<u8>) -> Vec<u8>;
+        pause_schedule(name: Name, paused: bool) -> bool;
+        controls() -> Controls;
+        live_jobs(queue: Name, page: JobPage) -> Vec<Job>;
+        steps(queue: Name, job: i64, after: String) -> Vec<Step>;
+    }
+
+    fn listen(&self, channel: Channel) -> BoxFuture<'_, Result<WakeReceiver>> {
+        send!(self, listen, |inner, faults| {
+            let wakes = inner.listen(channel.clone()).await?;
+            Ok(faults.disturb_wakes(channel, wakes))
+        })
+    }
+
+    fn ack(&self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        send!(self, ack, |inner, faults| {
+            let acked = inner.ack(queue, claims.clone()).await?;
+            for (claim, _) in claims.iter().zip(&acked).filter(|(_, was_valid)| **was_valid) {
+                faults.observe(Effect::Acked(claim));
+            }
+            Ok(acked)
+        })
+    }
+
+    fn heartbeat(&self, queue: Name, claim: Claim, extend: i64) -> BoxFuture<'_, Result<bool>> {
+        send!(self, heartbeat, |inner, faults| {
+            let was_valid = inner.heartbeat(queue, claim.clone(), extend).await?;
+            if was_valid {
+                faults.observe(Effect::Renewed(&claim));
+            }
+            Ok(was_valid)
+        })
+    }
+
+    fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
+        send!(self, step, |inner, faults| {
+            let reply = inner.step(call.clone()).await?;
+            if matches!(reply, StepReply::Stored(_)) {
+                faults.observe(Effect::Step(&call));
+            }
+            Ok(reply)
+        })
+    }
+
+    fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {
+        let layer = self.layer.clone();
+        send!(self, begin, |inner, _| Ok(FaultyTransaction::around(
+            inner.begin().await?,
+            layer
+        )))
+    }
+
+    fn continue_held(&self, held: Box<dyn Any + Send>) -> Option<Box<dyn EngineTransaction>> {
+        engine(&self.store).continue_held(held)
+    }
+
+    fn join<'t>(&self, transaction: Box<dyn ForeignTransaction + 't>) -> Result<Box<dyn EngineEffects + 't>> {
+        engine(&self.store).join(transaction)
+    }
+
+    fn kind(&self) -> &'static str {
+        self.store.kind()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.store.counters()
+    }
+
+    fn wake_here(&self, channel: &Channel) {
+        engine(&self.store).wake_here(channel);
+    }
+
+    fn sleep_until(&self, time: NextTime) -> BoxFuture<'static, ()> {
+        engine(&self.store).sleep_until(time)
+    }
+
+    fn safety_interval(&self) -> Option<Duration> {
+        let injected = self.layer.0.safety_interval();
+        injected.or(engine(&self.store).safety_interval())
+    }
+
+    fn note_lost_wake(&self) {
+        engine(&self.store).note_lost_wake();
+    }
+
+    fn is_closed(&self) -> bool {
+        self.store.is_closed()
+    }
+
+    fn close(&self) -> BoxFuture<'_, ()> {
+        engine(&self.store).close()
+    }
+}
+
+impl WakeEngine for FaultyEngine {
+    fn shares_wakes(&self) -> bool {
+        self.safety_interval().is_some()
+    }
+
+    fn wake_others(&self, channel: Channel) {
+        if engine(&self.store).shares_wakes() {
+            engine(&self.store).wake_others(channel);
+        } else {
+            self.layer.0.wake_others(&channel);
+        }
+    }
+}
+
+impl QueueEngine for FaultyEngine {
+    forward! {
+        enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
+        edit_settings(queue: Name, edit: SettingsEdit) -> QueueSettings;
+        poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
+        find_claims(queue: Name, worker: LocalName, token: i64) -> Vec<(i64, Option<Crash>)>;
+        set_attempts(queue: Name, claim: Claim, attempts: i64) -> ();
+        add_options(queue: Name, claim: Claim, options: JobExtras) -> ();
+        was_cancelled(claim: Claim) -> bool;
+        report_result(queue: Name, claim: Claim, result: String) -> ();
+        cut_leases(queue: Name) -> ();
+        run_now(queue: Name, id: i64) -> bool;
+        delete_dead(queue: Name, id: i64) -> bool;
+        forget_idempotency_keys(queue: Name) -> ();
+    }
+
+    fn longest_turn(&self) -> usize {
+        engine(&self.store).longest_turn()
+    }
+
+    fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
+        send!(self, exchange, |inner, faults| {
+            let acks = exchange.acks.clone();
+            let reply = inner.exchange(exchange).await?;
+            for ((_, claim), _) in acks.iter().zip(&reply.acked).filter(|(_, was_valid)| **was_valid) {
+                faults.observe(Effect::Acked(claim));
+            }
+            for claimed in reply.claims.iter().flat_map(|claim| &claim.jobs) {
+                faults.observe(Effect::Claimed(claimed));
+            }
+            Ok(reply)
+        })
+    }
+
+    fn end_claim(
+        &self,
+        queue: Name,
+        claim: Claim,
+        end: ClaimEnd,
+        crash: Option<Crash>,
+    ) -> BoxFuture<'_, Result<bool>> {
+        send!(self, end_claim, |inner, faults| {
+            let was_valid = inner.end_claim(queue, claim.clone(), end.clone(), crash).await?;
+            if was_valid {
+                faults.observe(Effect::Ended(&claim, &end));
+            }
+            Ok(was_valid)
+        })
+    }
+}
+
+impl ScheduleEngine for FaultyEngine {
+    forward! {
+        schedule_full(schedule: CheckedSchedule, extras: JobExtras) -> i64;
+        retract_schedule(name: Name, app: String) -> bool;
+        rewind_schedules() -> ();
+    }
+}
+
+impl WorkerEngine for FaultyEngine {
+    forward! {
+        register_worker(id: i64, description: String) -> ();
+        unregister_worker(id: i64) -> ();
+        registered_workers() -> Vec<(String, i64)>;
+        add_activity(queue: Name, activity: Activity) -> ();
+        prune_queues(queues: Vec<Name>) -> Vec<NextTime>;
+    }
+}
+
+impl WorkflowEngine for FaultyEngine {
+    forward! {
+        children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
+        redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
+        cancel_with_children(queue: Name, id: i64) -> u64;
+    }
+}
+
+impl AdminEngine for FaultyEngine {
+    forward! {
+        outline() -> Inspection;
+        owners() -> Owners;
+        job_details(queue: Name, id: i64) -> Option<JobDetails>;
+        scan_jobs(queue: Name, list: JobList) -> JobScan;
+        count_jobs(queues: Vec<Name>) -> Vec<JobCount>;
+        search_jobs(text: String, is_thorough: bool) -> FoundJobs;
+        recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
+        oldest_snapshot() -> Option<HeldSnapshot>;
+    }
+
+    fn slices(&self) -> Option<&dyn SliceEngine> {
+        engine(&self.store).slices()
+    }
+
+    fn tables(&self) -> Option<&dyn Tables> {
+        engine(&self.store).tables()
+    }
+}

@@ -1,0 +1,76 @@
+//! Faults that a test orders call by call, and the counts of those calls.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use esker_coord_api::{CancellationToken, Outcome, Store};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{Delivery, Faults, FaultyEngine, Plan};
+
+/// The fault of a call.
+#[derive(Debug, Clone)]
+pub enum Fault {
+    /// The work is not done, and the call returns an error.
+    Aborted,
+    /// The work is done, but the call returns an error.
+    Unknown,
+    /// The work is done, and the call returns when the token is cancelled.
+    Halted(CancellationToken),
+}
+
+/// The faults that a test has ordered, and the counted calls. Clones share both.
+///
+/// Calls have the names of the engine's methods. A special case has the name of its internal call, so a claim
+/// is an `exchange`.
+#[derive(Clone, Default)]
+pub struct Script(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    faults: Mutex<BTreeMap<&'static str, VecDeque<Fault>>>,
+    calls: watch::Sender<BTreeMap<&'static str, u64>>,
+}
+
+impl Script {
+    /// Returns a store whose calls follow this script.
+    pub fn wrap(&self, store: Store) -> Store {
+        FaultyEngine::around(store, Arc::<Shared>::clone(&self.0))
+    }
+
+    /// Orders a fault for each of the next calls with this name.
+    pub fn fail(&self, call: &'static str, faults: impl IntoIterator<Item = Fault>) {
+        self.0.faults.lock().entry(call).or_default().extend(faults);
+    }
+
+    /// Returns the number of calls with this name.
+    pub fn calls(&self, call: &'static str) -> u64 {
+        self.0.calls.borrow().get(call).copied().unwrap_or(0)
+    }
+
+    /// Waits until there were so many calls with this name.
+    pub async fn called(&self, call: &'static str, times: u64) {
+        let mut calls = self.0.calls.subscribe();
+        let has_enough = |calls: &BTreeMap<_, u64>| calls.get(call).is_some_and(|&called| called >= times);
+        calls.wait_for(has_enough).await.unwrap();
+    }
+}
+
+impl Faults for Shared {
+    fn plan(&self, call: &'static str) -> Plan {
+        self.calls
+            .send_modify(|calls| *calls.entry(call).or_default() += 1);
+
+        let mut plan = Plan::default();
+        match self.faults.lock().get_mut(call).and_then(VecDeque::pop_front) {
+            None => {}
+            Some(Fault::Aborted) => plan.delivery = Delivery::Failed(Outcome::Aborted),
+            Some(Fault::Unknown) => plan.delivery = Delivery::AnswerLost,
+            Some(Fault::Halted(until)) => plan.halt = Some(until),
+        }
+        plan
+    }
+}

@@ -1,0 +1,89 @@
+//! A transaction whose commit passes through the layer.
+
+use std::{any::Any, ops::RangeInclusive, sync::Arc};
+
+use esker_coord_api::{
+    BoxFuture, Channel, CheckedJob, Claim, EngineEffects, EngineTransaction, Job, LocalName, Name, NewEvent,
+    Payload, ReadFrom, Result, SavedOffset, StepCall, StepReply, StreamEvent, internal::FullJob,
+};
+
+use super::{Effect, Layer};
+
+pub(super) struct FaultyTransaction {
+    inner: Box<dyn EngineTransaction>,
+    layer: Layer,
+    acked: Vec<Claim>,
+}
+
+impl FaultyTransaction {
+    pub(super) fn around(inner: Box<dyn EngineTransaction>, layer: Layer) -> Box<dyn EngineTransaction> {
+        Box::new(Self {
+            inner,
+            layer,
+            acked: Vec::new(),
+        })
+    }
+}
+
+macro_rules! forward {
+    ($($call:ident($($argument:ident: $type:ty),*) -> $value:ty;)*) => {$(
+        fn $call(&mut self, $($argument: $type),*) -> BoxFuture<'_, Result<$value>> {
+            self.inner.$call($($argument),*)
+        }
+    )*};
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl EngineEffects for FaultyTransaction {
+    forward! {
+        enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
+        publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
+        publish_at_commit(stream: Name, events: Vec<NewEvent>) -> ();
+        notify(channel: Name, payload: Payload) -> ();
+        save_offset(stream: Name, consumer: LocalName, offset: i64, from: RangeInclusive<i64>) -> SavedOffset;
+        get_offset(stream: Name, consumer: LocalName) -> i64;
+        get_job(queue: Name, id: i64) -> Option<Job>;
+        read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
+        step(call: StepCall) -> StepReply;
+        enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
+    }
+
+    fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
+        Box::pin(async move {
+            let acked = self.inner.ack(queue, claims.clone()).await?;
+            let valid = claims
+                .into_iter()
+                .zip(&acked)
+                .filter(|(_, was_valid)| **was_valid);
+            self.acked.extend(valid.map(|(claim, _)| claim));
+            Ok(acked)
+        })
+    }
+}
+
+impl EngineTransaction for FaultyTransaction {
+    fn held(&mut self) -> Option<&mut (dyn Any + Send)> {
+        self.inner.held()
+    }
+
+    fn wake(&mut self, channel: Channel) -> BoxFuture<'_, Result<()>> {
+        self.inner.wake(channel)
+    }
+
+    fn commit(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        let Self { inner, layer, acked } = *self;
+        let faults = Arc::clone(&layer.0);
+        let commit = async move {
+            inner.commit().await?;
+            for claim in &acked {
+                faults.observe(Effect::Acked(claim));
+            }
+            Ok(())
+        };
+        layer.send("commit", Box::pin(commit))
+    }
+
+    fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        self.inner.rollback()
+    }
+}

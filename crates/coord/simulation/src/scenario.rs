@@ -1,0 +1,442 @@
+//! What happens in a history, drawn from its seed.
+//!
+//! For a minute, a client enqueues jobs while workers are stopped, frozen, killed, cut off and redeployed. Then
+//! the faults end, and the workers that are left must finish all jobs.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use esker_coord_api::{
+    CancellationToken, DeadPage, JobPage, Queue, QueueOptions, SettingsChange, Start, Store, Task,
+    WorkOptions,
+};
+use esker_db_api::internal::{Instant, since_epoch};
+use fastrand::Rng;
+
+use crate::{
+    app::{APPROVAL, App, Chore, Ending, Flow, Lenient, Order, Release, Strict, Tick, Work},
+    clock::Pace,
+    cluster::Cluster,
+    history::{CLIENT, Event, History, ProcessId},
+    network::{Connection, FaultRates, Network},
+};
+
+/// The scenario's milliseconds in which jobs arrive, and those in which faults happen.
+const ARRIVALS_MS: u64 = 30_000;
+const FAULTS_MS: u64 = 60_000;
+
+/// The time after the last fault in which all jobs must end. It is real time too, because replays wait for that.
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(20);
+
+/// The interval of the schedule, in the scenario's seconds.
+pub(crate) const TICK_INTERVAL_S: u32 = 20;
+
+const QUEUES: [&str; 4] = [Chore::QUEUE, Strict::QUEUE, Lenient::QUEUE, Tick::QUEUE];
+
+/// A machine, by its position. It runs one process at a time, except while an old one stops.
+type Host = usize;
+
+enum Action {
+    Enqueue,
+    Signal(&'static str, i64),
+    Cancel(&'static str, i64),
+    Redrive,
+    Start(Host),
+    /// Stops the host's process, and soon starts another.
+    Restart(Host),
+    Crash(Host),
+    Freeze(Host),
+    Thaw(ProcessId),
+    /// Cuts off one host, or all.
+    CutOff(Option<Host>),
+    /// Restarts all hosts with this release, one after the other.
+    Deploy(Release),
+}
+
+struct Process {
+    id: ProcessId,
+    release: Release,
+    is_inline: bool,
+    grace: Duration,
+    stop: CancellationToken,
+    connection: Arc<Connection>,
+}
+
+struct Scenario<'a> {
+    rng: Rng,
+    pace: Pace,
+    history: History,
+    network: Arc<Network>,
+    connect: &'a dyn Fn() -> Store,
+    client: Store,
+    cluster: Cluster,
+    /// The actions by their time, and by their number among those of one time.
+    agenda: BTreeMap<(Instant, u64), Action>,
+    planned: u64,
+    hosts: Vec<Option<Process>>,
+    last_process: ProcessId,
+    release: Release,
+    chore_limit: Option<usize>,
+    uses_lock: bool,
+}
+
+pub(crate) fn run(seed: u64, cluster: Cluster, pace: Pace, connect: &dyn Fn() -> Store) -> History {
+    let mut rng = Rng::with_seed(seed).fork();
+    let history = History::new(seed, pace);
+    let rates = FaultRates::draw(&mut rng);
+    let mut scenario = Scenario {
+        network: Network::new(rates, pace, cluster.network.clone(), history.clone()),
+        history: history.clone(),
+        client: connect(),
+        agenda: BTreeMap::new(),
+        planned: 0,
+        hosts: (0..rng.usize(1..=3)).map(|_| None).collect(),
+        last_process: CLIENT,
+        release: Release::Old,
+        chore_limit: rng.choice([None, None, Some(2)]).unwrap(),
+        uses_lock: rng.u8(..3) == 0,
+        rng,
+        pace,
+        connect,
+        cluster,
+    };
+
+    scenario.set_up();
+    scenario.draw_agenda();
+    while let Some(((time, _), action)) = scenario.agenda.pop_first() {
+        scenario.cluster.run_until(time);
+        scenario.act(action);
+    }
+    scenario.settle();
+    scenario.shut_down();
+    history
+}
+
+impl Scenario<'_> {
+    fn set_up(&mut self) {
+        let chores = self.queue(Chore::QUEUE);
+        let settings = SettingsChange::new()
+            .concurrency(self.chore_limit.map(|limit| i64::try_from(limit).unwrap()))
+            .fair(self.rng.bool());
+        let ticks = self.queue(Tick::QUEUE);
+        let spec = format!("@every {}s", self.pace.seconds(TICK_INTERVAL_S));
+
+        self.cluster.call(async move {
+            chores.configure(settings).await.unwrap();
+            ticks.schedule("tick", &spec, Tick.job().unwrap()).await.unwrap();
+        });
+    }
+
+    fn draw_agenda(&mut self) {
+        for host in 0..self.hosts.len() {
+            self.plan(1000, Action::Start(host));
+        }
+        for _ in 0..self.rng.u8(4..=10) {
+            self.plan(ARRIVALS_MS, Action::Enqueue);
+        }
+        if self.rng.u8(..4) > 0 {
+            self.plan(ARRIVALS_MS, Action::Deploy(Release::New));
+        }
+
+        for _ in 0..self.rng.u8(..=5) {
+            let host = self.rng.usize(..self.hosts.len());
+            let action = match self.rng.u8(..10) {
+                0 | 1 => Action::Restart(host),
+                2 | 3 => Action::Crash(host),
+                4 | 5 => Action::Freeze(host),
+                6 => Action::CutOff(Some(host)),
+                7 => Action::CutOff(None),
+                8 => Action::Deploy(Release::Old),
+                _ => Action::Redrive,
+            };
+            self.plan(ARRIVALS_MS + 10_000, action);
+        }
+    }
+
+    /// Plans an action within so many of the scenario's milliseconds.
+    fn plan(&mut self, within_ms: u64, action: Action) {
+        let time = Instant::now() + self.draw_time(within_ms);
+        self.planned += 1;
+        self.agenda.insert((time, self.planned), action);
+    }
+
+    fn draw_time(&mut self, most_ms: u64) -> Duration {
+        self.pace.millis(self.rng.u64(..=most_ms))
+    }
+
+    fn act(&mut self, action: Action) {
+        match action {
+            Action::Enqueue => self.enqueue(),
+            Action::Signal(queue, job) => {
+                let queue = self.queue(queue);
+                self.cluster
+                    .call(async move { queue.signal(job, APPROVAL, &true).await.unwrap() });
+            }
+            Action::Cancel(queue, job) => {
+                let queue = self.queue(queue);
+                self.history.record(CLIENT, Event::Cancelled(job));
+                self.cluster.call(async move { queue.cancel(job).await.unwrap() });
+            }
+            Action::Redrive => {
+                for queue in QUEUES.map(|queue| self.queue(queue)) {
+                    self.cluster
+                        .call(async move { queue.redrive_all().await.unwrap() });
+                }
+            }
+            Action::Start(host) => {
+                let is_inline = self.rng.u8(..5) == 0;
+                self.start(host, is_inline);
+            }
+            Action::Restart(host) => {
+                self.stop(host);
+                self.plan(3000, Action::Start(host));
+            }
+            Action::Crash(host) => {
+                if let Some(process) = self.hosts[host].take() {
+                    self.history.record(process.id, Event::Crashed);
+                    self.cluster.kill(process.id);
+                    self.plan(5000, Action::Start(host));
+                }
+            }
+            Action::Freeze(host) => {
+                if let Some(id) = self.hosts[host].as_ref().map(|process| process.id)
+                    && self.cluster.set_frozen(id, true)
+                {
+                    self.history.record(id, Event::Frozen);
+                    self.plan(FAULTS_MS, Action::Thaw(id));
+                }
+            }
+            Action::Thaw(id) => {
+                if self.cluster.set_frozen(id, false) {
+                    self.history.record(id, Event::Thawed);
+                }
+            }
+            Action::CutOff(only) => self.cut_off(only),
+            Action::Deploy(release) => {
+                self.release = release;
+                for host in 0..self.hosts.len() {
+                    self.plan(5000, Action::Restart(host));
+                }
+            }
+        }
+    }
+
+    fn enqueue(&mut self) {
+        let work = self.draw_work();
+        let (name, job) = match &work {
+            Work::Chore(chore) => (Chore::QUEUE, chore.job()),
+            Work::Strict(order) => (Strict::QUEUE, Strict(*order).job()),
+            Work::Lenient(order) => (Lenient::QUEUE, Lenient(*order).job()),
+        };
+
+        let mut job = job.unwrap().priority(self.rng.i64(0..2));
+        if let Work::Chore(chore) = &work {
+            job = job.max_attempts(self.rng.i64(1..=3));
+            if let Some(key) = chore.serial {
+                job = job.serial(key.to_string(), key.into());
+            }
+            if let Some(tenant) = chore.tenant {
+                job = job.tenant(tenant.to_string(), tenant.into());
+            }
+            match self.rng.u8(..10) {
+                0 => job = job.expires_after(self.pace.seconds(10)),
+                1 => job = job.start(Start::After(self.pace.seconds(10))),
+                _ => {}
+            }
+        }
+
+        let queue = self.queue(name);
+        let id = self
+            .cluster
+            .call(async move { queue.enqueue(job).await.unwrap() });
+        self.history.record(CLIENT, Event::Enqueued(id, work));
+        match self.rng.u8(..16) {
+            0 => self.plan(10_000, Action::Cancel(name, id)),
+            1..=8 if name != Chore::QUEUE => self.plan(20_000, Action::Signal(name, id)),
+            _ => {}
+        }
+    }
+
+    fn draw_work(&mut self) -> Work {
+        let rng = &mut self.rng;
+        if rng.u8(..5) < 3 {
+            let endings = [
+                Ending::Succeeds,
+                Ending::Succeeds,
+                Ending::FailsOnce,
+                Ending::TimesOutOnce,
+                Ending::MaySnooze,
+                Ending::AcksInTransaction,
+            ];
+            return Work::Chore(Chore {
+                most_ms: rng.choice([0, 5000, 50_000]).unwrap(),
+                ending: rng.choice(endings).unwrap(),
+                serial: rng.choice([None, None, Some(1), Some(1), Some(2)]).unwrap(),
+                tenant: rng.choice([None, None, Some(1), Some(2)]).unwrap(),
+            });
+        }
+
+        let order = Order {
+            flow: rng.choice(Flow::ALL).unwrap(),
+            looks_up: rng.bool(),
+            // Replays wait up to minutes for such work.
+            has_background: rng.u8(..4) == 0 && self.pace == Pace::Simulated,
+        };
+        if rng.u8(..4) == 0 {
+            Work::Lenient(order)
+        } else {
+            Work::Strict(order)
+        }
+    }
+
+    fn queue(&self, name: &str) -> Queue {
+        let options = QueueOptions {
+            visibility_timeout_s: self.pace.seconds(30),
+            backoff_base_s: self.pace.seconds(2),
+            ..QueueOptions::default()
+        };
+        self.client.queue(name, options).unwrap()
+    }
+
+    fn start(&mut self, host: Host, is_inline: bool) {
+        if self.hosts[host].is_some() {
+            return;
+        }
+
+        self.last_process += 1;
+        let id = self.last_process;
+        let (connection, store) = self.network.connect(id, (self.connect)());
+        let options = WorkOptions {
+            // Names need not be unique, so no claim may depend on them.
+            worker: "worker".to_owned(),
+            concurrency: self.rng.usize(1..=5),
+            prefetch: self.rng.choice([0, 0, 3]).unwrap(),
+            grace: self.pace.millis(self.rng.choice([0, 3000, 20_000]).unwrap()),
+            ..WorkOptions::default()
+        };
+        let process = Process {
+            id,
+            release: self.release,
+            is_inline,
+            grace: options.grace,
+            stop: CancellationToken::new(),
+            connection,
+        };
+        let app = Arc::new(App {
+            process: id,
+            release: self.release,
+            store,
+            options,
+            is_inline,
+            uses_lock: self.uses_lock,
+            chore_limit: self.chore_limit,
+            pace: self.pace,
+            history: self.history.clone(),
+        });
+
+        self.history.record(id, Event::Started(self.release));
+        self.cluster.start(id, app.main(process.stop.clone()));
+        self.hosts[host] = Some(process);
+    }
+
+    fn stop(&mut self, host: Host) {
+        if let Some(process) = self.hosts[host].take() {
+            self.history.record(process.id, Event::Stopping(process.grace));
+            process.stop.cancel();
+        }
+    }
+
+    fn cut_off(&mut self, only: Option<Host>) {
+        let length = self.draw_time(FAULTS_MS);
+        let is_silent = self.rng.bool();
+        for (host, process) in self.hosts.iter().enumerate() {
+            if let Some(process) = process.as_ref().filter(|_| only.is_none_or(|only| only == host)) {
+                process.connection.begin_outage(length, is_silent);
+            }
+        }
+    }
+
+    /// Ends the faults, and waits until the schedule has fired again and no job is left.
+    fn settle(&mut self) {
+        self.network.calm_down();
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+
+        // A new worker would look at all queues, and hide a lost wake. So one starts only if it is needed.
+        let can_run_all = |process: &Process| process.release == Release::New && !process.is_inline;
+        if !self.hosts.iter().flatten().any(can_run_all) {
+            self.release = Release::New;
+            self.stop(0);
+            self.start(0, false);
+        }
+
+        let calm_since = i64::try_from(since_epoch().as_secs()).unwrap();
+        if !self.wait_until(deadline, |scenario| {
+            scenario.next_tick() > calm_since + scenario.pace.seconds(TICK_INTERVAL_S)
+        }) {
+            self.history.record(CLIENT, Event::ScheduleStalled);
+        }
+        let client = self.client.clone();
+        self.cluster
+            .call(async move { client.unschedule("tick").await.unwrap() });
+
+        if !self.wait_until(deadline, |scenario| scenario.live_jobs().is_empty()) {
+            for job in self.live_jobs() {
+                self.history.record(CLIENT, Event::Stranded(job));
+            }
+        }
+    }
+
+    fn shut_down(&mut self) {
+        for host in 0..self.hosts.len() {
+            self.stop(host);
+        }
+        // The checks notice a process that has not exited.
+        self.wait_until(Instant::now() + Duration::from_mins(2), |scenario| {
+            !(1..=scenario.last_process).any(|id| scenario.cluster.is_alive(id))
+        });
+
+        for queue in QUEUES.map(|queue| self.queue(queue)) {
+            for job in self
+                .cluster
+                .call(async move { queue.dead_jobs(DeadPage::default()).await.unwrap() })
+            {
+                self.history
+                    .record(CLIENT, Event::Dead(job.id, job.last_error.unwrap_or_default()));
+            }
+        }
+    }
+
+    /// Returns `false` if the deadline comes first.
+    fn wait_until(&mut self, deadline: Instant, is_done: impl Fn(&mut Self) -> bool) -> bool {
+        while !is_done(self) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            self.cluster.run_until(Instant::now() + self.pace.millis(4000));
+        }
+        true
+    }
+
+    fn next_tick(&mut self) -> i64 {
+        let client = self.client.clone();
+        let inspection = self.cluster.call(async move { client.inspect().await.unwrap() });
+        inspection.schedules[0].next
+    }
+
+    fn live_jobs(&mut self) -> Vec<i64> {
+        let queues = QUEUES.map(|queue| self.queue(queue));
+        self.cluster.call(async move {
+            let mut ids = Vec::new();
+            for queue in queues {
+                ids.extend(
+                    queue
+                        .jobs(JobPage::default())
+                        .await
+                        .unwrap()
+                        .iter()
+                        .map(|job| job.id),
+                );
+            }
+            ids
+        })
+    }
+}
