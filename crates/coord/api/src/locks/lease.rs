@@ -21,9 +21,9 @@ pub(crate) struct Lease {
     window: Duration,
     /// The time that the holder has to stop before that moment.
     margin: Duration,
-    /// The time until the first renewal.
-    first: Duration,
-    /// The time from one renewal to the next.
+    /// The moment of the first renewal. `None` means at once.
+    first_renewal: Option<Instant>,
+    /// The time from the request of one renewal to that of the next. A late answer does not lengthen it.
     interval: Duration,
     /// Changes when the lease may have been lost, so that it is renewed at once.
     renewal_triggers: Option<ChangeReceiver>,
@@ -35,7 +35,7 @@ type SharedTimer = Shared<BoxFuture<'static, ()>>;
 
 /// The timers for the first renewals of jobs that were claimed together. A timer of its own would be much of the cost of a short job.
 #[derive(Default)]
-pub(crate) struct FirstRenewals(Mutex<BTreeMap<Duration, SharedTimer>>);
+pub(crate) struct FirstRenewals(Mutex<BTreeMap<Instant, SharedTimer>>);
 
 /// The time until which a lease lasts. Each renewal begins a new term.
 #[derive(Clone, Copy)]
@@ -63,14 +63,14 @@ const LATE_RENEWAL: Duration = Duration::from_secs(1);
 
 impl Lease {
     /// A lease that another can get at `expiry`, or `window` after a renewal. The holder stops earlier, by `margin`.
+    /// It is renewed for the first time at once, because the current term may end before the interval.
     pub(crate) fn new(expiry: Instant, window: Duration, margin: Duration, interval: Duration) -> Self {
-        let interval = interval.min(LONGEST_SLEEP);
         Self {
             term: Mutex::new(Term::new(expiry, Instant::now(), margin)),
             window: window.min(LONGEST_SLEEP),
             margin,
-            first: interval,
-            interval,
+            first_renewal: None,
+            interval: interval.min(LONGEST_SLEEP),
             renewal_triggers: None,
             shared_timer: None,
         }
@@ -83,14 +83,10 @@ impl Lease {
         let window = Duration::from_secs(u64::try_from(visibility_timeout_s).unwrap_or(0)).min(LONGEST_SLEEP);
         // Dropping a handler takes a moment, and a timer can be late.
         let margin = (window / 10).min(Duration::from_secs(1));
-        Self::new(asked + window, window, margin, window / heartbeats)
-    }
-
-    /// Renews for the first time at once, because the current term may end before the interval.
-    pub(crate) fn at_once(self) -> Self {
+        let interval = window / heartbeats;
         Self {
-            first: Duration::ZERO,
-            ..self
+            first_renewal: Some(asked + interval),
+            ..Self::new(asked + window, window, margin, interval)
         }
     }
 
@@ -104,11 +100,11 @@ impl Lease {
 
     /// Shares the timer of the first renewal with other leases.
     pub(crate) fn timed_by(self, timers: Option<&FirstRenewals>) -> Self {
-        let shared_timer = timers.map(|timers| {
+        let shared_timer = timers.zip(self.first_renewal).map(|(timers, due)| {
             let mut timers = timers.0.lock().unwrap_or_else(PoisonError::into_inner);
             timers
-                .entry(self.first)
-                .or_insert_with(|| sleep(self.first).boxed().shared())
+                .entry(due)
+                .or_insert_with(|| sleep_until(due).boxed().shared())
                 .clone()
         });
         Self { shared_timer, ..self }
@@ -116,7 +112,7 @@ impl Lease {
 
     /// Resolves at the end of the current term.
     pub(crate) async fn ended(&self) {
-        sleep(self.term().end.saturating_duration_since(Instant::now())).await;
+        sleep_until(self.term().end).await;
     }
 
     /// Returns `true` if the lease has ended.
@@ -147,25 +143,29 @@ impl Lease {
         renew: impl Fn() -> F,
         failed: impl Fn(&Error),
     ) -> Result<()> {
-        self.keep_by(&RealTime, renew, failed).await
+        let mut renewing = pin!(self.renew_regularly(renew, failed));
+        poll_fn(|cx| match renewing.as_mut().poll(cx) {
+            // After a suspension, the caller's own work may be woken before any timer of the lease.
+            Poll::Pending if Instant::now() >= self.term().expiry => Poll::Ready(Ok(())),
+            polled => polled,
+        })
+        .await
     }
 
-    async fn keep_by<F: Future<Output = Result<bool>>>(
+    async fn renew_regularly<F: Future<Output = Result<bool>>>(
         &self,
-        time: &impl Time,
         renew: impl Fn() -> F,
         failed: impl Fn(&Error),
     ) -> Result<()> {
-        let mut wait = self.first;
+        let mut next_renewal = self.first_renewal;
         let mut renewal_triggers = self.renewal_triggers.clone();
         let mut shared_timer = self.shared_timer.clone();
 
         loop {
-            // Even a timer of zero length would delay the renewal.
-            if !wait.is_zero() {
+            if let Some(due) = next_renewal {
                 let timer = match shared_timer.take() {
                     Some(shared) => shared.left_future(),
-                    None => time.sleep(wait).right_future(),
+                    None => sleep_until(due).right_future(),
                 };
                 select_biased! {
                     () = pin!(triggered(&mut renewal_triggers).fuse()) => {}
@@ -173,7 +173,7 @@ impl Lease {
                 }
             }
 
-            let now = time.now();
+            let now = Instant::now();
             let Term { end, expiry } = self.term();
             if now >= expiry {
                 return Ok(());
@@ -181,11 +181,11 @@ impl Lease {
 
             let late = now + LATE_RENEWAL.min(self.interval / 2);
             let until = end.max(late.min(expiry));
-            match renewed(time, until, self.interval, &renew, &failed).await? {
-                Some(asked) => self.set_term(Term::new(asked + self.window, asked, self.margin)),
-                None => return Ok(()),
-            }
-            wait = self.interval;
+            let Some(asked) = renewed(until, self.interval, &renew, &failed).await? else {
+                return Ok(());
+            };
+            self.set_term(Term::new(asked + self.window, asked, self.margin));
+            next_renewal = Some(asked + self.interval);
         }
     }
 
@@ -201,7 +201,6 @@ impl Lease {
 /// Renews once, with retries until `until`. Returns the moment of the request, or `None` if the lock or claim is
 /// lost.
 async fn renewed<F: Future<Output = Result<bool>>>(
-    time: &impl Time,
     until: Instant,
     interval: Duration,
     renew: &impl Fn() -> F,
@@ -211,11 +210,10 @@ async fn renewed<F: Future<Output = Result<bool>>>(
     let mut last = Error::database("no answer in time", Outcome::Unknown);
 
     loop {
-        let asked = time.now();
-        let left = until.saturating_duration_since(asked);
+        let asked = Instant::now();
         let renewal = select_biased! {
             renewal = pin!(renew().fuse()) => renewal,
-            () = pin!(time.sleep(left).fuse()) => return Err(last),
+            () = pin!(sleep_until(until).fuse()) => return Err(last),
         };
 
         match renewal {
@@ -227,11 +225,11 @@ async fn renewed<F: Future<Output = Result<bool>>>(
             Err(error) => return Err(error),
         }
 
-        let left = until.saturating_duration_since(time.now());
+        let left = until - Instant::now();
         if left.is_zero() {
             return Err(last);
         }
-        time.sleep(backoff.pause().min(interval).min(left)).await;
+        sleep(backoff.pause().min(interval).min(left)).await;
     }
 }
 
@@ -243,53 +241,54 @@ async fn triggered(renewal_triggers: &mut Option<ChangeReceiver>) {
     }
 }
 
-/// The clock and the timer, which tests replace.
-trait Time {
-    fn now(&self) -> Instant;
-    fn sleep(&self, length: Duration) -> impl Future<Output = ()> + Send;
-}
-
-struct RealTime;
-
-impl Time for RealTime {
-    fn now(&self) -> Instant {
-        Instant::now()
-    }
-
-    fn sleep(&self, length: Duration) -> impl Future<Output = ()> + Send {
-        sleep(length)
-    }
+async fn sleep_until(moment: Instant) {
+    sleep(moment - Instant::now()).await;
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "a simulated clock needs a start")]
 mod tests {
-    use std::{cell::Cell, future::ready, sync::Mutex};
+    use std::{cell::Cell, future::ready, time};
 
+    use esker_db_api::internal::{SimulatedTime, simulate};
     use futures_util::future::Either;
 
     use super::*;
 
     /// A clock that moves only while something sleeps.
-    struct ManualTime(Mutex<Instant>);
+    struct ManualTime(Cell<time::Instant>);
 
-    impl Time for ManualTime {
-        fn now(&self) -> Instant {
-            *self.0.lock().unwrap()
+    impl SimulatedTime for ManualTime {
+        fn now(&self) -> time::Instant {
+            self.0.get()
         }
 
-        async fn sleep(&self, length: Duration) {
-            *self.0.lock().unwrap() += length;
+        fn since_epoch(&self) -> Duration {
+            Duration::ZERO
         }
+
+        fn sleep(&self, wait: Duration) -> BoxFuture<'static, ()> {
+            self.0.set(self.0.get() + wait);
+            Box::pin(ready(()))
+        }
+    }
+
+    /// Gives this thread a manual clock, and returns its time.
+    fn stop_time() -> Instant {
+        simulate(Some(Box::leak(Box::new(ManualTime(Cell::new(
+            time::Instant::now(),
+        ))))));
+        Instant::now()
+    }
+
+    fn pass(time: Duration) {
+        sleep(time).now_or_never().unwrap();
     }
 
     /// Keeps a lease with these answers of the store, where `None` is no answer. Returns the result and the time that
     /// passed.
-    fn keep(
-        lease: &Lease,
-        begun: Instant,
-        answer: impl Fn(u32) -> Option<Result<bool>>,
-    ) -> (Result<()>, Duration) {
-        let time = ManualTime(Mutex::new(begun));
+    fn keep(lease: &Lease, answer: impl Fn(u32) -> Option<Result<bool>>) -> (Result<()>, Duration) {
+        let begun = Instant::now();
         let asked = Cell::new(0);
         let renew = || {
             asked.set(asked.get() + 1);
@@ -298,17 +297,19 @@ mod tests {
                 None => Either::Right(pending()),
             }
         };
-        let kept = lease.keep_by(&time, renew, |_| ()).now_or_never();
-        (kept.expect("no sleep takes time"), time.now() - begun)
+        let kept = lease.keep(renew, |_| ()).now_or_never();
+        (kept.expect("no sleep takes time"), begun.elapsed())
     }
 
     const THIRD: Duration = Duration::from_secs(10);
 
-    /// Keeps a lock with a ttl of 30 s, which is renewed every 10 s.
+    /// A lock with a ttl of 30 s, which is renewed every 10 s.
+    fn lock() -> Lease {
+        Lease::new(stop_time() + 3 * THIRD, 3 * THIRD, THIRD, THIRD)
+    }
+
     fn kept(answer: impl Fn(u32) -> Option<Result<bool>>) -> (Result<()>, Duration) {
-        let begun = Instant::now();
-        let lease = Lease::new(begun + 3 * THIRD, 3 * THIRD, THIRD, THIRD).at_once();
-        keep(&lease, begun, answer)
+        keep(&lock(), answer)
     }
 
     fn failure() -> Result<bool> {
@@ -345,11 +346,10 @@ mod tests {
 
     #[test]
     fn cl_02_a_lease_is_renewed_late_but_not_for_long_and_not_after_its_expiry() {
-        let begun = Instant::now();
-        let lease = Lease::new(begun + 3 * THIRD, 3 * THIRD, THIRD, THIRD).at_once();
         for (suspended, waits) in [(20, 1000), (29, 1000), (30, 0), (1000, 0)] {
-            let now = begun + Duration::from_secs(suspended);
-            let (ended, after) = keep(&lease, now, |_| None);
+            let lease = lock();
+            pass(Duration::from_secs(suspended));
+            let (ended, after) = keep(&lease, |_| None);
             assert_eq!(
                 (ended.is_err(), after.as_millis()),
                 (waits > 0, waits),
@@ -363,9 +363,8 @@ mod tests {
         for timeout in [1, 2, 60, 300, i64::MAX] {
             for heartbeats in [2, 3, 100] {
                 for renewals in [0, 5] {
-                    let begun = Instant::now();
-                    let lease = Lease::of_claim(begun, timeout, heartbeats);
-                    let (ended, after) = keep(&lease, begun, |asked| (asked <= renewals).then_some(Ok(true)));
+                    let lease = Lease::of_claim(stop_time(), timeout, heartbeats);
+                    let (ended, after) = keep(&lease, |asked| (asked <= renewals).then_some(Ok(true)));
                     ended.unwrap_err();
                     let window = lease.window;
                     let expires = window + window / heartbeats * renewals;
@@ -374,6 +373,20 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn cq_03_late_answers_do_not_delay_the_renewals() {
+        let asked = stop_time();
+        let delay = Duration::from_secs(8);
+        pass(delay);
+
+        let answer = |number| {
+            assert_eq!(asked.elapsed(), number * THIRD);
+            pass(delay);
+            Some(Ok(number < 3))
+        };
+        keep(&Lease::of_claim(asked, 30, 3), answer).0.unwrap();
     }
 
     #[tokio::test]

@@ -100,7 +100,7 @@ impl Lock {
             );
         };
 
-        let lease = Lease::new(expires, shortest(seconds(ttl)), third, third).at_once();
+        let lease = Lease::new(expires, shortest(seconds(ttl)), third, third);
         lease.keep(|| self.renew(ttl), failed).await
     }
 

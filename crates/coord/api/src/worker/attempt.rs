@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::{executors::ExecutorSlot, served_queue::ServedQueue};
 use crate::{
     Effects, Error, Job, JobError, JobFailure, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
+    locks::lease::Lease,
     log_targets,
     queues::{claim_end::Crash, extras::JobExtras},
     workflows::replay::{
@@ -48,6 +49,7 @@ pub(super) type HandlerTask = JoinHandle<Result<(), JobError>>;
 /// One attempt at running a job. It dereferences to the job, and provides the token that tells the handler to stop.
 pub struct Attempt {
     pub(crate) handle: JobHandle,
+    pub(super) lease: Lease,
     /// Made when the handler asks for it.
     cancellation: OnceLock<CancellationToken>,
     /// True if the job ends with a transaction of the handler.
@@ -101,11 +103,13 @@ pub(super) enum Interruption {
 impl Attempt {
     pub(super) fn new(
         handle: JobHandle,
+        lease: Lease,
         stopping: CancellationToken,
         served_queue: Option<Arc<ServedQueue>>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             handle,
+            lease,
             cancellation: OnceLock::new(),
             in_transaction: AtomicBool::new(false),
             stays_cancellable: AtomicBool::new(false),

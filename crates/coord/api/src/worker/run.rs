@@ -84,19 +84,25 @@ async fn supervise(
 ) -> Result<RunOutcome> {
     let assignment = context.assignment();
     let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
-    let job = Attempt::new(handle, context.stopping.clone(), queue);
     let lease = Lease::of_claim(
-        job.handle.asked,
-        job.options.visibility_timeout_s,
+        handle.asked,
+        handle.job().options.visibility_timeout_s,
         context.options.heartbeats,
     )
     .renewed_early_by(assignment.map(|assignment| assignment.taken.clone()))
     .timed_by(assignment.map(|assignment| &*assignment.first_renewals));
+    let job = Attempt::new(handle, lease, context.stopping.clone(), queue);
+    let lease = &job.lease;
+
+    // The store may have made a slow claim much later than it was asked for. A release then saves the attempt.
+    if lease.has_ended() {
+        return Box::pin(Verdict::release().conclude(&job, lease, context)).await;
+    }
 
     // An `Err` means that the claim is lost, and has the database's error if that is the reason.
     let mut work = Box::pin(AssertUnwindSafe(call_handler(&job, handler, context)).catch_unwind());
     let mut grace_expired = pin!(context.grace_expired.cancelled().fuse());
-    let mut renewing = pin!(keep(&job, &lease).fuse());
+    let mut renewing = pin!(keep(&job).fuse());
     let verdict = select_biased! {
         done = pin!(lease.during(work.as_mut()).fuse()) => done.map(|done| Verdict::of(done, &job)).ok_or(None),
         lost = renewing => Err(lost.err()),
@@ -160,7 +166,7 @@ async fn supervise(
     }
 
     match verdict {
-        Ok(verdict) => verdict.conclude(&job, &lease, context).await,
+        Ok(verdict) => verdict.conclude(&job, lease, context).await,
         Err(error) => {
             tracing::warn!(
                 target: log_targets::RUN,
@@ -215,7 +221,7 @@ async fn call_handler(
 }
 
 /// Renews the claim until it is lost. A job that has ended with the handler's transaction is not.
-async fn keep(attempt: &Attempt, lease: &Lease) -> Result<()> {
+async fn keep(attempt: &Attempt) -> Result<()> {
     let handle = &attempt.handle;
     let job = handle.job();
 
@@ -233,5 +239,5 @@ async fn keep(attempt: &Attempt, lease: &Lease) -> Result<()> {
         );
     };
 
-    lease.keep(renew, failed).await
+    attempt.lease.keep(renew, failed).await
 }

@@ -2,7 +2,7 @@
 
 use std::{
     panic::resume_unwind,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{Arc, PoisonError, Weak},
 };
 
@@ -23,7 +23,9 @@ impl Attempt {
             // The handler is dropped before its slot.
             let _slot = slot;
             let mut handler = handler;
-            job.drive(Pin::new(&mut handler)).await
+            // After a suspension, this task may be polled before the worker has noticed that the claim has ended.
+            let result = job.lease.during(pin!(job.drive(Pin::new(&mut handler)))).await;
+            result.unwrap_or_else(|| Err(JobError::release()))
         };
 
         let mut guard = AbortOnDrop {
