@@ -145,24 +145,43 @@ def test_rel_03_the_patched_workflows_of_a_release_keep_their_branches(world, la
         assert world.read() == before + new_steps
 
 
-@pytest.mark.parametrize("loser", ["reached", "unreached"])
-@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
-def test_rel_03_a_strict_workflow_of_a_release_finishes_after_a_race(world, language, release, loser):
+RACE_WINNERS = {"signal": "approved", "timer": "deadline", "early": "winner", "late": "winner", "overlap": "winner"}
+
+
+def wake_races(world, language, release):
+    """Returns the fixture's jobs by their races. Each is about to replay its race."""
     load_store(world, release)
     queue = f"{language}_race"
-    winners = {"signal": "approved", "timer": "deadline", "early": "winner", "late": "winner", "overlap": "winner"}
-    jobs = dict(zip(winners, map(world.app.queue(queue).job, job_ids(world, queue, "scheduled")), strict=True))
-    if loser == "unreached":
-        world.touch("congested")
-        if language == "node":
-            # Esker sees no other work while these jobs await a step, so even 0.1.3 reports a change (CP-17).
-            del jobs["early"], jobs["late"]
+    jobs = dict(zip(RACE_WINNERS, map(world.app.queue(queue).job, job_ids(world, queue, "scheduled")), strict=True))
     world.start(*install_app(world, language, PACKAGES, "races"), "work")
-
     assert all(job.signal("rest") for job in jobs.values())
+    return jobs
+
+
+def assert_races_finish(world, jobs):
     for race, job in jobs.items():
-        assert job.result(MAX_WAIT) == [winners[race], "confirm"], race
+        assert job.result(MAX_WAIT) == [RACE_WINNERS[race], "confirm"], race
     assert sorted(world.read()) == sorted(f"{race} confirm" for race in jobs)
+
+
+@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+def test_rel_03_a_strict_workflow_of_a_release_finishes_after_a_race(world, language, release):
+    assert_races_finish(world, wake_races(world, language, release))
+
+
+@pytest.mark.full_matrix
+@pytest.mark.parametrize("release", ["16ba93e1"], indirect=True)
+def test_rel_03_a_loser_whose_work_never_ends_stops_its_job_until_a_redrive(on_sqlite, language, release):
+    """Without a note, nothing tells such a loser from a step that was renamed (CP-17)."""
+    on_sqlite.touch("congested")
+    jobs = wake_races(on_sqlite, language, release)
+    stopped = [jobs[race] for race in ("early", "late", "overlap")]
+    until(lambda: all(job.status().state == "dead" for job in stopped))
+    assert sorted(on_sqlite.read()) == ["signal confirm", "timer confirm"]
+
+    (on_sqlite.folder / "congested").unlink()
+    on_sqlite.esker("queue", "redrive", f"{language}_race", *(job.id for job in stopped))
+    assert_races_finish(on_sqlite, jobs)
 
 
 def test_rel_04_a_package_keeps_the_api_of_a_release(language, released_packages):

@@ -122,6 +122,7 @@ impl<'a> Remote<'a> {
                 .engine
                 .report(handle.queue(), handle.claim.clone(), progress.to_owned())
         };
-        Ok(attempt.retrying(report).await?)
+        // As a call, it does not look like work of the handler.
+        Ok(attempt.sequencer.enter().run(attempt.retrying(report)).await?)
     }
 }

@@ -84,6 +84,10 @@ impl StepReset {
                 Some((Note::Alone(_) | Note::Survived(_) | Note::OwnProcess(_) | Note::Crashed, _)) => {
                     step.name.clone()
                 }
+                Some((Note::Lost, attempt)) if self.forget.iter().any(|name| name == attempt) => {
+                    step.name.clone()
+                }
+                Some((Note::Awaited(_), _)) => step.name.clone(),
                 _ => continue,
             };
             if !self.forget.contains(&outdated) {

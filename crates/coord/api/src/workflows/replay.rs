@@ -11,6 +11,7 @@
 //! - A name is reserved by one call at a time, so no step gets the value of another.
 //! - Each new order number is higher than all that were loaded or handed out before.
 
+mod call_waker;
 pub(crate) mod catch_up;
 pub(crate) mod sequencer;
 pub(crate) mod unreached;
@@ -36,6 +37,8 @@ pub(crate) struct Replay {
     /// True if the run has warned of a changed workflow (CP-17).
     pub(super) has_warned: bool,
     last_order: i64,
+    /// The saved results whose calls the handler has dropped, until their notes are saved (CP-17).
+    losers: BTreeSet<Name>,
     /// The names that calls of this run have reserved.
     used: BTreeMap<Name, ReservedBy>,
     /// For each numbered name, a number up to which all are reserved. It keeps a replay linear.
@@ -111,6 +114,17 @@ impl Replay {
         self.last_order
     }
 
+    /// The highest number that was loaded or handed out.
+    pub(super) fn last_order(&self) -> i64 {
+        self.last_order
+    }
+
+    /// Takes a saved result whose call the handler has dropped and not repeated.
+    pub(super) fn take_loser(&mut self) -> Option<Step> {
+        let name = self.losers.pop_first()?;
+        self.get(&name)
+    }
+
     /// True if the handler has begun no step since it got the answer with this number.
     pub(super) fn ends_with(&self, order: i64) -> bool {
         let mut steps = self.steps.iter().flat_map(BTreeMap::values);
@@ -131,6 +145,7 @@ impl Replay {
         }
 
         self.used.insert(name.clone(), ReservedBy::Step);
+        self.losers.remove(name);
         Ok(())
     }
 
@@ -163,9 +178,12 @@ impl Replay {
         Ok(())
     }
 
-    /// Ends a reservation, so that the next call can get the same name.
+    /// Ends the reservation of a call that has returned no value, so that the next call can get the same name.
     pub(super) fn free(&mut self, name: &Name) {
         self.used.remove(name);
+        if self.get(name).is_some_and(|step| step.answer_order.is_some()) {
+            self.losers.insert(name.clone());
+        }
 
         self.reserved_up_to.remove(name.as_str());
         if let Some((base, number)) = name.as_str().rsplit_once('#')

@@ -137,9 +137,6 @@ impl WorkflowRun {
             }
 
             let redrive = redrive_order(job, &stored_name);
-            if redrive.is_none() {
-                job.admit_saved_error().await;
-            }
             let failure = FinalFailure {
                 last_attempt: stored_name,
                 call,

@@ -52,6 +52,10 @@ pub(crate) enum Note {
     OwnProcess(u32),
     /// The worker has seen that process die before the work had finished.
     Crashed,
+    /// The handler has dropped the call before it got the saved value, as in a race (CP-17).
+    Lost,
+    /// A replay has missed the step. Until the job has a step with a higher order than this, replays wait for it.
+    Awaited(i64),
 }
 
 impl Note {
@@ -64,6 +68,8 @@ impl Note {
             Self::Survived(number) => format!("{attempt} (survived {number})"),
             Self::OwnProcess(number) => format!("{attempt} (process {number})"),
             Self::Crashed => format!("{attempt} (crashed)"),
+            Self::Lost => format!("{attempt} (lost)"),
+            Self::Awaited(order) => format!("{attempt} (awaited {order})"),
         }
     }
 
@@ -81,6 +87,8 @@ impl Note {
             Some(("survived", number)) => Self::Survived(number.parse().ok()?),
             Some(("process", number)) => Self::OwnProcess(number.parse().ok()?),
             None if suffix == "crashed" => Self::Crashed,
+            None if suffix == "lost" => Self::Lost,
+            Some(("awaited", order)) => Self::Awaited(order.parse().ok()?),
             _ => return None,
         };
         Some((note, attempt))

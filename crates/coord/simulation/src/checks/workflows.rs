@@ -22,6 +22,11 @@ pub(super) fn check_steps(entries: &[Entry]) -> Result<(), Breach> {
     for (position, entry) in entries.iter().enumerate() {
         match &entry.event {
             Event::StepSaved(job, step) => drop(saved.entry(*job).or_default().insert(step)),
+            // A redrive gives that step new attempts (CP-15).
+            Event::NoteSaved(job, note) if note.ends_with("(fatal)") => {
+                let step = note.split(" (").next().unwrap();
+                saved.entry(*job).or_default().remove(step);
+            }
             Event::StepReached(run, name) => drop(reached.insert((*run, *name))),
             Event::StepBegan(run, name) => {
                 let saved = saved.entry(run.job).or_default();

@@ -13,7 +13,7 @@ use crate::{
             unreached::MissedStep,
         },
         replay_notes::{CHANGE_NOTE, decode_patch, missing_patch_note, patch_note},
-        step_attempts::MAX_NAME_BYTES,
+        step_attempts::{MAX_NAME_BYTES, Note},
         steps::encode,
     },
 };
@@ -82,11 +82,10 @@ impl Attempt {
     /// Returns once a step, wait or spawn that is not saved may begin. Otherwise it ends the run.
     pub(super) async fn admit_new_step(&self, call: &Call<'_>, name: &Name) -> Result<(), JobError> {
         self.refuse_nesting(call, name)?;
-        if self.missed_step().is_none() {
-            return Ok(());
+        if self.missed_step().is_some() {
+            call.wait_for_permit(Rank::NewStep).await;
         }
 
-        call.wait_for_permit(Rank::NewStep).await;
         if let Some(missed) = self.missed_step()
             && let Err(error) = Box::pin(self.report_change(name, &missed)).await
         {
@@ -95,23 +94,25 @@ impl Attempt {
             // The call stays busy, so no other gets a permit.
             pending::<()>().await;
         }
+
+        while let Some(loser) = self.take_loser() {
+            // With the order of its step, the note says nothing new about how far the job has come.
+            let order = loser.begin_order.unwrap_or(0);
+            Box::pin(self.save_new_note(Note::Lost, &loser.name, order)).await?;
+        }
         Ok(())
     }
 
     /// Fails if the handler has returned without the steps that a patch has added at its end.
     pub(crate) async fn admit_completion(&self) -> Result<(), JobError> {
-        match self.missed_step().and_then(|missed| missed.unknown_patch) {
-            Some(patch) if !self.in_transaction.load(Relaxed) => Box::pin(self.hand_over(&patch)).await,
-            _ => Ok(()),
+        if let Some(missed) = self.missed_step()
+            && let Some(patch) = &missed.unknown_patch
+            && !self.in_transaction.load(Relaxed)
+        {
+            Box::pin(self.replay_if_dropped(&missed)).await?;
+            return Box::pin(self.hand_over(patch)).await;
         }
-    }
-
-    /// Lets the other branches reach their steps before the handler gets a saved error, which may drop them.
-    pub(crate) async fn admit_saved_error(&self) {
-        if self.missed_step().is_some() {
-            let call = self.sequencer.enter();
-            call.run(call.wait_for_permit(Rank::SavedError)).await;
-        }
+        Ok(())
     }
 
     /// A replay skips the work of a saved step, so it would never reach a call inside that work.
@@ -130,12 +131,28 @@ impl Attempt {
     }
 
     fn missed_step(&self) -> Option<MissedStep> {
+        self.sequencer.catch_up(|state| state.missed_step())
+    }
+
+    fn take_loser(&self) -> Option<Step> {
         self.on_change()?;
-        self.sequencer.catch_up(|state| state.unreached.missed_step())
+        self.replay().take_loser()
+    }
+
+    /// Ends the run if it may have dropped the branch of the missed step itself. The next run waits for that branch.
+    ///
+    /// A loser has no note if its run has ended right after the race, or if its worker had an earlier release.
+    async fn replay_if_dropped(&self, missed: &MissedStep) -> Result<(), JobError> {
+        let note = Note::Awaited(self.replay().last_order());
+        if missed.may_be_dropped && self.save_new_note(note, &missed.name, 0).await? {
+            return Err(JobError::replay());
+        }
+        Ok(())
     }
 
     /// An error must end the run.
     async fn report_change(&self, new_step: &Name, missed: &MissedStep) -> Result<(), JobError> {
+        self.replay_if_dropped(missed).await?;
         if let Some(patch) = &missed.unknown_patch {
             return self.hand_over(patch).await;
         }
@@ -186,6 +203,17 @@ impl Attempt {
         // With the order 0, the note neither counts as a later step nor is forgotten by a redrive.
         let text = encode(warning).map_err(lasting)?;
         Ok(self.save_replay_note(&note, text, 0).await?.created_at)
+    }
+
+    /// Returns `false` if the job has the note already, or if the step's name leaves no space for it.
+    async fn save_new_note(&self, note: Note, step: &str, order: i64) -> Result<bool, JobError> {
+        let name = Name::new(&note.name(step)).ok();
+        let Some(name) = name.filter(|name| self.replay().get(name).is_none()) else {
+            return Ok(false);
+        };
+
+        self.save_replay_note(&name, Payload::new("true"), order).await?;
+        Ok(true)
     }
 
     /// Returns the note as it is stored.

@@ -1,17 +1,24 @@
 //! How long a permit waits for the branches of a replay that are still on their way to saved steps (CP-17).
 //!
 //! The sequencer says whether the handler has work outside of its calls. Without any, nothing waits. The
-//! limits exist because that work may never end, as with a heartbeat.
+//! limits exist because that work may never end, as with a heartbeat. A wait only gives a branch time: when it
+//! expires, the step is still missed.
 
 use std::time::Duration;
 
 use esker_db_api::internal::Instant;
 
-use super::{sequencer::Rank, unreached::Unreached};
+use super::{
+    sequencer::Rank,
+    unreached::{MissedStep, Unreached},
+};
 
 const SHORT_LIMIT: Duration = Duration::from_secs(1);
 const MEDIUM_LIMIT: Duration = Duration::from_secs(10);
 const LONG_LIMIT: Duration = Duration::from_mins(1);
+
+/// The number of answers before an awaited step that wait for it.
+const HELD_ANSWERS: usize = 10;
 
 /// What the sequencer knows about a handler's work outside of its calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,8 +32,12 @@ pub(super) enum OtherWork {
 /// The reason why a permit waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hold {
-    /// A saved error may drop a branch whose step had been running then.
-    SavedError,
+    /// An answer may drop a branch on its way to a step that an earlier replay has missed. The nearest answer is
+    /// the likeliest to do so, so each result in between halves the limit.
+    Awaited {
+        answer_order: i64,
+        results_between: usize,
+    },
     /// An answer may drop a branch that had got a result before it.
     Overtaking,
     Patch,
@@ -57,11 +68,19 @@ impl ReplayProgress {
         if let Some(timeout_at) = self.timeout_at {
             limit = limit.min(timeout_at.saturating_duration_since(since) / 2);
         }
+        if let Hold::Awaited { results_between, .. } = hold {
+            limit /= 1 << results_between;
+        }
 
         let waited = since.elapsed();
         let left = limit.checked_sub(waited);
-        if left.is_none() && hold != Hold::Patch {
-            self.expired.push(hold);
+        match hold {
+            _ if left.is_some() => {}
+            Hold::Patch => {}
+            Hold::Awaited {
+                results_between: 0, ..
+            } => self.expired.extend([hold, Hold::Overtaking, Hold::NewStep]),
+            _ => self.expired.push(hold),
         }
         left.map(|left| waited.min(left).max(Duration::from_millis(1)))
     }
@@ -74,30 +93,50 @@ impl ReplayProgress {
         }
     }
 
+    /// Returns the first saved step that a workflow should have reached by now.
+    pub(crate) fn missed_step(&self) -> Option<MissedStep> {
+        let mut missed = self.unreached.missed_step(self.on_change? == OnChange::Fail)?;
+        missed.may_be_dropped &= !self.is_change_known();
+        Some(missed)
+    }
+
+    /// True if another report of a change would have no effect.
+    fn is_change_known(&self) -> bool {
+        self.has_warning && self.on_change == Some(OnChange::Warn) && !self.unreached.has_unknown_patch()
+    }
+
     fn hold(&self, rank: Rank) -> Option<Hold> {
         let unreached = &self.unreached;
+        let overtakes = unreached
+            .first_result_order()
+            .is_some_and(|first| Rank::Recorded(first) < rank);
         match rank {
-            Rank::SavedError => unreached.first_result_order().map(|_| Hold::SavedError),
             Rank::Patch => unreached.first_order().map(|_| Hold::Patch),
-            Rank::NewStep => unreached.missed_step().map(|_| Hold::NewStep),
-            _ => {
-                let overtakes = Rank::Recorded(unreached.first_result_order()?) < rank;
-                (overtakes && self.on_change.is_some()).then_some(Hold::Overtaking)
+            Rank::NewStep => self.missed_step().map(|_| Hold::NewStep),
+            _ if overtakes => self.on_change.map(|_| Hold::Overtaking),
+            Rank::Recorded(answer_order @ 1..) => {
+                let results_between = unreached
+                    .results_before_awaited(answer_order)?
+                    .take(HELD_ANSWERS)
+                    .count();
+                (results_between < HELD_ANSWERS).then_some(Hold::Awaited {
+                    answer_order,
+                    results_between,
+                })
             }
+            _ => None,
         }
     }
 
-    /// The limit is longest where a wrong decision reports a change, or hides one in strict mode.
+    /// The limit is longest where a wrong decision reports a change.
     fn limit(&self, hold: Hold, work: OtherWork) -> Option<Duration> {
-        let is_strict = self.on_change == Some(OnChange::Fail);
-        let is_change_known = self.has_warning && !is_strict && !self.unreached.has_unknown_patch();
         let (if_possible, if_seen) = match hold {
             Hold::Patch => (Some(SHORT_LIMIT), MEDIUM_LIMIT),
-            Hold::NewStep if is_change_known => (Some(SHORT_LIMIT), SHORT_LIMIT),
-            _ if is_change_known => return None,
-            Hold::NewStep => (Some(MEDIUM_LIMIT), LONG_LIMIT),
-            Hold::Overtaking if is_strict => (Some(MEDIUM_LIMIT), LONG_LIMIT),
-            Hold::Overtaking | Hold::SavedError => (None, MEDIUM_LIMIT),
+            Hold::NewStep if self.is_change_known() => (Some(SHORT_LIMIT), SHORT_LIMIT),
+            _ if self.is_change_known() => return None,
+            Hold::Overtaking if self.on_change == Some(OnChange::Warn) => (None, MEDIUM_LIMIT),
+            Hold::NewStep | Hold::Overtaking => (Some(MEDIUM_LIMIT), LONG_LIMIT),
+            Hold::Awaited { .. } => (None, LONG_LIMIT),
         };
 
         match work {

@@ -21,7 +21,10 @@ use esker_db_api::{internal::Instant, sleep};
 use futures_util::{FutureExt as _, task::AtomicWaker};
 use tokio::sync::Semaphore;
 
-use super::catch_up::{OtherWork, ReplayProgress};
+use super::{
+    call_waker::CallWaker,
+    catch_up::{OtherWork, ReplayProgress},
+};
 use crate::{BoxFuture, Name, Step, workflows::replay_notes::CHANGE_NOTE};
 
 /// How long a decision waits for a handler that awaits something other than steps.
@@ -42,8 +45,6 @@ const POLLS_WHEN_BLOCKING: u32 = 100;
 pub(crate) enum Rank {
     /// Reading the job's steps, which only the first call has to do.
     Load,
-    /// Passing on the saved error of a workflow's step, whose answer has just had its permit.
-    SavedError,
     /// Returning the answer with this number.
     Recorded(i64),
     /// Deciding whether a patch applies (CP-19).
@@ -82,7 +83,7 @@ struct Entry {
     state: State,
     /// The step whose work has made this call.
     parent: Option<u64>,
-    waker: Option<Waker>,
+    waker: Arc<CallWaker>,
     /// True if the call was woken but not polled, like a pinned future outside its `select!`. A stalled call
     /// does not hold up the others.
     is_stalled: bool,
@@ -92,7 +93,7 @@ struct Entry {
 
 impl Entry {
     fn wake(&self) {
-        self.waker.iter().for_each(Waker::wake_by_ref);
+        self.waker.wake_by_ref();
     }
 }
 
@@ -183,17 +184,22 @@ impl Sequencer {
 
         let id = calls.last_id;
         let parent = calls.current;
+        let waker = Arc::<CallWaker>::default();
         calls.entries.insert(
             id,
             Entry {
                 state: State::Busy,
                 parent,
-                waker: None,
+                waker: Arc::clone(&waker),
                 is_stalled: false,
                 has_begun: false,
             },
         );
-        Call { sequencer: self, id }
+        Call {
+            sequencer: self,
+            id,
+            waker,
+        }
     }
 
     /// Notes the steps of earlier runs.
@@ -221,7 +227,7 @@ impl Sequencer {
             && begin_order <= calls.last_saved_order
             && !has_new_step
         {
-            calls.catch_up.unreached.excuse_results_before(order);
+            calls.catch_up.unreached.presume_lost_before(order);
         }
     }
 
@@ -267,6 +273,7 @@ impl Sequencer {
 pub(crate) struct Call<'s> {
     sequencer: &'s Sequencer,
     id: u64,
+    waker: Arc<CallWaker>,
 }
 
 impl Call<'_> {
@@ -274,9 +281,10 @@ impl Call<'_> {
     /// multiply the size of the handler's future.
     pub(crate) fn run<T>(&self, body: impl Future<Output = T>) -> impl Future<Output = T> {
         let mut body = Box::pin(body);
+        let waker = Waker::from(Arc::clone(&self.waker));
         poll_fn(move |cx| {
             let _current = self.become_current(cx.waker());
-            body.as_mut().poll(cx)
+            body.as_mut().poll(&mut Context::from_waker(&waker))
         })
     }
 
@@ -362,11 +370,12 @@ impl Call<'_> {
     }
 
     fn become_current(&self, waker: &Waker) -> Current<'_> {
+        self.waker.register(waker);
         let mut calls = self.sequencer.calls();
-        calls.entries.entry(self.id).and_modify(|entry| {
-            entry.waker = Some(waker.clone());
-            entry.is_stalled = false;
-        });
+        calls
+            .entries
+            .entry(self.id)
+            .and_modify(|entry| entry.is_stalled = false);
         Current {
             sequencer: self.sequencer,
             outer: calls.current.replace(self.id),
@@ -376,6 +385,7 @@ impl Call<'_> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
+        self.waker.disconnect();
         let mut calls = self.sequencer.calls();
         calls.changes += 1;
         calls.entries.remove(&self.id);
@@ -549,10 +559,7 @@ impl<'s> Driver<'s> {
                     .first()
                     .is_some_and(|first| Rank::Recorded(*first) < rank)
         });
-        let call_wakers = entries
-            .values()
-            .flat_map(|entry| &entry.waker)
-            .filter(|call_waker| call_waker.data() == waker.data());
+        let call_wakers = entries.values().filter(|entry| entry.waker.holds(waker));
         let has_other_futures = clones > call_wakers.count();
         let work = self.sequencer.other_work(has_other_futures);
         if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {

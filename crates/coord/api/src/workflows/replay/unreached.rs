@@ -1,10 +1,11 @@
 //! The saved steps that a replay has not reached yet (CP-17).
 //!
 //! Unchanged code reaches every result without running anything new. The exceptions are the branches that
-//! the handler has dropped, and its reaction to an error that a redrive has undone.
+//! the handler has dropped, and its reaction to an error that a redrive has undone. Notes in the store prove
+//! both. A skipped result without such a note is at most *presumed* lost, which a strict workflow never accepts.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     ops::Range,
 };
 
@@ -24,12 +25,16 @@ pub(crate) struct Unreached {
     orders: HashMap<String, i64>,
     /// Spawns, and the answers that the handler has had.
     results: BTreeSet<Position>,
+    /// Results that the handler has skipped after it had the chance to drop their branches.
+    presumed_lost: BTreeSet<Position>,
     /// Waits without an answer, and patches that apply. After a later answer, they may have lost a race.
     open: BTreeSet<Position>,
     /// Steps that show how far the job had come, but that unchanged code may skip.
     optional: BTreeSet<Position>,
     /// The patches that apply to the job and that the handler has not asked for, by their orders.
     unknown_patches: BTreeMap<i64, String>,
+    /// The steps that an earlier replay has missed, and for which this one waits.
+    awaited: BTreeSet<Position>,
     /// True while the handler has no reason to skip a result: it can neither nest steps, nor has it had
     /// the chance to drop a branch that was on its way to one.
     pub(crate) needs_all_results: bool,
@@ -40,14 +45,28 @@ pub(crate) struct MissedStep {
     pub(crate) name: String,
     /// A patch that may have led to the step, and that the handler has not asked for.
     pub(crate) unknown_patch: Option<String>,
+    /// True if an answer may have dropped a branch on its way to the step, and the replay has not waited for that.
+    pub(crate) may_be_dropped: bool,
 }
 
 impl Unreached {
     /// Takes the steps of earlier runs.
     pub(super) fn load(&mut self, steps: &[Step]) {
         let undone = undone_by_redrives(steps);
+        let last_order = steps
+            .iter()
+            .filter_map(|step| step.begin_order.max(step.answer_order))
+            .max();
+        let lost = steps_with_note(steps, |note| note == Note::Lost);
+        let awaited = steps_with_note(
+            steps,
+            |note| matches!(note, Note::Awaited(until) if Some(until) >= last_order),
+        );
 
-        for step in steps.iter().filter(|step| is_from_call(step)) {
+        for step in steps
+            .iter()
+            .filter(|step| is_from_call(step) && !lost.contains(&*step.name))
+        {
             let begun = step.begin_order.unwrap_or(0);
             let is_optional = step.begin_order.is_none() || undone.iter().any(|range| range.contains(&begun));
             let (set, order) = if is_optional {
@@ -67,6 +86,9 @@ impl Unreached {
             };
             set.insert((order, step.name.clone()));
             self.orders.insert(step.name.clone(), order);
+            if awaited.contains(&*step.name) {
+                self.awaited.insert((order, step.name.clone()));
+            }
         }
     }
 
@@ -78,7 +100,13 @@ impl Unreached {
         self.unknown_patches.retain(|_, patch| patch_note(patch) != name);
 
         let position = (order, name);
-        for set in [&mut self.results, &mut self.open, &mut self.optional] {
+        for set in [
+            &mut self.results,
+            &mut self.presumed_lost,
+            &mut self.open,
+            &mut self.optional,
+            &mut self.awaited,
+        ] {
             set.remove(&position);
         }
 
@@ -94,14 +122,14 @@ impl Unreached {
         remove_before(&mut self.optional, answer_order);
     }
 
-    /// Forgets the results before this order, if the handler may have had a reason to skip them.
-    pub(super) fn excuse_results_before(&mut self, order: i64) {
-        if !self.needs_all_results {
-            remove_before(&mut self.results, order);
+    /// Presumes that the results before this order were lost, if the handler may have had a reason to skip them.
+    pub(super) fn presume_lost_before(&mut self, order: i64) {
+        while !self.needs_all_results && self.results.first().is_some_and(|first| first.0 < order) {
+            self.presumed_lost.extend(self.results.pop_first());
         }
     }
 
-    /// Returns the order of the first step of any kind.
+    /// Returns the order of the first step of any kind that the handler may still reach.
     pub(crate) fn first_order(&self) -> Option<i64> {
         let sets = [&self.results, &self.open, &self.optional];
         sets.into_iter().filter_map(|set| Some(set.first()?.0)).min()
@@ -115,15 +143,34 @@ impl Unreached {
         !self.unknown_patches.is_empty()
     }
 
-    pub(crate) fn missed_step(&self) -> Option<MissedStep> {
-        let (_, name) = self.results.first().or(self.open.first())?;
-        let (last, _) = self.results.last().max(self.open.last())?;
+    /// If the replay waits for a step after the answer with this order, returns the results that come before it.
+    pub(super) fn results_before_awaited(&self, answer_order: i64) -> Option<impl Iterator> {
+        let awaited = self.awaited.iter().find(|(order, _)| *order > answer_order)?;
+        Some(self.results.range(..awaited))
+    }
+
+    /// A result that is only presumed lost counts as missed in a strict workflow, and beside an unknown patch.
+    pub(super) fn missed_step(&self, is_strict: bool) -> Option<MissedStep> {
+        let presumed_lost = (is_strict || self.has_unknown_patch()).then_some(&self.presumed_lost);
+        let sets = || presumed_lost.into_iter().chain([&self.results, &self.open]);
+        let first = sets().find_map(BTreeSet::first)?;
+        let (last, _) = sets().filter_map(BTreeSet::last).max()?;
+
         let patch = self.unknown_patches.range(..=*last).next_back();
         Some(MissedStep {
-            name: name.clone(),
+            name: first.1.clone(),
             unknown_patch: patch.map(|(_, patch)| patch.clone()),
+            may_be_dropped: !self.needs_all_results && !self.awaited.contains(first),
         })
     }
+}
+
+fn steps_with_note(steps: &[Step], is_wanted: impl Fn(Note) -> bool) -> HashSet<&str> {
+    let notes = steps.iter().filter_map(Note::decode);
+    notes
+        .filter(|(note, _)| is_wanted(*note))
+        .map(|(_, step)| step)
+        .collect()
 }
 
 fn remove_before(set: &mut BTreeSet<Position>, order: i64) {

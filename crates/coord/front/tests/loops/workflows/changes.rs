@@ -1,5 +1,7 @@
 //! Workflows whose code changes while their jobs sleep.
 
+mod losers;
+
 use std::{sync::Arc, time::Duration};
 
 use esker_coord::{JobError, Worker};
