@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use esker_coord_api::{CancellationToken, Outcome, Store};
@@ -18,8 +19,12 @@ pub enum Fault {
     Aborted,
     /// The work is done, but the call returns an error.
     Unknown,
+    /// The call returns an error, and the work is done this much later.
+    Late(Duration),
     /// The work is done, and the call returns when the token is cancelled.
     Halted(CancellationToken),
+    /// The work is not done, and the call never returns.
+    Unanswered,
 }
 
 /// The faults that a test has ordered, and the counted calls. Clones share both.
@@ -31,7 +36,9 @@ pub struct Script(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    faults: Mutex<BTreeMap<&'static str, VecDeque<Fault>>>,
+    faults: Mutex<BTreeMap<&'static str, VecDeque<Option<Fault>>>>,
+    /// The fault of all calls that have none of their own.
+    outage: Mutex<Option<Fault>>,
     calls: watch::Sender<BTreeMap<&'static str, u64>>,
 }
 
@@ -43,6 +50,20 @@ impl Script {
 
     /// Orders a fault for each of the next calls with this name.
     pub fn fail(&self, call: &'static str, faults: impl IntoIterator<Item = Fault>) {
+        self.order(call, faults.into_iter().map(Some));
+    }
+
+    /// Lets so many calls with this name pass, before the faults that are ordered next.
+    pub fn pass(&self, call: &'static str, times: usize) {
+        self.order(call, vec![None; times]);
+    }
+
+    /// Orders a fault for all further calls that have none of their own.
+    pub fn fail_all(&self, fault: Fault) {
+        *self.0.outage.lock() = Some(fault);
+    }
+
+    fn order(&self, call: &'static str, faults: impl IntoIterator<Item = Option<Fault>>) {
         self.0.faults.lock().entry(call).or_default().extend(faults);
     }
 
@@ -64,12 +85,22 @@ impl Faults for Shared {
         self.calls
             .send_modify(|calls| *calls.entry(call).or_default() += 1);
 
+        let ordered = self.faults.lock().get_mut(call).and_then(VecDeque::pop_front);
         let mut plan = Plan::default();
-        match self.faults.lock().get_mut(call).and_then(VecDeque::pop_front) {
+        match ordered.unwrap_or_else(|| self.outage.lock().clone()) {
             None => {}
             Some(Fault::Aborted) => plan.delivery = Delivery::Failed(Outcome::Aborted),
             Some(Fault::Unknown) => plan.delivery = Delivery::AnswerLost,
+            Some(Fault::Late(delay)) => {
+                plan.delivery = Delivery::Late(delay);
+                // Only a call that takes time outlives its caller.
+                plan.answer_delay = Duration::from_millis(1);
+            }
             Some(Fault::Halted(until)) => plan.halt = Some(until),
+            Some(Fault::Unanswered) => {
+                plan.delivery = Delivery::Failed(Outcome::Aborted);
+                plan.halt = Some(CancellationToken::new());
+            }
         }
         plan
     }
