@@ -6,14 +6,15 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use esker_coord::{JobState, QueueOptions};
+use esker_coord_simulation::Fault;
 use tokio::sync::Semaphore;
 
 use crate::{
-    scripted::Fault,
+    time::block_thread,
     world::{Running, START, World, job_gone, job_in, job_when, quick, run},
 };
 
@@ -147,10 +148,7 @@ fn cq_03_no_handler_starts_under_an_expired_claim() {
         let worker = Running::start(&queue, quick(), async move |_| {
             counted.fetch_add(1, SeqCst);
             // The handler blocks the thread for longer than a claim of one second is valid.
-            let blocked = Instant::now();
-            while blocked.elapsed() < Duration::from_secs(2) {
-                std::hint::spin_loop();
-            }
+            block_thread(Duration::from_secs(2));
             Ok(())
         });
         world.script.called("ack", 1).await;
@@ -178,7 +176,7 @@ fn cq_03_a_handler_does_not_go_on_when_a_suspended_process_wakes_after_its_claim
             }
             // The other handler has begun.
             tokio::task::yield_now().await;
-            std::thread::sleep(Duration::from_secs(1));
+            block_thread(Duration::from_secs(1));
             noted.store(taken.load(SeqCst), SeqCst);
             Ok(())
         });

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use esker_coord::{CancellationToken, Error, Lock, Outcome};
+use esker_coord_simulation::Fault;
 
-use crate::{
-    scripted::Fault,
-    world::{World, run, run_ready_tasks},
-};
+use crate::world::{World, run, run_ready_tasks};
 
 /// The shortest ttl that can be kept: renewed every third of a second, and given up after two thirds.
 const BRIEF: i64 = 2;

@@ -1,12 +1,10 @@
 //! Runners of schedules, and the change of their leader.
 
 use esker_coord::{CancellationToken, Error, QueueOptions, Result, SchedulerOptions, Store};
+use esker_coord_simulation::{Fault, Script};
 use tokio::task::JoinHandle;
 
-use crate::{
-    scripted::{Fault, Script},
-    world::{World, run, run_ready_tasks},
-};
+use crate::world::{World, run, run_ready_tasks};
 
 /// The lock is renewed every third of a second of real time.
 const BRIEF: SchedulerOptions = SchedulerOptions { ttl_s: 2 };

@@ -3,12 +3,10 @@
 use std::cell::Cell;
 
 use esker_coord::{Attempt, JobError, QueueOptions};
+use esker_coord_simulation::Fault;
 use futures_util::{StreamExt as _, future::try_join_all, stream};
 
-use crate::{
-    scripted::Fault,
-    world::{World, run},
-};
+use crate::world::{World, run};
 
 #[test]
 fn cp_08_each_run_reads_its_steps_once() {

@@ -3,12 +3,10 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use esker_coord::{CancellationToken, JobState, WorkOptions, WorkReport};
+use esker_coord_simulation::Fault;
 use tokio::sync::Semaphore;
 
-use crate::{
-    scripted::Fault,
-    world::{Running, World, job_in, quick, run, run_ready_tasks},
-};
+use crate::world::{Running, World, job_in, quick, run, run_ready_tasks};
 
 #[test]
 fn cq_07_at_the_stop_running_handlers_finish_and_nothing_more_is_claimed() {
@@ -70,7 +68,7 @@ fn cq_07_a_claim_that_the_stop_meets_is_given_back_unhandled() {
         let queue = world.queue();
         let id = queue.enqueue("x").await.unwrap();
         let answered = CancellationToken::new();
-        world.script.fail("claim", [Fault::Halted(answered.clone())]);
+        world.script.fail("exchange", [Fault::Halted(answered.clone())]);
         let worker = Running::start(&queue, quick(), async |_| unreachable!("it was stopped"));
         job_in(&queue, id, JobState::Processing).await;
         worker.stop.cancel();
@@ -92,7 +90,10 @@ fn cq_07_a_worker_that_is_stopped_before_it_begins_claims_nothing() {
         let stop = CancellationToken::new();
         stop.cancel();
         let report = queue.work(quick(), async |_| Ok(()), stop).await.unwrap();
-        assert_eq!((report, world.script.calls("claim")), (WorkReport::default(), 0));
+        assert_eq!(
+            (report, world.script.calls("exchange")),
+            (WorkReport::default(), 0)
+        );
     });
 }
 

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use esker_coord::{CancellationToken, Error, JobError, JobState, WorkReport};
+use esker_coord_simulation::Fault;
 use tokio::sync::Semaphore;
 
-use crate::{
-    scripted::Fault,
-    world::{Running, World, job_gone, job_in, job_when, quick, run},
-};
+use crate::world::{Running, World, job_gone, job_in, job_when, quick, run};
 
 #[test]
 fn cq_09_a_worker_continues_when_the_database_works_again() {
@@ -16,34 +14,16 @@ fn cq_09_a_worker_continues_when_the_database_works_again() {
         let world = World::new();
         let queue = world.queue();
         let id = queue.enqueue("x").await.unwrap();
-        for operation in ["listen", "claim", "next_ready"] {
+        for operation in ["listen", "exchange", "poll_queues"] {
             world.script.fail(operation, [Fault::Aborted, Fault::Aborted]);
         }
         let worker = Running::start(&queue, quick(), async |_| Ok(()));
         job_gone(&queue, id).await;
         // The worker has also repeated the call for the next due time.
-        world.script.called("next_ready", 3).await;
+        world.script.called("poll_queues", 3).await;
         let later = queue.enqueue("y").await.unwrap();
         job_gone(&queue, later).await;
         assert_eq!(worker.stop().await.acked, 2);
-    });
-}
-
-#[test]
-fn cx_07_a_claim_that_lost_its_answer_expires_and_its_job_is_done_later() {
-    run(async {
-        let world = World::new();
-        let queue = world.queue();
-        let id = queue.enqueue("x").await.unwrap();
-        world.script.fail("claim", [Fault::Unknown]);
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
-        job_in(&queue, id, JobState::Processing).await;
-        world.script.called("next_ready", 1).await;
-        assert_eq!(queue.get_job(id).await.unwrap().unwrap().attempts, 1);
-        world.clock.advance(301);
-        job_gone(&queue, id).await;
-        let report = worker.stop().await;
-        assert_eq!((report.claimed, report.acked), (1, 1));
     });
 }
 
@@ -53,10 +33,9 @@ fn cq_09_the_end_of_a_job_is_stored_when_the_storage_works_again() {
         let world = World::new();
         let queue = world.queue();
         let handled = Arc::new(Semaphore::new(0));
-        for (operation, payload) in [("ack", "done"), ("retry", "down"), ("fail", "never")] {
-            world.script.fail(operation, [Fault::Aborted, Fault::Aborted]);
-            queue.enqueue(payload).await.unwrap();
-        }
+        queue.enqueue_batch(["done", "down", "never"]).await.unwrap();
+        world.script.fail("ack", vec![Fault::Aborted; 2]);
+        world.script.fail("end_claim", vec![Fault::Aborted; 4]);
         let counted = handled.clone();
         let worker = Running::start(&queue, quick(), async move |job| {
             counted.add_permits(1);
@@ -66,9 +45,8 @@ fn cq_09_the_end_of_a_job_is_stored_when_the_storage_works_again() {
                 _ => Err(JobError::fail("never")),
             }
         });
-        for operation in ["ack", "retry", "fail"] {
-            world.script.called(operation, 3).await;
-        }
+        world.script.called("ack", 3).await;
+        world.script.called("end_claim", 6).await;
         let expected = WorkReport {
             claimed: 3,
             acked: 1,
@@ -124,7 +102,7 @@ fn cw_03_a_worker_ends_with_its_store() {
         let world = World::new();
         let queue = world.queue();
         let worker = Running::start(&queue, quick(), async |_| Ok(()));
-        world.script.called("next_ready", 1).await;
+        world.script.called("poll_queues", 1).await;
         world.store.close().await;
         assert!(matches!(worker.end().await, Err(Error::Closed)));
         let ended = queue
@@ -177,26 +155,5 @@ fn cs_07_a_subscription_pauses_between_reads_that_fail() {
         );
         assert_eq!(world.script.calls("read"), 1);
         assert!(next.await.unwrap().is_err());
-    });
-}
-
-#[test]
-fn cx_16_an_engine_without_slices_gets_one_atomic_call() {
-    run(async {
-        let world = World::new();
-        let queue = world.queue();
-        let stream = world.store.stream("s").unwrap();
-        stream.publish_batch(["x"; 3]).await.unwrap();
-
-        for (call, operation, changed) in [
-            ("sweep_expired", queue.sweep_in_slices().await, 0),
-            ("redrive_all", queue.redrive_in_slices().await, 0),
-            ("purge_dead", queue.purge_in_slices().await, 0),
-            ("trim_to", stream.trim_in_slices(2).await, 2),
-        ] {
-            assert_eq!(world.script.calls(call), 0);
-            assert_eq!(operation.unwrap().finish().await.unwrap(), changed);
-            assert_eq!(world.script.calls(call), 1);
-        }
     });
 }

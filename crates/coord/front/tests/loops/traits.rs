@@ -1,13 +1,11 @@
 //! The traits that other libraries expect: `Stream`, `Serialize` and `Display`.
 
 use esker_coord::{JobError, NewJob, Start};
+use esker_coord_simulation::Fault;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
 
-use crate::{
-    scripted::Fault,
-    world::{START, World, run, run_ready_tasks},
-};
+use crate::world::{START, World, run, run_ready_tasks};
 
 #[test]
 fn cs_11_a_stream_yields_stored_and_new_events_until_the_store_closes() {

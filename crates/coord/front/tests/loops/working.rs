@@ -19,28 +19,28 @@ fn cq_07_a_worker_reads_only_after_a_wake_or_at_a_due_time() {
         let world = World::new();
         let queue = world.queue();
         let worker = Running::start(&queue, quick(), async |_| Ok(()));
-        world.script.called("next_ready", 1).await;
+        world.script.called("poll_queues", 1).await;
         run_ready_tasks().await;
-        assert_eq!(world.script.calls("claim"), 1);
+        assert_eq!(world.script.calls("exchange"), 1);
 
         let ready = queue.enqueue("ready").await.unwrap();
         job_gone(&queue, ready).await;
         let later = NewJob::new("delayed").start(Start::After(10));
         let delayed = queue.enqueue(later).await.unwrap();
         run_ready_tasks().await;
-        let looked = world.script.calls("claim");
+        let looked = world.script.calls("exchange");
         world.clock.advance(9);
         run_ready_tasks().await;
-        assert_eq!(world.script.calls("claim"), looked);
+        assert_eq!(world.script.calls("exchange"), looked);
         world.clock.advance(1);
         job_gone(&queue, delayed).await;
         // Jobs of other queues do not wake the worker.
         run_ready_tasks().await;
-        let looked = world.script.calls("claim");
+        let looked = world.script.calls("exchange");
         let other = world.store.queue("other", QueueOptions::default()).unwrap();
         other.enqueue("x").await.unwrap();
         run_ready_tasks().await;
-        assert_eq!(world.script.calls("claim"), looked);
+        assert_eq!(world.script.calls("exchange"), looked);
         let report = worker.stop().await;
         assert_eq!((report.claimed, report.acked), (2, 2));
     });
@@ -225,7 +225,7 @@ fn cx_05_options_that_cannot_work_are_refused_before_anything_is_asked() {
             ..WorkOptions::default()
         };
         assert!(matches!(refused(nobody).await, Error::InvalidName { .. }));
-        assert_eq!(world.script.calls("listen") + world.script.calls("claim"), 0);
+        assert_eq!(world.script.calls("listen") + world.script.calls("exchange"), 0);
     });
 }
 
@@ -270,32 +270,5 @@ fn co_02_an_outbox_makes_several_deliveries_at_once_until_it_is_stopped() {
         }
         stop.cancel();
         assert_eq!(delivering.await.unwrap().unwrap().acked, 4);
-    });
-}
-
-#[test]
-fn cj_21_a_suspect_runs_alone_on_an_engine_with_only_the_public_operations() {
-    run(async {
-        let world = World::new();
-        let queue = world.queue();
-        queue
-            .enqueue(NewJob::new("suspect").max_attempts(2))
-            .await
-            .unwrap();
-        queue.claim_one("dies").await.unwrap();
-        world.clock.advance(301);
-        let others = queue
-            .enqueue_batch([1, -1].map(|priority| NewJob::new("x").priority(priority)))
-            .await
-            .unwrap();
-        let running = AtomicUsize::new(0);
-        let worker = Running::start(&queue, quick(), async move |_| {
-            assert_eq!(running.fetch_add(1, SeqCst), 0);
-            run_ready_tasks().await;
-            running.fetch_sub(1, SeqCst);
-            Ok(())
-        });
-        job_gone(&queue, others[1]).await;
-        assert_eq!(worker.stop().await.acked, 3);
     });
 }

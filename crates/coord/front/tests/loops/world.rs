@@ -1,15 +1,19 @@
 //! A store in memory with a manual clock, and a worker.
 
-use std::{future::Future, time::Duration};
+use std::time::Duration;
 
 use esker_coord::{
     Attempt, CancellationToken, Clock, Job, JobError, JobState, Queue, QueueOptions, Result, Store,
     WorkOptions, WorkReport,
 };
 use esker_coord_memory::{MemoryEngine, Options};
-use tokio::task::{JoinHandle, yield_now};
+use esker_coord_simulation::Script;
+use tokio::{
+    task::{JoinHandle, yield_now},
+    time::sleep,
+};
 
-use crate::scripted::{Script, Scripted};
+pub(crate) use crate::time::run;
 
 /// The time at which tests begin.
 pub(crate) const START: i64 = 1000;
@@ -51,10 +55,7 @@ impl World {
 }
 
 fn on(engine: &MemoryEngine, script: &Script) -> Store {
-    Store::new(Scripted {
-        engine: engine.open_again(),
-        script: script.clone(),
-    })
+    script.wrap(Store::new(engine.open_again()))
 }
 
 /// Options with frequent renewals, so that no test waits for long.
@@ -96,21 +97,6 @@ impl Running {
     }
 }
 
-/// Runs a test on one thread, where ready tasks run in order.
-pub(crate) fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .unwrap();
-    let bounded = async {
-        // Only for tests that hang.
-        tokio::time::timeout(Duration::from_secs(20), test)
-            .await
-            .expect("the test hangs");
-    };
-    tokio::task::LocalSet::new().block_on(&runtime, bounded);
-}
-
 /// Lets all ready tasks run.
 pub(crate) async fn run_ready_tasks() {
     for _ in 0..100 {
@@ -125,7 +111,8 @@ pub(crate) async fn job_when(queue: &Queue, id: i64, wanted: impl Fn(Option<&Job
         if wanted(job.as_ref()) {
             return job;
         }
-        yield_now().await;
+        // A task that only yields would keep simulated time from passing.
+        sleep(Duration::from_millis(1)).await;
     }
 }
 
