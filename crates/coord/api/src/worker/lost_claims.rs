@@ -7,12 +7,13 @@
 //! Finding nothing proves nothing, because the call may still be on its way. So the worker keeps looking for a while.
 
 use std::{
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use esker_db_api::{Backoff, internal::Instant};
-use futures_util::future::try_join_all;
+use esker_db_api::{Backoff, internal::Instant, sleep};
+use futures_util::future::{Either, select, try_join_all};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -67,7 +68,12 @@ impl LostClaims {
             while !self.unanswered().is_empty() {
                 // The claim loop logs that the database fails.
                 let _repeated = self.release_all().await;
-                backoff.wait().await;
+
+                // The pauses for an old claim may be longer than the visibility timeout of a new one.
+                let pause = sleep(backoff.pause());
+                if let Either::Left(_) = select(pin!(self.added.notified()), pin!(pause)).await {
+                    backoff.reset();
+                }
             }
         }
     }

@@ -5,6 +5,7 @@
 
 mod heartbeats;
 mod locking;
+mod lost_claims;
 mod own_engine;
 mod scheduling;
 mod stepping;
