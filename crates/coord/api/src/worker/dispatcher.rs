@@ -141,23 +141,20 @@ pub async fn dispatch(
 
     let (sender, claimed) = mpsc::unbounded_channel();
     let mut tally = Tally::default();
-    let claiming = {
+    let mut claiming = Ok(());
+    {
         // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
         let work = join(
             dispatcher.run_jobs(&handler, claimed, &mut tally),
-            claim_loop::run(&dispatcher, execution.slots, sender),
+            claim_loop::run(&dispatcher, execution.slots, sender).map(|ended| claiming = ended),
         );
-        match select(dispatcher.background(), pin!(work)).await {
-            Either::Right((((), claiming), _)) => claiming,
-            Either::Left(_) => {
-                tracing::warn!(
-                    target: log_targets::DISPATCHER,
-                    "the database has not answered after the grace period; unfinished jobs run again when their claims expire"
-                );
-                Ok(())
-            }
+        if let Either::Left(_) = select(dispatcher.background(), pin!(work)).await {
+            tracing::warn!(
+                target: log_targets::DISPATCHER,
+                "the database has not answered after the grace period; unfinished jobs run again when their claims expire"
+            );
         }
-    };
+    }
 
     dispatcher.leave().await;
     claiming.map(|()| tally.into_report())

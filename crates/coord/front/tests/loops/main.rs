@@ -13,6 +13,7 @@ mod stopping;
 mod storage;
 mod time;
 mod traits;
+mod unanswered_stop;
 mod worker;
 mod workflows;
 mod working;
