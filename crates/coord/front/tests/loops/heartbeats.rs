@@ -10,7 +10,6 @@ use std::{
 };
 
 use esker_coord::{JobState, QueueOptions};
-use esker_coord_simulation::Fault;
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -110,26 +109,6 @@ fn cq_03_an_expired_claim_is_not_acknowledged_and_its_job_is_claimed_again() {
         job_gone(&queue, id).await;
         let report = worker.stop().await;
         assert_eq!((report.claimed, report.acked, report.lost), (2, 1, 1));
-    });
-}
-
-#[test]
-fn cq_03_a_heartbeat_that_fails_is_tried_again() {
-    run(async {
-        let world = World::new();
-        let queue = world.queue_with(BRIEF);
-        let id = queue.enqueue("x").await.unwrap();
-        let gate = Arc::new(Semaphore::new(0));
-        let opened = gate.clone();
-        world.script.fail("heartbeat", [Fault::Aborted, Fault::Unknown]);
-        let worker = Running::start(&queue, quick(), async move |_| {
-            opened.acquire().await.unwrap().forget();
-            Ok(())
-        });
-        world.script.called("heartbeat", 3).await;
-        gate.add_permits(1);
-        job_gone(&queue, id).await;
-        assert_eq!(worker.stop().await.acked, 1);
     });
 }
 

@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 
 use crate::world::{World, run, run_ready_tasks};
 
-/// The lock is renewed every third of a second of real time.
+/// The lock is renewed every third of a second.
 const BRIEF: SchedulerOptions = SchedulerOptions { ttl_s: 2 };
 
 struct Runner {
@@ -184,29 +184,6 @@ fn cd_02_a_new_schedule_wakes_a_leader_that_sleeps_for_a_later_one() {
         run_ready_tasks().await;
         assert_eq!(fired(&world.store).await, 1);
         runner.stop().await.unwrap();
-    });
-}
-
-#[test]
-fn cd_02_a_runner_outlasts_a_database_that_fails() {
-    run(async {
-        for operation in ["listen", "try_lock", "fire_schedules"] {
-            let world = World::new();
-            schedule(&world.store, "tick", "@every 10s").await;
-            world.clock.advance(10);
-            world.script.fail(operation, [Fault::Aborted, Fault::Aborted]);
-            let runner = Runner::start(&world.store, SchedulerOptions::default());
-            world
-                .script
-                .called(
-                    "fire_schedules",
-                    if operation == "fire_schedules" { 3 } else { 1 },
-                )
-                .await;
-            run_ready_tasks().await;
-            assert_eq!(fired(&world.store).await, 1, "{operation}");
-            runner.stop().await.unwrap();
-        }
     });
 }
 

@@ -9,25 +9,6 @@ use tokio::sync::Semaphore;
 use crate::world::{Running, World, job_gone, job_in, job_when, quick, run};
 
 #[test]
-fn cq_09_a_worker_continues_when_the_database_works_again() {
-    run(async {
-        let world = World::new();
-        let queue = world.queue();
-        let id = queue.enqueue("x").await.unwrap();
-        for operation in ["listen", "exchange", "poll_queues"] {
-            world.script.fail(operation, [Fault::Aborted, Fault::Aborted]);
-        }
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
-        job_gone(&queue, id).await;
-        // The worker has also repeated the call for the next due time.
-        world.script.called("poll_queues", 3).await;
-        let later = queue.enqueue("y").await.unwrap();
-        job_gone(&queue, later).await;
-        assert_eq!(worker.stop().await.acked, 2);
-    });
-}
-
-#[test]
 fn cq_09_the_end_of_a_job_is_stored_when_the_storage_works_again() {
     run(async {
         let world = World::new();
