@@ -10,6 +10,9 @@ use crate::{
     },
 };
 
+/// A claimed job's id, and its stored crash.
+type FoundClaim = (i64, Option<Crash>);
+
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for queues and their claims.
 pub trait QueueEngine: Send + Sync {
     /// Like [`enqueue`](crate::Engine::enqueue), with all options.
@@ -33,7 +36,7 @@ pub trait QueueEngine: Send + Sync {
         queue: Name,
         worker: LocalName,
         token: i64,
-    ) -> BoxFuture<'_, Result<Vec<(i64, Option<Crash>)>>>;
+    ) -> BoxFuture<'_, Result<Vec<FoundClaim>>>;
 
     /// Ends a valid claim without acknowledging its job. A job that stays live keeps `crash` until its next
     /// claim ends, and every other way to end a claim clears it (CJ-21).
