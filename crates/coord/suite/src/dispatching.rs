@@ -2,7 +2,7 @@
 
 pub(crate) mod fleet;
 
-use std::{future::pending, sync::Mutex, time::Duration};
+use std::{future::pending, sync::Mutex};
 
 use esker_coord_api::{
     Attempt, CancellationToken, Claim, Error, SettingsChange, WorkOptions,
@@ -256,33 +256,6 @@ pub async fn cj_21_only_the_culprit_dies_with_a_worker_of_two_queues(world: Worl
             (1, None)
         );
     }
-}
-
-pub async fn cj_21_a_suspect_holds_up_only_one_busy_worker(world: World) {
-    let jobs = world.queue_with("q", options(1000, 2));
-    let suspect = jobs.enqueue("suspect").await.unwrap();
-    claim(&jobs, "dies").await;
-    jobs.enqueue(important("long", 1)).await.unwrap();
-    world.advance(1001).await;
-    let long_has_ended = CancellationToken::new();
-    let during = async |number| {
-        if number == 1 {
-            jobs.enqueue(important("urgent", 1)).await.unwrap();
-            // The suspect is claimed early, but a crash of this handler must not cost it its last attempt.
-            let is_waiting =
-                |job: esker_coord_api::Job| job.claimed_at == Some(world.now()) && job.attempts == 1;
-            poll_while!(
-                !is_waiting(job(&jobs, suspect).await),
-                tokio::time::sleep(Duration::from_millis(50)).await
-            );
-            long_has_ended.cancel();
-        }
-        if number == 3 {
-            assert_eq!(job(&jobs, suspect).await.attempts, 2);
-        }
-        assert!(number == 2 || long_has_ended.is_cancelled());
-    };
-    assert_eq!(starts(&world, &["q"], slots(4), 3, during).await, "qqq");
 }
 
 pub async fn cj_21_beside_a_suspect_another_worker_holds_back_only_last_attempts(world: World) {

@@ -449,7 +449,6 @@ macro_rules! all_rules {
                 cq_20_a_claim_gets_the_place_of_the_job_that_its_commit_acknowledges,
                 cj_21_a_claim_ends_before_a_last_attempt_that_may_not_start,
                 cj_21_only_the_culprit_dies_with_a_worker_of_two_queues,
-                cj_21_a_suspect_holds_up_only_one_busy_worker,
                 cj_21_beside_a_suspect_another_worker_holds_back_only_last_attempts,
                 cq_19_an_urgent_job_gets_the_slot_of_the_job_that_it_has_waited_for,
             ],

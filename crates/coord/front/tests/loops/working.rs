@@ -1,17 +1,23 @@
 //! Workers and their handlers.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::SeqCst},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
 };
 
 use esker_coord::{
     CancellationToken, Error, JobError, JobState, NewJob, Payload, QueueOptions, Start, WorkOptions,
     WorkReport,
 };
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::sleep};
 
-use crate::world::{Running, START, World, job_gone, job_in, quick, run, run_ready_tasks};
+use crate::{
+    worker::Log,
+    world::{Running, START, World, job_gone, job_in, quick, run, run_ready_tasks},
+};
 
 #[test]
 fn cq_07_a_worker_reads_only_after_a_wake_or_at_a_due_time() {
@@ -270,5 +276,51 @@ fn co_02_an_outbox_makes_several_deliveries_at_once_until_it_is_stopped() {
         }
         stop.cancel();
         assert_eq!(delivering.await.unwrap().unwrap().acked, 4);
+    });
+}
+
+#[test]
+fn cj_21_a_suspect_holds_up_only_one_busy_worker() {
+    run(async {
+        let world = World::new();
+        let queue = world.queue();
+        let suspect = queue
+            .enqueue(NewJob::new("suspect").max_attempts(2))
+            .await
+            .unwrap();
+        queue.claim_one("dies").await.unwrap();
+        queue.enqueue(NewJob::new("long").priority(1)).await.unwrap();
+        world.clock.advance(301);
+
+        let starts = Log::default();
+        let long_may_end = CancellationToken::new();
+        let (log, may_end, jobs) = (starts.clone(), long_may_end.clone(), queue.clone());
+        let worker = Running::start(&queue, quick(), async move |job| {
+            let name = std::str::from_utf8(job.payload.as_bytes())?;
+            let stored = jobs.get_job(job.id).await?.unwrap();
+            log.add(format!("{name} {}", stored.attempts));
+            if name == "long" {
+                may_end.cancelled().await;
+            }
+            Ok(())
+        });
+        let claim_of_suspect = async || {
+            let job = queue.get_job(suspect).await.unwrap().unwrap();
+            (job.claimed_at, job.attempts)
+        };
+
+        sleep(Duration::from_millis(4900)).await;
+        queue.enqueue(NewJob::new("urgent").priority(1)).await.unwrap();
+        assert_eq!(claim_of_suspect().await, (Some(START), 1));
+
+        // The suspect is claimed early, but a crash of the long handler must not cost it its last attempt.
+        sleep(Duration::from_millis(200)).await;
+        assert_eq!(claim_of_suspect().await, (Some(START + 301), 1));
+        assert_eq!(starts.take(), ["long 1", "urgent 1"]);
+
+        long_may_end.cancel();
+        job_gone(&queue, suspect).await;
+        assert_eq!(starts.take(), ["suspect 2"]);
+        assert_eq!(worker.stop().await.acked, 3);
     });
 }
