@@ -76,7 +76,7 @@ impl App {
 
         let error = match AssertUnwindSafe(running).catch_unwind().await {
             Ok((worked, scheduled)) => worked.and(scheduled).err().map(|error| error.report()),
-            Err(panic) => Some(panic_message(&*panic).to_string()),
+            Err(panic) => Some(panic_message(&*panic).to_owned()),
         };
         self.record(Event::Exited(error));
     }

@@ -146,7 +146,7 @@ fn check_limits(entries: &[Entry]) -> Result<(), Breach> {
                 active.remove(run);
             }
             Event::Frozen | Event::Crashed | Event::Exited(_) => {
-                active.retain(|_, process| *process != entry.process)
+                active.retain(|_, process| *process != entry.process);
             }
             // A cancellation frees the job's places before its handler hears of it.
             Event::Cancelled(job) => {

@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, btree_map::OccupiedEntry},
     pin::Pin,
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
@@ -83,7 +83,7 @@ impl SimulatedClock {
             let end = state.elapsed + limit;
             let next = state.timers.first_entry().filter(|timer| timer.key().0 <= end);
             state.elapsed = next.as_ref().map_or(end, |timer| timer.key().0);
-            next.map(|timer| timer.remove())
+            next.map(OccupiedEntry::remove)
         });
         if let Some(waker) = due {
             waker.wake();

@@ -33,7 +33,8 @@ pub(crate) struct Plan {
 
 impl Plan {
     fn is_instant(&self) -> bool {
-        (self.request_delay + self.answer_delay + self.waker_delay).is_zero()
+        let is_late = matches!(self.delivery, Delivery::Late(_));
+        !is_late && (self.request_delay + self.answer_delay + self.waker_delay).is_zero()
     }
 }
 

@@ -132,7 +132,11 @@ fn cq_03_no_handler_starts_under_an_expired_claim() {
         });
         world.script.called("ack", 1).await;
         let report = worker.stop().await;
-        assert_eq!((began.load(SeqCst), report.acked, report.lost), (1, 1, 1));
+        assert_eq!((began.load(SeqCst), report.acked), (1, 1));
+
+        // The store's clock has not moved, so the worker could still give that job back.
+        assert_eq!(report.released, 1);
+        assert_eq!(queue.claim_one("other").await.unwrap().unwrap().job().attempts, 1);
     });
 }
 

@@ -91,11 +91,7 @@ impl Faults for Shared {
             None => {}
             Some(Fault::Aborted) => plan.delivery = Delivery::Failed(Outcome::Aborted),
             Some(Fault::Unknown) => plan.delivery = Delivery::AnswerLost,
-            Some(Fault::Late(delay)) => {
-                plan.delivery = Delivery::Late(delay);
-                // Only a call that takes time outlives its caller.
-                plan.answer_delay = Duration::from_millis(1);
-            }
+            Some(Fault::Late(delay)) => plan.delivery = Delivery::Late(delay),
             Some(Fault::Halted(until)) => plan.halt = Some(until),
             Some(Fault::Unanswered) => {
                 plan.delivery = Delivery::Failed(Outcome::Aborted);
