@@ -9,6 +9,7 @@
 //! - `app.rs` is the code of each process, and `cluster.rs` runs those processes by the time of `clock.rs`.
 //! - `faults.rs` is the layer around an engine. `network.rs` draws its faults, and a test's [`Script`] orders them.
 //! - `history.rs` records what has happened, and `checks.rs` holds that to the contract.
+//! - `sharing.rs` is a second scenario, without faults: how workers share steady traffic.
 
 // An unexpected error fails the test.
 #![allow(clippy::unwrap_used)]
@@ -21,6 +22,7 @@ mod faults;
 mod history;
 mod network;
 mod scenario;
+mod sharing;
 
 use esker_coord_api::Store;
 use esker_coord_memory::{MemoryEngine, Options};
@@ -35,6 +37,7 @@ pub use faults::{
     script::{Fault, Script},
 };
 pub use history::History;
+pub use sharing::{Costs, Traffic};
 
 /// Runs the history of a seed over the memory engine, in simulated time.
 pub fn simulate(seed: u64) -> History {

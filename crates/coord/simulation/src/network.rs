@@ -43,6 +43,17 @@ pub(crate) struct FaultRates {
 }
 
 impl FaultRates {
+    /// The rates for a network that is calm from the start. With `shares_wakes`, workers behave as on PostgreSQL.
+    pub(crate) fn only_latency(shares_wakes: bool) -> Self {
+        Self {
+            latency_ms: 2,
+            kept_waker_ms: 0,
+            failed: 0.0,
+            slow: 0.0,
+            lost_wakes: f64::from(u8::from(shares_wakes)),
+        }
+    }
+
     pub(crate) fn draw(rng: &mut Rng) -> Self {
         Self {
             latency_ms: rng.choice([2, 20, 200]).unwrap(),

@@ -3,11 +3,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeMap, env, fmt::Write as _, thread};
+use std::{collections::BTreeMap, env, fmt::Write as _, thread, time::Duration};
 
 use esker_coord_api::Store;
 use esker_coord_postgres::PostgresEngine;
-use esker_coord_simulation::{History, check, run_in_real_time, simulate};
+use esker_coord_simulation::{History, Traffic, check, run_in_real_time, simulate};
 use esker_coord_sqlite::SqliteEngine;
 use esker_testing::{histories::seeds, postgres::Database};
 use tokio::runtime::Runtime;
@@ -58,6 +58,46 @@ fn cx_19_a_seed_always_gives_the_same_history() {
         assert_eq!((difference, first.len()), (None, second.len()), "seed {seed}");
     }
     assert_ne!(first[0], first[1]);
+}
+
+/// Ten jobs a second, as on PostgreSQL.
+fn traffic(job_ms: &[u64]) -> Traffic {
+    Traffic {
+        job_times: job_ms.iter().copied().map(Duration::from_millis).collect(),
+        interval: Duration::from_millis(100),
+        shares_wakes: true,
+        has_job_due_soon: false,
+    }
+}
+
+#[test]
+fn cw_12_no_worker_queues_jobs_while_another_is_idle() {
+    for job_ms in [[200, 200, 200, 200], [600, 400, 200, 50]] {
+        for (shares_wakes, has_job_due_soon) in [(true, false), (true, true), (false, false)] {
+            let traffic = Traffic {
+                shares_wakes,
+                has_job_due_soon,
+                ..traffic(&job_ms)
+            };
+            for seed in 0..5 {
+                let slowest = traffic.simulate(seed).slowest_job;
+                println!("{job_ms:?} {shares_wakes} {has_job_due_soon} {slowest:?}");
+                assert!(
+                    slowest < 5 * traffic.job_times[0],
+                    "seed {seed}, {traffic:?}: {slowest:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn cw_10_ten_times_the_workers_cost_at_most_three_times_the_calls_also_if_they_take_turns() {
+    for job_ms in [1, 200] {
+        let [few, many] = [3, 30].map(|workers| traffic(&vec![job_ms; workers]).simulate(0).calls);
+        println!("{job_ms} {few} {many}");
+        assert!(many <= 3 * few, "{few} and {many} calls for jobs of {job_ms} ms");
+    }
 }
 
 /// Runs a few histories at the same time, because they mostly wait.

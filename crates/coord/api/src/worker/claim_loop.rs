@@ -35,7 +35,7 @@ use super::{
     lost_claims::UnansweredClaim,
     maintenance,
     slots::Slots,
-    standby::Standby,
+    standby::{Deferral, Standby},
 };
 use crate::{
     BoxFuture, Error, JobHandle, NextTime, Outcome, Result, log_targets,
@@ -257,15 +257,30 @@ impl ClaimLoop<'_> {
             }
         }
 
+        let running = self.slots.running();
         self.standby.receive(cx);
         for queue in woken {
-            if self.standby.note_wake(queue) {
+            if self.standby.note_wake(queue, running) {
                 self.wake(queue, Readiness::Woken);
             }
         }
+
         // A job in a deferred queue may be more urgent than those that the worker is about to claim (CQ-19).
+        // A finished job's acknowledgement can share the commit of a claim.
         let has_other_work = self.planner.candidates().next().is_some();
-        for queue in self.standby.take_due(cx, has_other_work) {
+        let stops_yielding = has_other_work || self.slots.finished().next().is_some();
+        for queue in self
+            .standby
+            .take_due(cx, Deferral::Yield, running, stops_yielding)
+        {
+            self.wake(queue, Readiness::Woken);
+        }
+
+        let has_other_work = self.planner.candidates().next().is_some();
+        for queue in self
+            .standby
+            .take_due(cx, Deferral::Standby, running, has_other_work)
+        {
             self.wake(queue, Readiness::Drained);
         }
 
@@ -336,7 +351,7 @@ impl ClaimLoop<'_> {
                 }
 
                 self.alarms.set_at(queue, time);
-                self.standby.note_idle(queue, time);
+                self.standby.note_idle(queue, time, self.slots.running());
                 Readiness::Idle
             }
         }

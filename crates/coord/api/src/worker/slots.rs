@@ -177,10 +177,15 @@ impl Slots {
         .await;
     }
 
+    /// The number of claimed jobs that have not finished.
+    pub(super) fn running(&self) -> usize {
+        self.held - self.acks.len()
+    }
+
     /// The number of jobs that the next claim may take from a queue with this prefetch.
     pub(super) fn free_slots(&self, prefetch: usize) -> usize {
         let most = self.capacity + prefetch;
-        let free = most.saturating_sub(self.held - self.acks.len());
+        let free = most.saturating_sub(self.running());
 
         // Unless handlers take hardly any time, a large worker claims for half of its slots at once, so that
         // the other half keeps running during the exchange.

@@ -1,11 +1,14 @@
-//! Keeps idle workers from all answering the same wake (CW-10, CW-11).
+//! Decides which of a queue's workers answers a wake: only one, and one with little load (CW-10 to CW-12).
 //!
 //! Every worker of a queue gets each wake, and only one gets the job. A worker that keeps finding nothing
 //! therefore *stands by*: it waits for a short random time before it looks. A worker that has looked, and
 //! has left nothing to do, *announces* that on a second channel, and those that still wait drop the wake.
 //!
-//! Nobody is elected or counted. A busy, frozen or dead worker announces nothing, and neither does one with a
-//! backlog, so the others look when their waits end. Whoever gets a job stops standing by.
+//! Nobody is counted. A full, frozen or dead worker announces nothing, and neither does one with a backlog, so the
+//! others look when their waits end. Whoever looks then, or gets a job, stops standing by.
+//!
+//! Each wait grows with the worker's own load. A *busy* worker *yields* for a moment before it claims, so it loses a
+//! race against an idle one. It also waits before it announces, so the least loaded worker takes over between two jobs.
 //!
 //! Three invariants keep a dropped wake from hiding a job:
 //!
@@ -50,6 +53,12 @@ const SPREAD_ROUND_TRIPS: u32 = 20;
 const MIN_SPREAD: Duration = Duration::from_millis(100);
 const MAX_SPREAD: Duration = Duration::from_millis(400);
 
+/// A worker is busy with so many running jobs. The one that it has just claimed does not make it so.
+const BUSY_JOBS: usize = 2;
+
+/// The longest time for which a busy worker yields.
+const MAX_YIELD: Duration = Duration::from_millis(10);
+
 /// The time after which an announcement counts as delivered, so that the next empty poll ends the duty.
 const DELIVERY_TIME: Duration = Duration::from_millis(250);
 
@@ -62,15 +71,23 @@ enum Wake {
     Announced,
 }
 
+/// The reason why a worker waits before it looks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deferral {
+    Yield,
+    Standby,
+}
+
 /// A worker's part in answering the wakes of one queue.
 #[derive(Clone, Default)]
 struct Role {
     wake: Wake,
-    /// True while the worker waits before it looks.
-    is_deferred: bool,
+    deferral: Option<Deferral>,
+    /// True if it has stood by since it last found the queue idle.
+    has_stood_by: bool,
     /// True if it has got a job since it last found the queue idle.
     has_claimed: bool,
-    /// True if another worker has announced the queue since this one's last job.
+    /// True if another worker has announced the queue since this one has last answered a wake.
     has_rival: bool,
     misses: u32,
     announcements_left: u32,
@@ -85,16 +102,20 @@ impl Role {
             self.wake = Wake::Announced;
         }
         if self.on_duty_since.is_none() {
-            self.is_deferred = false;
+            self.deferral = None;
         }
     }
 
     /// Notes a poll without a ready job, and returns whether to announce the queue.
-    fn find_idle(&mut self, is_due_soon: bool) -> bool {
+    fn find_idle(&mut self, is_due_soon: bool, is_busy: bool) -> bool {
         let wake = take(&mut self.wake);
         let has_claimed = take(&mut self.has_claimed);
+        let has_stood_by = take(&mut self.has_stood_by);
         if wake != Wake::None && !has_claimed {
             self.misses = self.misses.saturating_add(1);
+        }
+        if wake == Wake::Unannounced && has_stood_by {
+            self.has_rival = false;
         }
         if is_due_soon {
             return false;
@@ -105,12 +126,21 @@ impl Role {
 
         // Repeated misses suggest that there are other workers, which learn of this one by its announcement.
         let has_audience = self.announcements_left > 0 || self.misses >= MISSES_BEFORE_STANDBY;
-        let announces = wake == Wake::Unannounced && has_audience;
-        if announces {
-            self.announcements_left = self.announcements_left.saturating_sub(1);
-            self.on_duty_since = Some(Instant::now());
+        if wake != Wake::Unannounced || !has_audience {
+            return false;
         }
-        announces
+
+        // It keeps answering wakes until another worker announces the queue, and then stands by.
+        if is_busy && !has_stood_by {
+            self.wake = Wake::Unannounced;
+            self.deferral = Some(Deferral::Standby);
+            self.misses = MISSES_BEFORE_STANDBY;
+            return false;
+        }
+
+        self.announcements_left = self.announcements_left.saturating_sub(1);
+        self.on_duty_since = Some(Instant::now());
+        true
     }
 }
 
@@ -120,8 +150,8 @@ pub(super) struct Standby {
     queues: Vec<Name>,
     roles: Vec<Role>,
     announcements: Wakes,
-    /// Ends the wait of all deferred wakes.
-    timer: Option<BoxFuture<'static, ()>>,
+    /// For each kind of deferral, the timer that ends it for all queues.
+    timers: [Option<BoxFuture<'static, ()>>; 2],
     /// The duration of the latest poll.
     pub(super) round_trip: Duration,
 }
@@ -142,7 +172,7 @@ impl Standby {
 
         Ok(Self {
             roles: vec![Role::default(); queues.len()],
-            timer: None,
+            timers: [None, None],
             round_trip: Duration::ZERO,
             engine,
             queues,
@@ -155,37 +185,54 @@ impl Standby {
         while let Poll::Ready(Some(queue)) = self.announcements.poll_next_unpin(cx) {
             self.roles[queue].hear_announcement();
         }
-        self.timer
-            .take_if(|_| !self.roles.iter().any(|role| role.is_deferred));
+
+        // A later wake gets a whole wait of its own.
+        let stands_by = |role: &Role| role.deferral == Some(Deferral::Standby);
+        self.timers[Deferral::Standby as usize].take_if(|_| !self.roles.iter().any(stands_by));
     }
 
-    /// Notes a wake, and returns whether the worker should look at once.
-    pub(super) fn note_wake(&mut self, queue: usize) -> bool {
+    /// Notes a wake, and returns whether a worker with so many running jobs should look at once.
+    pub(super) fn note_wake(&mut self, queue: usize, running: usize) -> bool {
         let role = &mut self.roles[queue];
         role.wake = Wake::Unannounced;
-        role.is_deferred = role.has_rival && role.misses >= MISSES_BEFORE_STANDBY;
-
-        if role.is_deferred && self.timer.is_none() {
-            let head_start = (self.round_trip * HEAD_START_ROUND_TRIPS).clamp(MIN_HEAD_START, MAX_HEAD_START);
-            let spread = (self.round_trip * SPREAD_ROUND_TRIPS).clamp(MIN_SPREAD, MAX_SPREAD);
-            // The root makes short waits rare, so that the first to look can announce before many follow.
-            let wait = head_start + spread.mul_f64(random(|rng| rng.f64().sqrt()));
-            self.timer = Some(sleep(wait).boxed());
-        }
-        !role.is_deferred
+        role.deferral = if role.has_rival && role.misses >= MISSES_BEFORE_STANDBY {
+            Some(Deferral::Standby)
+        } else {
+            (running >= BUSY_JOBS).then_some(Deferral::Yield)
+        };
+        role.deferral.is_none()
     }
 
-    /// Returns the queues with deferred wakes, once their wait is over or if the worker has other work.
-    pub(super) fn take_due(&mut self, cx: &mut Context<'_>, has_other_work: bool) -> Vec<usize> {
-        let ended = self
-            .timer
-            .take_if(|timer| has_other_work || timer.poll_unpin(cx).is_ready());
-        if ended.is_none() {
-            return Vec::new();
+    /// Returns the queues with this deferral, once their wait is over or is `cut_short`. Call this before the worker waits.
+    pub(super) fn take_due(
+        &mut self,
+        cx: &mut Context<'_>,
+        deferral: Deferral,
+        running: usize,
+        cut_short: bool,
+    ) -> Vec<usize> {
+        let is_deferred = |role: &Role| role.deferral == Some(deferral);
+        if self.roles.iter().any(is_deferred) && !cut_short {
+            let round_trip = self.round_trip;
+            let timer = self.timers[deferral as usize]
+                .get_or_insert_with(|| sleep(draw_wait(deferral, running, round_trip)).boxed());
+            if timer.poll_unpin(cx).is_pending() {
+                return Vec::new();
+            }
         }
-        (0..self.roles.len())
-            .filter(|queue| take(&mut self.roles[*queue].is_deferred))
-            .collect()
+
+        self.timers[deferral as usize] = None;
+        let due = self
+            .roles
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, role)| is_deferred(role));
+        due.map(|(queue, role)| {
+            role.deferral = None;
+            role.has_stood_by |= deferral == Deferral::Standby;
+            queue
+        })
+        .collect()
     }
 
     /// Notes that a claim has got a job.
@@ -197,13 +244,13 @@ impl Standby {
     }
 
     /// Notes that a poll has found nothing to do before `next`.
-    pub(super) fn note_idle(&mut self, queue: usize, next: Option<NextTime>) {
+    pub(super) fn note_idle(&mut self, queue: usize, next: Option<NextTime>, running: usize) {
         // Another worker may have announced it during the poll. The loop receives again before it waits.
         self.receive(&mut Context::from_waker(Waker::noop()));
 
         let safety_interval = self.engine.safety_interval().unwrap_or(Duration::MAX);
         let is_due_soon = next.is_some_and(|next| next.wait <= safety_interval);
-        if self.roles[queue].find_idle(is_due_soon) {
+        if self.roles[queue].find_idle(is_due_soon, running >= BUSY_JOBS) {
             self.engine.wake_others(channels::idle(&self.queues[queue]));
         }
     }
@@ -221,6 +268,20 @@ impl Standby {
             self.hand_over(queue);
         }
     }
+}
+
+fn draw_wait(deferral: Deferral, running: usize, round_trip: Duration) -> Duration {
+    // The load is 0 for an idle worker, a half for one that is just busy, and always below 1.
+    let jobs = |count: usize| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
+    let load = jobs(running) / jobs(running + BUSY_JOBS);
+    if deferral == Deferral::Yield {
+        return MAX_YIELD.mul_f64(load);
+    }
+
+    let head_start = (round_trip * HEAD_START_ROUND_TRIPS).clamp(MIN_HEAD_START, MAX_HEAD_START);
+    let spread = (round_trip * SPREAD_ROUND_TRIPS).clamp(MIN_SPREAD, MAX_SPREAD);
+    // The root makes short waits rare, so that the first to look can announce before many follow.
+    head_start + spread.mul_f64(load + random(|rng| rng.f64().sqrt()))
 }
 
 impl Drop for Standby {
