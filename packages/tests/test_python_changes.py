@@ -21,7 +21,9 @@ class Shop:
 
     def fulfil(self):
         job = esker.job()
-        is_new = self.version == "renamed" or (self.version == "patched" and job.patched("v2"))
+        if self.version == "retired":
+            job.retire_patch("v2")
+        is_new = self.version in ("renamed", "retired") or (self.version == "patched" and job.patched("v2"))
         name = "pay" if is_new else "charge"
         try:
             job.step(name, self.effects.append, name)
@@ -66,6 +68,14 @@ def test_work_25_strict_replay_stops_a_job_until_the_change_is_patched(world, es
     assert shop.run_next_day("old") == []
     assert shop.run_next_day("patched") == ["ship"]
     assert (old.status().state, new.status().state) == ("done", "done")
+
+
+def test_cp_21_a_retired_patch_can_be_rolled_back(on_sqlite, esker_jobs):
+    shop = Shop(on_sqlite, esker_jobs, strict_replay=True)
+    job = shop.task.enqueue()
+    assert shop.run_next_day("retired") == ["pay"]
+    assert shop.run_next_day("patched") == ["ship"]
+    assert job.status().state == "done"
 
 
 def test_work_25_a_slow_branch_that_nothing_awaits_yet_is_no_change(on_sqlite, esker_jobs):

@@ -133,6 +133,11 @@ export class Job {
     return this.#ask('patched', { name });
   }
 
+  /** Stands in the place of `patched` once the old branch is removed. A later deploy can remove this call too. */
+  retirePatch(name: string): Promise<void> {
+    return this.#ask('retire_patch', { name });
+  }
+
   /** Sets the `progress` in the job's status, and adds the value to the queue's journal if it keeps one. */
   report(value: unknown): Promise<boolean> {
     return this.#ask('report', { value: value ?? null });

@@ -5,7 +5,7 @@
 //! 1. `steps.rs`, `step_attempts.rs` and `replay_notes.rs`: what is stored. `signals.rs` and `repair.rs` change it from outside the job.
 //! 2. `replay.rs`: the state of one run, and the order in which it gets its saved answers. It does not call the worker.
 //! 3. `calls.rs`: the methods of [`Attempt`](crate::Attempt) with which a handler runs steps, waits and spawns.
-//! 4. `retries.rs`: steps with their own attempts and saved errors, for all languages.
+//! 4. `retries.rs`: steps with their own attempts and saved errors, for all languages. `typed_run.rs` gives them to Rust.
 
 pub(crate) mod calls;
 pub(crate) mod engine;
@@ -17,3 +17,4 @@ pub(crate) mod retry_warning;
 pub(crate) mod signals;
 pub(crate) mod step_attempts;
 pub(crate) mod steps;
+pub(crate) mod typed_run;

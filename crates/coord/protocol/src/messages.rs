@@ -61,6 +61,10 @@ pub(super) enum RunMessage {
         call: u64,
         name: String,
     },
+    RetirePatch {
+        call: u64,
+        name: String,
+    },
     Sleep {
         call: u64,
         name: String,

@@ -325,6 +325,7 @@ impl Run<'_> {
             RunMessage::Step { call, .. }
             | RunMessage::Saved { call, .. }
             | RunMessage::Patched { call, .. }
+            | RunMessage::RetirePatch { call, .. }
             | RunMessage::Sleep { call, .. }
             | RunMessage::Wait { call, .. }
             | RunMessage::Receive { call, .. }
@@ -398,6 +399,7 @@ impl Run<'_> {
             }
             RunMessage::Saved { name, .. } => job.saved(&name).await?,
             RunMessage::Patched { name, .. } => Some(to_json(&job.patched(&name).await?)),
+            RunMessage::RetirePatch { name, .. } => job.retire_patch(&name).await.map(|()| None)?,
             RunMessage::Sleep { name, seconds, .. } => {
                 job.sleep(&name, ceil_seconds(seconds)).await.map(|()| None)?
             }

@@ -332,6 +332,10 @@ class Job(_Base):
         """
         return bool(self._ask("patched", name=name)["value"])
 
+    def retire_patch(self, name: str) -> None:
+        """Stands in the place of `patched` once the old branch is removed. A later deploy can remove this call too."""
+        self._ask("retire_patch", name=name)
+
     def report(self, value: Any) -> None:
         """Sets the `progress` in the job's status, and adds the value to the queue's journal if it keeps one."""
         self._ask("report", value=value)
@@ -446,6 +450,9 @@ class AsyncJob(_Base):
 
     async def patched(self, name: str) -> bool:
         return bool((await self._ask("patched", name=name))["value"])
+
+    async def retire_patch(self, name: str) -> None:
+        await self._ask("retire_patch", name=name)
 
     async def report(self, value: Any) -> None:
         await self._ask("report", value=value)

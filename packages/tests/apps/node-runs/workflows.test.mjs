@@ -280,3 +280,20 @@ test('WORK-25 a patch applies to the jobs that have not passed it, and old code 
   await runDays(1);
   assert.equal(await outcome(recent), 'pay');
 });
+
+test('CP-21 a job inside a patched step survives the removal of its retired patch', async (context) => {
+  const { app, runDays } = await testApp(context);
+  let isRetiring = true;
+  const handle = await app.workflow('retired', async (_, job) => {
+    if (isRetiring) assert.equal(await job.retirePatch('v2'), undefined);
+    return await job.step('pay', async () => {
+      if (isRetiring) throw new Snooze(60);
+      return await job.saved('v2 (patch)');
+    });
+  }, { ...KEPT, strictReplay: true }).enqueue({});
+  await runDays(1);
+
+  isRetiring = false;
+  await runDays(1);
+  assert.equal(await outcome(handle), true);
+});

@@ -24,9 +24,13 @@ use crate::{
     locks::lease::Lease,
     log_targets,
     queues::{claim_end::Crash, extras::JobExtras},
-    workflows::replay::{
-        Replay,
-        sequencer::{Driver, Sequencer},
+    workflows::{
+        replay::{
+            Replay,
+            probes::Probes,
+            sequencer::{Driver, Sequencer, Suspension},
+        },
+        typed_run::TypedRun,
     },
 };
 
@@ -64,6 +68,8 @@ pub struct Attempt {
     stopping_child: OnceLock<CancellationToken>,
     pub(crate) replay: Mutex<Replay>,
     pub(crate) sequencer: Sequencer,
+    /// Set if the handler is a workflow in Rust.
+    pub(crate) workflow: OnceLock<Weak<TypedRun>>,
     /// True if a value that cannot be decoded is left to another worker.
     pub(crate) retries_undecodable: AtomicBool,
     timeout_at: Mutex<Option<Instant>>,
@@ -118,6 +124,7 @@ impl Attempt {
             stopping_child: OnceLock::new(),
             replay: Mutex::default(),
             sequencer: Sequencer::default(),
+            workflow: OnceLock::new(),
             retries_undecodable: AtomicBool::new(false),
             timeout_at: Mutex::default(),
             sleep: OnceLock::new(),
@@ -304,6 +311,11 @@ impl Attempt {
         Ok(controls.of_queue(self.queue.as_str()))
     }
 
+    /// Returns what the runs of this queue in this worker have learned about its code (CP-22).
+    pub(crate) fn queue_probes(&self) -> Option<Arc<Probes>> {
+        self.served_queue.as_ref().map(|queue| Arc::clone(&queue.probes))
+    }
+
     /// Returns the number of this attempt, which a saved step may have reset (CP-11).
     pub(crate) async fn counted_attempts(&self) -> i64 {
         if self.attempts == 1 || !self.replay().has_progressed {
@@ -350,24 +362,36 @@ impl Attempt {
         }
     }
 
-    /// Runs the handler. This does not resolve if the job falls asleep.
+    /// Runs the handler. This does not resolve if the job is suspended.
     pub(super) async fn drive<F: Future>(&self, mut handler: Pin<&mut F>) -> F::Output {
         let mut driver = Driver::new(
             &self.sequencer,
             Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
         );
         match poll_fn(|cx| driver.poll(handler.as_mut(), cx)).await {
-            Ok(result) => result,
-            Err(steps) => {
-                self.fall_asleep(steps);
-                pending().await
-            }
+            Ok(result) => return result,
+            Err(Suspension::Sleep {
+                steps,
+                drops_other_work,
+            }) => self.fall_asleep(steps, drops_other_work),
+            Err(Suspension::Depart(departure)) => self.abort(Box::pin(self.depart(departure)).await),
         }
+        pending().await
     }
 
     /// Asks the worker to drop the handler, and to let the job sleep until one of these steps has an answer.
-    fn fall_asleep(&self, mut steps: Vec<Name>) {
+    fn fall_asleep(&self, mut steps: Vec<Name>, drops_other_work: bool) {
         let last = steps.pop().expect("the job waits for something");
+        if drops_other_work {
+            tracing::warn!(
+                target: log_targets::ATTEMPT,
+                queue = %self.queue,
+                job = self.id,
+                step = last.as_str(),
+                "a job was suspended beside work outside of steps, which was dropped; wrap that work in a step"
+            );
+        }
+
         let mut call = self.step_call(&last, StepAction::Sleep(self.handle.claim.clone()));
         call.also_awaited = steps;
 

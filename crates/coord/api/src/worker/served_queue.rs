@@ -1,11 +1,11 @@
 //! What a dispatcher knows about one of its queues.
 
 use std::sync::{
-    Mutex, MutexGuard, PoisonError,
+    Arc, Mutex, MutexGuard, PoisonError,
     atomic::{AtomicU64, Ordering::SeqCst},
 };
 
-use crate::{Name, QueueSettings, wakes::change_signal::ChangeSignal};
+use crate::{Name, QueueSettings, wakes::change_signal::ChangeSignal, workflows::replay::probes::Probes};
 
 /// A queue of a dispatcher.
 pub(super) struct ServedQueue {
@@ -19,6 +19,7 @@ pub(super) struct ServedQueue {
     pub(super) configured: ChangeSignal,
     /// The number of wakes that may have announced newer settings than those.
     pub(super) unread_changes: AtomicU64,
+    pub(super) probes: Arc<Probes>,
 }
 
 impl ServedQueue {
@@ -30,6 +31,7 @@ impl ServedQueue {
             settings: Mutex::default(),
             configured: ChangeSignal::default(),
             unread_changes: AtomicU64::new(0),
+            probes: Arc::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod changes;
 mod children;
+mod patches;
 mod waits;
 
 use std::sync::{MutexGuard, PoisonError, atomic::Ordering::Relaxed};
@@ -14,6 +15,7 @@ use super::{
         sequencer::{Call, Rank},
     },
     steps::{encode, read_all},
+    typed_run::TypedRun,
 };
 use crate::{
     Effects, Error, Name, Payload, Step, StepAction, StepCall, StepReply,
@@ -28,6 +30,9 @@ impl Attempt {
     /// at most 1 MiB of JSON. In a loop, number the names.
     ///
     /// Steps, sleeps and waits can be combined with `join!` and `select!`, and each run takes the same branch (CP-07).
+    ///
+    /// In a [workflow](crate::Worker::workflow), this is that workflow's [step](crate::WorkflowContext::step): it is retried, and its
+    /// final error is saved.
     ///
     /// ```
     /// # use esker_coord_api::{Attempt, JobError};
@@ -46,6 +51,10 @@ impl Attempt {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
+        if let Some(workflow) = TypedRun::of(self) {
+            return Ok(Box::pin(workflow.step_once(self, name, work)).await?);
+        }
+
         self.count_call();
         self.run_step(name, work).await
     }
@@ -131,6 +140,17 @@ impl Attempt {
 
     /// Returns the value that is saved under a name, if there is one. That includes a signal with this name (CP-14).
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
+        if TypedRun::of(self).is_some() {
+            return Box::pin(TypedRun::saved(self, name)).await;
+        }
+        self.saved_as_stored(name).await
+    }
+
+    /// Like [`saved`](Self::saved), but the failed attempt of a workflow's step counts as a value.
+    pub(super) async fn saved_as_stored<T: DeserializeOwned>(
+        &self,
+        name: &str,
+    ) -> Result<Option<T>, JobError> {
         let (call, name) = self.begin_call(name)?;
         let body = async {
             let was_loaded = self.replay().is_loaded();
@@ -166,7 +186,8 @@ impl Attempt {
         name: &str,
         value: &T,
     ) -> Result<(), JobError> {
-        let (call, name) = self.begin_call(name)?;
+        let stored_name = TypedRun::of(self).and_then(|workflow| workflow.stored_name(name));
+        let (call, name) = self.begin_call(stored_name.as_deref().unwrap_or(name))?;
         let save = StepAction::Save(self.handle.claim.clone(), encode(value).map_err(lasting)?);
         match call.run(self.write_in(effects, &name, save)).await? {
             StepReply::Stored(_) => {

@@ -84,7 +84,9 @@ impl StepReset {
                 Some((Note::Alone(_) | Note::Survived(_) | Note::OwnProcess(_) | Note::Crashed, _)) => {
                     step.name.clone()
                 }
-                Some((Note::Lost, attempt)) if self.forget.iter().any(|name| name == attempt) => {
+                Some((Note::Lost | Note::Retired, attempt))
+                    if self.forget.iter().any(|name| name == attempt) =>
+                {
                     step.name.clone()
                 }
                 Some((Note::Awaited(_), _)) => step.name.clone(),

@@ -13,6 +13,7 @@
 
 mod call_waker;
 pub(crate) mod catch_up;
+pub(crate) mod probes;
 pub(crate) mod sequencer;
 pub(crate) mod unreached;
 

@@ -1,10 +1,11 @@
-//! The stored form of patches, and of the warnings about a changed workflow (CP-17 to CP-20).
+//! The stored form of patches, and of the warnings about a changed workflow (CP-17 to CP-21).
 //!
 //! Each is a step without an answer's number, so workers of earlier releases ignore it:
 //!
 //! | stored name | value |
 //! |---|---|
 //! | `vat (patch)` | the result of `patched("vat")` |
+//! | `vat (patch) (retired)` | `true`, once the job has passed `retire_patch("vat")` |
 //! | `vat (patch missing)` | the warning of the first worker whose code lacked that patch |
 //! | `(changed)` | the warning of the first replay that did not match the saved steps |
 

@@ -155,7 +155,7 @@ impl WorkflowRun {
     pub async fn saved(job: &Attempt, name: &str) -> Result<Option<Json>, JobError> {
         let mut number = 1;
         loop {
-            match job.saved::<Json>(&attempt_name(name, number)).await? {
+            match job.saved_as_stored::<Json>(&attempt_name(name, number)).await? {
                 Some(value) if FailedAttempt::decode(value.get().as_bytes()).is_some() => {
                     job.sequencer.reach(&backoff_name(name, number));
                     number += 1;

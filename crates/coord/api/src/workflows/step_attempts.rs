@@ -56,6 +56,8 @@ pub(crate) enum Note {
     Lost,
     /// A replay has missed the step. Until the job has a step with a higher order than this, replays wait for it.
     Awaited(i64),
+    /// The step is a patch that the code has retired, so a replay need not ask for it (CP-21).
+    Retired,
 }
 
 impl Note {
@@ -68,6 +70,7 @@ impl Note {
             Self::Survived(number) => format!("{attempt} (survived {number})"),
             Self::OwnProcess(number) => format!("{attempt} (process {number})"),
             Self::Crashed => format!("{attempt} (crashed)"),
+            Self::Retired => format!("{attempt} (retired)"),
             Self::Lost => format!("{attempt} (lost)"),
             Self::Awaited(order) => format!("{attempt} (awaited {order})"),
         }
@@ -87,6 +90,7 @@ impl Note {
             Some(("survived", number)) => Self::Survived(number.parse().ok()?),
             Some(("process", number)) => Self::OwnProcess(number.parse().ok()?),
             None if suffix == "crashed" => Self::Crashed,
+            None if suffix == "retired" => Self::Retired,
             None if suffix == "lost" => Self::Lost,
             Some(("awaited", order)) => Self::Awaited(order.parse().ok()?),
             _ => return None,

@@ -2,6 +2,7 @@
 
 mod changes;
 mod generated;
+mod helpers;
 
 use std::{
     collections::BTreeSet,

@@ -2,7 +2,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use esker_coord_api::{JobError, QueueOptions, Task, WorkflowContext, internal::engine, sleep};
+use esker_coord_api::{JobContext, JobError, QueueOptions, Task, WorkflowContext, internal::engine, sleep};
 use esker_db_api::internal::random;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,8 @@ pub(crate) enum Flow {
     Compensation,
     SignalOrDeadline,
     Children,
+    /// A helper's step fails, and another step makes up for it.
+    Fallback,
 
     // The new release changes these.
     Renamed,
@@ -32,10 +34,14 @@ pub(crate) enum Flow {
     Inserted,
     /// The change is guarded by a patch.
     Patched,
+    /// The old release has that patch, and the new one retires it.
+    Retired,
+    /// The old release has retired it, and the new one lacks the call.
+    Removed,
 }
 
 impl Flow {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Sequence,
         Self::Join,
         Self::Race,
@@ -43,10 +49,13 @@ impl Flow {
         Self::Compensation,
         Self::SignalOrDeadline,
         Self::Children,
+        Self::Fallback,
         Self::Renamed,
         Self::MovedAndRenamed,
         Self::Inserted,
         Self::Patched,
+        Self::Retired,
+        Self::Removed,
     ];
 
     /// True if the releases differ without a patch.
@@ -123,6 +132,7 @@ impl Code<'_> {
             (Flow::Compensation, _) => self.compensate().await?,
             (Flow::SignalOrDeadline, _) => self.await_approval().await?,
             (Flow::Children, _) => self.pack_parcels().await?,
+            (Flow::Fallback, _) => self.fall_back().await?,
 
             (Flow::Renamed, Release::New) => self.steps(&["pay", "book"]).await?,
             (Flow::MovedAndRenamed, Release::New) => {
@@ -131,7 +141,14 @@ impl Code<'_> {
                 return self.steps(&["pay", "ship"]).await;
             }
             (Flow::Inserted, Release::New) => self.steps(&["check", "charge", "book"]).await?,
-            (Flow::Patched, Release::New) if self.job.patched("pay").await? => {
+            (Flow::Retired, Release::New) | (Flow::Removed, Release::Old) => {
+                self.job.retire_patch("pay").await?;
+                self.steps(&["book", "pay"]).await?;
+            }
+            (Flow::Removed, Release::New) => self.steps(&["book", "pay"]).await?,
+            (Flow::Patched, Release::New) | (Flow::Retired, Release::Old)
+                if self.job.patched("pay").await? =>
+            {
                 self.steps(&["book", "pay"]).await?;
             }
             _ => self.steps(&["charge", "book"]).await?,
@@ -165,6 +182,16 @@ impl Code<'_> {
             Ok(_) => Ok(()),
             Err(_) => self.step("cancel").await,
         }
+    }
+
+    async fn fall_back(&self) -> Done {
+        let helper: &JobContext<Arc<App>> = self.job;
+        let declined = async || {
+            self.app.record(Event::StepBegan(self.run, "card"));
+            Done::Err(JobError::fail("declined"))
+        };
+        helper.step("card", declined).await.unwrap_err();
+        self.step("wallet").await
     }
 
     async fn await_approval(&self) -> Done {

@@ -46,10 +46,15 @@ pub(super) fn check_steps(entries: &[Entry]) -> Result<(), Breach> {
     Ok(())
 }
 
-/// A job reports a change only if both releases have run it, and they differ without a patch.
+/// A job reports a change only if both releases have run it, and they differ without a patch. It is handed over only
+/// for a patch that one release lacks.
 pub(super) fn check_reports(entries: &[Entry]) -> Result<(), Breach> {
     let changed = select_jobs(entries, |work| match work {
         Work::Strict(order) | Work::Lenient(order) => order.flow.is_changed(),
+        Work::Chore(_) => false,
+    });
+    let patched = select_jobs(entries, |work| match work {
+        Work::Strict(order) | Work::Lenient(order) => order.flow == Flow::Patched,
         Work::Chore(_) => false,
     });
     let mut releases = BTreeMap::new();
@@ -65,6 +70,11 @@ pub(super) fn check_reports(entries: &[Entry]) -> Result<(), Breach> {
         match (&entry.event, entry.event.job()) {
             (Event::Started(release), _) => drop(releases.insert(entry.process, *release)),
             (Event::RunBegan(..), Some(job)) => drop(runs.insert((job, releases[&entry.process]))),
+            (Event::NoteSaved(_, note), Some(job))
+                if note.ends_with("(patch missing)") && !patched.contains(&job) =>
+            {
+                Breach::at(position, "CP-21: a retired patch holds up its job", "")?;
+            }
             (_, Some(job)) if is_report => {
                 let has_met_both = runs.contains(&(job, Release::Old)) && runs.contains(&(job, Release::New));
                 if !(has_met_both && changed.contains(&job)) {

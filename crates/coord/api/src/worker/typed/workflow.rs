@@ -1,31 +1,17 @@
-//! Workflows in Rust: the typed interface to the steps of [`crate::workflows::retries`].
+//! Workflows in Rust: the typed interface to the steps of [`crate::workflows::typed_run`].
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    future::{pending, poll_fn},
-    ops::Deref,
-    panic::AssertUnwindSafe,
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::Poll,
-    time::Duration,
-};
+use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
-use esker_db_api::panic_message;
-use futures_util::FutureExt as _;
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::value::{RawValue, to_raw_value};
 
 use super::JobContext;
 use crate::{
-    Effects, JobError, Joined, Name, Payload, log_targets,
+    Effects, JobError, Joined,
     queues::options::ceil_seconds,
-    worker::error::FailureAction,
     workflows::{
-        replay::sequencer::Rank,
-        retries::{StepAttempt, StepOutcome, StepPolicy, WorkflowRun},
+        retries::StepPolicy,
         step_attempts::{ErrorRecord, SavedError},
+        typed_run::TypedRun,
     },
 };
 
@@ -37,26 +23,16 @@ use crate::{
 ///
 /// It dereferences to the [`JobContext`], which has the other calls, such as
 /// [`spawn`](crate::Attempt::spawn), [`join`](crate::Attempt::join) and [`patched`](crate::Attempt::patched).
+/// A helper that takes the [`JobContext`] runs the same kind of [step](crate::Attempt::step).
 pub struct WorkflowContext<S = ()> {
     job: JobContext<S>,
-    run: Arc<RunState>,
-}
-
-#[derive(Default)]
-struct RunState {
-    steps: WorkflowRun,
-    /// The stored name of the latest attempt of each step that has worked in this run.
-    stored_names: Mutex<BTreeMap<String, String>>,
-    /// An error that ends the run. The handler must not see it, because a replay would not.
-    interruption: Mutex<Option<JobError>>,
+    run: Arc<TypedRun>,
 }
 
 impl<S> WorkflowContext<S> {
     pub(super) fn new(job: JobContext<S>) -> Self {
-        Self {
-            job,
-            run: Arc::default(),
-        }
+        let run = TypedRun::begin(&job);
+        Self { job, run }
     }
 
     pub(super) fn share(&self) -> Self {
@@ -71,25 +47,7 @@ impl<S> WorkflowContext<S> {
         self,
         handler: impl Future<Output = Result<R, JobError>>,
     ) -> Result<R, JobError> {
-        // The code that enqueues a task does not know that it is a workflow.
-        if self.attempts > 1 {
-            self.count_attempts_per_step().await?;
-        }
-
-        let error = {
-            let mut handler = pin!(handler);
-            let running = poll_fn(|cx| {
-                let polled = handler.as_mut().poll(cx);
-                lock(&self.run.interruption)
-                    .take()
-                    .map_or(polled, |error| Poll::Ready(Err(error)))
-            });
-            match running.await {
-                Ok(result) => return Ok(result),
-                Err(error) => error,
-            }
-        };
-        Err(Box::pin(self.run.steps.conclude(&self.job, error)).await)
+        self.run.run(&self.job, handler).await
     }
 
     /// Runs `work` until it succeeds, and saves its result (WORK-13).
@@ -125,44 +83,18 @@ impl<S> WorkflowContext<S> {
         &self,
         name: impl AsRef<str>,
         options: StepOptions,
-        mut work: impl FnMut() -> F,
+        work: impl FnMut() -> F,
     ) -> Result<T, StepError>
     where
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, JobError>>,
     {
-        let name = name.as_ref();
-        if self.sequencer.is_inside_call() {
-            let reason =
-                format!("the step {name:?} is inside another, but a workflow's steps cannot be nested");
-            return self.interrupt(JobError::fail(reason)).await;
-        }
-
-        let begin_attempt = |attempt: StepAttempt| {
-            lock(&self.run.stored_names).insert(name.to_owned(), attempt.stored_name);
-            outcome_of(name, attempt.number, work())
-        };
-        let error = match Box::pin(self.run.steps.step(&self.job, name, options.0, begin_attempt)).await {
-            Ok(Ok(value)) => match self.decode_step(name, &value) {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
-            },
-            Ok(Err(error)) => {
-                self.wait_for_running_steps().await;
-                return Err(StepError(SavedError {
-                    step: Name::trusted(name),
-                    record: ErrorRecord::decode(&error),
-                }));
-            }
-            Err(error) => error,
-        };
-        self.interrupt(error).await
+        self.run.step(&self.job, name.as_ref(), options.0, work).await
     }
 
     /// Returns the value of a step or a signal, or `None` if there is none. Failed attempts do not count.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, JobError> {
-        let value = WorkflowRun::saved(&self.job, name).await?;
-        value.map(|value| self.decode_step(name, &value)).transpose()
+        self.job.saved(name).await
     }
 
     /// Saves a step inside your transaction, like [`Attempt::save_in`](crate::Attempt::save_in). With the
@@ -173,10 +105,7 @@ impl<S> WorkflowContext<S> {
         name: &str,
         value: &T,
     ) -> Result<(), JobError> {
-        let stored_name = lock(&self.run.stored_names).get(name).cloned();
-        self.job
-            .save_in(effects, stored_name.as_deref().unwrap_or(name), value)
-            .await
+        self.job.save_in(effects, name, value).await
     }
 
     /// Suspends the job for this time, like [`Attempt::sleep`](crate::Attempt::sleep).
@@ -208,57 +137,6 @@ impl<S> WorkflowContext<S> {
     pub async fn join_within(&self, name: &str, timeout: Duration) -> Result<Option<Joined>, JobError> {
         self.job.join_within(name, ceil_seconds(timeout)).await
     }
-
-    fn decode_step<T: DeserializeOwned>(&self, name: &str, value: &RawValue) -> Result<T, JobError> {
-        self.decode(&Name::trusted(name), &Payload::new(value.get().to_owned()))
-    }
-
-    /// The handler gets no other answer meanwhile, so a replay sees the same order.
-    async fn wait_for_running_steps(&self) {
-        let call = self.sequencer.enter();
-        call.run(call.wait_to_fail(Rank::Recorded(0))).await;
-    }
-
-    /// Ends the run with this error. It never returns.
-    async fn interrupt<T>(&self, error: JobError) -> T {
-        self.wait_for_running_steps().await;
-        lock(&self.run.interruption).get_or_insert(error);
-        pending().await
-    }
-}
-
-/// Runs one attempt of a step. An error ends the run, and nothing is saved.
-async fn outcome_of<T: Serialize>(
-    step: &str,
-    attempt: i64,
-    work: impl Future<Output = Result<T, JobError>>,
-) -> Result<StepOutcome, JobError> {
-    let error = match AssertUnwindSafe(work).catch_unwind().await {
-        Ok(Ok(value)) => {
-            let not_json =
-                |error| JobError::fail(format!("the result of the step {step:?} is not JSON: {error}"));
-            return to_raw_value(&value).map(StepOutcome::Value).map_err(not_json);
-        }
-        Ok(Err(error)) => error,
-        Err(panic) => JobError::retry(format!("panicked: {}", panic_message(&*panic))),
-    };
-
-    let delay = match error.action {
-        FailureAction::Retry(delay) => delay,
-        FailureAction::Fail => None,
-        _ => return Err(error),
-    };
-    let message = error.text().unwrap_or_default();
-    tracing::warn!(target: log_targets::WORKER_WORKFLOW, step, attempt, error = message, "a step has failed");
-    Ok(StepOutcome::Failed {
-        error: ErrorRecord::encode("Error", message),
-        delay,
-        is_permanent: error.action == FailureAction::Fail,
-    })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<S> Deref for WorkflowContext<S> {
@@ -312,7 +190,7 @@ impl StepOptions {
 /// `?` turns it into a [`JobError`] that makes the job dead, also as the source of another error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the step {:?} has failed", .0.step.as_str())]
-pub struct StepError(#[source] SavedError);
+pub struct StepError(#[source] pub(crate) SavedError);
 
 impl StepError {
     /// Returns the name of the step.

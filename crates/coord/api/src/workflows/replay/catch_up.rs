@@ -9,6 +9,7 @@ use std::time::Duration;
 use esker_db_api::internal::Instant;
 
 use super::{
+    probes::{Departure, Probe},
     sequencer::Rank,
     unreached::{MissedStep, Unreached},
 };
@@ -52,6 +53,7 @@ pub(crate) struct ReplayProgress {
     pub(crate) on_change: Option<OnChange>,
     /// True if the job has a warning about a change.
     pub(crate) has_warning: bool,
+    pub(crate) probe: Probe,
     pub(crate) timeout_at: Option<Instant>,
     waiting_since: Option<Instant>,
     /// The holds that have reached their limits. A run pays for each only once.
@@ -83,6 +85,11 @@ impl ReplayProgress {
             _ => self.expired.push(hold),
         }
         left.map(|left| waited.min(left).max(Duration::from_millis(1)))
+    }
+
+    /// Returns `None` if the run may wait for other work in its slot.
+    pub(super) fn ask_to_wait(&mut self) -> Option<Departure> {
+        self.probe.ask_to_wait(self.missed_step()?)
     }
 
     /// Notes that a call gets its permit.

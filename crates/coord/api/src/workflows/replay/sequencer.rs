@@ -24,6 +24,7 @@ use tokio::sync::Semaphore;
 use super::{
     call_waker::CallWaker,
     catch_up::{OtherWork, ReplayProgress},
+    probes::Departure,
 };
 use crate::{BoxFuture, Name, Step, workflows::replay_notes::CHANGE_NOTE};
 
@@ -213,7 +214,9 @@ impl Sequencer {
 
     /// Notes that the handler has asked for a step.
     pub(crate) fn reach(&self, name: &str) {
-        self.calls().catch_up.unreached.reach(name);
+        let catch_up = &mut self.calls().catch_up;
+        catch_up.unreached.reach(name);
+        catch_up.probe.note_reach(name);
     }
 
     /// Notes that the handler gets the answer of a step with these orders.
@@ -425,7 +428,27 @@ enum Decision {
     Wait(Option<Duration>),
     /// Keeps the job awake, and lets the waiting calls check for their answers periodically.
     Watch,
-    Sleep(Vec<Name>),
+    Suspend(Suspension),
+}
+
+/// The reason to drop a handler that has not returned.
+pub(crate) enum Suspension {
+    /// The job sleeps until one of these steps has an answer.
+    Sleep {
+        steps: Vec<Name>,
+        drops_other_work: bool,
+    },
+    Depart(Departure),
+}
+
+impl Decision {
+    /// Waits for a branch that may be on its way to a saved step, unless the run must not.
+    fn wait_for_branch(delay: Duration, catch_up: &mut ReplayProgress) -> Self {
+        match catch_up.ask_to_wait() {
+            Some(departure) => Self::Suspend(Suspension::Depart(departure)),
+            None => Self::Wait(Some(delay)),
+        }
+    }
 }
 
 /// Polls a handler, and gives its calls their permits.
@@ -458,12 +481,12 @@ impl<'s> Driver<'s> {
         }
     }
 
-    /// Resolves to the handler's result, or to the steps on which its job must sleep.
+    /// Resolves to the handler's result, or to the reason why it must be dropped.
     pub(crate) fn poll<F: Future>(
         &mut self,
         mut handler: Pin<&mut F>,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<F::Output, Vec<Name>>> {
+    ) -> Poll<Result<F::Output, Suspension>> {
         if !self.sequencer.is_used.load(SeqCst) {
             let polled = handler.as_mut().poll(cx);
             if polled.is_ready() || !self.sequencer.is_used.load(SeqCst) {
@@ -495,7 +518,7 @@ impl<'s> Driver<'s> {
 
             let is_due = match self.decide(&waker, clones) {
                 Decision::PollAgain => true,
-                Decision::Sleep(steps) => return Poll::Ready(Err(steps)),
+                Decision::Suspend(suspension) => return Poll::Ready(Err(suspension)),
                 Decision::Wait(pause) => {
                     self.pause = pause.map(|pause| sleep(pause).boxed());
                     self.pause
@@ -563,7 +586,7 @@ impl<'s> Driver<'s> {
         let has_other_futures = clones > call_wakers.count();
         let work = self.sequencer.other_work(has_other_futures);
         if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {
-            return Decision::Wait(Some(delay));
+            return Decision::wait_for_branch(delay, catch_up);
         }
 
         let has_other_work =
@@ -577,7 +600,7 @@ impl<'s> Driver<'s> {
                 .elapsed();
             if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
                 // Dropping a clone of the waker wakes nobody, so the driver polls, with growing pauses.
-                return Decision::Wait(Some(waited.min(left).max(Duration::from_millis(1))));
+                return Decision::wait_for_branch(waited.min(left).max(Duration::from_millis(1)), catch_up);
             }
             expected.clear();
         }
@@ -594,7 +617,10 @@ impl<'s> Driver<'s> {
                 State::Waiting(step) => Some(step.clone()),
                 _ => None,
             });
-            return Decision::Sleep(steps.collect());
+            return Decision::Suspend(Suspension::Sleep {
+                steps: steps.collect(),
+                drops_other_work: has_other_futures,
+            });
         };
 
         self.stalled_since = None;

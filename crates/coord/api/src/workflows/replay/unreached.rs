@@ -57,7 +57,7 @@ impl Unreached {
             .iter()
             .filter_map(|step| step.begin_order.max(step.answer_order))
             .max();
-        let lost = steps_with_note(steps, |note| note == Note::Lost);
+        let excused = steps_with_note(steps, |note| matches!(note, Note::Lost | Note::Retired));
         let awaited = steps_with_note(
             steps,
             |note| matches!(note, Note::Awaited(until) if Some(until) >= last_order),
@@ -65,7 +65,7 @@ impl Unreached {
 
         for step in steps
             .iter()
-            .filter(|step| is_from_call(step) && !lost.contains(&*step.name))
+            .filter(|step| is_from_call(step) && !excused.contains(&*step.name))
         {
             let begun = step.begin_order.unwrap_or(0);
             let is_optional = step.begin_order.is_none() || undone.iter().any(|range| range.contains(&begun));

@@ -1,6 +1,7 @@
 //! Workflows whose code changes while their jobs sleep.
 
 mod losers;
+mod patches;
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +15,7 @@ use crate::world::{World, run};
 const HOUR: Duration = Duration::from_hours(1);
 
 /// Runs one version of a workflow. Its words are steps, `sleep:NAME`, `wait:NAME`, `spawn:NAME`,
-/// `saved:NAME`, or `NEW/OLD` for the two branches of a patch.
+/// `saved:NAME`, `NEW/OLD` for the two branches of a patch, or `retire:v2` for its end.
 async fn interpret(code: &str, job: &Context) -> Result<(), JobError> {
     for word in code.split(' ') {
         let word = match word.split_once('/') {
@@ -26,6 +27,7 @@ async fn interpret(code: &str, job: &Context) -> Result<(), JobError> {
             Some(("sleep", name)) => job.sleep(name, HOUR).await?,
             Some(("wait", name)) => job.wait::<bool>(name, HOUR).await.map(drop)?,
             Some(("spawn", name)) => job.spawn(name, &job.state().queue, [""; 0]).await?,
+            Some(("retire", name)) => job.retire_patch(name).await?,
             Some((_, name)) => job.saved::<()>(name).await.map(drop)?,
             None if word.is_empty() => {}
             None => try_once(job, word).await?,
@@ -177,7 +179,7 @@ fn cp_17_a_step_that_was_saved_in_a_dropped_branch_is_not_missed() {
 
 #[test]
 fn cp_17_a_workflow_refuses_a_call_that_its_replay_would_skip() {
-    for inner in ["sleep:inner", "spawn:inner", "/"] {
+    for inner in ["sleep:inner", "spawn:inner", "/", "retire:v2"] {
         run(async {
             let shop = Shop::with_broken(&[]).await;
             let worker = shop.worker().workflow(move |Order, job| async move {

@@ -1,0 +1,116 @@
+//! Keeps the jobs that a worker cannot follow from filling its slots (CP-22).
+//!
+//! After a rollback, each patched job would wait for a slow branch that might still reach the patch. All of them
+//! run the same code, so one run waits for the others: the *probe*. Its outcome decides whether they wait too.
+//!
+//! An outcome only ever sends a job back to its queue. It never lets a new step run.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use esker_db_api::internal::Instant;
+
+use super::unreached::MissedStep;
+
+/// A miss is checked again after this time, because the branch may have been unusually slow.
+const MISS_LIFETIME: Duration = Duration::from_mins(10);
+
+/// Numbered steps have any number of names, so the outcomes are forgotten when there are this many.
+const MAX_OUTCOMES: usize = 1000;
+
+/// Why a run ends instead of waiting.
+#[derive(Debug)]
+pub(crate) enum Departure {
+    /// This worker's code lacks this patch.
+    HandOver(String),
+    /// Another run is finding that out.
+    AfterProbe,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Outcome {
+    Reached,
+    Missed(Instant),
+}
+
+/// What the probes of one worker have shown about the saved steps of one queue.
+#[derive(Debug, Default)]
+pub(crate) struct Probes(Mutex<Findings>);
+
+#[derive(Debug, Default)]
+struct Findings {
+    is_probing: bool,
+    outcomes: BTreeMap<String, Outcome>,
+}
+
+impl Probes {
+    fn findings(&self) -> MutexGuard<'_, Findings> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One run's part in that.
+#[derive(Debug, Default)]
+pub(crate) struct Probe {
+    /// `None` if the job runs without a dispatcher, and so delays no other.
+    probes: Option<Arc<Probes>>,
+    /// The step for which this run waits as the probe.
+    step: Option<String>,
+}
+
+impl Probe {
+    pub(crate) fn new(probes: Option<Arc<Probes>>) -> Self {
+        Self { probes, step: None }
+    }
+
+    /// Returns `None` if the run may wait for a missed step.
+    pub(super) fn ask_to_wait(&mut self, missed: MissedStep) -> Option<Departure> {
+        let patch = missed.unknown_patch.filter(|_| self.step.is_none())?;
+        let mut findings = self.probes.as_ref()?.findings();
+
+        match findings.outcomes.get(&missed.name) {
+            Some(Outcome::Reached) => None,
+            Some(Outcome::Missed(at)) if at.elapsed() < MISS_LIFETIME => Some(Departure::HandOver(patch)),
+            _ if findings.is_probing => Some(Departure::AfterProbe),
+            _ => {
+                findings.is_probing = true;
+                self.step = Some(missed.name);
+                None
+            }
+        }
+    }
+
+    /// Notes that the handler has asked for a step.
+    pub(super) fn note_reach(&mut self, name: &str) {
+        if self.step.as_deref() == Some(name) {
+            self.end(Some(Outcome::Reached));
+        }
+    }
+
+    /// Notes that the run hands its job over.
+    pub(crate) fn note_miss(&mut self) {
+        self.end(Some(Outcome::Missed(Instant::now())));
+    }
+
+    fn end(&mut self, outcome: Option<Outcome>) {
+        let (Some(probes), Some(step)) = (&self.probes, self.step.take()) else {
+            return;
+        };
+
+        let mut findings = probes.findings();
+        findings.is_probing = false;
+        if findings.outcomes.len() == MAX_OUTCOMES {
+            findings.outcomes.clear();
+        }
+        findings.outcomes.extend(outcome.map(|outcome| (step, outcome)));
+    }
+}
+
+impl Drop for Probe {
+    fn drop(&mut self) {
+        self.end(None);
+    }
+}
