@@ -50,6 +50,11 @@ pub struct Violation {
 }
 
 impl Violation {
+    /// The seed of its history.
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
     /// The id of the broken rule, and what has happened.
     pub fn rule(&self) -> &'static str {
         self.rule

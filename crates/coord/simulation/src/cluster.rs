@@ -28,14 +28,18 @@ struct Executor {
 }
 
 impl Executor {
-    fn new() -> Self {
+    /// Only a real engine may use tokio's timers. In a simulation, they would hide a wait from its clock.
+    fn new(has_timers: bool) -> Self {
         let idle = Arc::new(Notify::new());
         let parked = Arc::clone(&idle);
-        let runtime = Builder::new_current_thread()
-            .on_thread_park(move || parked.notify_one())
-            .build();
+        let mut builder = Builder::new_current_thread();
+        builder.on_thread_park(move || parked.notify_one());
+        if has_timers {
+            builder.enable_time();
+        }
+
         Self {
-            runtime: runtime.unwrap(),
+            runtime: builder.build().unwrap(),
             idle,
             process: SimulatedProcess::default(),
         }
@@ -69,7 +73,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn simulated() -> Self {
-        let network = Executor::new();
+        let network = Executor::new(false);
         Self {
             processes: BTreeMap::new(),
             network: network.runtime.handle().clone(),
@@ -86,7 +90,7 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, id: ProcessId, main: impl Future<Output = ()> + Send + 'static) {
-        let executor = Executor::new();
+        let executor = Executor::new(self.simulated_network.is_none());
         let process = Process {
             main: executor.runtime.spawn(main),
             executor,

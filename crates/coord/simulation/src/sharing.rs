@@ -70,7 +70,7 @@ impl Traffic {
             .filter(|entry| is_call(&entry.event))
             .count();
 
-        cluster.run_until(Instant::now() + Duration::from_mins(2));
+        cluster.run_until(Instant::now() + Duration::from_mins(1));
         let durations = job_durations.lock();
         assert_eq!(durations.len(), WARM_UP_JOBS + JOBS);
         Costs {

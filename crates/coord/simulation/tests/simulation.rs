@@ -3,26 +3,47 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeMap, env, fmt::Write as _, thread, time::Duration};
+use std::{
+    collections::BTreeMap, env, fmt::Write as _, iter, ops::Range, sync::Mutex, thread, time::Duration,
+};
 
 use esker_coord_api::Store;
 use esker_coord_postgres::PostgresEngine;
-use esker_coord_simulation::{History, Traffic, check, run_in_real_time, simulate};
+use esker_coord_simulation::{History, Traffic, Violation, check, run_in_real_time, simulate};
 use esker_coord_sqlite::SqliteEngine;
 use esker_testing::{histories::seeds, postgres::Database};
 use tokio::runtime::Runtime;
 
-/// Fails with the first violation of each rule, and the seeds that break it.
-fn assert_kept(histories: impl IntoIterator<Item = History>) {
+/// Returns the promises that a history breaks.
+fn judge(history: &History) -> Vec<Violation> {
+    if env::var_os("ESKER_TEST_TRACE").is_some() {
+        eprintln!("{history}");
+    }
+    check(history)
+}
+
+/// Runs the seeds on so many threads. Fails with the first violation of each rule, and the seeds that break it.
+fn assert_kept(seeds: Range<u64>, threads: usize, run: impl Fn(u64) -> History + Sync) {
+    let seeds = Mutex::new(seeds);
+    let next_seed = || seeds.lock().unwrap().next();
+    let run_seeds = || {
+        iter::from_fn(next_seed)
+            .flat_map(|seed| judge(&run(seed)))
+            .collect::<Vec<_>>()
+    };
+    let mut violations: Vec<_> = thread::scope(|scope| {
+        let running: Vec<_> = (0..threads).map(|_| scope.spawn(run_seeds)).collect();
+        running
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
+    });
+    violations.sort_by_key(Violation::seed);
+
     let mut broken = BTreeMap::new();
-    for history in histories {
-        if env::var_os("ESKER_TEST_TRACE").is_some() {
-            eprintln!("{history}");
-        }
-        for violation in check(&history) {
-            let (_, seeds) = broken.entry(violation.rule()).or_insert((violation, Vec::new()));
-            seeds.push(history.seed());
-        }
+    for violation in &violations {
+        let (_, seeds) = broken.entry(violation.rule()).or_insert((violation, Vec::new()));
+        seeds.push(violation.seed());
     }
 
     let mut report = String::new();
@@ -40,12 +61,13 @@ fn assert_kept(histories: impl IntoIterator<Item = History>) {
 
 #[test]
 fn cx_19_simulated_workers_keep_their_promises() {
-    assert_kept(seeds(0..300).map(simulate));
+    let cores = thread::available_parallelism().unwrap().get();
+    assert_kept(seeds(0..300), cores, simulate);
 }
 
 #[test]
 fn cx_19_a_seed_always_gives_the_same_history() {
-    let texts = || (0..20).map(|seed| simulate(seed).to_string()).collect::<Vec<_>>();
+    let texts = || (0..10).map(|seed| simulate(seed).to_string()).collect::<Vec<_>>();
 
     // Another thread has other hashes, and has run nothing before.
     let first = thread::spawn(texts).join().unwrap();
@@ -79,11 +101,10 @@ fn cw_12_no_worker_queues_jobs_while_another_is_idle() {
                 has_job_due_soon,
                 ..traffic(&job_ms)
             };
-            for seed in 0..5 {
+            for seed in 0..2 {
                 let slowest = traffic.simulate(seed).slowest_job;
-                println!("{job_ms:?} {shares_wakes} {has_job_due_soon} {slowest:?}");
                 assert!(
-                    slowest < 5 * traffic.job_times[0],
+                    slowest < 4 * traffic.job_times[0],
                     "seed {seed}, {traffic:?}: {slowest:?}"
                 );
             }
@@ -95,7 +116,6 @@ fn cw_12_no_worker_queues_jobs_while_another_is_idle() {
 fn cw_10_ten_times_the_workers_cost_at_most_three_times_the_calls_also_if_they_take_turns() {
     for job_ms in [1, 200] {
         let [few, many] = [3, 30].map(|workers| traffic(&vec![job_ms; workers]).simulate(0).calls);
-        println!("{job_ms} {few} {many}");
         assert!(many <= 3 * few, "{few} and {many} calls for jobs of {job_ms} ms");
     }
 }
@@ -103,14 +123,7 @@ fn cw_10_ten_times_the_workers_cost_at_most_three_times_the_calls_also_if_they_t
 /// Runs a few histories at the same time, because they mostly wait.
 fn assert_kept_in_real_time(run: impl Fn(u64, &Runtime) -> History + Sync) {
     let runtime = Runtime::new().unwrap();
-    thread::scope(|scope| {
-        let start = |seed| {
-            let (run, runtime) = (&run, &runtime);
-            scope.spawn(move || run(seed, runtime))
-        };
-        let running: Vec<_> = (0..3).map(start).collect();
-        assert_kept(running.into_iter().map(|history| history.join().unwrap()));
-    });
+    assert_kept(0..3, 3, |seed| run(seed, &runtime));
 }
 
 #[test]

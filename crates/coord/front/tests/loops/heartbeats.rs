@@ -121,22 +121,18 @@ fn cq_03_no_handler_starts_under_an_expired_claim() {
             ..QueueOptions::default()
         });
         queue.enqueue("blocks").await.unwrap();
-        queue.enqueue("waits").await.unwrap();
-        let began = Arc::new(AtomicUsize::new(0));
-        let counted = began.clone();
-        let worker = Running::start(&queue, quick(), async move |_| {
-            counted.fetch_add(1, SeqCst);
+        let second = queue.enqueue("waits").await.unwrap();
+        let worker = Running::start(&queue, quick(), async move |job| {
+            assert_eq!(job.attempts, 1);
             // The handler blocks the thread for longer than a claim of one second is valid.
             block_thread(Duration::from_secs(2));
             Ok(())
         });
-        world.script.called("ack", 1).await;
-        let report = worker.stop().await;
-        assert_eq!((began.load(SeqCst), report.acked), (1, 1));
 
-        // The store's clock has not moved, so the worker could still give that job back.
-        assert_eq!(report.released, 1);
-        assert_eq!(queue.claim_one("other").await.unwrap().unwrap().job().attempts, 1);
+        // The store's clock has not moved, so the worker can still release the second job, and claim it again.
+        job_gone(&queue, second).await;
+        let report = worker.stop().await;
+        assert_eq!((report.claimed, report.acked, report.released), (3, 2, 1));
     });
 }
 
