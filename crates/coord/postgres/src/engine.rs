@@ -37,7 +37,7 @@ pub struct PostgresEngine {
     pub(crate) snapshots: Arc<SnapshotWatch>,
     acks: Batcher<Ack>,
     saves: Batcher<Save>,
-    loads: Batcher<Load>,
+    pub(crate) loads: Batcher<Load>,
 }
 
 impl PostgresEngine {
@@ -232,7 +232,8 @@ impl Engine for PostgresEngine {
     }
 
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
-        share(&self.loads, Load { queue, job, after })
+        let page = share(&self.loads, Load { queue, job, after });
+        Box::pin(async move { Ok(page.await?.unwrap_or_default()) })
     }
 
     fn dead_jobs(&self, queue: Name, page: DeadPage) -> BoxFuture<'_, Result<Vec<Job>>> {

@@ -372,6 +372,7 @@ macro_rules! all_rules {
             ],
             steps: [
                 cp_01_a_saved_step_does_not_run_again_and_a_failed_one_does,
+                cp_01_a_job_that_is_cancelled_before_its_replay_runs_no_step,
                 cp_01_a_repeated_name_and_a_huge_value_fail_the_job,
                 cp_02_a_transaction_that_saves_a_step_commits_at_most_once,
                 cp_03_a_sleeping_job_holds_no_worker_and_uses_no_attempt,

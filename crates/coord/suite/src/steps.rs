@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use esker_coord_api::{
-    Attempt, CancellationToken, JobError, JobState, Joined, NewJob, Queue, Repeat, WorkOptions,
+    Attempt, CancellationToken, JobError, JobState, Joined, Name, NewJob, Queue, Repeat, WorkOptions,
+    internal::engine,
 };
 
 use crate::{
@@ -46,6 +47,29 @@ pub async fn cp_01_a_saved_step_does_not_run_again_and_a_failed_one_does(world: 
         (report.retried, report.acked, runs.map(AtomicUsize::into_inner)),
         (2, 1, [1, 3])
     );
+}
+
+pub async fn cp_01_a_job_that_is_cancelled_before_its_replay_runs_no_step(world: World) {
+    let (jobs, charges) = (world.queue("q"), AtomicUsize::new(0));
+    let ids = jobs.enqueue_batch(["cancelled", "new"]).await.unwrap();
+    let handler = async |job: &Attempt| {
+        if job.payload.as_bytes() == b"new" {
+            return Err(JobError::fail("it has no step"));
+        }
+        if charges.load(SeqCst) > 0 {
+            jobs.cancel(job.id).await?;
+        }
+        job.step("charge", async || Ok(charges.fetch_add(1, SeqCst)))
+            .await?;
+        Err(JobError::retry_after("once more", 0))
+    };
+    assert_eq!(jobs.work_ready(handler).await.unwrap().lost, 1);
+    assert_eq!(charges.load(SeqCst), 1);
+
+    // Reads that share a statement tell the two apart too.
+    let read = |id| engine(world.store()).existing_steps(Name::new("q").unwrap(), id, String::new());
+    let pages = tokio::try_join!(read(ids[0]), read(ids[1]), read(ids[0]), read(ids[1]));
+    assert_eq!(pages.unwrap(), (None, Some(vec![]), None, Some(vec![])));
 }
 
 pub async fn cp_01_a_repeated_name_and_a_huge_value_fail_the_job(world: World) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{full::FullEngine, lacking};
 use crate::{
     BoxFuture, Channel, CheckedSchedule, Child, Claim, Clock, DeadPage, Engine, Error, Inspection, JobPage,
-    LocalName, Name, NextTime, Outcome, QueueSettings, Result,
+    LocalName, Name, NextTime, Outcome, QueueSettings, Result, Step,
     admin::{
         details::{
             Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
@@ -187,6 +187,19 @@ impl WorkerEngine for Fallback {
 }
 
 impl WorkflowEngine for Fallback {
+    fn existing_steps(
+        &self,
+        queue: Name,
+        job: i64,
+        after: String,
+    ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+        Box::pin(async move {
+            let page = self.0.steps(queue.clone(), job, after).await?;
+            let exists = !page.is_empty() || self.0.get_job(queue, job).await?.is_some();
+            Ok(exists.then_some(page))
+        })
+    }
+
     fn children(
         &self,
         queue: Name,

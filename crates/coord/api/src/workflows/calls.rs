@@ -270,9 +270,8 @@ impl Attempt {
     }
 
     async fn stored_steps(&self) -> Result<Vec<Step>, JobError> {
-        Ok(self
-            .retrying(|| read_all(&*self.handle.engine, &self.queue, self.id))
-            .await?)
+        let read = || read_all(&*self.handle.engine, &self.queue, self.id);
+        self.retrying(read).await?.ok_or_else(lost_claim)
     }
 
     async fn stored_step(&self, name: &Name) -> Result<Option<Step>, JobError> {

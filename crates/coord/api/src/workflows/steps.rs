@@ -400,7 +400,9 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload> {
 impl Queue {
     /// Returns the steps of a live or dead job, the oldest first. Those of one second are ordered by name.
     pub async fn steps(&self, job: i64) -> Result<Vec<Step>> {
-        let mut steps = read_all(&*self.engine, &self.name, job).await?;
+        let mut steps = read_all(&*self.engine, &self.name, job)
+            .await?
+            .unwrap_or_default();
         steps.sort_by_key(|step| step.created_at);
         Ok(steps)
     }
@@ -411,12 +413,14 @@ impl Queue {
     }
 }
 
-/// The steps of a job, ordered by name. That is one read, unless their values are large.
-pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) -> Result<Vec<Step>> {
+/// The steps of a job, ordered by name, or `None` if it is gone. That is one read, unless their values are large.
+pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) -> Result<Option<Vec<Step>>> {
     let mut steps: Vec<Step> = Vec::new();
     loop {
         let after = steps.last().map(|step| step.name.clone()).unwrap_or_default();
-        let page = engine.steps(queue.clone(), job, after).await?;
+        let Some(page) = engine.existing_steps(queue.clone(), job, after).await? else {
+            return Ok(None);
+        };
         let bytes: usize = page
             .iter()
             .flat_map(|step| &step.value)
@@ -424,7 +428,7 @@ pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) ->
             .sum();
         steps.extend(page);
         if bytes < Budget::BYTES {
-            return Ok(steps);
+            return Ok(Some(steps));
         }
     }
 }

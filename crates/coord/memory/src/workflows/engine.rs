@@ -1,13 +1,25 @@
 //! The engine's internal calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result, channels,
+    BoxFuture, Child, Name, Result, Step, channels,
     internal::{StepReset, WorkflowEngine},
 };
 
 use crate::{MemoryEngine, engine::cancel};
 
 impl WorkflowEngine for MemoryEngine {
+    fn existing_steps(
+        &self,
+        queue: Name,
+        job: i64,
+        after: String,
+    ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+        self.view(|state, _| {
+            let exists = state.jobs.has_steps(&queue, job);
+            exists.then(|| state.jobs.steps_after(&queue, job, &after))
+        })
+    }
+
     fn children(
         &self,
         queue: Name,

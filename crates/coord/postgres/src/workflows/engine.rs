@@ -1,16 +1,26 @@
 //! The engine's internal calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result,
+    BoxFuture, Child, Name, Result, Step,
     internal::{StepReset, WorkflowEngine},
 };
 
 use crate::{
     PostgresEngine,
-    workflows::{repair, steps},
+    engine::share,
+    workflows::{repair, step_batches::Load, steps},
 };
 
 impl WorkflowEngine for PostgresEngine {
+    fn existing_steps(
+        &self,
+        queue: Name,
+        job: i64,
+        after: String,
+    ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+        share(&self.loads, Load { queue, job, after })
+    }
+
     fn children(
         &self,
         queue: Name,

@@ -103,17 +103,19 @@ impl Call for Save {
     }
 }
 
-/// A page of a job's steps. Most jobs have none when they begin.
+/// A page of a job's steps, or `None` if the job is gone. Most jobs have none when they begin.
 pub(crate) struct Load {
     pub(crate) queue: Name,
     pub(crate) job: i64,
     pub(crate) after: String,
 }
 
-const WITH_STEPS: &str = "SELECT {schema}.jobs_with_steps($1)";
+/// The jobs that have steps or are gone.
+const WITH_STEPS: &str = "SELECT {schema}.jobs_with_steps($1) \
+    || ARRAY(SELECT job FROM unnest($1) job WHERE {schema}.queue_of(job) IS NULL)";
 
 impl Call for Load {
-    type Answer = Vec<Step>;
+    type Answer = Option<Vec<Step>>;
 
     const IN_FLIGHT: usize = 1;
 
@@ -143,7 +145,7 @@ impl Call for Load {
         let with_steps: Vec<i64> = one(&rows)?;
         Ok(jobs
             .iter()
-            .map(|job| (!with_steps.contains(job)).then(Vec::new))
+            .map(|job| (!with_steps.contains(job)).then(|| Some(Vec::new())))
             .collect())
     }
 

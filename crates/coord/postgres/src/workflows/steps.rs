@@ -64,32 +64,35 @@ impl StepStatement {
     }
 }
 
-const PAGE: &str = "SELECT s.name, s.created_at, s.value, s.deadline, s.has_children, c.*, s.answered_at, \
+/// A job without further steps has one row of nulls, and a job that is gone has no row.
+const PAGE: &str = "SELECT page.* FROM (SELECT WHERE {schema}.is_in_queue($2, $1)) job LEFT JOIN ( \
+    SELECT s.name, s.created_at, s.value, s.deadline, s.has_children, c.*, s.answered_at, \
     s.begin_order, s.answer_order, s.signal_order, s.timer, s.is_unreadable FROM (SELECT *, \
         sum(coalesce(octet_length(value), 0)) OVER (ORDER BY name ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before \
-        FROM {schema}.job_steps WHERE job_id = $2 AND name > $3 AND {schema}.is_in_queue($2, $1)) s, \
-    {schema}.children($2, s.name) c WHERE coalesce(s.before, 0) < $4 ORDER BY s.name";
+        FROM {schema}.job_steps WHERE job_id = $2 AND name > $3) s, \
+    {schema}.children($2, s.name) c WHERE coalesce(s.before, 0) < $4) page ON true ORDER BY page.name";
 
-/// The steps of a job whose names come after this one.
+/// The steps of a job whose names come after this one, or `None` if the job is gone.
 pub(crate) async fn page(
     database: &Database,
     queue: &Name,
     job: i64,
     after: &str,
-) -> Result<Vec<Step>, esker_db_postgres::Error> {
+) -> Result<Option<Vec<Step>>, esker_db_postgres::Error> {
     let parameters = [
         (&queue.as_str() as _, Type::TEXT),
         (&job as _, Type::INT8),
         (&after as _, Type::TEXT),
         (&MAX_BYTES as _, Type::INT8),
     ];
-    Ok(database.read(PAGE, &parameters).await?.iter().map(read).collect())
+    let rows = database.read(PAGE, &parameters).await?;
+    Ok((!rows.is_empty()).then(|| rows.iter().filter_map(read).collect()))
 }
 
 /// Reads a row of [`PAGE`].
-fn read(row: &Row) -> Step {
+fn read(row: &Row) -> Option<Step> {
     let mut step = Step::default();
-    step.name = row.get(0);
+    step.name = row.get::<_, Option<String>>(0)?;
     step.created_at = row.get(1);
     step.value = row.get::<_, Option<Vec<u8>>>(2).map(Payload::from);
     step.deadline = row.get(3);
@@ -104,7 +107,7 @@ fn read(row: &Row) -> Step {
     step.signal_order = row.get(12);
     step.timer = Timer::named(row.get(13));
     step.is_unreadable = row.get(14);
-    step
+    Some(step)
 }
 
 const CHILDREN: &str = "SELECT c.child_id, {schema}.queue_of(c.child_id), c.ended, c.result FROM (SELECT *, \

@@ -251,6 +251,7 @@ impl WorkerEngine for FaultyEngine {
 
 impl WorkflowEngine for FaultyEngine {
     forward! {
+        existing_steps(queue: Name, job: i64, after: String) -> Option<Vec<Step>>;
         children(queue: Name, job: i64, step: Name, after: i64, limit: usize) -> Vec<Child>;
         redrive_from(queue: Name, id: i64, reset: StepReset) -> bool;
         cancel_with_children(queue: Name, id: i64) -> u64;

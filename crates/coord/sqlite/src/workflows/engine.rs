@@ -1,7 +1,7 @@
 //! The engine's internal calls for workflows.
 
 use esker_coord_api::{
-    BoxFuture, Child, Name, Result,
+    BoxFuture, Child, Name, Result, Step,
     internal::{StepReset, WorkflowEngine},
 };
 
@@ -12,6 +12,19 @@ use crate::{
 };
 
 impl WorkflowEngine for SqliteEngine {
+    fn existing_steps(
+        &self,
+        queue: Name,
+        job: i64,
+        after: String,
+    ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
+        self.read_at(move |snapshot, _| {
+            let conn = snapshot.connection();
+            let page = steps::page(conn, &queue, job, &after)?;
+            Ok((!page.is_empty() || steps::job_exists(conn, job)?).then_some(page))
+        })
+    }
+
     fn children(
         &self,
         queue: Name,

@@ -135,6 +135,7 @@ const PAGE: &str = concat!(
     queue_id_of!("?1"),
     " = ?2 ORDER BY name"
 );
+const JOB_EXISTS: &str = concat!("SELECT ", queue_id_of!("?1"), " IS NOT NULL");
 const CHILD_PAGE: &str = concat!(
     "SELECT child_id, (SELECT name FROM esker_queues WHERE id = ",
     queue_id_of!("child_id"),
@@ -202,6 +203,12 @@ pub(crate) fn end(conn: &Connection, job: i64, how: &str, now: i64) -> rusqlite:
     conn.prepare_cached(END)?
         .execute(params![job, how, now])
         .map(drop)
+}
+
+pub(crate) fn job_exists(conn: &Connection, job: i64) -> Result<bool, Error> {
+    Ok(conn
+        .prepare_cached(JOB_EXISTS)?
+        .query_one([job], |row| row.get(0))?)
 }
 
 /// The steps of a job whose names come after this one.
