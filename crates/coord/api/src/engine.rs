@@ -33,8 +33,8 @@ fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
 ///
 /// - Retention deletes nothing, and no worker or activity is recorded, so the dashboard shows neither.
 /// - A job with a tenant, an idempotency key or attempts per step is refused, and so is a schedule with `latest_only`.
-/// - Listing or cancelling children, `redrive_from`, `run_now`, searching jobs, deleting one dead job, and the
-///   declarations of Python and Node apps fail with an error.
+/// - Listing or cancelling children, `redrive_from`, `run_now`, searching jobs, deleting one dead job, finding a job
+///   by its key, `enqueue_or_find` with a key, and the declarations of Python and Node apps fail with an error.
 /// - A worker makes one call for each of its queues, and they take turns whatever their priorities are (CQ-20).
 /// - If the answer to a claim is lost, its jobs wait for their visibility timeout, and lose an attempt (CQ-03).
 /// - Crashes of processes are not stored (CJ-21), and a clock that is set back is not noticed (CX-14).

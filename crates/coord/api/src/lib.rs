@@ -20,6 +20,7 @@ mod admin;
 mod budget;
 mod debug;
 mod deprecated;
+mod durations;
 mod engine;
 mod error;
 mod locks;
@@ -63,6 +64,7 @@ pub use queues::{
     },
     job_keys::{JobKeys, Repeat},
     journal::{ChangedTo, JobChange, JobOutcome},
+    keyed::Enqueued,
     last_error,
     listing::{JobPage, Phase},
     new_job::{CheckedJob, NewJob, Start},
@@ -125,6 +127,7 @@ pub mod internal {
             exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
             extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
             idempotency::MIN_KEY_CHECK_INTERVAL_S,
+            keyed::KeyKind,
             owners::{Owners, Setting, SettingOwners, SettingsEdit},
         },
         schedules::{engine::ScheduleEngine, scheduler::fire_due_schedules},
@@ -140,6 +143,7 @@ pub mod internal {
             presence::{LiveWorker, WORKER_TTL_S, is_unserved, live_workers},
             remote::Remote,
             result::store_result,
+            result_waits::ResultWait,
         },
         workflows::{
             engine::WorkflowEngine,

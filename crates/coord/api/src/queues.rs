@@ -14,6 +14,7 @@ pub(crate) mod idempotency;
 pub(crate) mod job;
 pub(crate) mod job_keys;
 pub(crate) mod journal;
+pub(crate) mod keyed;
 pub mod last_error;
 pub(crate) mod listing;
 pub(crate) mod new_job;

@@ -23,6 +23,7 @@ mod measured;
 pub(crate) mod presence;
 pub(crate) mod remote;
 pub(crate) mod result;
+pub(crate) mod result_waits;
 mod run;
 mod served_queue;
 mod slots;

@@ -448,8 +448,8 @@ pub use esker_coord_api::{
 };
 #[doc(inline)]
 pub use esker_coord_api::{
-    BulkOperation, Child, Controls, FailureCause, JobContext, JobFailure, JobPage, Joined, Next, Phase,
-    QueueSettings, Rate, SettingsChange, Step, StepError, StepOptions, Worker, WorkflowContext,
+    BulkOperation, Child, Controls, Enqueued, FailureCause, JobContext, JobFailure, JobPage, Joined, Next,
+    Phase, QueueSettings, Rate, SettingsChange, Step, StepError, StepOptions, Worker, WorkflowContext,
 };
 pub use location::Location;
 pub use open::{adopt, open, open_existing};

@@ -13,8 +13,8 @@ pub(crate) mod settings;
 use std::{borrow::Cow, collections::BTreeSet, time::Duration};
 
 use esker_coord_api::{
-    Claim, DeadPage, Job, JobPage, Name, NextTime, Phase, channels,
-    internal::{ClaimEnd, Crash, FullJob, JobExtras},
+    Claim, DeadPage, Enqueued, Job, JobPage, Name, NextTime, Phase, channels,
+    internal::{ClaimEnd, Crash, FullJob, JobExtras, KeyKind},
 };
 use esker_db_postgres::{Call, Database, Error as DatabaseError, Parameter};
 use tokio_postgres::{Row, types::Type};
@@ -33,7 +33,7 @@ pub(crate) struct Enqueue {
 }
 
 impl Call for Enqueue {
-    type Answer = Vec<i64>;
+    type Answer = Vec<Enqueued>;
 
     const IN_FLIGHT: usize = 2;
 
@@ -42,27 +42,27 @@ impl Call for Enqueue {
         self.jobs.len() + bytes / BYTES_PER_ITEM
     }
 
-    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<i64>>, DatabaseError> {
+    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<Enqueued>>, DatabaseError> {
         let jobs = Self::jobs(database, calls);
         let rows = if calls.iter().any(|call| call.lane().is_some()) {
             database.write_waiting(NewJobs::SQL, &jobs.parameters()).await?
         } else {
             database.write(NewJobs::SQL, &jobs.parameters()).await?
         };
-        Ok(Self::answers(database, calls, one(&rows)?))
+        Ok(Self::answers(database, calls, one(&rows)?, &rows[0]))
     }
 
     /// If a transaction holds a unique key or an idempotency key, the calls with such keys go to their lanes.
     async fn run_unless_held(
         database: &Database,
         calls: &[&Self],
-    ) -> Result<Vec<Option<Vec<i64>>>, DatabaseError> {
+    ) -> Result<Vec<Option<Vec<Enqueued>>>, DatabaseError> {
         if let [call] = calls
             && let [job] = &call.jobs[..]
             && let Some(id) = single_row::enqueue(database, &call.queue, job).await?
         {
             database.wake([channels::queue(&call.queue)]);
-            return Ok(vec![Some(vec![id])]);
+            return Ok(vec![Some(vec![Enqueued::new(id, false)])]);
         }
 
         let jobs = Self::jobs(database, calls);
@@ -73,7 +73,7 @@ impl Call for Enqueue {
         };
         let rows = database.write(statement, &jobs.parameters()).await?;
         if let Some(ids) = one::<Option<Vec<i64>>>(&rows)? {
-            return Ok(Self::answers(database, calls, ids)
+            return Ok(Self::answers(database, calls, ids, &rows[0])
                 .into_iter()
                 .map(Some)
                 .collect());
@@ -115,14 +115,43 @@ impl Enqueue {
         jobs
     }
 
-    /// Wakes the queues, and gives each call its ids.
-    fn answers(database: &Database, calls: &[&Self], ids: Vec<i64>) -> Vec<Vec<i64>> {
-        let mut ids = ids.into_iter();
+    /// Wakes the queues, and gives each call its ids. The statement's row says which of them are repeats.
+    fn answers(database: &Database, calls: &[&Self], ids: Vec<i64>, row: &Row) -> Vec<Vec<Enqueued>> {
+        let repeats: Option<Vec<bool>> = row.get(1);
+        let repeats = repeats.into_iter().flatten().chain(std::iter::repeat(false));
+        let mut ids = ids
+            .into_iter()
+            .zip(repeats)
+            .map(|(id, is_repeat)| Enqueued::new(id, is_repeat));
+
         let queues: BTreeSet<&Name> = calls.iter().map(|call| &call.queue).collect();
         database.wake(queues.into_iter().map(channels::queue));
         let answer = |call: &&Self| ids.by_ref().take(call.jobs.len()).collect();
         calls.iter().map(answer).collect()
     }
+}
+
+const UNIQUE_KEY_HOLDER: &str = "SELECT id FROM {schema}.jobs WHERE queue = $1 AND unique_key = $2";
+const IDEMPOTENCY_KEY_HOLDER: &str = "SELECT job_id FROM {schema}.idempotency_keys \
+    WHERE queue = $1 AND idempotency_key = $2 AND (NOT has_ended OR due_at > {schema}.clock($3))";
+
+/// Returns the id of the job that has a key (CJ-41).
+pub(crate) async fn find_by_key(
+    database: &Database,
+    queue: &Name,
+    kind: KeyKind,
+    key: &str,
+) -> Result<Option<i64>, Error> {
+    let parameters = [
+        (&queue.as_str() as _, Type::TEXT),
+        (&key as _, Type::TEXT),
+        (&database.now() as _, Type::INT8),
+    ];
+    let rows = match kind {
+        KeyKind::Unique => database.read(UNIQUE_KEY_HOLDER, &parameters[..2]).await?,
+        KeyKind::Idempotency => database.read(IDEMPOTENCY_KEY_HOLDER, &parameters).await?,
+    };
+    Ok(rows.first().map(|row| row.get(0)))
 }
 
 /// The claims that one caller acknowledges.

@@ -43,6 +43,7 @@ pub const SCHEMA: Schema = Schema {
             include_str!("schema/upgrades/17_to_18_idempotency.sql"),
             include_str!("schema/upgrades/17_to_18_stamps.sql")
         ),
+        include_str!("schema/upgrades/18_to_19.sql"),
     ],
     functions: concat!(
         include_str!("schema/functions.sql"),
@@ -54,6 +55,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/keys.sql"),
         include_str!("queues/idempotency.sql"),
         include_str!("schema/plain.sql"),
+        include_str!("queues/repeats.sql"),
         include_str!("queues/bulk.sql"),
         include_str!("queues/journal.sql"),
         include_str!("queues/settings.sql"),
@@ -113,7 +115,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (17, 16_901_143_064_763_661_050),
+            (18, 5_782_920_413_723_605_990),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

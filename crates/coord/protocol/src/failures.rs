@@ -6,7 +6,7 @@ use std::{
 };
 
 use esker_coord_api::{
-    Attempt, FailureCause, JobFailure, Name,
+    Attempt, FailureCause, JobFailure, Name, Payload,
     internal::{FailureObserver, Remote},
 };
 use serde::Serialize;
@@ -14,7 +14,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 use super::{
     link::{InUse, Link, OnHang, RunChannel},
-    messages::Outgoing,
+    messages::{Outgoing, text_of},
 };
 
 /// The longest wait for a program to confirm a report.
@@ -44,6 +44,7 @@ pub(super) struct Failure {
     stack: Option<String>,
     trace_context: Option<String>,
     run: Option<String>,
+    payload_json: Option<String>,
 }
 
 /// Collects what is known about the end of a run. If the run has failed, dropping this sends the report.
@@ -53,6 +54,7 @@ pub(super) struct RunObserver {
     attempt: i64,
     max_attempts: i64,
     trace_context: Option<String>,
+    payload: Payload,
     process: InUse,
     run: u64,
     reports: ReportSender,
@@ -70,6 +72,7 @@ impl RunObserver {
             attempt: job.attempts,
             max_attempts: job.options.max_attempts,
             trace_context: job.trace_context.clone(),
+            payload: job.payload.clone(),
             process: channel.link.keep_in_use(),
             run: channel.run,
             reports: reports.clone(),
@@ -123,6 +126,7 @@ impl Drop for RunObserver {
             stack: self.stack.take(),
             trace_context: self.trace_context.take(),
             run: Some(RunChannel::tag(self.run)),
+            payload_json: text_of(&self.payload),
         };
 
         // If the receiver is gone, the report is dropped, which logs it.

@@ -9,11 +9,12 @@
     expect(dead_code, reason = "most of it serves `esker worker`, which needs Unix")
 )]
 
-mod batch;
+mod enqueue;
 mod failures;
 #[cfg(unix)]
 mod filter;
 mod link;
+mod managing;
 mod messages;
 mod options;
 #[cfg(unix)]

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
-    batch::Batch,
+    enqueue::{Batch, SingleJob},
     failures::Failure,
+    managing::{Find, Listing, NewSchedule},
     options::{JobOptions, QueueSpec},
 };
 
@@ -25,6 +26,12 @@ pub(super) fn to_json(value: &impl Serialize) -> Json {
 /// `None` if the payload is not JSON.
 pub(super) fn json_of(payload: &Payload) -> Option<Json> {
     payload.decode().ok()
+}
+
+/// A payload as a string, or `None` if it is not UTF-8. A program can read such a message even if its parser
+/// refuses the payload.
+pub(super) fn text_of(payload: &Payload) -> Option<String> {
+    str::from_utf8(payload.as_bytes()).ok().map(str::to_owned)
 }
 
 /// A message of the program about one of its runs.
@@ -123,6 +130,14 @@ pub(super) enum RunMessage {
     },
     AckInSql {},
     SaveInSql {},
+    ResultWaitBegan {
+        queue: String,
+        id: i64,
+    },
+    ResultWaitEnded {
+        queue: String,
+        id: i64,
+    },
     Done {
         result: Option<Json>,
         result_error: Option<String>,
@@ -168,19 +183,36 @@ impl RunMessage {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(super) enum Request {
     Hello(Json),
-    Enqueue {
-        queue: String,
-        payload: Json,
-        #[serde(default)]
-        options: Box<JobOptions>,
-    },
+    Enqueue(SingleJob),
     EnqueueJobs(Batch),
+    EnqueueOrFind(SingleJob),
+    Find(Find),
+    Jobs(Listing),
+    Pause {
+        queue: String,
+    },
+    Resume {
+        queue: String,
+    },
+    Redrive {
+        queue: String,
+        id: i64,
+    },
+    RedriveAll {
+        queue: String,
+    },
+    Schedule(NewSchedule),
+    Unschedule {
+        name: String,
+    },
     Status {
         queue: String,
         id: i64,
         /// The answer has the progress only on request, because version 0.1.1 of the Python package rejects new fields.
         #[serde(default)]
         progress: bool,
+        #[serde(default)]
+        payload: bool,
     },
     Cancel {
         queue: String,

@@ -5,7 +5,9 @@ use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use esker_coord_api::internal::fire_due_schedules;
-use esker_coord_api::{Attempt, Clock, JobPage, Queue, QueueOptions, Store, Stream, StreamEvent};
+use esker_coord_api::{
+    Attempt, Clock, JobPage, Queue, QueueOptions, SettingsChange, Store, Stream, StreamEvent,
+};
 use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
 use serde::Serialize;
 use tokio::{
@@ -17,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     link::{Link, OnHang, Parsed},
+    managing::{NewSchedule, warn_without_scheduler},
     messages::{Hello, Json, Outgoing, Request, json_of, to_json},
     options::{QueueSpec, ceil_seconds, duration},
     run::Forwarder,
@@ -151,20 +154,25 @@ impl Session<'_> {
     async fn handle(&self, tag: u64, request: Request, closed: &CancellationToken) -> anyhow::Result<Json> {
         let store = self.store;
         Ok(match request {
-            Request::Enqueue {
-                queue,
-                payload,
-                options,
-            } => to_json(
-                &options
-                    .queue(store, &queue)?
-                    .enqueue(options.job(&payload)?)
-                    .await?,
-            ),
+            Request::Enqueue(job) => to_json(&job.enqueue(store).await?),
+            Request::EnqueueOrFind(job) => job.enqueue_or_find(store).await?,
             Request::EnqueueJobs(batch) => to_json(&batch.enqueue(store).await?),
-            Request::Status { queue, id, progress } => {
-                to_json(&status(&self.queue(&queue)?, id, progress).await?)
+            Request::Find(find) => to_json(&find.job_id(store).await?),
+            Request::Jobs(listing) => to_json(&listing.page(store).await?),
+            Request::Pause { queue } => self.set_paused(&queue, true).await?,
+            Request::Resume { queue } => self.set_paused(&queue, false).await?,
+            Request::Redrive { queue, id } => to_json(&self.queue(&queue)?.redrive(id).await?),
+            Request::RedriveAll { queue } => {
+                to_json(&self.queue(&queue)?.redrive_in_slices().await?.finish().await?)
             }
+            Request::Schedule(schedule) => self.schedule(&schedule).await?,
+            Request::Unschedule { name } => to_json(&store.unschedule(&name).await?),
+            Request::Status {
+                queue,
+                id,
+                progress,
+                payload,
+            } => to_json(&status(&self.queue(&queue)?, id, progress, payload).await?),
             Request::Cancel {
                 queue,
                 id,
@@ -233,6 +241,22 @@ impl Session<'_> {
                 anyhow::bail!("`hello` is the first request of a process of `esker worker`")
             }
         })
+    }
+
+    async fn set_paused(&self, queue: &str, is_paused: bool) -> anyhow::Result<Json> {
+        self.queue(queue)?
+            .configure(SettingsChange::new().paused(is_paused))
+            .await?;
+        Ok(to_json(&()))
+    }
+
+    async fn schedule(&self, schedule: &NewSchedule) -> anyhow::Result<Json> {
+        let next_at = schedule.store(self.store).await?;
+        // A test fires its schedules itself.
+        if self.clock.is_none() {
+            warn_without_scheduler(self.store).await;
+        }
+        Ok(to_json(&next_at))
     }
 
     /// Empties a queue, and returns the number of its jobs. Schedules go first, so that they add no more.

@@ -2,14 +2,14 @@
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     future::{pending, poll_fn},
     sync::Arc,
     task::{Context, Poll},
 };
 
 use esker_coord_api::internal::{
-    Remote, StepAttempt, StepOutcome, StepPolicy, WorkflowRun, decline, store_result,
+    Remote, ResultWait, StepAttempt, StepOutcome, StepPolicy, WorkflowRun, decline, store_result,
 };
 use esker_coord_api::{Attempt, JobError, Store};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
@@ -76,6 +76,7 @@ impl Forwarder<'_> {
             answers: Cell::new(0),
             is_busy: Cell::new(false),
             running_steps: RefCell::default(),
+            result_waits: RefCell::default(),
         };
         if queue.workflow {
             run.begin_workflow(queue.strict_replay);
@@ -149,6 +150,8 @@ struct Run<'a> {
     is_busy: Cell<bool>,
     /// The steps whose work runs in the program.
     running_steps: RefCell<HashMap<u64, oneshot::Sender<StepOutcome>>>,
+    /// The waits of the handler for other jobs, by their queues and ids (CJ-44).
+    result_waits: RefCell<HashMap<(String, i64), Vec<ResultWait>>>,
 }
 
 impl Run<'_> {
@@ -278,6 +281,25 @@ impl Run<'_> {
         }
     }
 
+    fn begin_result_wait(&self, queue: String, id: i64) {
+        if let Some(wait) = ResultWait::begin(self.job, &queue, id) {
+            self.result_waits
+                .borrow_mut()
+                .entry((queue, id))
+                .or_default()
+                .push(wait);
+        }
+    }
+
+    fn end_result_wait(&self, queue: String, id: i64) {
+        if let Entry::Occupied(mut waits) = self.result_waits.borrow_mut().entry((queue, id)) {
+            waits.get_mut().pop();
+            if waits.get().is_empty() {
+                waits.remove();
+            }
+        }
+    }
+
     /// Handles a message, or returns it if it ends the run.
     fn handle_message<'r>(
         &'r self,
@@ -295,6 +317,8 @@ impl Run<'_> {
             RunMessage::Workflow { strict_replay } => self.begin_workflow(strict_replay),
             RunMessage::AckInSql {} => Remote::leave_ack_to_process(self.job),
             RunMessage::SaveInSql {} => Remote::note_save_in(self.job),
+            RunMessage::ResultWaitBegan { queue, id } => self.begin_result_wait(queue, id),
+            RunMessage::ResultWaitEnded { queue, id } => self.end_result_wait(queue, id),
             RunMessage::Save { call, value } => self.end_work(call, StepOutcome::Value(value))?,
             RunMessage::Abandon { call } => self.end_work(
                 call,

@@ -7,7 +7,7 @@ use esker_coord_api::{
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::messages::{Json, json_of};
+use super::messages::{Json, json_of, text_of};
 
 /// Some columns of `job_status` in SQL.
 #[derive(Serialize)]
@@ -18,9 +18,16 @@ pub(super) struct Status {
     result: Option<Json>,
     #[serde(skip_serializing_if = "Option::is_none")]
     progress: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_json: Option<String>,
 }
 
-pub(super) async fn status(queue: &Queue, id: i64, with_progress: bool) -> anyhow::Result<Option<Status>> {
+pub(super) async fn status(
+    queue: &Queue,
+    id: i64,
+    with_progress: bool,
+    with_payload: bool,
+) -> anyhow::Result<Option<Status>> {
     let (engine, name) = engine_of(queue);
     let Some(details) = engine.job_details(name, id).await? else {
         return Ok(None);
@@ -47,5 +54,6 @@ pub(super) async fn status(queue: &Queue, id: i64, with_progress: bool) -> anyho
             .filter(|_| with_progress)
             .map(RawValue::from_string)
             .transpose()?,
+        payload_json: with_payload.then(|| text_of(&details.job.payload)).flatten(),
     }))
 }

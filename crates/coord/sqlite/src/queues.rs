@@ -9,6 +9,7 @@ pub(crate) mod exchange;
 pub(crate) mod idempotency;
 pub(crate) mod jobs;
 pub(crate) mod journal;
+mod keyed;
 pub(crate) mod settings;
 pub(crate) mod state;
 

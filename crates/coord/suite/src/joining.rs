@@ -5,15 +5,15 @@ use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedJob, CheckedSchedule, Child, Claim, Claimed, Controls, DeadPage, Effects,
-    Engine, EngineEffects, EngineTransaction, Error, Firing, ForeignError, ForeignTransaction, Inspection,
-    Job, JobHandle, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload, QueueOptions,
-    QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply, Store,
-    StreamEvent, WakeReceiver,
+    Engine, EngineEffects, EngineTransaction, Enqueued, Error, Firing, ForeignError, ForeignTransaction,
+    Inspection, Job, JobHandle, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
+    QueueOptions, QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply,
+    Store, StreamEvent, WakeReceiver,
     internal::{
         Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs,
-        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, Owners,
-        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables, WakeEngine,
-        WorkerEngine, WorkflowEngine,
+        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, KeyKind,
+        Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables,
+        WakeEngine, WorkerEngine, WorkflowEngine,
     },
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
@@ -339,6 +339,8 @@ impl<E: Engine + FullEngine> QueueEngine for Joining<E> {
     }
 
     forward! { engine:
+        enqueue_or_find(queue: Name, job: FullJob) -> Enqueued;
+        find_by_key(queue: Name, kind: KeyKind, key: String) -> Option<i64>;
         edit_settings(queue: Name, edit: SettingsEdit) -> QueueSettings;
         poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
         exchange(exchange: Exchange) -> ExchangeReply;

@@ -55,6 +55,7 @@ pub mod dispatching;
 pub mod documented;
 pub mod dying;
 pub mod engine;
+pub mod finding;
 pub mod handlers;
 pub mod idempotency;
 pub mod inspecting;
@@ -290,6 +291,12 @@ macro_rules! all_rules {
                 cj_18_jobs_that_are_claimed_ahead_wait_for_a_handler_and_return_at_the_stop,
                 cj_18_jobs_that_are_claimed_ahead_start_in_order,
                 cj_18_a_job_that_is_cancelled_while_it_waits_does_not_start,
+            ],
+            finding: [
+                cj_40_an_enqueue_is_a_repeat_only_if_it_stores_no_job,
+                cj_40_one_of_the_concurrent_callers_with_a_key_has_stored_the_job,
+                cj_41_a_unique_key_finds_its_job_while_the_job_holds_it,
+                cj_41_an_idempotency_key_finds_its_job_while_it_is_remembered,
             ],
             idempotency: [
                 cj_32_concurrent_requests_before_during_and_after_a_job_run_it_once,

@@ -22,6 +22,7 @@ use crate::{
         engine::QueueEngine,
         exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
         extras::{FullJob, JobExtras},
+        keyed::{Enqueued, KeyKind},
         owners::{Owners, SettingsEdit},
     },
     schedules::engine::ScheduleEngine,
@@ -52,6 +53,16 @@ impl QueueEngine for Fallback {
             Ok(jobs) => self.0.enqueue(queue, jobs),
             Err(error) => Box::pin(async { Err(error) }),
         }
+    }
+
+    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>> {
+        let _ = (queue, job);
+        lacking("tell whether an enqueue is a repeat")
+    }
+
+    fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>> {
+        let _ = (queue, kind, key);
+        lacking("find jobs by their keys")
     }
 
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {

@@ -6,6 +6,7 @@ use crate::{
         claim_end::{ClaimEnd, Crash},
         exchange::{Exchange, ExchangeReply, QueuePoll},
         extras::{FullJob, JobExtras},
+        keyed::{Enqueued, KeyKind},
         owners::SettingsEdit,
     },
 };
@@ -17,6 +18,12 @@ type FoundClaim = (i64, Option<Crash>);
 pub trait QueueEngine: Send + Sync {
     /// Like [`enqueue`](crate::Engine::enqueue), with all options.
     fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>>;
+
+    /// Like [`enqueue_full`](Self::enqueue_full) for one job, and says whether it was a repeat (CJ-40).
+    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>>;
+
+    /// Returns the id of the job that has a key (CJ-41).
+    fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>>;
 
     /// Like [`configure`](crate::Engine::configure), and changes the owners of the settings in the same transaction (CD-06).
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>>;

@@ -9,6 +9,7 @@ use crate::{
         channels,
         wait::{Waiting, Woken},
     },
+    worker::result_waits::ResultWait,
 };
 
 /// A change to a job, as recorded in its queue's journal.
@@ -112,6 +113,7 @@ impl Queue {
         // Listen before the first read, so that the job cannot end unnoticed in between.
         let wakes = self.engine.listen(channels::ended(job)).await?;
         let mut waiting = Waiting::new(self.engine.clone(), wakes);
+        let _wait = ResultWait::begin_here(&self.name, job);
 
         loop {
             let mut history = self.history(job).await?;

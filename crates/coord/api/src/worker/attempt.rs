@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 use tokio::{sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{executors::ExecutorSlot, served_queue::ServedQueue};
+use super::{executors::ExecutorSlot, result_waits::ResultWaits, served_queue::ServedQueue};
 use crate::{
     Effects, Error, Job, JobError, JobFailure, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
     locks::lease::Lease,
@@ -86,6 +86,8 @@ pub struct Attempt {
     served_queue: Option<Arc<ServedQueue>>,
     /// The handler's slot. A job that gets an extra process has none.
     pub(super) slot: OnceLock<Weak<ExecutorSlot>>,
+    /// The waits for results in the job's dispatcher, once the job has one of its slots.
+    pub(super) result_waits: OnceLock<Arc<ResultWaits>>,
     /// The crash because of which this attempt is isolated (CJ-21).
     pub(crate) previous_crash: OnceLock<Crash>,
     /// True if that has succeeded, so that another crash of that extent would be this job's own.
@@ -135,6 +137,7 @@ impl Attempt {
             this: this.clone(),
             served_queue,
             slot: OnceLock::new(),
+            result_waits: OnceLock::new(),
             previous_crash: OnceLock::new(),
             runs_alone: AtomicBool::new(false),
             is_deferred: AtomicBool::new(false),
@@ -368,7 +371,8 @@ impl Attempt {
             &self.sequencer,
             Duration::from_secs(self.options.visibility_timeout_s.unsigned_abs()),
         );
-        match poll_fn(|cx| driver.poll(handler.as_mut(), cx)).await {
+        let driving = poll_fn(|cx| driver.poll(handler.as_mut(), cx));
+        match self.as_current(driving).await {
             Ok(result) => return result,
             Err(Suspension::Sleep {
                 steps,

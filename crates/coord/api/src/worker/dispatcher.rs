@@ -6,7 +6,7 @@ use std::{pin::pin, sync::Arc};
 use esker_db_api::sleep;
 use futures_util::{
     FutureExt as _, StreamExt as _,
-    future::{Either, join, join3, select},
+    future::{Either, join, join4, select},
     select_biased,
     stream::{self, FuturesUnordered},
 };
@@ -21,6 +21,7 @@ use super::{
     maintenance,
     maintenance::Maintenance,
     presence::Presence,
+    result_waits::ResultWaits,
     run::{RunContext, RunOutcome, run},
     served_queue::ServedQueue,
     slots::{Slot, Slots},
@@ -121,6 +122,7 @@ pub(super) struct Dispatcher {
     pub(super) grace_expired: CancellationToken,
     pub(super) maintenance: Maintenance,
     pub(super) lost_claims: LostClaims,
+    pub(super) result_waits: Arc<ResultWaits>,
     presence: Presence,
     pub(super) placement: Placement,
     pub(super) executors: Arc<Executors>,
@@ -199,10 +201,11 @@ impl Dispatcher {
             }
         }
 
-        let names = served.iter().map(|queue| queue.name.clone()).collect();
+        let names: Vec<_> = served.iter().map(|queue| queue.name.clone()).collect();
         let worker = LocalName::new(&options.worker)?;
         Ok(Self {
             lost_claims: LostClaims::new(engine.clone(), worker.clone()),
+            result_waits: ResultWaits::new(names.clone()),
             presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
             worker,
             placement: execution.placement,
@@ -232,10 +235,11 @@ impl Dispatcher {
         };
 
         let all = async {
-            let endless = join3(
+            let endless = join4(
                 maintenance::run(self),
                 self.presence.keep(),
                 self.lost_claims.watch(),
+                self.watch_result_waits(),
             );
             select(pin!(stop), pin!(endless)).await;
         };

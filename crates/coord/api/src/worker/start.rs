@@ -61,6 +61,7 @@ impl Dispatcher {
             };
             let slot = permits.slot.insert(SlotGuard::new(slot));
             job.slot.get_or_init(|| slot.downgrade());
+            job.result_waits.get_or_init(|| self.result_waits.clone());
         }
 
         permits.group = self.group.try_enter().filter(|_| !is_suspect);

@@ -1,9 +1,10 @@
 //! The engine's internal calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, Claim, LocalName, Name, QueueSettings, Result, channels,
+    BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result, channels,
     internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
+        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, KeyKind, QueueEngine, QueuePoll,
+        SettingsEdit,
     },
 };
 
@@ -23,6 +24,22 @@ impl QueueEngine for MemoryEngine {
                 jobs.into_iter().map(enqueue).collect()
             },
         )
+    }
+
+    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>> {
+        let resources = keys(&queue, std::slice::from_ref(&job));
+        self.write_holding(resources, Some(channels::queue(&queue)), move |state, now| {
+            let last_id = state.jobs.last_id;
+            let id = state.jobs.enqueue(&queue, job, now);
+            Enqueued::new(id, id <= last_id)
+        })
+    }
+
+    fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.view(|state, now| match kind {
+            KeyKind::Unique => state.jobs.holder(&queue, &key).map(|row| row.job.id),
+            KeyKind::Idempotency => state.jobs.idempotency_keys.find(&queue, &key, now),
+        })
     }
 
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {

@@ -36,8 +36,12 @@ impl StoredKey {
 impl IdempotencyKeys {
     /// The id of the job that a new job repeats.
     pub(crate) fn first_job(&self, queue: &Name, job: &FullJob, now: i64) -> Option<i64> {
-        let key = job.extras.idempotency_key.clone()?;
-        let stored = self.0.get(&(queue.clone(), key))?;
+        self.find(queue, job.extras.idempotency_key.as_deref()?, now)
+    }
+
+    /// The id of the job for which a key is remembered.
+    pub(crate) fn find(&self, queue: &Name, key: &str, now: i64) -> Option<i64> {
+        let stored = self.0.get(&(queue.clone(), key.to_owned()))?;
         (!stored.has_ended || stored.due_at > now).then_some(stored.job_id)
     }
 

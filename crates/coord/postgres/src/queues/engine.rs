@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use esker_coord_api::{
-    BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
+    BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result,
     internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
+        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, KeyKind, QueueEngine, QueuePoll,
+        SettingsEdit,
     },
 };
 
@@ -20,7 +21,23 @@ use crate::{
 
 impl QueueEngine for PostgresEngine {
     fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
-        share(&self.enqueues, Enqueue { queue, jobs })
+        let enqueuing = share(&self.enqueues, Enqueue { queue, jobs });
+        Box::pin(async { Ok(enqueuing.await?.iter().map(|job| job.id).collect()) })
+    }
+
+    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>> {
+        let enqueuing = share(
+            &self.enqueues,
+            Enqueue {
+                queue,
+                jobs: vec![job],
+            },
+        );
+        Box::pin(async { Ok(enqueuing.await?[0]) })
+    }
+
+    fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.run(move |database| async move { queues::find_by_key(&database, &queue, kind, &key).await })
     }
 
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {

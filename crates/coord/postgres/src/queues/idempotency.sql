@@ -129,6 +129,7 @@ AS $$
 DECLARE
     taken record;
     is_new boolean[];
+    repeated boolean[];
     new_ids bigint[];
 BEGIN
     IF {schema}.may_have_idempotency_key(array_to_string(job_options, '')) IS NOT TRUE THEN
@@ -154,6 +155,14 @@ BEGIN
     ELSIF {schema}.waits_for_standby() THEN
         -- The first job may not have reached the standby yet. Only a commit that has written waits for that.
         PERFORM FROM {schema}.queues q WHERE q.name = queue_names[1] FOR KEY SHARE;
+    END IF;
+
+    -- `enqueue` has noted the repeats of unique keys among the jobs that it got.
+    IF false = ANY (is_new) THEN
+        repeated := CASE WHEN unique_keys IS NOT NULL THEN {schema}.noted_repeats() END;
+        PERFORM {schema}.note_repeats(ARRAY(
+            SELECT NOT n.is_passed OR repeated[count(*) FILTER (WHERE n.is_passed) OVER (ORDER BY n.rank)] IS TRUE
+            FROM unnest(is_new) WITH ORDINALITY AS n (is_passed, rank) ORDER BY n.rank));
     END IF;
     RETURN {schema}.assign_idempotency_keys(taken.first_ids, taken.sources, taken.key_rows, new_ids);
 END $$;

@@ -85,6 +85,13 @@ pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
     }
 }
 
+/// Selects the ids that an enqueue returns, and then the flags of its repeats (CJ-40).
+macro_rules! with_repeats {
+    ($($ids:expr),+) => {
+        concat!("SELECT ids, {schema}.noted_repeats() FROM (SELECT ", $($ids,)+ " AS ids OFFSET 0) enqueued")
+    };
+}
+
 /// The parameters of an enqueue: each column of the jobs as an array.
 #[derive(Default)]
 pub(crate) struct NewJobs<'a> {
@@ -111,17 +118,17 @@ pub(crate) struct NewJobs<'a> {
 }
 
 impl<'a> NewJobs<'a> {
-    pub(crate) const SQL: &'static str = concat!("SELECT ", enqueue!("enqueue_once"));
+    pub(crate) const SQL: &'static str = with_repeats!(enqueue!("enqueue_once"));
 
     /// As [`SQL`](Self::SQL), but without a wait: null if another transaction has locked one of the unique keys.
-    pub(crate) const UNLESS_HELD: &'static str = concat!(
-        "SELECT CASE WHEN $14::text[] IS NULL OR {schema}.try_keys($2, $3, $14) THEN ",
+    pub(crate) const UNLESS_HELD: &'static str = with_repeats!(
+        "CASE WHEN $14::text[] IS NULL OR {schema}.try_keys($2, $3, $14) THEN ",
         enqueue!("enqueue"),
         " END"
     );
 
     /// As [`UNLESS_HELD`](Self::UNLESS_HELD), for jobs of which some have idempotency keys.
-    pub(crate) const ONCE_UNLESS_HELD: &'static str = concat!("SELECT ", enqueue!("try_enqueue_once"));
+    pub(crate) const ONCE_UNLESS_HELD: &'static str = with_repeats!(enqueue!("try_enqueue_once"));
 
     /// Starts an empty batch. `now` is the time of a test's clock, or of an earlier statement.
     pub(crate) fn new(now: Option<i64>) -> Self {

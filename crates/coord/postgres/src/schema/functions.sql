@@ -51,6 +51,8 @@ DECLARE
     queue_name text;
     start_s bigint;
     standing bigint;
+    is_repeat boolean;
+    repeated boolean[];
     keeps_journal boolean;
     journals boolean[];
 BEGIN
@@ -96,7 +98,8 @@ BEGIN
             LOOP
                 standing := {schema}.take_key(now_s, queue_name, job.unique_key, job.repeat, start_s,
                     {schema}.after(start_s, job.expires));
-                IF standing IS NOT NULL THEN
+                is_repeat := standing IS NOT NULL;
+                IF is_repeat THEN
                     IF {schema}.waits_for_standby() THEN
                         PERFORM FROM {schema}.queues q WHERE q.name = queue_name FOR KEY SHARE;
                     END IF;
@@ -128,7 +131,12 @@ BEGIN
                 EXIT;
             END LOOP;
             ids := array_append(ids, standing);
+            repeated := array_append(repeated, is_repeat);
         END LOOP;
+
+        IF true = ANY (repeated) THEN
+            PERFORM {schema}.note_repeats(repeated);
+        END IF;
         RETURN ids;
     END IF;
     RETURN {schema}.insert_jobs(now_s, queue_names, journals, job_queues, delays, run_ats,

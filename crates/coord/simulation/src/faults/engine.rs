@@ -4,14 +4,14 @@ use std::{any::Any, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use esker_coord_api::{
     BoxFuture, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
-    EngineTransaction, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName, LockAttempt, Name,
-    NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step, StepCall, StepReply,
-    StreamEvent, WakeReceiver,
+    EngineTransaction, Enqueued, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
+    LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step,
+    StepCall, StepReply, StreamEvent, WakeReceiver,
     internal::{
         Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs,
-        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, Owners,
-        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables, WakeEngine,
-        WorkerEngine, WorkflowEngine, engine,
+        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, KeyKind,
+        Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables,
+        WakeEngine, WorkerEngine, WorkflowEngine, engine,
     },
 };
 
@@ -183,6 +183,8 @@ impl WakeEngine for FaultyEngine {
 impl QueueEngine for FaultyEngine {
     forward! {
         enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
+        enqueue_or_find(queue: Name, job: FullJob) -> Enqueued;
+        find_by_key(queue: Name, kind: KeyKind, key: String) -> Option<i64>;
         edit_settings(queue: Name, edit: SettingsEdit) -> QueueSettings;
         poll_queues(queues: Vec<Name>) -> Vec<QueuePoll>;
         find_claims(queue: Name, worker: LocalName, token: i64) -> Vec<(i64, Option<Crash>)>;

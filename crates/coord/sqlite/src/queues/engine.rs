@@ -1,22 +1,31 @@
 //! The engine's internal calls for queues and their claims.
 
 use esker_coord_api::{
-    BoxFuture, Claim, LocalName, Name, QueueSettings, Result,
+    BoxFuture, Claim, Enqueued, LocalName, Name, QueueSettings, Result,
     internal::{
-        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, QueueEngine, QueuePoll, SettingsEdit,
+        ClaimEnd, Crash, Exchange, ExchangeReply, FullJob, JobExtras, KeyKind, QueueEngine, QueuePoll,
+        SettingsEdit,
     },
 };
 
 use crate::{
     SqliteEngine,
     admin::rewind,
-    queues::{self, claims, dead, exchange, idempotency, journal, settings},
+    queues::{self, claims, dead, exchange, idempotency, journal, keyed, settings},
     workflows::repair,
 };
 
 impl QueueEngine for SqliteEngine {
     fn enqueue_full(&self, queue: Name, jobs: Vec<FullJob>) -> BoxFuture<'_, Result<Vec<i64>>> {
         self.write_at(move |tx, now| queues::enqueue(tx, &queue, &jobs, now))
+    }
+
+    fn enqueue_or_find(&self, queue: Name, job: FullJob) -> BoxFuture<'_, Result<Enqueued>> {
+        self.write_at(move |tx, now| keyed::enqueue_or_find(tx, &queue, job, now))
+    }
+
+    fn find_by_key(&self, queue: Name, kind: KeyKind, key: String) -> BoxFuture<'_, Result<Option<i64>>> {
+        self.read_at(move |snapshot, now| keyed::find(snapshot.connection(), &queue, kind, &key, now))
     }
 
     fn edit_settings(&self, queue: Name, edit: SettingsEdit) -> BoxFuture<'_, Result<QueueSettings>> {

@@ -1,4 +1,4 @@
-//! The request that enqueues many jobs in one transaction (CJ-25).
+//! The requests that enqueue one job, or many in one transaction (CJ-25).
 
 use anyhow::Context as _;
 use esker_coord_api::{
@@ -6,8 +6,34 @@ use esker_coord_api::{
     internal::{FullJob, engine},
 };
 use serde::Deserialize;
+use serde_json::json;
 
-use super::{messages::Json, options::JobOptions};
+use super::{
+    messages::{Json, to_json},
+    options::JobOptions,
+};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SingleJob {
+    queue: String,
+    payload: Json,
+    #[serde(default)]
+    options: Box<JobOptions>,
+}
+
+impl SingleJob {
+    pub(super) async fn enqueue(&self, store: &Store) -> anyhow::Result<i64> {
+        let queue = self.options.queue(store, &self.queue)?;
+        Ok(queue.enqueue(self.options.job(&self.payload)?).await?)
+    }
+
+    pub(super) async fn enqueue_or_find(&self, store: &Store) -> anyhow::Result<Json> {
+        let queue = self.options.queue(store, &self.queue)?;
+        let job = queue.enqueue_or_find(self.options.job(&self.payload)?).await?;
+        Ok(to_json(&json!({ "id": job.id, "is_repeat": job.is_repeat })))
+    }
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,0 +1,111 @@
+//! The warning for handlers that wait for jobs which need their slots.
+
+use std::time::Duration;
+
+use esker_coord::{Clock, JobContext, JobError, QueueOptions, Store, Task, WorkOptions, Worker};
+use esker_coord_memory::{MemoryEngine, Options};
+use esker_testing::log::Log;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::{time::run_within, world::START};
+
+/// Waits for the job with this queue and id, or else works forever.
+#[derive(Serialize, Deserialize)]
+struct Parent(Option<(String, i64)>);
+
+impl Task for Parent {
+    const QUEUE: &'static str = "parents";
+}
+
+#[derive(Serialize, Deserialize)]
+struct Child;
+
+impl Task for Child {
+    const QUEUE: &'static str = "children";
+}
+
+async fn parent(Parent(awaited): Parent, job: JobContext) -> Result<(), JobError> {
+    let Some((queue, id)) = awaited else {
+        return std::future::pending().await;
+    };
+    let queue = job.store().queue(&queue, QueueOptions::default())?;
+    // Two waits of one job take one slot.
+    tokio::try_join!(queue.outcome(id), queue.outcome(id))?;
+    Ok(())
+}
+
+/// What becomes of the awaited jobs.
+#[derive(Clone, Copy, PartialEq)]
+enum Awaited {
+    Pending,
+    Prefetched,
+    ClaimedElsewhere,
+}
+
+/// Fills both slots of a worker with parents, which wait for jobs in these queues. Returns the warnings of a stall.
+fn work(awaited_queues: [Option<&str>; 2], state: Awaited, milliseconds: u64) -> Vec<String> {
+    let (log, _guard) = Log::of_thread();
+    run_within(Duration::from_mins(2), async {
+        let store = Store::new(MemoryEngine::open(Options {
+            clock: Clock::manual(START),
+        }));
+        let parents = store.tasks::<Parent>().unwrap().using(|job, _| job.priority(1));
+        for name in awaited_queues {
+            let mut awaited = None;
+            if let Some(name) = name {
+                let queue = store.queue(name, QueueOptions::default()).unwrap();
+                queue.keep_journal(true).await.unwrap();
+                awaited = Some((name.to_owned(), queue.enqueue("null").await.unwrap()));
+                if state == Awaited::ClaimedElsewhere {
+                    queue.claim_one("another").await.unwrap().unwrap();
+                }
+            }
+            parents.enqueue(Parent(awaited)).await.unwrap();
+        }
+
+        let options = WorkOptions {
+            concurrency: 2,
+            prefetch: if state == Awaited::Prefetched { 2 } else { 0 },
+            grace: Duration::ZERO,
+            ..WorkOptions::default()
+        };
+        let worker = Worker::new(&store)
+            .options(options)
+            .task(parent)
+            .task(async |Child, _| Ok(()));
+        worker
+            .run_until(sleep(Duration::from_millis(milliseconds)))
+            .await
+            .unwrap();
+    });
+
+    let text = log.text();
+    text.lines()
+        .filter(|line| line.contains("all slots of this worker"))
+        .map(str::to_owned)
+        .collect()
+}
+
+const CHILDREN: Option<&str> = Some("children");
+
+#[test]
+fn cj_44_a_worker_warns_each_minute_if_all_of_its_slots_wait_for_its_own_queues() {
+    for (milliseconds, count) in [(1_900, 0), (2_100, 1), (61_000, 1), (65_000, 2)] {
+        assert_eq!(work([CHILDREN; 2], Awaited::Pending, milliseconds).len(), count);
+    }
+
+    let warning = &work([CHILDREN; 2], Awaited::Prefetched, 2_100)[0];
+    assert!(warning.contains("use `spawn` and `join`") && warning.contains("awaited_queue=\"children\""));
+}
+
+#[test]
+fn cj_44_a_worker_that_can_still_make_progress_does_not_warn() {
+    for (queues, state) in [
+        ([CHILDREN, None], Awaited::Pending),
+        ([CHILDREN, Some("of another worker")], Awaited::Pending),
+        ([CHILDREN; 2], Awaited::ClaimedElsewhere),
+    ] {
+        assert_eq!(work(queues, state, 10_000), [""; 0]);
+    }
+}

@@ -1,0 +1,126 @@
+//! The requests with which an app finds and lists its jobs, and adds schedules (WORK-39, WORK-40, CD-08).
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use anyhow::Context as _;
+use esker_coord_api::{JobPage, Phase, QueueOptions, Store, internal::engine};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    messages::{Json, text_of},
+    options::JobOptions,
+};
+
+/// The most jobs in one page of a list.
+const MAX_LISTED: i64 = 1000;
+
+/// The request `find`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Find {
+    queue: String,
+    unique_key: Option<String>,
+    idempotency_key: Option<String>,
+}
+
+impl Find {
+    pub(super) async fn job_id(&self, store: &Store) -> anyhow::Result<Option<i64>> {
+        let queue = store.queue(&self.queue, QueueOptions::default())?;
+        Ok(match (&self.unique_key, &self.idempotency_key) {
+            (Some(key), None) => queue.find_by_unique_key(key).await?,
+            (None, Some(key)) => queue.find_by_idempotency_key(key).await?,
+            _ => anyhow::bail!("give either a unique key or an idempotency key"),
+        })
+    }
+}
+
+/// The request `jobs`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Listing {
+    queue: String,
+    state: String,
+    #[serde(default)]
+    after: i64,
+    limit: i64,
+}
+
+#[derive(Serialize)]
+pub(super) struct ListedJob {
+    id: i64,
+    payload_json: Option<String>,
+    attempts: i64,
+    last_error: Option<String>,
+    created_at: i64,
+    run_at: i64,
+}
+
+impl Listing {
+    pub(super) async fn page(&self, store: &Store) -> anyhow::Result<Vec<ListedJob>> {
+        let Self {
+            queue,
+            state,
+            after,
+            limit,
+        } = self;
+        let phase = Phase::named(state)
+            .with_context(|| format!("the state must be ready, scheduled, running or dead, not {state:?}"))?;
+        anyhow::ensure!(
+            (1..=MAX_LISTED).contains(limit),
+            "the limit must be from 1 to {MAX_LISTED}, not {limit}"
+        );
+
+        let page = JobPage::default().phase(phase).after(*after).limit(*limit);
+        let jobs = store.queue(queue, QueueOptions::default())?.jobs(page).await?;
+        let listed = jobs.into_iter().map(|job| ListedJob {
+            id: job.id,
+            payload_json: text_of(&job.payload),
+            attempts: job.attempts,
+            last_error: job.last_error,
+            created_at: job.created_at,
+            run_at: job.run_at,
+        });
+        Ok(listed.collect())
+    }
+}
+
+/// The request `schedule`. Its schedule has no owner, so no worker counts it among its app's declarations.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSchedule {
+    name: String,
+    spec: String,
+    queue: String,
+    payload: Json,
+    #[serde(default)]
+    options: Box<JobOptions>,
+    #[serde(default)]
+    latest_only: bool,
+}
+
+impl NewSchedule {
+    /// Returns the schedule's next boundary.
+    pub(super) async fn store(&self, store: &Store) -> anyhow::Result<i64> {
+        let mut job = self.options.job(&self.payload)?;
+        if self.latest_only {
+            job = job.latest_only();
+        }
+
+        let queue = self.options.queue(store, &self.queue)?;
+        Ok(queue.schedule(&self.name, &self.spec, job).await?.next_at())
+    }
+}
+
+/// Warns if no process fires schedules. A process checks only once, because the check reads all schedules.
+pub(super) async fn warn_without_scheduler(store: &Store) {
+    static HAS_CHECKED: AtomicBool = AtomicBool::new(false);
+
+    if !HAS_CHECKED.swap(true, Relaxed)
+        && let Ok(outline) = engine(store).outline().await
+        && outline.scheduler().is_none()
+    {
+        tracing::warn!(
+            "a schedule was added, but no process is running schedules; start a worker with `--run-schedules`, or with `runSchedules` in Node"
+        );
+    }
+}
