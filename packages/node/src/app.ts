@@ -12,6 +12,7 @@ import { type Fields, type JobOptions, type TaskOptions, booleanOption, finite, 
 import { environment } from './program.js';
 import { IS_NEXT, IS_NEXT_DEV, TaskNames, replaceWorker, sharedHelper } from './reloading.js';
 import { type AppParts, type Definition, Runner } from './runner.js';
+import { type SentrySdk, checkSentry } from './sentry.js';
 import { IS_WORKER, connectToWorker } from './serve.js';
 import * as sql from './sql.js';
 import { type Store, Task } from './task.js';
@@ -87,14 +88,17 @@ export class App {
    * `logger` gets a warning for each failed attempt, and an error for each dead job. Default: `console`.
    * `hotReload` is for a development server that evaluates edited modules again. Tasks and workers then
    * replace their earlier versions, and the apps of one store share a process. Default: true in `next dev`.
+   * `sentry` is the module `@sentry/node`. Each run then gets its own isolation scope, which the error hooks get too.
    */
-  constructor(url: string, options: { name?: string; logger?: Logger; hotReload?: boolean } = {}) {
-    const { name, logger = console, hotReload } = options;
+  constructor(url: string, options: { name?: string; logger?: Logger; hotReload?: boolean; sentry?: SentrySdk } = {}) {
+    const { name, logger = console, hotReload, sentry } = options;
+    checkSentry(sentry);
     this.#name = name;
     this.#hotReload = booleanOption('hotReload', hotReload ?? IS_NEXT_DEV);
     this.#taskNames = new TaskNames(hotReload ?? IS_NEXT);
-    this.#store = { ...locate(url), now: null, channel: () => this.#channel() };
-    this.#parts = { store: this.#store, tasks: this.#tasks, observers: new Observers(logger) };
+    const declaresSchedule = (task: string): boolean => this.#tasks.get(task)?.spec.schedule !== undefined;
+    this.#store = { ...locate(url), now: null, channel: () => this.#channel(), declaresSchedule };
+    this.#parts = { store: this.#store, tasks: this.#tasks, observers: new Observers(logger), sentry };
     this.#testRunner = new Runner(this.#parts);
   }
 
@@ -174,6 +178,11 @@ export class App {
    */
   async removeUndeclared(): Promise<string[]> {
     return this.#store.channel().ask('remove_undeclared', this.#declaration());
+  }
+
+  /** Removes a schedule of `Task.schedule`, and returns whether it existed. Its enqueued jobs stay. */
+  async unschedule(name: string): Promise<boolean> {
+    return this.#store.channel().ask('unschedule', { name });
   }
 
   /** Ends the process that calls without a connection use. The next such call starts another. */
@@ -287,6 +296,7 @@ export class App {
     if (settings.strict_replay && !kind.workflow) throw new TypeError(`the task ${name} has strictReplay, which needs \`app.workflow\``);
     const schedule = spec === undefined ? undefined : { spec, payload: {}, options: job, latest_only };
     this.#taskNames.take(name);
+    this.#parts.keepsResults ||= 'keep_done' in settings;
     this.#tasks.set(name, { spec: { ...settings, ...kind, name, schedule }, handler });
     return new Task(this.#store, name, job);
   }

@@ -36,3 +36,17 @@ export function encode(value: unknown, what: string): string {
     throw new Fail(`${what} is not JSON: ${type}: ${message}`);
   }
 }
+
+/** Decodes the field `payload_json`. The result is `null` for a payload that is not JSON. */
+export function decodePayload(text: string | null | undefined): unknown {
+  try {
+    return JSON.parse(text ?? 'null');
+  } catch {
+    return null;
+  }
+}
+
+/** Adds a payload that loggers and `JSON.stringify` leave out (WORK-42). */
+export function withPayload<T extends object>(fields: T, payload: unknown): T & { payload?: unknown } {
+  return Object.defineProperty(fields, 'payload', { value: payload });
+}

@@ -29,6 +29,8 @@ export interface Failure {
   readonly cause: 'handler' | 'timeout' | 'crash' | 'esker' | 'suspended';
   /** What the handler has thrown, with all its fields, if this process has it. Otherwise an `EskerError`. */
   readonly error: unknown;
+  /** The job's payload. It may be private, so it is not enumerable. */
+  readonly payload?: unknown;
 }
 
 /** Wraps each run. `next` runs the task, and returns its result or throws its error. It throws `Interrupted` if the job is suspended. */

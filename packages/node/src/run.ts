@@ -1,14 +1,15 @@
 // The life cycle of one run of a job (WORK-16, WORK-17).
 import { Calls } from './calls.js';
 import type { Body, Channel } from './channel.js';
-import { scope } from './context.js';
+import { currentRun, scope } from './context.js';
 import { chainOf, formatError, shorten } from './error-record.js';
 import { EskerError, Fail, Interrupted, Retry, Snooze, StepError } from './errors.js';
 import { Job } from './job.js';
-import { encode } from './json.js';
+import { encode, withPayload } from './json.js';
 import type { Observers } from './observers.js';
 import { type Fields, finite } from './options.js';
 import type { Definition, Runner } from './runner.js';
+import type { SentryScope } from './sentry.js';
 import { delay, endOfTurn } from './timers.js';
 import type { Watchdog } from './watchdog.js';
 import { WorkflowRun } from './workflow.js';
@@ -32,6 +33,7 @@ export class Run {
   workflow?: WorkflowRun;
   readonly #watchdog?: Watchdog;
   #calls?: Calls;
+  #sentryScope?: SentryScope;
   #isInHandler = false;
   #hasEnded = false;
   #hasReportedActivity = false;
@@ -56,6 +58,8 @@ export class Run {
   /** Runs the task, and tells Esker how that has ended. */
   async execute(): Promise<void> {
     const { timeout } = this.definition.spec;
+    this.#sentryScope = this.runner.app.sentry?.getIsolationScope();
+    this.#watchdog?.beginRun();
     if (typeof timeout === 'number') this.#watchdog?.start(this.tag, timeout);
     let end: [string, Body?];
     try {
@@ -104,9 +108,13 @@ export class Run {
 
   async #callHandler(): Promise<unknown> {
     const { handler } = this.definition;
+    const { sentry, keepsResults } = this.runner.app;
+    const payload = this.job.payload as never;
+    // The app's middleware may have opened another scope.
+    this.#sentryScope = sentry?.getIsolationScope();
     this.#isInHandler = true;
     try {
-      const result = await handler(this.job.payload as never, this.job);
+      const result = await (keepsResults ? currentRun.run(this, handler, payload, this.job) : handler(payload, this.job));
       if (!this.interruption) return result;
       this.#reportIfSuspended('returned');
     } catch (error) {
@@ -124,15 +132,16 @@ export class Run {
     this.#hasReportedActivity = true;
     const advice = `use \`job.race\` for races, and wrap work that runs beside a wait in a step${this.isWorkflow ? '' : '; to catch errors around a wait, use `app.workflow`'}`;
     const error = new EskerError(`the handler ${activity} after its job was suspended, and the job sleeps until an open wait ends: ${advice}`, options);
-    const { id: jobId, queue, attempt, maxAttempts } = this.job;
-    const failure = { jobId, queue, attempt, maxAttempts, dead: false, cause: 'suspended', error } as const;
-    this.runner.track(this.runner.report('error', 'was suspended while its handler was running', failure, this.job.traceContext));
+    const { id: jobId, queue, attempt, maxAttempts, payload } = this.job;
+    const failure = withPayload({ jobId, queue, attempt, maxAttempts, dead: false, cause: 'suspended', error } as const, payload);
+    this.runner.track(this.runner.report('error', 'was suspended while its handler was running', failure, this.job.traceContext, this.#sentryScope));
   }
 
   #verdict(error: unknown): [string, Fields?] {
+    if (this.interruption?.reason === 'timeout' && this.#sentryScope) this.runner.keepError(this.tag, error, this.#sentryScope);
     if (this.interruption) return ['release'];
     if (error instanceof Snooze) return ['snooze', { delay: finite(error.delay) }];
-    this.runner.keepError(this.tag, error);
+    this.runner.keepError(this.tag, error, this.#sentryScope);
     if (error instanceof Retry) return ['retry', { error: shorten(error.message), delay: error.delay }];
     const step = chainOf(error).find((link) => link instanceof StepError)?.step;
     if (error instanceof Fail) return ['fail', { error: error.cause === undefined ? shorten(error.message) : formatError(error), step: error.step ?? step }];
@@ -155,7 +164,10 @@ export class Run {
     if (this.interruption) return;
     const create = (): Interrupted => Object.assign(new Interrupted(INTERRUPTIONS[reason]), { reason });
     this.interruption = create();
-    if (reason === 'timeout' && this.#watchdog) this.channel.send(this.tag, 'stuck', { stack: this.#watchdog.pendingAwaits() });
+    if (reason === 'timeout' && this.#watchdog) {
+      this.channel.send(this.tag, 'stuck', { stack: this.#watchdog.pendingAwaits() });
+      this.#watchdog.killSubprocesses();
+    }
     this.#calls?.interrupt(this.interruption);
     // In a suspended workflow, aborted I/O would run `catch` blocks. The signal has its own error, to tell such I/O from a rejected call.
     if (!this.isWorkflow || reason !== 'sleep') this.cancelling.abort(create());

@@ -3,9 +3,11 @@ import type { Acceptor, Channel } from './channel.js';
 import { inCleanContext } from './context.js';
 import { EskerError, Retry } from './errors.js';
 import type { Job } from './job.js';
+import { decodePayload, withPayload } from './json.js';
 import type { Failure, Logger, Observers } from './observers.js';
 import type { Fields } from './options.js';
 import { Run } from './run.js';
+import { type SentryScope, type SentrySdk, inJobScope } from './sentry.js';
 import type { Store } from './task.js';
 import { inTrace } from './tracing.js';
 import type { Watchdog } from './watchdog.js';
@@ -21,6 +23,9 @@ export interface AppParts {
   store: Store;
   tasks: Map<string, Definition>;
   observers: Observers;
+  sentry?: SentrySdk;
+  /** True if a task has `keepDone`. */
+  keepsResults?: boolean;
 }
 
 /** The message `failed`. */
@@ -35,6 +40,7 @@ type Report = {
   stack: string | null;
   trace_context: string | null;
   run: string | null;
+  payload_json?: string | null;
 };
 
 /** Limits the errors that wait for Esker's report, in case some never get one. */
@@ -48,8 +54,8 @@ const UNKNOWN_TASK: Definition = {
 };
 
 export class Runner implements Acceptor {
-  /** What failed runs have thrown, by their tags. */
-  readonly #errors = new Map<string | null, unknown>();
+  /** What failed runs have thrown, and their scopes in Sentry, by their tags. */
+  readonly #errors = new Map<string | null, { error: unknown; scope?: SentryScope }>();
   readonly #unfinished = new Set<Promise<void>>();
 
   /** Only a process that Esker can replace has a watchdog. */
@@ -57,19 +63,20 @@ export class Runner implements Acceptor {
 
   acceptJob(channel: Channel, tag: string, fields: Fields): void {
     const run = new Run(this, this.app.tasks.get(fields.queue as string) ?? UNKNOWN_TASK, channel, tag, fields);
-    const running = inCleanContext(() => run.execute());
+    const running = inCleanContext(() => inJobScope(this.app.sentry, run.job, undefined, () => run.execute()));
     if (run.isWorkflow) this.track(running);
   }
 
   acceptFailure(channel: Channel, tag: string, fields: Fields): void {
     const report = fields as Report;
     const { id: jobId, queue, attempt, max_attempts: maxAttempts, cause } = report;
-    const error = cause === 'handler' && this.#errors.has(report.run) ? this.#errors.get(report.run) : errorOf(report);
+    const kept = this.#errors.get(report.run);
+    const error = cause === 'handler' && kept ? kept.error : errorOf(report);
     this.#errors.delete(report.run);
     const dead = report.state === 'dead';
     const what = `has failed in attempt ${attempt} of ${maxAttempts}${dead ? ', and is dead' : ''}`;
-    const failure = { jobId, queue, attempt, maxAttempts, dead, cause, error };
-    void this.report(dead ? 'error' : 'warn', what, failure, report.trace_context).then(() => channel.send(tag, 'done'));
+    const failure = withPayload({ jobId, queue, attempt, maxAttempts, dead, cause, error }, decodePayload(report.payload_json));
+    void this.report(dead ? 'error' : 'warn', what, failure, report.trace_context, kept?.scope).then(() => channel.send(tag, 'done'));
   }
 
   acceptLateCancel(channel: Channel, tag: string): void {
@@ -78,13 +85,14 @@ export class Runner implements Acceptor {
     channel.send(tag, 'release');
   }
 
-  report(level: keyof Logger, what: string, failure: Failure, traceparent: string | null): Promise<void> {
-    return inCleanContext(() => inTrace(traceparent, () => this.app.observers.report(level, what, failure)));
+  report(level: keyof Logger, what: string, failure: Failure, traceparent: string | null, scope?: SentryScope): Promise<void> {
+    const report = (): Promise<void> => inTrace(traceparent, () => this.app.observers.report(level, what, failure));
+    return inCleanContext(() => inJobScope(this.app.sentry, { queue: failure.queue, id: failure.jobId }, scope, report));
   }
 
   /** Keeps an error for the hooks, until Esker has stored the failure. */
-  keepError(tag: string, error: unknown): void {
-    this.#errors.set(tag, error);
+  keepError(tag: string, error: unknown, scope?: SentryScope): void {
+    this.#errors.set(tag, { error, scope });
     if (this.#errors.size > MAX_KEPT_ERRORS) this.#errors.delete(this.#errors.keys().next().value ?? null);
   }
 

@@ -24,6 +24,13 @@ export function enqueue(queue: string, value: unknown, options: Fields, now: Now
   return { view: 'enqueue_job', row, call, parameters: [queue, payload, toJson(options), now], query: ['SELECT id FROM esker_newest_job'] };
 }
 
+/** Its value is the id and whether the enqueue was a repeat, as PostgreSQL prints a row: `(7,t)`. */
+export function enqueueOrFind(queue: string, value: unknown, options: Fields, now: Now): Operation {
+  const call = 'enqueue_or_find_job($1::text, $2::text, $3::text::jsonb, $4::bigint)';
+  const query = "SELECT '(' || ifnull(standing_id || ',t', last_id || ',f') || ')' AS value FROM esker_job_ids";
+  return { ...enqueue(queue, value, options, now), call, query: [query] };
+}
+
 /** Its value is the ids, as the text of an array. */
 export function enqueueMany(queue: string, values: unknown[], options: Fields | Fields[], now: Now): Operation {
   const row = { queue, payloads: toJson(values.map(toJson)), options: toJson(options), created_at: now };

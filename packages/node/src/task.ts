@@ -1,7 +1,9 @@
 // Tasks, and the handles of their jobs.
 import type { Channel } from './channel.js';
+import { currentRun } from './context.js';
 import { EskerError, JobFailed } from './errors.js';
-import { type Fields, type JobOptions, translate } from './options.js';
+import { decodePayload, withPayload } from './json.js';
+import { type Fields, type JobOptions, booleanOption, translate } from './options.js';
 import * as sql from './sql.js';
 import { delay } from './timers.js';
 import { currentTraceparent } from './tracing.js';
@@ -12,6 +14,8 @@ export interface Store extends Location {
   /** The time of a test's clock. */
   now: number | null;
   channel(): Channel;
+  /** True if a task of the app has a schedule with this name. */
+  declaresSchedule(name: string): boolean;
 }
 
 export interface Status<R> {
@@ -21,7 +25,26 @@ export interface Status<R> {
   result: R | null;
   /** The last value that the job has passed to `report`. */
   progress?: unknown;
+  /** The job's payload. It may be private, so it is not enumerable. */
+  payload?: unknown;
 }
+
+/** A job in a page of `Task.jobs`. */
+export interface ListedJob {
+  id: number;
+  payload: unknown;
+  attempts: number;
+  lastError: string | null;
+  createdAt: Date;
+  /** The earliest time at which a pending job can start. */
+  runAt: Date;
+}
+
+type StoredStatus<R> = Omit<Status<R>, 'lastError' | 'payload'> & { last_error: string | null; payload_json?: string };
+type StoredJob = { id: number; payload_json: string | null; attempts: number; last_error: string | null; created_at: number; run_at: number };
+
+/** The end of the range of `Date`, which stands for a job that waits without a timeout. */
+const LAST_MILLISECOND = 8.64e15;
 
 /** A queue whose jobs have the payload `P` and the result `R`. Methods that end in `In` commit with a connection's transaction. */
 export class Task<P, R> {
@@ -30,12 +53,19 @@ export class Task<P, R> {
 
   async enqueue(payload: P, options: JobOptions = {}): Promise<JobHandle<R>> {
     const body = { queue: this.name, payload: payload ?? {}, options: this.optionsWith(options) };
-    return this.job(await this.store.channel().ask('enqueue', body));
+    if (!hasKey(body.options)) return this.job(await this.store.channel().ask('enqueue', body));
+
+    const { id, is_repeat: isRepeat } = await this.store.channel().ask<{ id: number; is_repeat: boolean }>('enqueue_or_find', body);
+    return new JobHandle(this.store, this.name, id, isRepeat);
   }
 
   enqueueIn<C extends sql.Connection>(connection: C, payload: P, options: JobOptions = {}): sql.In<C, JobHandle<R>> {
-    const operation = sql.enqueue(this.name, payload ?? {}, this.optionsWith(options), this.store.now);
-    return sql.run(connection, operation, this.store.schema, (id) => this.job(Number(id)));
+    const all = this.optionsWith(options);
+    const operation = (hasKey(all) ? sql.enqueueOrFind : sql.enqueue)(this.name, payload ?? {}, all, this.store.now);
+    return sql.run(connection, operation, this.store.schema, (value) => {
+      const [id, flag] = String(value).replace(/[()]/g, '').split(',');
+      return new JobHandle<R>(this.store, this.name, Number(id), flag === 't');
+    });
   }
 
   /** Enqueues a job for each payload, all or none, and returns their ids in order. A list of options has one entry for each job. */
@@ -55,6 +85,50 @@ export class Task<P, R> {
     return new JobHandle(this.store, this.name, id);
   }
 
+  /** The job that holds a unique key, or the one for which the queue remembers an idempotency key. */
+  async find(key: { uniqueKey: string } | { idempotencyKey: string }): Promise<JobHandle<R> | null> {
+    if (typeof key !== 'object') throw new TypeError('give the key as { uniqueKey } or { idempotencyKey }');
+    const id = await this.ask<number | null>('find', translate(key).job);
+    return id === null ? null : this.job(id);
+  }
+
+  /** A page of at most 1,000 jobs, ordered by id. Pass the last id as `after` until a page is empty. The default limit is 100. */
+  async jobs(state: 'ready' | 'scheduled' | 'running' | 'dead', options: { after?: number; limit?: number } = {}): Promise<ListedJob[]> {
+    const jobs = await this.ask<StoredJob[]>('jobs', { ...options, state, limit: options.limit ?? 100 });
+    return jobs.map(({ id, payload_json, attempts, last_error, created_at, run_at }) => ({
+      id,
+      payload: decodePayload(payload_json),
+      attempts,
+      lastError: last_error,
+      createdAt: dateOf(created_at),
+      runAt: dateOf(run_at),
+    }));
+  }
+
+  /** Keeps all workers from starting the task's jobs until `resume`. Running jobs finish. */
+  async pause(): Promise<void> {
+    await this.ask('pause');
+  }
+
+  async resume(): Promise<void> {
+    await this.ask('resume');
+  }
+
+  /** Gives all dead jobs new attempts, and returns how many are pending again. */
+  redriveAll(): Promise<number> {
+    return this.ask('redrive_all');
+  }
+
+  /**
+   * Adds or replaces a schedule that enqueues a job with this payload, and returns its next time. The name is unique in the whole store.
+   * The schedule stays until `App.unschedule`, whatever you deploy. It fires only while a worker has `runSchedules`, or a task with the option `schedule`.
+   */
+  async schedule(name: string, spec: string, payload: P, { latestOnly, ...options }: JobOptions & { latestOnly?: boolean } = {}): Promise<Date> {
+    if (this.store.declaresSchedule(name)) throw new TypeError(`the task ${name} declares a schedule with this name; choose another name`);
+    const schedule = { name, spec, payload: payload ?? {}, options: this.optionsWith(options), latest_only: booleanOption('latestOnly', latestOnly ?? false) };
+    return dateOf(await this.ask('schedule', schedule));
+  }
+
   /** @internal */
   optionsWith(more: JobOptions): Fields {
     const options = { ...this.options, ...translate(more).job };
@@ -70,34 +144,60 @@ export class Task<P, R> {
       options: Array.isArray(options) ? options.map((own) => this.optionsWith(own)) : this.optionsWith(options),
     };
   }
+
+  private async ask<T>(kind: string, body: Fields = {}): Promise<T> {
+    return this.store.channel().ask(kind, { ...body, queue: this.name });
+  }
+}
+
+function hasKey(options: Fields): boolean {
+  return 'unique_key' in options || 'idempotency_key' in options;
+}
+
+function dateOf(seconds: number): Date {
+  return new Date(Math.min(seconds * 1000, LAST_MILLISECOND));
 }
 
 /** A job that was enqueued. */
 export class JobHandle<R> {
   readonly #store: Store;
+  readonly #isRepeat: boolean;
 
   /** @internal */
-  constructor(store: Store, readonly queue: string, readonly id: number) {
+  constructor(store: Store, readonly queue: string, readonly id: number, isRepeat = false) {
     this.#store = store;
+    this.#isRepeat = isRepeat;
+  }
+
+  /** True if the enqueue has returned an earlier job with its unique key or idempotency key, and stored none. */
+  get isRepeat(): boolean {
+    return this.#isRepeat;
   }
 
   /** `null` if the job is not committed yet, was cancelled, or is done and its task has no `keepDone`. */
   async status(): Promise<Status<R> | null> {
-    const found = await this.#ask<(Status<R> & { last_error: string | null }) | null>('status', { progress: true });
+    const found = await this.#ask<StoredStatus<R> | null>('status', { progress: true, payload: true });
     if (!found) return null;
-    const { last_error: lastError, ...rest } = found;
-    return { ...rest, lastError };
+    const { last_error: lastError, payload_json: payload, ...rest } = found;
+    return withPayload({ ...rest, lastError }, decodePayload(payload));
   }
 
   /** Waits for the job, and returns its result. The task needs `keepDone`. Throws `JobFailed` if the job is dead. */
   async result(options: { signal?: AbortSignal } = {}): Promise<R> {
-    for (let pause = 5; ; pause = Math.min(pause * 1.5, 500)) {
-      const status = await this.status();
-      if (!status) throw new EskerError(`job ${this.id} is not stored: it is not committed, was cancelled, or its task needs \`keepDone\` to keep results`);
-      if (status.state === 'dead') throw new JobFailed(status.lastError ?? '');
-      if (status.state === 'done') return status.result as R;
-      await delay(pause, options);
+    // The worker of a task that waits warns of a deadlock (WORK-44).
+    const run = currentRun.getStore();
+    const job = { queue: this.queue, id: this.id };
+    run?.post('result_wait_began', job);
+    try {
+      return await this.#poll(options);
+    } finally {
+      run?.post('result_wait_ended', job);
     }
+  }
+
+  /** Gives a dead job new attempts. Returns `false` if it is not dead, or if another job has its unique key. */
+  redrive(): Promise<boolean> {
+    return this.#ask('redrive', {});
   }
 
   /** Deletes the job, and aborts its signal if it runs. Returns `false` if it has ended. */
@@ -121,6 +221,16 @@ export class JobHandle<R> {
 
   sendIn<C extends sql.Connection>(connection: C, name: string, value: unknown = true): sql.In<C, boolean> {
     return sql.run(connection, sql.signal('send_to_job', this.id, name, value, this.#store.now), this.#store.schema, Boolean);
+  }
+
+  async #poll(options: { signal?: AbortSignal }): Promise<R> {
+    for (let pause = 5; ; pause = Math.min(pause * 1.5, 500)) {
+      const status = await this.#ask<StoredStatus<R> | null>('status', {});
+      if (!status) throw new EskerError(`job ${this.id} is not stored: it is not committed, was cancelled, or its task needs \`keepDone\` to keep results`);
+      if (status.state === 'dead') throw new JobFailed(status.last_error ?? '');
+      if (status.state === 'done') return status.result as R;
+      await delay(pause, options);
+    }
   }
 
   async #ask<T>(kind: string, body: Fields): Promise<T> {

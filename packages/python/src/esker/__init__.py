@@ -7,7 +7,7 @@ from ._job import AsyncJob, Child, Job, Joined, Winner, async_job, job
 from ._middleware import JobInfo
 from ._options import JobOptions, TaskOptions
 from ._sql import prepare_sqlite
-from ._task import JobHandle, Status, Task
+from ._task import JobHandle, ListedJob, Status, Task
 
 __all__ = [
     "App",
@@ -25,6 +25,7 @@ __all__ = [
     "JobOptions",
     "JobTimeout",
     "Joined",
+    "ListedJob",
     "Listener",
     "Lock",
     "Retry",

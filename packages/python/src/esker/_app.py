@@ -25,6 +25,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 M = TypeVar("M", bound=Callable[[JobInfo], object])
 H = TypeVar("H", bound=Callable[[Failure], object])
+F = TypeVar("F", bound=Callable[[], object])
 
 _apps: "weakref.WeakSet[App]" = weakref.WeakSet()
 
@@ -106,6 +107,8 @@ class App:
         self._convert = convert
         self._middleware: list[Middleware] = []
         self._error_hooks: list[Callable[[Failure], object]] = []
+        self._start_hooks: list[Callable[[], object]] = []
+        self._stop_hooks: list[Callable[[], object]] = []
         self._name = name
         self._capacity = capacity
         self._tasks: dict[str, Task[..., Any]] = {}
@@ -157,6 +160,22 @@ class App:
         self._error_hooks.append(hook)
         return hook
 
+    def on_start(self, hook: F, /) -> F:
+        """A decorator for a function that each process of a worker calls before its first job.
+
+        An asynchronous one runs on the event loop of the tasks. If it fails, the process does not start.
+        """
+        self._start_hooks.append(hook)
+        return hook
+
+    def on_stop(self, hook: F, /) -> F:
+        """Like `on_start`, for after the last job. The last one registered runs first, and errors are only logged.
+
+        The hooks have three seconds together, and cannot call Esker.
+        """
+        self._stop_hooks.append(hook)
+        return hook
+
     def queue(self, name: str, **options: Unpack[JobOptions]) -> Task[..., Any]:
         """A task that another program runs, perhaps in another language."""
         return Task(self, None, {"name": name, **options})
@@ -175,6 +194,13 @@ class App:
         Import all tasks first, and call this once the workers of the previous deploy have stopped.
         """
         return list(self._write("remove_undeclared", self._declaration()))
+
+    def unschedule(self, name: str) -> bool:
+        """Removes a schedule of `Task.schedule`, and returns whether it existed. Its enqueued jobs stay."""
+        return bool(self._write("unschedule", {"name": name}))
+
+    async def aunschedule(self, name: str) -> bool:
+        return await asyncio.to_thread(self.unschedule, name)
 
     def close(self) -> None:
         """Ends the process that calls without a connection use. The next such call starts another."""

@@ -217,6 +217,14 @@ class Request:
         self.channel.receivers.pop(self.tag, None)
 
 
+def payload_of(body: Body) -> Any:
+    """Decodes the field `payload_json`. The result is `None` for a payload that Python cannot read."""
+    try:
+        return json.loads(body.get("payload_json") or "null")
+    except (ValueError, RecursionError):
+        return None
+
+
 def value_of(answer: Message) -> Any:
     kind, body = answer
     if kind == "error":

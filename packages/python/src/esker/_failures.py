@@ -3,11 +3,11 @@
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
-from typing import Any, Literal
+from dataclasses import InitVar, dataclass
+from typing import TYPE_CHECKING, Any, Literal
 
 from . import _tracing
-from ._channel import Body
+from ._channel import Body, payload_of
 from ._errors import JobFailed, JobTimeout
 from ._run import log
 
@@ -31,6 +31,14 @@ class Failure:
     stack: str | None
     """Where the handler was at its timeout."""
     trace_context: str | None
+    if TYPE_CHECKING:
+        payload: Any = None
+        """The job's arguments by name, as JSON. They may be private, so `repr` and `asdict` leave them out."""
+    else:
+        payload: InitVar[Any] = None
+
+        def __post_init__(self, payload: Any) -> None:
+            object.__setattr__(self, "payload", payload)
 
 
 def failure_of(report: Body, error: BaseException | None) -> Failure:
@@ -50,6 +58,7 @@ def failure_of(report: Body, error: BaseException | None) -> Failure:
         message=report["error"],
         stack=report["stack"],
         trace_context=report["trace_context"],
+        payload=payload_of(report) if "payload_json" in report else report.get("payload"),
     )
 
 

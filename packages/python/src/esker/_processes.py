@@ -11,6 +11,9 @@ from typing import NamedTuple
 
 HAS_PROC = os.path.exists("/proc/self/statm")
 
+# Ends the search for subprocesses if a task's threads keep starting more.
+MAX_GENERATIONS = 100
+
 
 class Process(NamedTuple):
     id: int
@@ -28,28 +31,41 @@ def resident_mib() -> float:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / (2**20 if sys.platform == "darwin" else 2**10)
 
 
-def started_since(moment: float) -> set[int]:
-    """The processes that this one has started since a time of `time.monotonic`, also in other sessions, and theirs."""
+def freeze_started_since(moment: float) -> list[int]:
+    """Stops the processes that this one has started since a time of `time.monotonic`, also in other sessions, and theirs.
+
+    Parents come first, here and in the result, so that no shell sees a command end and starts the next (WORK-45).
+    """
     if not HAS_PROC:
-        return set()
+        return []
     since_boot = time.clock_gettime(time.CLOCK_BOOTTIME) - (time.monotonic() - moment)
     first_tick = int(since_boot * os.sysconf("SC_CLK_TCK")) - 1
-    recent = [process for process in _others() if process.start_tick >= first_tick]
-    found = {process.id for process in recent if os.getpid() in (process.parent, process.group)}
-    while children := {process.id for process in recent if process.parent in found} - found:
-        found |= children
-    return found
+
+    frozen: list[int] = []
+    for _ in range(MAX_GENERATIONS):
+        parents = {os.getpid(), *frozen}
+        recent = [each for each in _others() if each.start_tick >= first_tick and each.id not in parents]
+        found = {each.id: each for each in recent if each.parent in parents or each.group == os.getpid()}
+        generation = [each.id for each in found.values() if each.parent not in found]
+        if not generation:
+            break
+        kill(generation, signal.SIGSTOP)
+        frozen += generation
+    return frozen
 
 
-def kill(processes: Iterable[int]) -> None:
+def kill(processes: Iterable[int], number: int | None = None) -> None:
+    """Sends SIGKILL by default."""
     for process in processes:
         with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.kill(process, signal.SIGKILL)
+            os.kill(process, number or signal.SIGKILL)
 
 
 def kill_rest_of_group() -> None:
     """Spares this process, so that it can flush its files, and its parent, which may be a wrapper script."""
-    kill(process.id for process in _others() if process.group == os.getpgrp() and process.id != os.getppid())
+    rest = [process.id for process in _others() if process.group == os.getpgrp() and process.id != os.getppid()]
+    kill(rest, signal.SIGSTOP)
+    kill(rest)
 
 
 def _others() -> Iterator[Process]:

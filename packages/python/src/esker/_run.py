@@ -20,6 +20,7 @@ from ._options import RetryOn, to_json
 if TYPE_CHECKING:
     from ._job import AsyncJob
     from ._runner import Runner
+    from ._sentry import Scopes
     from ._task import Task
 
 log = logging.getLogger("esker")
@@ -58,6 +59,7 @@ class Run:
     """The stack of plain work for which the job no longer stays awake."""
     mismatch: BaseException | None = None
     """An error which shows that the job was enqueued by another version of the code."""
+    sentry_scopes: "Scopes | None" = None
     _aborted_with: Exception | None = None
 
     def __init__(self, runner: "Runner", task: "Task[..., Any]", channel: Channel, tag: str, job: Body) -> None:
@@ -150,6 +152,8 @@ class Run:
         if self.calls:
             self._dispatch(CANCEL)
         if self.interruption:
+            if self.interruption == "timeout" and self.sentry_scopes:
+                self.runner.keep_for_report(self, None)
             self.send(("release", {}) if self._aborted_with is None else self._verdict(self._aborted_with))
         elif error is not None:
             self.send(self._verdict(error))
@@ -183,7 +187,7 @@ class Run:
     def _verdict(self, error: BaseException) -> Message:
         if isinstance(error, Snooze):
             return ("snooze", {"delay": error.delay})
-        self.runner.keep_error(self.tag, error)
+        self.runner.keep_for_report(self, error)
         text = _describe.as_text(error)
         if self.runner.wait_for_worker and self._is_mismatch(error):
             permanent = is_permanent(error, self.retry_on)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import inspect
 import queue
 import sqlite3
 import threading
@@ -12,12 +13,12 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from . import _failures, _middleware, _tracing
+from . import _failures, _middleware, _sentry, _tracing
 from ._channel import Body, Channel
 from ._errors import Fail, Interrupted
 from ._loop import Courier
 from ._middleware import JobInfo, Middleware
-from ._run import Interruption, Run, current
+from ._run import Interruption, Run, current, log
 
 if TYPE_CHECKING:
     from ._app import App
@@ -59,7 +60,7 @@ class Runner:
         self._context = contextvars.copy_context()
         self._courier: Courier | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._errors = OrderedDict[str, BaseException]()
+        self._errors = OrderedDict[str, tuple[BaseException | None, _sentry.Scopes | None]]()
         self._is_reporting = False
 
     def accept(self, channel: Channel, tag: str, kind: str, body: Body) -> None:
@@ -116,7 +117,7 @@ class Runner:
         elif reason == "sleep" and run.abandoned_work:
             error = f"work outside of steps was cut off after {self.awake_limit} s beside a wait; wrap it in a step"
             report = {"state": None, "cause": "suspended", "error": error, "stack": run.abandoned_work, "run": None}
-            self.hand_over_report(functools.partial(self._report, run.job | report, lambda: None))
+            self.hand_over_report(functools.partial(self._report, run.job | report, lambda: None, run.sentry_scopes))
         run.cancel(reason)
 
     def interrupt(self, run: Run) -> None:
@@ -128,15 +129,26 @@ class Runner:
             error = Fail("the task has left a transaction open on the SQLite file, which was rolled back")
         run.end(result, error)
 
-    def keep_error(self, tag: str, error: BaseException) -> None:
-        self._errors[tag] = error
+    def keep_for_report(self, run: Run, error: BaseException | None) -> None:
+        self._errors[run.tag] = (error, run.sentry_scopes)
         if len(self._errors) > MAX_KEPT_ERRORS:
             self._errors.popitem(last=False)
 
-    def wait_for_cleanup(self) -> None:
+    def wait_for_cleanup(self, timeout: float = CLEANUP_TIMEOUT) -> None:
         """Esker counts a suspended run as ended while its asynchronous handler may still be in `finally`."""
         if tasks := self._tasks.copy():
-            self._wait_on_loop(asyncio.wait(tasks, timeout=CLEANUP_TIMEOUT))
+            self._wait_on_loop(asyncio.wait(tasks, timeout=timeout))
+
+    def call_start_hooks(self) -> None:
+        for hook in self.app._start_hooks:
+            self._call_hook(hook)
+
+    def call_stop_hooks(self) -> None:
+        for hook in reversed(self.app._stop_hooks):
+            try:
+                self._call_hook(hook)
+            except Exception:  # noqa: BLE001 - the other hooks still run
+                log.exception("a stop hook has failed")
 
     def close(self) -> None:
         if loop := self._own_loop:
@@ -171,7 +183,9 @@ class Runner:
 
     def _layers(self, run: Run) -> Sequence[Middleware]:
         layers = self.app._middleware
-        return [_tracing.run_span, *layers] if _tracing.needs_span(run.job["trace_context"]) else layers
+        if _tracing.needs_span(run.job["trace_context"]):
+            layers = [_tracing.run_span, *layers]
+        return [_sentry.run_scope, *layers, _sentry.note_scopes] if _sentry.is_active() else layers
 
     def _enter_sync(self, run: Run) -> Any:
         current.set(run)
@@ -206,14 +220,22 @@ class Runner:
         else:
             self.end(run, result, None)
 
-    def _report(self, report: Body, confirm: Callable[[], object]) -> None:
+    def _report(self, report: Body, confirm: Callable[[], object], scopes: _sentry.Scopes | None = None) -> None:
         self._is_reporting = True
         try:
-            failure = _failures.failure_of(report, self._errors.pop(report["run"], None))
-            self._context.copy().run(_failures.announce, failure, self.app._error_hooks, self._wait_on_loop)
+            error, scopes = self._errors.pop(report["run"], (None, scopes))
+            self._context.copy().run(self._announce, _failures.failure_of(report, error), scopes)
         finally:
             self._is_reporting = False
             confirm()
+
+    def _announce(self, failure: _failures.Failure, scopes: _sentry.Scopes | None) -> None:
+        with _sentry.job_scope(failure.queue, failure.job_id, scopes):
+            _failures.announce(failure, self.app._error_hooks, self._wait_on_loop)
+
+    def _call_hook(self, hook: Callable[[], object]) -> None:
+        if inspect.isawaitable(result := hook()):
+            self._wait_on_loop(result)
 
     def _wait_on_loop(self, awaitable: Awaitable[Any]) -> None:
         asyncio.run_coroutine_threadsafe(asyncio.wait_for(awaitable, None), self._loop()).result()

@@ -6,7 +6,7 @@ import itertools
 import re
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from ._errors import Error
@@ -52,6 +52,13 @@ def enqueue(queue: str, payload: Any, options: dict[str, Any], now: int | None) 
     call = f"enqueue_job_with({TEXT}, {TEXT}, CAST({TEXT} AS jsonb), {NUMBER})"
     row = {"queue": queue, "payload": text, "created_at": now, **options}
     return Operation("enqueue_job", row, call, (queue, text, to_json(options), now), "SELECT id FROM esker_newest_job")
+
+
+def enqueue_or_find(queue: str, payload: Any, options: dict[str, Any], now: int | None) -> Operation:
+    """Its value is the id and whether the enqueue was a repeat, as PostgreSQL prints a row: `(7,t)`."""
+    call = f"enqueue_or_find_job({TEXT}, {TEXT}, CAST({TEXT} AS jsonb), {NUMBER})::text"
+    query = "SELECT '(' || ifnull(standing_id || ',t', last_id || ',f') || ')' FROM esker_job_ids"
+    return replace(enqueue(queue, payload, options, now), call=call, query=query)
 
 
 def enqueue_many(queue: str, payloads: list[Any], options: Any, now: int | None) -> Operation:

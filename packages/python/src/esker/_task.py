@@ -1,21 +1,22 @@
 """Tasks, and the handles of their jobs."""
 
 import asyncio
+import contextlib
 import copy
 import functools
 import inspect
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import InitVar, dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack
 
 from . import _sql
 from ._arguments import Arguments
-from ._channel import Body
+from ._channel import Body, payload_of
 from ._errors import Error, JobFailed
 from ._options import Duration, JobOptions, RetryOn, TaskOptions, checked, plain
-from ._run import refuse_if_interrupted
+from ._run import current, refuse_if_interrupted
 from ._tracing import traced
 
 if TYPE_CHECKING:
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
+
+ListedState = Literal["ready", "scheduled", "running", "dead"]
 
 
 class Task(Generic[P, R_co]):
@@ -70,10 +73,10 @@ class Task(Generic[P, R_co]):
         return task
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> "JobHandle":
-        return self.job(self._app._do(self._connection, *self._enqueueing(args, kwargs)))
+        return self._enqueued(self._app._do(self._connection, *self._enqueueing(args, kwargs)))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> "JobHandle":
-        return self.job(await self._app._ado(self._connection, *self._enqueueing(args, kwargs)))
+        return self._enqueued(await self._app._ado(self._connection, *self._enqueueing(args, kwargs)))
 
     def enqueue_many(
         self, calls: Iterable[Mapping[str, Any]], *, options: Iterable[JobOptions] | None = None
@@ -101,13 +104,98 @@ class Task(Generic[P, R_co]):
         """The handle of a job that was enqueued earlier."""
         return JobHandle(self._app, self.name, id, self._arguments)
 
+    def find(self, *, unique_key: str | None = None, idempotency_key: str | None = None) -> "JobHandle | None":
+        """The job that holds a unique key, or the one for which the queue remembers an idempotency key."""
+        body = {"queue": self.name, "unique_key": unique_key, "idempotency_key": idempotency_key}
+        id = self._app._channel().ask("find", body)
+        return None if id is None else self.job(id)
+
+    async def afind(self, *, unique_key: str | None = None, idempotency_key: str | None = None) -> "JobHandle | None":
+        return await asyncio.to_thread(self.find, unique_key=unique_key, idempotency_key=idempotency_key)
+
+    def jobs(self, state: ListedState, *, after: int = 0, limit: int = 100) -> "list[ListedJob]":
+        """A page of at most 1,000 jobs, ordered by id. Pass the last id as `after` until a page is empty."""
+        body = {"queue": self.name, "state": state, "after": after, "limit": limit}
+        return [
+            ListedJob(
+                id=job["id"],
+                payload=payload_of(job),
+                attempts=job["attempts"],
+                last_error=job["last_error"],
+                created_at=job["created_at"],
+                run_at=job["run_at"],
+            )
+            for job in self._app._channel().ask("jobs", body)
+        ]
+
+    async def ajobs(self, state: ListedState, *, after: int = 0, limit: int = 100) -> "list[ListedJob]":
+        return await asyncio.to_thread(self.jobs, state, after=after, limit=limit)
+
+    def pause(self) -> None:
+        """Keeps all workers from starting the task's jobs until `resume`. Running jobs finish."""
+        self._manage("pause")
+
+    async def apause(self) -> None:
+        await asyncio.to_thread(self.pause)
+
+    def resume(self) -> None:
+        self._manage("resume")
+
+    async def aresume(self) -> None:
+        await asyncio.to_thread(self.resume)
+
+    def redrive_all(self) -> int:
+        """Gives all dead jobs new attempts, and returns how many are pending again."""
+        return int(self._manage("redrive_all"))
+
+    async def aredrive_all(self) -> int:
+        return await asyncio.to_thread(self.redrive_all)
+
+    def schedule(
+        self, name: str, spec: str, arguments: Mapping[str, Any] | None = None, *, latest_only: bool = False
+    ) -> int:
+        """Adds or replaces a schedule that enqueues a job with these arguments, and returns its next Unix time.
+
+        The name is unique in the whole store. The schedule stays until `App.unschedule`, whatever you deploy.
+        It fires only while a worker has `--run-schedules`, or a task with the option `schedule`.
+        """
+        if (declared := self._app._tasks.get(name)) and "schedule" in declared._settings:
+            raise ValueError(f"the task {name} declares a schedule with this name; choose another name")
+        payload = self._payload((), {**(arguments or {})})
+        schedule = {"name": name, "spec": spec, "payload": payload, "options": self._options}
+        return int(self._manage("schedule", **schedule, latest_only=latest_only))
+
+    async def aschedule(
+        self, name: str, spec: str, arguments: Mapping[str, Any] | None = None, *, latest_only: bool = False
+    ) -> int:
+        return await asyncio.to_thread(self.schedule, name, spec, arguments, latest_only=latest_only)
+
     def _enqueueing(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str, Body, _sql.Operation | None]:
         payload = self._payload(args, kwargs)
         options = traced(self._options)
         body = {"queue": self.name, "payload": payload, "options": options}
+        has_key = "unique_key" in options or "idempotency_key" in options
+        kind, statement = ("enqueue_or_find", _sql.enqueue_or_find) if has_key else ("enqueue", _sql.enqueue)
         # Building the statement encodes the payload, which a call without a connection would do twice.
-        operation = None if self._connection is None else _sql.enqueue(self.name, payload, options, self._app._now)
-        return "enqueue", body, operation
+        operation = None if self._connection is None else statement(self.name, payload, options, self._app._now)
+        return kind, body, operation
+
+    def _enqueued(self, answer: int | str | Body) -> "JobHandle":
+        """Only the answer for a job with a key is more than an id. From SQL, it is a text."""
+        if isinstance(answer, str):
+            id, flag = answer.strip("()").split(",")
+            answer = {"id": int(id), "is_repeat": flag == "t"}
+        if not isinstance(answer, dict):
+            return self.job(answer)
+
+        handle = self.job(answer["id"])
+        handle.is_repeat = answer["is_repeat"]
+        return handle
+
+    def _manage(self, kind: str, **fields: Any) -> Any:
+        if self._connection is not None:
+            raise TypeError(f"`{kind}` cannot be part of your transaction; call it on the task without a connection")
+        return self._app._write(kind, {"queue": self.name, **fields})
 
     def _batch(self, calls: Iterable[Mapping[str, Any]], options: Iterable[JobOptions] | None) -> Body:
         refuse_if_interrupted()
@@ -149,10 +237,35 @@ class Status:
     result: Any
     progress: Any = None
     """The last value that the job has passed to `report`."""
+    if TYPE_CHECKING:
+        payload: Any = None
+        """The job's arguments by name, as JSON. They may be private, so `repr` and `asdict` leave them out."""
+    else:
+        payload: InitVar[Any] = None
+
+        def __post_init__(self, payload: Any) -> None:
+            object.__setattr__(self, "payload", payload)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ListedJob:
+    """A job in a page of `Task.jobs`. Times are Unix times."""
+
+    id: int
+    payload: Any = field(repr=False)
+    """The job's arguments by name, as JSON."""
+    attempts: int
+    last_error: str | None
+    created_at: int
+    run_at: int
+    """The earliest time at which a pending job can start."""
 
 
 class JobHandle:
     """A job that was enqueued. Methods with a `connection` commit with its transaction."""
+
+    is_repeat: bool = False
+    """Whether the enqueue has returned an earlier job with its unique key or idempotency key, and stored none."""
 
     def __init__(self, app: "App", queue: str, id: int, arguments: Arguments | None = None) -> None:
         self._arguments = arguments
@@ -163,25 +276,39 @@ class JobHandle:
 
     def status(self) -> Status | None:
         """`None` if the job is not committed yet, was cancelled, or is done and its task has no `keep_done`."""
-        found = self._app._channel().ask("status", self._job | {"progress": True})
-        return Status(**found) if found else None
+        return self._status(with_payload=True)
+
+    async def astatus(self) -> Status | None:
+        return await asyncio.to_thread(self.status)
 
     def result(self, timeout: Duration | None = None) -> Any:
         """Waits for the job, and returns its result. The task needs `keep_done`. Raises `JobFailed` or `TimeoutError`."""
         pauses = _pauses(timeout)
-        while (status := self._unless_failed(self.status())).state != "done":
-            time.sleep(next(pauses))
+        with self._waiting():
+            while (status := self._unless_failed(self._status())).state != "done":
+                time.sleep(next(pauses))
         return self._decoded(status.result)
 
     async def aresult(self, timeout: Duration | None = None) -> Any:
         pauses = _pauses(timeout)
-        while (status := self._unless_failed(await asyncio.to_thread(self.status))).state != "done":
-            await asyncio.sleep(next(pauses))
+        with self._waiting():
+            while (status := self._unless_failed(await asyncio.to_thread(self._status))).state != "done":
+                await asyncio.sleep(next(pauses))
         return self._decoded(status.result)
 
     def cancel(self, *, children: bool = False) -> bool:
         """Deletes the job, and interrupts it if it runs. Returns `False` if it has ended."""
         return bool(self._app._write("cancel", self._job | {"children": children}))
+
+    async def acancel(self, *, children: bool = False) -> bool:
+        return await asyncio.to_thread(self.cancel, children=children)
+
+    def redrive(self) -> bool:
+        """Gives a dead job new attempts. Returns `False` if it is not dead, or if another job has its unique key."""
+        return bool(self._app._write("redrive", self._job))
+
+    async def aredrive(self) -> bool:
+        return await asyncio.to_thread(self.redrive)
 
     def signal(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
         """Answers the job's `wait`, now or later. Returns `False` if that is too late."""
@@ -196,6 +323,24 @@ class JobHandle:
 
     async def asend(self, name: str, value: Any = True, *, connection: Any = None) -> bool:
         return bool(await self._app._ado(connection, *self._signalling("send", "send_to_job", name, value)))
+
+    def _status(self, *, with_payload: bool = False) -> Status | None:
+        found = self._app._channel().ask("status", self._job | {"progress": True, "payload": with_payload})
+        if not found:
+            return None
+        state, attempts, last_error, result = (found[name] for name in ("state", "attempts", "last_error", "result"))
+        return Status(state, attempts, last_error, result, found.get("progress"), payload_of(found))
+
+    @contextlib.contextmanager
+    def _waiting(self) -> Iterator[None]:
+        """Tells the worker that a task waits for this job, so that it can warn of a deadlock (WORK-44)."""
+        if run := current.get(None):
+            run.send(("result_wait_began", self._job))
+        try:
+            yield
+        finally:
+            if run:
+                run.send(("result_wait_ended", self._job))
 
     def _signalling(self, kind: str, function: str, name: str, value: Any) -> tuple[str, Body, _sql.Operation]:
         body = self._job | {"name": name, "value": value}

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from . import _processes, _program, _queries, _sql
 from ._channel import Body, Channel, Connection
 from ._errors import Error, Interrupted
-from ._run import Interruption, Run, current
+from ._run import Interruption, Run, current, log
 from ._runner import Runner, Tracked
 from ._write_lock import sqlite_path
 
@@ -35,6 +35,10 @@ SOCKET_VARIABLE = "ESKER_WORKER_FD"
 # The seconds after the socket's end in which the app's threads must end, and in which the process must exit.
 THREADS_TIMEOUT = 2
 EXIT_TIMEOUT = 5
+
+# The seconds for the stop hooks, for the cleanup of cancelled tasks before them, and for threads after them.
+STOP_HOOKS_TIMEOUT = 3
+STOP_MARGIN = 0.5
 
 MISSING_GUARD = (
     "`app.work()` belongs under `if __name__ == '__main__':`, because each process of the worker loads the script"
@@ -51,6 +55,7 @@ class Worker(Runner):
     def __init__(self, app: "App", main_thread: int) -> None:
         super().__init__(app)
         self.has_timed_out = False
+        self.has_stopped = threading.Event()
         self.wait_for_worker = app._wait_for_worker
         self._main_thread = main_thread
         self._threads = ThreadPoolExecutor(app._threads, "esker-task")
@@ -88,7 +93,7 @@ class Worker(Runner):
         self.has_timed_out = True
         self._retire(run.channel)
         # The task's cleanup may end a child, which would hide the grandchildren.
-        started = _processes.started_since(self._accepted_at)
+        started = _processes.freeze_started_since(self._accepted_at)
         # Unless the handler awaits something, `on_interrupt` cancels the query of the main thread.
         threads = [each for each in sys._current_frames() if each != self._main_thread or run.is_awaiting()]
         connections = _queries.connections_of(threads) + _queries.psycopg2_connections()
@@ -114,6 +119,12 @@ class Worker(Runner):
         if self.app._max_memory_mib and _processes.resident_mib() > self.app._max_memory_mib:
             self._retire(run.channel)
         super().end(run, result, error)
+
+    def stop(self) -> None:
+        if self.app._stop_hooks:
+            self.wait_for_cleanup(STOP_MARGIN)
+            self.call_stop_hooks()
+        self.has_stopped.set()
 
     def _retire(self, channel: Channel) -> None:
         if not self._is_retiring:
@@ -196,6 +207,7 @@ def serve(target: str) -> None:
     del os.environ[_program.WORKER]
     worker = Worker(app, main_thread)
     worker.connections = connections
+    worker.call_start_hooks()
     signal.signal(signal.SIGUSR1, worker.on_interrupt)
     channel = Channel(socket, socket, worker.accept)
     threading.Thread(target=_end_with, args=(channel, worker), name="esker-end", daemon=True).start()
@@ -204,6 +216,7 @@ def serve(target: str) -> None:
     # The collector would walk through all modules again and again.
     gc.freeze()
     worker.run()
+    worker.stop()
     if worker.has_timed_out:
         _exit_without_threads()
 
@@ -241,7 +254,10 @@ def _end_with(channel: Channel, worker: Worker) -> None:
     is_exiting = threading.Event()
     atexit.register(is_exiting.set)
     worker.runs.put(None)
-    if not is_exiting.wait(THREADS_TIMEOUT):
+    threads_end = time.monotonic() + THREADS_TIMEOUT
+    if worker.app._stop_hooks and not worker.has_stopped.wait(STOP_MARGIN + STOP_HOOKS_TIMEOUT):
+        log.error("the process exits before its stop hooks have finished; they have %s s", STOP_HOOKS_TIMEOUT)
+    if not is_exiting.wait(max(threads_end - time.monotonic(), STOP_MARGIN)):
         _exit_without_threads()
 
 

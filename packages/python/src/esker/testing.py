@@ -36,16 +36,23 @@ class Jobs:
         app._of_test, app._now = (None,), None
 
     def run_ready(self) -> int:
-        """Fires the schedules that are due, and runs jobs until none is ready. Returns the number of runs."""
+        """Fires the schedules that are due, and runs jobs until none is ready. Returns the number of runs.
+
+        Like a worker's process, each call begins with the app's start hooks, and ends with its stop hooks.
+        """
         answers: list[Message] = []
 
         def finish(answer: Message) -> None:
             answers.append(answer)
             self._runner.runs.put(None)
 
-        request = self._app._channel().open("run_ready", self._app._declaration() | {"failures": True}, finish)
-        self._runner.run()
-        self._runner.wait_for_cleanup()
+        self._runner.call_start_hooks()
+        try:
+            request = self._app._channel().open("run_ready", self._app._declaration() | {"failures": True}, finish)
+            self._runner.run()
+            self._runner.wait_for_cleanup()
+        finally:
+            self._runner.call_stop_hooks()
         request.forget()
         return int(value_of(answers[0]))
 

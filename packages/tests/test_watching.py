@@ -1,0 +1,186 @@
+"""What an app learns of jobs that fail or stall in a worker, and the hooks of a Python process."""
+
+import asyncio
+import json
+import signal
+import sys
+
+import pytest
+from conftest import APPS, MAX_WAIT, until
+from esker.testing import Jobs
+
+STALL = "all slots of this worker"
+
+
+def work(world, language, *queues, **variables):
+    if language == "node":
+        return world.start("node", APPS / "watched.mjs", *queues, **variables)
+    flags = [f"--queue={queue}" for queue in queues]
+    return world.start(sys.executable, APPS / "watched.py", "--processes=1", *flags, **variables)
+
+
+def entries(world, name, count):
+    until(lambda: len(world.read(name)) >= count)
+    return [json.loads(line) for line in world.read(name)]
+
+
+@pytest.mark.parametrize("setup", ["plain", "tagged"])
+def test_work_43_an_event_in_sentry_has_the_context_of_its_job_alone(on_sqlite, language, setup):
+    work(on_sqlite, language, "overlaps", "hangs", "blocks", "crashes", SENTRY=setup)
+    rounds = [
+        [("overlaps", "ada"), ("overlaps", "bob")],
+        [("hangs", "cy")],
+        [("blocks", "dee")],
+        [("blocks", None)],
+        [("crashes", None)],
+    ]
+
+    expected = []
+    for calls in rounds:
+        for queue, user in calls:
+            tags = {
+                "esker.queue": queue,
+                "esker.job_id": str(on_sqlite.enqueue(queue, {"max_attempts": 1}, user=user).id),
+            }
+            tags |= ({user: "yes"} if user else {}) | ({"app": "shop"} if setup == "tagged" else {})
+            expected.append({"user": user and {"id": user}, "tags": tags})
+        events = entries(on_sqlite, "events", len(expected))
+    assert sorted(events, key=lambda event: event["tags"]["esker.job_id"]) == expected
+
+
+def test_work_42_the_hook_of_another_process_gets_the_payload_after_a_crash(on_sqlite, language):
+    on_sqlite.enqueue("crashes", {"max_attempts": 1}, user="ada")
+    work(on_sqlite, language, "crashes")
+    assert entries(on_sqlite, "failures", 1) == [["crash", {"user": "ada"}]]
+
+
+@pytest.mark.parametrize(("prefix", "slots"), [("", 2), ("blocking_", 1)])
+def test_work_44_tasks_that_wait_for_results_in_all_slots_get_a_warning(on_sqlite, language, prefix, slots):
+    parents = [on_sqlite.enqueue(f"{prefix}parent") for _ in range(slots)]
+    work(on_sqlite, language, f"{prefix}parent", f"{prefix}child")
+    [warning] = until(lambda: [line for line in on_sqlite.read("stderr") if STALL in line])
+    assert "use `spawn` and `join`" in warning and f"slots={slots}" in warning
+
+    work(on_sqlite, language, f"{prefix}child")
+    assert [job.result(MAX_WAIT) for job in parents] == [1] * slots
+
+
+def test_work_44_a_wait_that_has_ended_causes_no_warning(on_sqlite, language):
+    for _ in range(2):
+        on_sqlite.enqueue("patient_parent")
+    work(on_sqlite, language, "patient_parent", "child", "blocking_parent", "blocking_child")
+    entries(on_sqlite, "log", 2)
+
+    # The warning for a later stall, in other slots, shows that the worker has had its time.
+    on_sqlite.enqueue("blocking_parent")
+    warnings = until(lambda: [line for line in on_sqlite.read("stderr") if STALL in line])
+    assert ["blocking_child" in line for line in warnings] == [True]
+
+
+@pytest.mark.parametrize(("language", "task"), [("python", "shell"), ("node", "shell"), ("node", "sync_shell")])
+def test_work_45_a_timeout_stops_a_shell_before_its_next_command(on_sqlite, language, task):
+    """Each of many shells gets its chance. Without a kill, their first commands would end soon after the timeout."""
+    # The ids of a shell and its command lie far apart, so no order by id or hash puts all parents first.
+    shells = "for n in $(seq 20); do (sleep 0.1; for n in $(seq 8); do /bin/true; done; sleep 5; echo b >> log) & done"
+    on_sqlite.enqueue(task, {"max_attempts": 1}, line=f"echo a >> log; {shells}; wait; echo b >> log")
+    worker = work(on_sqlite, language, task)
+    [[cause, _]] = entries(on_sqlite, "failures", 1)
+    until(lambda: all(line[0] not in ("sleep", "/bin/sh") for line in on_sqlite.processes().values()))
+    assert (cause, on_sqlite.read(), worker.poll()) == ("timeout", ["a"], None)
+
+
+HOOKS = """
+import asyncio, os, sys, threading
+import esker
+
+app = esker.App(os.environ["DATABASE_URL"], max_jobs_per_process=2)
+loops = []
+
+def log(line):
+    with open("log", "a") as file:
+        file.write(f"{os.getpid()} {line}\\n")
+
+@app.on_start
+async def open_pool():
+    if "FAILS" in os.environ:
+        raise ConnectionError("no pool")
+    loops.append(asyncio.get_running_loop())
+    log("open")
+
+@app.on_start
+def second():
+    log(f"main {threading.current_thread() is threading.main_thread()}")
+
+@app.on_stop
+async def close_pool():
+    await asyncio.to_thread(log, f"close {loops == [asyncio.get_running_loop()]}")
+    if "HANGS" in os.environ:
+        await asyncio.Event().wait()
+
+@app.on_stop
+def fails():
+    log("fails")
+    raise ValueError("cannot stop")
+
+@app.task(keep_done=60)
+async def use_pool():
+    log(f"task {loops == [asyncio.get_running_loop()]}")
+    return os.getpid()
+
+if __name__ == "__main__":
+    app.work()
+"""
+
+
+def work_with_hooks(world, **variables):
+    (world.folder / "hooks.py").write_text(HOOKS)
+    return world.start(sys.executable, "hooks.py", **variables)
+
+
+def test_work_41_each_process_calls_the_hooks_around_its_jobs_on_their_event_loop(on_sqlite):
+    worker = work_with_hooks(on_sqlite)
+    processes = [on_sqlite.enqueue("use_pool").result(MAX_WAIT) for _ in range(3)]
+    worker.send_signal(signal.SIGTERM)
+    assert worker.wait(MAX_WAIT) == 0
+
+    for process, jobs in [(processes[0], 2), (processes[2], 1)]:
+        lines = [line.removeprefix(f"{process} ") for line in on_sqlite.read() if line.startswith(f"{process} ")]
+        assert lines == ["open", "main True", *["task True"] * jobs, "fails", "close True"]
+    assert on_sqlite.read("stderr").count("ValueError: cannot stop") == 2
+
+
+def test_work_41_a_failed_start_hook_keeps_the_worker_from_starting(on_sqlite):
+    job = on_sqlite.enqueue("use_pool")
+    assert work_with_hooks(on_sqlite, FAILS="1").wait(MAX_WAIT) == 1
+    assert "ConnectionError: no pool" in on_sqlite.read("stderr")
+    assert (job.status().attempts, on_sqlite.read()) == (0, [])
+
+
+def test_work_41_a_stop_hook_that_hangs_is_cut_off_and_logged(on_sqlite):
+    worker = work_with_hooks(on_sqlite, HANGS="1")
+    on_sqlite.enqueue("use_pool").result(MAX_WAIT)
+    worker.terminate()
+    assert worker.wait(MAX_WAIT) == 0
+    assert any("before its stop hooks have finished" in line for line in on_sqlite.read("stderr"))
+
+
+def test_work_41_a_test_calls_the_hooks_around_its_jobs(on_sqlite):
+    app, calls = on_sqlite.app, []
+
+    def note(name):
+        async def call():
+            calls.append((name, asyncio.get_running_loop()))
+
+        return call
+
+    app.on_start(note("start"))
+    app.on_stop(note("stop"))
+    task = app.task(name="task")(note("task"))
+
+    async def run(jobs):
+        await jobs.arun_ready()
+        assert calls == [(name, asyncio.get_running_loop()) for name in ("start", "task", "stop")]
+
+    with Jobs(app) as jobs:
+        task.enqueue()
+        asyncio.run(run(jobs))
