@@ -188,9 +188,17 @@ pub(crate) async fn run_when_available(
         return Ok(Exit::Interrupted);
     };
     let exit = work(&store).await;
-    store.close().await;
+
+    // Closing waits for the calls under way, which a silent server would let take most of a minute (CJ-39).
+    if store.kind() != "postgres" {
+        store.close().await;
+    } else if tokio::time::timeout(CLOSE_TIMEOUT, store.close()).await.is_err() {
+        tracing::warn!("the database has not answered all calls; exiting without them");
+    }
     exit
 }
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause after a failure of the database: a server needs time to come back.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

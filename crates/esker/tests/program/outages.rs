@@ -150,3 +150,29 @@ async fn wait_and_claim(queue: &Queue, wakes: &mut WakeReceiver) -> Vec<i64> {
         wakes.recv().await.unwrap();
     }
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn cj_39_a_worker_exits_without_the_answers_of_a_silent_database() {
+    let (database, folder) = (Database::new(), Folder::new());
+    folder.ok(&["queue", "enqueue", "q", "x", "--store", &database.url()]);
+    let wire = Wire::to(&database.url());
+    let args = [
+        "queue",
+        "work",
+        "q",
+        "--store",
+        wire.url(),
+        "--exec",
+        "sh",
+        "-c",
+        "touch begun; sleep 600",
+    ];
+    let mut worker = Running::start(&folder, &args);
+    let mut errors = BufReader::new(worker.0.stderr.take().unwrap());
+    poll_while!(!folder.path("begun").exists());
+
+    wire.stall();
+    assert_eq!(worker.stop(), Some(0));
+    wait_for_line(&mut errors, "exiting without them");
+}

@@ -314,8 +314,8 @@ impl Attempt {
         Ok(controls.of_queue(self.queue.as_str()))
     }
 
-    /// Returns what the runs of this queue in this worker have learned about its code (CP-22).
-    pub(crate) fn queue_probes(&self) -> Option<Arc<Probes>> {
+    /// Returns what the runs of this worker have learned about its code (CP-22).
+    pub(crate) fn probes(&self) -> Option<Arc<Probes>> {
         self.served_queue.as_ref().map(|queue| Arc::clone(&queue.probes))
     }
 

@@ -22,7 +22,7 @@ use std::{
 };
 
 use esker_db_api::{Backoff, internal::Instant, sleep};
-use futures_util::future::{select, try_join};
+use futures_util::future::{Either, select, try_join};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -417,7 +417,12 @@ impl ClaimLoop<'_> {
 
         let asked = Instant::now();
         // The stop does not interrupt a claim. Otherwise jobs could be claimed that nobody works on.
-        let reply = engine.exchange(exchange).await.inspect_err(|error| {
+        let names = quotas.iter().map(|quota| &queues[quota.queue].name);
+        let renewing = self.dispatcher.lost_claims.renew_while_overdue(names, token);
+        let Either::Left((reply, _)) = select(engine.exchange(exchange), pin!(renewing)).await else {
+            unreachable!("the renewals never end")
+        };
+        let reply = reply.inspect_err(|error| {
             self.slots.fail_acks(error);
             if error.outcome() == Outcome::Unknown {
                 self.note_unanswered(quotas, admission, token);

@@ -193,11 +193,16 @@ impl Dispatcher {
         let engine = first.engine.clone();
         let isolates = first.isolates;
 
+        let probes = Arc::default();
         let mut served: Vec<Arc<ServedQueue>> = Vec::new();
         for (queue, prefetch) in queues {
             check_prefetch(prefetch)?;
             if served.iter().all(|other| other.name != queue.name) {
-                served.push(Arc::new(ServedQueue::new(queue.name, prefetch)));
+                served.push(Arc::new(ServedQueue::new(
+                    queue.name,
+                    prefetch,
+                    Arc::clone(&probes),
+                )));
             }
         }
 

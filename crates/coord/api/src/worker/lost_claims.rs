@@ -5,6 +5,8 @@
 //! them, which needs no slot and also works during a stop.
 //!
 //! Finding nothing proves nothing, because the call may still be on its way. So the worker keeps looking for a while.
+//!
+//! A silent connection may take longer to fail than a claim lasts. So the worker renews the claims of an overdue call.
 
 use std::{
     pin::pin,
@@ -26,6 +28,9 @@ use crate::{
 
 /// How long after its failure a call is still expected to commit. Jobs that it claims later wait for their timeout.
 const LATE_COMMIT_WINDOW: Duration = Duration::from_mins(5);
+
+/// The time after which a call is overdue, and the time between two looks at its claims.
+const OVERDUE: Duration = Duration::from_secs(1);
 
 /// A claim from one queue that has failed with an unknown outcome.
 #[derive(Clone, PartialEq)]
@@ -78,6 +83,40 @@ impl LostClaims {
         }
     }
 
+    /// Renews the claims that a call has made while its answer is overdue. It never resolves.
+    pub(super) async fn renew_while_overdue(&self, queues: impl Iterator<Item = &Name> + Clone, token: i64) {
+        loop {
+            sleep(OVERDUE).await;
+            for queue in queues.clone() {
+                // The call itself tells whether the database fails.
+                let _repeated = self.renew(queue, token).await;
+            }
+        }
+    }
+
+    async fn renew(&self, queue: &Name, token: i64) -> Result<()> {
+        let found = self
+            .engine
+            .find_claims(queue.clone(), self.worker.clone(), token)
+            .await?;
+        let renew = async |(id, _)| {
+            let Some(job) = self.engine.get_job(queue.clone(), id).await? else {
+                return Ok(false);
+            };
+            // With any other time, the deadline could come before the end of the lease that a late answer begins.
+            let timeout_s = job.options.visibility_timeout_s;
+            self.engine
+                .heartbeat(queue.clone(), self.claim(id, token), timeout_s)
+                .await
+        };
+        try_join_all(found.into_iter().map(renew)).await.map(drop)
+    }
+
+    fn claim(&self, id: i64, token: i64) -> Claim {
+        let worker = self.worker.clone();
+        Claim { id, worker, token }
+    }
+
     /// Looks for the last time, before the worker exits. It retries until the grace period has expired.
     pub(super) async fn finish(&self, grace_expired: &CancellationToken) {
         let mut backoff = Backoff::default();
@@ -109,11 +148,7 @@ impl LostClaims {
             .await?;
 
         let release = |(id, crash): (i64, Option<Crash>)| {
-            let claim = Claim {
-                id,
-                worker: self.worker.clone(),
-                token: *token,
-            };
+            let claim = self.claim(id, *token);
             let crash = unanswered.admits_suspect.then_some(Crash::Worker).or(crash);
             self.engine
                 .end_claim(queue.clone(), claim, ClaimEnd::Release, crash)

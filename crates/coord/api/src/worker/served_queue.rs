@@ -19,11 +19,12 @@ pub(super) struct ServedQueue {
     pub(super) configured: ChangeSignal,
     /// The number of wakes that may have announced newer settings than those.
     pub(super) unread_changes: AtomicU64,
+    /// All queues of a dispatcher share these.
     pub(super) probes: Arc<Probes>,
 }
 
 impl ServedQueue {
-    pub(super) fn new(name: Name, prefetch: usize) -> Self {
+    pub(super) fn new(name: Name, prefetch: usize, probes: Arc<Probes>) -> Self {
         Self {
             name,
             prefetch,
@@ -31,7 +32,7 @@ impl ServedQueue {
             settings: Mutex::default(),
             configured: ChangeSignal::default(),
             unread_changes: AtomicU64::new(0),
-            probes: Arc::default(),
+            probes,
         }
     }
 

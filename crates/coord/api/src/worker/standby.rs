@@ -56,6 +56,12 @@ const MAX_SPREAD: Duration = Duration::from_millis(400);
 /// A worker is busy with so many running jobs. The one that it has just claimed does not make it so.
 const BUSY_JOBS: usize = 2;
 
+/// A worker's load grows from 0 towards 1 with its running jobs, and is a half with so many.
+const HALF_LOAD_JOBS: usize = 4;
+
+/// The full load adds so many spreads to a wait, so that chance rarely puts a loaded worker first.
+const BUSY_SPREADS: f64 = 2.0;
+
 /// The longest time for which a busy worker yields.
 const MAX_YIELD: Duration = Duration::from_millis(10);
 
@@ -271,9 +277,8 @@ impl Standby {
 }
 
 fn draw_wait(deferral: Deferral, running: usize, round_trip: Duration) -> Duration {
-    // The load is 0 for an idle worker, a half for one that is just busy, and always below 1.
     let jobs = |count: usize| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
-    let load = jobs(running) / jobs(running + BUSY_JOBS);
+    let load = jobs(running) / jobs(running + HALF_LOAD_JOBS);
     if deferral == Deferral::Yield {
         return MAX_YIELD.mul_f64(load);
     }
@@ -281,7 +286,7 @@ fn draw_wait(deferral: Deferral, running: usize, round_trip: Duration) -> Durati
     let head_start = (round_trip * HEAD_START_ROUND_TRIPS).clamp(MIN_HEAD_START, MAX_HEAD_START);
     let spread = (round_trip * SPREAD_ROUND_TRIPS).clamp(MIN_SPREAD, MAX_SPREAD);
     // The root makes short waits rare, so that the first to look can announce before many follow.
-    head_start + spread.mul_f64(load + random(|rng| rng.f64().sqrt()))
+    head_start + spread.mul_f64(BUSY_SPREADS * load + random(|rng| rng.f64().sqrt()))
 }
 
 impl Drop for Standby {

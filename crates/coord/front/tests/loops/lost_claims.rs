@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use esker_coord::{JobState, NewJob, Outcome, Queue, QueueOptions, WorkOptions, WorkReport};
+use esker_coord::{
+    CancellationToken, JobState, NewJob, Outcome, Queue, QueueOptions, WorkOptions, WorkReport,
+};
 use esker_coord_simulation::Fault;
 use esker_testing::log::Log;
 use tokio::time::sleep;
@@ -50,6 +52,33 @@ fn cq_03_the_jobs_of_a_claim_without_an_answer_lose_no_attempt() {
         let report = worker.stop().await;
         assert_eq!((report.claimed, report.acked), (2, 2));
         assert_eq!(log.text().matches(WARNING).count(), 1);
+    });
+}
+
+#[test]
+fn cq_03_a_claim_whose_answer_takes_longer_than_its_timeout_is_renewed() {
+    run(async {
+        let world = World::new();
+        let queue = world.queue_with(QueueOptions {
+            visibility_timeout_s: 3,
+            ..QueueOptions::default()
+        });
+        let id = enqueue_with_one_attempt(&queue).await;
+        let answer = CancellationToken::new();
+        world.script.fail("exchange", [Fault::Halted(answer.clone())]);
+        let worker = Running::start(&queue, quick(), async |_| Ok(()));
+
+        sleep(Duration::from_millis(900)).await;
+        assert_eq!(world.script.calls("find_claims"), 0);
+        for _ in 0..10 {
+            world.clock.advance(1);
+            sleep(Duration::from_secs(1)).await;
+        }
+
+        answer.cancel();
+        job_gone(&queue, id).await;
+        let report = worker.stop().await;
+        assert_eq!((report.released, report.acked), (1, 1));
     });
 }
 

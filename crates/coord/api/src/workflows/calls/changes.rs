@@ -24,7 +24,7 @@ impl Attempt {
     pub(crate) fn detect_changes(&self, on_change: OnChange) {
         self.sequencer.catch_up(|state| {
             state.on_change = Some(on_change);
-            state.probe = Probe::new(self.queue_probes());
+            state.probe = Probe::new(self.probes(), &self.queue);
             state.unreached.needs_all_results = true;
         });
     }

@@ -14,6 +14,7 @@ use std::{
 use esker_db_api::internal::Instant;
 
 use super::unreached::MissedStep;
+use crate::Name;
 
 /// A miss is checked again after this time, because the branch may have been unusually slow.
 const MISS_LIFETIME: Duration = Duration::from_mins(10);
@@ -36,14 +37,14 @@ enum Outcome {
     Missed(Instant),
 }
 
-/// What the probes of one worker have shown about the saved steps of one queue.
+/// What the probes of one worker have shown about the saved steps of its queues.
 #[derive(Debug, Default)]
 pub(crate) struct Probes(Mutex<Findings>);
 
 #[derive(Debug, Default)]
 struct Findings {
     is_probing: bool,
-    outcomes: BTreeMap<String, Outcome>,
+    outcomes: BTreeMap<(Name, String), Outcome>,
 }
 
 impl Probes {
@@ -55,23 +56,27 @@ impl Probes {
 /// One run's part in that.
 #[derive(Debug, Default)]
 pub(crate) struct Probe {
-    /// `None` if the job runs without a dispatcher, and so delays no other.
-    probes: Option<Arc<Probes>>,
+    /// Those of the worker, and the job's queue. `None` if the job runs without a dispatcher, and so delays no other.
+    probes: Option<(Arc<Probes>, Name)>,
     /// The step for which this run waits as the probe.
     step: Option<String>,
 }
 
 impl Probe {
-    pub(crate) fn new(probes: Option<Arc<Probes>>) -> Self {
-        Self { probes, step: None }
+    pub(crate) fn new(probes: Option<Arc<Probes>>, queue: &Name) -> Self {
+        Self {
+            probes: probes.map(|probes| (probes, queue.clone())),
+            step: None,
+        }
     }
 
     /// Returns `None` if the run may wait for a missed step.
     pub(super) fn ask_to_wait(&mut self, missed: MissedStep) -> Option<Departure> {
         let patch = missed.unknown_patch.filter(|_| self.step.is_none())?;
-        let mut findings = self.probes.as_ref()?.findings();
+        let (probes, queue) = self.probes.as_ref()?;
+        let mut findings = probes.findings();
 
-        match findings.outcomes.get(&missed.name) {
+        match findings.outcomes.get(&(queue.clone(), missed.name.clone())) {
             Some(Outcome::Reached) => None,
             Some(Outcome::Missed(at)) if at.elapsed() < MISS_LIFETIME => Some(Departure::HandOver(patch)),
             _ if findings.is_probing => Some(Departure::AfterProbe),
@@ -96,7 +101,7 @@ impl Probe {
     }
 
     fn end(&mut self, outcome: Option<Outcome>) {
-        let (Some(probes), Some(step)) = (&self.probes, self.step.take()) else {
+        let (Some((probes, queue)), Some(step)) = (&self.probes, self.step.take()) else {
             return;
         };
 
@@ -105,7 +110,9 @@ impl Probe {
         if findings.outcomes.len() == MAX_OUTCOMES {
             findings.outcomes.clear();
         }
-        findings.outcomes.extend(outcome.map(|outcome| (step, outcome)));
+        findings
+            .outcomes
+            .extend(outcome.map(|outcome| ((queue.clone(), step), outcome)));
     }
 }
 
