@@ -51,7 +51,8 @@ def test_work_27_an_old_django_worker_leaves_new_jobs_to_a_new_one(on_sqlite):
     old.terminate()
     assert old.wait() == 0
     assert [(job.status().state, job.status().attempts) for job in jobs] == [("pending", 0)] * 4
-    assert re.fullmatch(f"{WAITING}.*Z: .*unexpected keyword argument 'title'", jobs[0].status().last_error)
+    reason = "unexpected keyword argument 'title'"
+    assert re.fullmatch(f"{WAITING}.*Z: .*{reason}\nrefused from .*Z to .*Z", jobs[0].status().last_error)
     assert world.sql(f"SELECT name FROM esker_job_steps WHERE job_id = {jobs[0].id}") == []
     assert broken.status().state == "dead"
 

@@ -195,6 +195,34 @@ def test_cj_21_only_the_job_that_kills_its_whole_worker_dies(service):
 
 
 @pytest.mark.parametrize("action", ["kill_process", pytest.param("kill_worker", marks=pytest.mark.full_matrix)])
+@matrix([*ASYNC_SUPERVISORS, "rust_worker", "python_threads", "node_start"], plain=["rust_worker", "python_async"])
+def test_cj_47_a_crash_during_a_last_attempt_costs_only_the_culprit_its_life(world, service, action):
+    service.configure("task", "--keep-done=1h")
+    neighbour = service.enqueue("task", name="neighbour", action="hold")
+    culprit = service.enqueue("task", name="culprit", action=action)
+    world.sql(f"UPDATE {'esker.jobs' if world.is_postgres else 'esker_jobs'} SET attempts = 1")
+    single = service.enqueue("task", options=JOB_OPTIONS | {"max_attempts": 1}, name="single", action="hold")
+
+    service.crash_beside([culprit], [neighbour, single])
+
+    assert [outcome(job) for job in (neighbour, culprit, single)] == ["neighbour", "dead", "dead"]
+    assert service.count("begin") == {"neighbour": 2, "culprit": 2, "single": 1}
+
+
+@pytest.mark.parametrize(("runtime", "setting"), [("python_blocking", "true"), ("python_async", "false")])
+def test_cj_47_a_last_attempt_counts_in_a_process_of_its_own_and_without_isolation(on_sqlite, runtime, setting):
+    on_sqlite.app.migrate()
+    service = Service(on_sqlite, RUNTIMES[runtime])
+    service.configure("task", f"--isolate={setting}")
+    culprit = service.enqueue("task", name="culprit", action="kill_process")
+    on_sqlite.sql("UPDATE esker_jobs SET attempts = 1")
+
+    service.crash_beside([culprit], [])
+
+    assert (outcome(culprit), service.count("begin")) == ("dead", {"culprit": 1})
+
+
+@pytest.mark.parametrize("action", ["kill_process", pytest.param("kill_worker", marks=pytest.mark.full_matrix)])
 @matrix(plain=["rust_worker", "python_async", "python_blocking", "node_start"])
 def test_cp_16_a_step_that_crashes_alone_fails_and_a_neighbours_step_does_not(service, action):
     service.configure("saga", "--keep-done=1h")

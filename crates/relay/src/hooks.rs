@@ -272,15 +272,7 @@ async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<()
         concurrency: hook.concurrency,
         ..WorkOptions::default()
     };
-    let deliver = async move |job: &Attempt| {
-        let delivered = deliver(&hook, &all, &handlers, job).await;
-        delivered.inspect_err(|error| {
-            // A job that only waits has no error.
-            if let Some(error) = error.text() {
-                tracing::warn!(error, "a delivery of the hook `{}` failed", hook.name);
-            }
-        })
-    };
+    let deliver = async move |job: &Attempt| deliver(&hook, &all, &handlers, job).await;
     queue.work(options, deliver, CancellationToken::new()).await?;
     Ok(())
 }

@@ -124,7 +124,9 @@ pub mod internal {
         queues::{
             claim_end::{ClaimEnd, Crash},
             engine::QueueEngine,
-            exchange::{Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob},
+            exchange::{
+                Admission, ClaimReply, ClaimRequest, Exchange, ExchangeReply, QueuePoll, RiskyJob, is_spared,
+            },
             extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
             idempotency::MIN_KEY_CHECK_INTERVAL_S,
             keyed::KeyKind,
@@ -133,17 +135,21 @@ pub mod internal {
         schedules::{engine::ScheduleEngine, scheduler::fire_due_schedules},
         wakes::engine::WakeEngine,
         worker::{
-            attempt::FailureObserver,
-            decline::decline,
+            decline::{
+                DECLINED_PREFIX, DeclinedJob, MAX_DECLINE_DELAY_S, MAX_DECLINED, WorkerWait, decline,
+                worker_waits,
+            },
             dispatcher::{Execution, Placement, dispatch},
             engine::WorkerEngine,
             executors::{Executor, ExecutorId, ExecutorSlot, Executors},
             isolation::{DispatcherGroup, SimulatedProcess},
             maintenance::{MAX_PRUNED, next_pruning},
+            outcomes::{FailureObserver, JobMetrics, Measurement, Observers},
             presence::{LiveWorker, WORKER_TTL_S, is_unserved, live_workers},
             remote::Remote,
             result::store_result,
             result_waits::ResultWait,
+            work_ready_observed,
         },
         workflows::{
             engine::WorkflowEngine,

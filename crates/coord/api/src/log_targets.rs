@@ -16,6 +16,7 @@ pub(crate) const START: &str = "esker_coord_api::work::start";
 pub(crate) const STOP: &str = "esker_coord_api::stop";
 pub(crate) const STREAM: &str = "esker_coord_api::stream";
 pub(crate) const VERDICT: &str = "esker_coord_api::work::verdict";
+pub(crate) const WORKER: &str = "esker_coord_api::work::worker";
 pub(crate) const WORKER_FAILURES: &str = "esker_coord_api::work::worker::failures";
 pub(crate) const WORKER_WORKFLOW: &str = "esker_coord_api::work::worker::workflow";
 pub(crate) const WORKFLOW: &str = "esker_coord_api::work::workflow";

@@ -3,6 +3,7 @@
 //! - `dispatcher.rs` runs the jobs of many queues. `claim_loop.rs` claims them, in the order that `claim_planner.rs` decides.
 //!   `lost_claims.rs` gives back the jobs of a claim whose answer was lost.
 //! - `start.rs`, `run.rs` and `verdict.rs` take one job from its claim to its stored outcome. Its handler gets an [`Attempt`].
+//! - `outcomes.rs` passes each outcome to the metrics, the log and the error hooks. `deaths.rs` adds the jobs that die without a run.
 //! - `maintenance.rs` applies retention, and `presence.rs` lists the live workers.
 //! - `typed.rs` is the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers in other processes.
 
@@ -10,6 +11,7 @@ mod alarms;
 pub(crate) mod attempt;
 mod claim_loop;
 mod claim_planner;
+mod deaths;
 pub(crate) mod decline;
 pub(crate) mod dispatcher;
 pub(crate) mod engine;
@@ -20,6 +22,7 @@ mod lost_claims;
 pub(crate) mod maintenance;
 #[cfg(feature = "metrics")]
 mod measured;
+pub(crate) mod outcomes;
 pub(crate) mod presence;
 pub(crate) mod remote;
 pub(crate) mod result;
@@ -37,7 +40,7 @@ mod verdict;
 
 use std::{process, time::Duration};
 
-use esker_db_api::internal::random;
+use esker_db_api::internal::{Instant, random};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
@@ -46,10 +49,18 @@ pub use self::{
     error::{FailureCause, JobError, JobFailure},
 };
 use self::{
+    deaths::Deaths,
     dispatcher::{Execution, dispatch},
+    outcomes::Observers,
     run::{RunContext, RunOutcome, run},
 };
-use crate::{Error, LocalName, Queue, Result, Store};
+use crate::{
+    Error, JobHandle, LocalName, Queue, Result, Store,
+    queues::{
+        exchange::{Admission, Exchange},
+        queue::new_token,
+    },
+};
 
 /// The most handlers that one worker runs at the same time.
 const MAX_CONCURRENCY: usize = 65_536;
@@ -205,6 +216,7 @@ impl Queue {
     ///   unresponsive, the handler is dropped before another worker can claim the job.
     /// - Once the worker is told to stop, running handlers have the [grace period](WorkOptions::grace) to finish.
     ///   The remaining jobs are released.
+    /// - A failed attempt is logged as a warning. A dead job is logged as an error, also if it has expired.
     /// - If the database fails, the worker keeps retrying.
     /// - A last attempt that follows an expired claim runs alone, in case that job kills its process (CJ-21).
     /// - The worker deletes what the queue's [settings](Self::configure) no longer keep (CQ-17).
@@ -264,24 +276,17 @@ impl Queue {
         &self,
         handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
     ) -> Result<WorkReport> {
-        let worker = WorkOptions::default().worker;
-        let mut report = WorkReport::default();
-        while let Some(outcome) = self.work_one(&worker, &handler).await? {
-            report.count(outcome);
-            if outcome == RunOutcome::Released {
-                break;
-            }
-        }
-        Ok(report)
+        work_ready_observed(self, &Observers::default(), handler).await
     }
 
     /// Claims a job and runs the handler. Returns `None` if there is no job to claim.
     pub(crate) async fn work_one(
         &self,
         worker: &str,
+        observers: &Observers,
         handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     ) -> Result<Option<RunOutcome>> {
-        let Some(handle) = self.claim_one(worker).await? else {
+        let Some(handle) = Box::pin(self.claim_and_report_deaths(worker, observers)).await? else {
             return Ok(None);
         };
 
@@ -289,10 +294,56 @@ impl Queue {
         let options = WorkOptions::default();
         let context = RunContext {
             options: &options,
+            observers,
             stopping: &never,
             grace_expired: &never,
             dispatched: None,
         };
         run(handle, handler, context).await.map(Some)
     }
+
+    /// Like [`claim_one`](Self::claim_one), and reports the jobs that the claim marks as dead.
+    async fn claim_and_report_deaths(
+        &self,
+        worker: &str,
+        observers: &Observers,
+    ) -> Result<Option<JobHandle>> {
+        let worker = LocalName::new(worker)?;
+        let exchange = Exchange::claim(self.name.clone(), worker.clone(), new_token(), 1, Admission::All);
+        let asked = Instant::now();
+        let mut reply = self
+            .engine
+            .exchange(exchange)
+            .await?
+            .claims
+            .pop()
+            .unwrap_or_default();
+
+        // Nothing renews the claim yet, so a failed read is not repeated.
+        let give_up = CancellationToken::new();
+        give_up.cancel();
+        let deaths = Deaths::new(self.engine.clone(), worker.clone(), observers.clone());
+        deaths.add(reply.dead);
+        deaths.report_all(&give_up).await;
+
+        let handle = |claimed| JobHandle::new(self.engine.clone(), claimed, worker, asked);
+        Ok(reply.jobs.pop().map(handle))
+    }
+}
+
+/// Like [`Queue::work_ready`], and reports the outcomes to `observers`.
+pub async fn work_ready_observed(
+    queue: &Queue,
+    observers: &Observers,
+    handler: impl AsyncFn(&Attempt) -> Result<(), JobError>,
+) -> Result<WorkReport> {
+    let worker = WorkOptions::default().worker;
+    let mut report = WorkReport::default();
+    while let Some(outcome) = queue.work_one(&worker, observers, &handler).await? {
+        report.count(outcome);
+        if outcome == RunOutcome::Released {
+            break;
+        }
+    }
+    Ok(report)
 }

@@ -13,8 +13,11 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use esker_coord_api::{Job, JobError, Store};
-use esker_support::prometheus::MetricFamily;
+use esker_coord_api::{
+    Name, Store,
+    internal::{JobMetrics, Measurement, worker_waits},
+};
+use esker_support::prometheus::{Histogram, MetricFamily};
 
 use crate::{old_snapshot, page::Problem};
 
@@ -34,8 +37,31 @@ struct Shared {
     store: Store,
     /// The last text of the store's metrics, and when it expires.
     of_store: tokio::sync::Mutex<(String, Instant)>,
-    /// By queue and result.
-    runs: Mutex<BTreeMap<(String, &'static str), u64>>,
+    /// By queue.
+    runs: Mutex<BTreeMap<String, QueueRuns>>,
+}
+
+/// The outcomes of a queue's jobs in this worker.
+#[derive(Default)]
+struct QueueRuns {
+    results: BTreeMap<&'static str, u64>,
+    waits: Histogram,
+    durations: Histogram,
+}
+
+impl JobMetrics for Metrics {
+    fn record(&self, measurement: &Measurement<'_>) {
+        let mut runs = self.0.runs.lock().unwrap_or_else(PoisonError::into_inner);
+        let runs = runs.entry(measurement.queue.to_owned()).or_default();
+
+        *runs.results.entry(measurement.result).or_default() += 1;
+        if let Some(wait) = measurement.wait {
+            runs.waits.record(wait);
+        }
+        if let Some(duration) = measurement.duration {
+            runs.durations.record(duration);
+        }
+    }
 }
 
 impl Metrics {
@@ -46,23 +72,6 @@ impl Metrics {
             of_store: tokio::sync::Mutex::new((String::new(), Instant::now())),
             runs: Mutex::default(),
         }))
-    }
-
-    /// Counts a run of a handler.
-    pub fn count(&self, job: &Job, result: &Result<(), JobError>) {
-        let key = (
-            job.queue.to_string(),
-            result
-                .as_ref()
-                .map_or_else(|error| error.result(job), |()| "done"),
-        );
-        *self
-            .0
-            .runs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(key)
-            .or_default() += 1;
     }
 
     /// Answers one request for them.
@@ -83,19 +92,43 @@ async fn page(State(Metrics(shared)): State<Metrics>) -> Result<impl IntoRespons
         *cached = (of_store(&shared.store).await?, began + began.elapsed() * REUSE);
     }
     let mut text = cached.0.clone();
-    let runs = shared.runs.lock().unwrap_or_else(PoisonError::into_inner);
-    if !runs.is_empty() {
-        let mut family = MetricFamily::new(&mut text, "esker_jobs_total", "Runs of handlers.");
-        for ((queue, result), count) in runs.iter() {
-            family.sample(&[("queue", queue), ("result", result)], count);
+    append_runs(
+        &shared.runs.lock().unwrap_or_else(PoisonError::into_inner),
+        &mut text,
+    );
+    Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
+}
+
+fn append_runs(queues: &BTreeMap<String, QueueRuns>, text: &mut String) {
+    if queues.is_empty() {
+        return;
+    }
+
+    let mut results = MetricFamily::new(text, "esker_jobs_total", "Outcomes of jobs.");
+    for (queue, runs) in queues {
+        for (result, count) in &runs.results {
+            results.sample(&[("queue", queue), ("result", result)], count);
         }
     }
-    Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
+
+    let mut durations = MetricFamily::histogram(text, "esker_job_seconds", "The durations of handlers.");
+    for (queue, runs) in queues {
+        durations.distribution(&[("queue", queue)], &runs.durations);
+    }
+
+    let help = "The times from the due time of a job to the start of its handler.";
+    let mut waits = MetricFamily::histogram(text, "esker_job_wait_seconds", help);
+    for (queue, runs) in queues {
+        waits.distribution(&[("queue", queue)], &runs.waits);
+    }
 }
 
 async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
     let queues = store.inspect().await?.queues;
     let controls = store.controls().await?;
+    let names = queues.iter().map(|queue| Name::trusted(queue.name.as_str()));
+    let waits = worker_waits(store, names.collect()).await?;
+
     let mut text = String::new();
     let mut depths = MetricFamily::new(&mut text, "esker_queue_jobs", "Jobs by state.");
     for queue in &queues {
@@ -108,10 +141,14 @@ async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
             depths.sample(&[("queue", &queue.name), ("state", state)], count);
         }
     }
-    let help = "The age of the oldest ready job.";
+    let help = "The age of the oldest job that is ready or waits for another worker.";
     let mut ages = MetricFamily::new(&mut text, "esker_queue_oldest_ready_seconds", help);
     for queue in &queues {
-        ages.sample(&[("queue", &queue.name)], queue.oldest_ready_s.unwrap_or(0));
+        let waited_s = waits.get(&queue.name).map(|wait| wait.waited_s);
+        ages.sample(
+            &[("queue", &queue.name)],
+            queue.oldest_ready_s.max(waited_s).unwrap_or(0),
+        );
     }
     let mut pauses = MetricFamily::new(&mut text, "esker_queue_paused", "1 while the queue is paused.");
     for queue in &queues {

@@ -5,7 +5,7 @@ use esker_coord_api::{
     DeadPage, Phase, Queue, QueueSettings, Store,
     internal::{
         JobCount, JobDetails, JobList, JobScan, MAX_FOUND, MAX_SCANNED, Reason, engine, engine_of,
-        live_workers, override_warnings, queue_reasons,
+        live_workers, override_warnings, queue_reasons, worker_waits,
     },
 };
 use maud::{Markup, html};
@@ -103,6 +103,7 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         _ => "No jobs.",
     };
     let workers = live_workers(store).await?;
+    let wait = worker_waits(store, vec![of.clone()]).await?.remove(name);
     let body = html! {
         div.row {
             div.bar {
@@ -115,6 +116,9 @@ pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<Vie
         }
         @if let Some(id) = query.get("progress") { (bulk::notice(id)) }
         @if lacks_worker(name, settings, scans[0].1.count(), &workers) { p.notice.problem { (NO_WORKER) } }
+        @if let Some(wait) = wait {
+            p.notice.problem { "Job " (wait.job) " has waited " (duration(wait.waited_s)) " for a worker that can run it: " (wait.reason) }
+        }
         @for warning in override_warnings(&queue).await? { p.notice.warning { "Warning: " (warning) "." } }
         (chart::activity(&engine.activity(of).await?, is_day))
         (settings::form(name, settings))

@@ -2,7 +2,7 @@
 
 use esker_coord_api::{
     Controls, Inspection, Name, Phase, QueueSettings, Store,
-    internal::{Activity, JobCount, JobList, LiveWorker, engine, is_unserved},
+    internal::{Activity, JobCount, JobList, LiveWorker, engine, is_unserved, worker_waits},
 };
 use maud::{Markup, html};
 
@@ -35,6 +35,7 @@ const HEADINGS: [&str; 9] = [
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Concern {
     NoWorker,
+    Refused,
     Failing,
     DeadJobs,
     Behind,
@@ -45,6 +46,11 @@ impl Concern {
     fn badge(self) -> Markup {
         let (tone, label, explanation) = match self {
             Self::NoWorker => ("bad", "no worker", NO_WORKER),
+            Self::Refused => (
+                "bad",
+                "refused",
+                "A worker cannot run some jobs, which wait for another.",
+            ),
             Self::Failing => ("bad", "failing", "Many of its recent runs have failed."),
             Self::DeadJobs => ("bad", "dead jobs", "Some jobs have failed permanently."),
             Self::Behind => ("warn", "behind", "A ready job has waited for a long time."),
@@ -78,6 +84,7 @@ pub(crate) async fn queue_table(
         .map(|queue| Name::trusted(queue.name.as_str()))
         .collect();
     let counts = engine(store).count_jobs(names.clone()).await?;
+    let waits = worker_waits(store, names.clone()).await?;
     let mut activity = engine(store).recent_activity(names, SPARKLINE_MINUTES).await?;
 
     let mut rows = Vec::new();
@@ -86,6 +93,7 @@ pub(crate) async fn queue_table(
             name: &queue.name,
             settings: controls.of_queue(&queue.name),
             counts: JobList::ALL.into_iter().zip(counts.iter().copied()).collect(),
+            has_refused_jobs: waits.contains_key(&queue.name),
             activity: activity.remove(&queue.name).unwrap_or_default(),
         };
         let concerns = summary.concerns(workers);
@@ -102,6 +110,7 @@ struct QueueSummary<'a> {
     name: &'a str,
     settings: QueueSettings,
     counts: Vec<(JobList, JobCount)>,
+    has_refused_jobs: bool,
     activity: Vec<(i64, Activity)>,
 }
 
@@ -121,6 +130,7 @@ impl QueueSummary<'_> {
 
         let checks = [
             (Concern::NoWorker, has_no_worker),
+            (Concern::Refused, self.has_refused_jobs),
             (Concern::Failing, is_failing),
             (Concern::DeadJobs, self.jobs(Phase::Dead).jobs > 0),
             (Concern::Behind, is_behind),

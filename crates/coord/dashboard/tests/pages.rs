@@ -10,7 +10,7 @@ use axum::{
 use esker_coord_api::{
     Clock, JobError, Name, NewJob, Queue, QueueOptions, SettingsChange, Start, StepOptions, Store, Task,
     Worker, WorkflowContext,
-    internal::{Activity, engine},
+    internal::{Activity, decline, engine},
 };
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_dashboard::{SignIn, pages};
@@ -595,6 +595,36 @@ async fn add_dead_job(queue: &Queue) {
     queue.enqueue("x").await.expect("an id");
     let job = queue.claim_one("w").await.expect("a claim").expect("a job");
     assert!(job.fail(Some("down")).await.expect("an answer"));
+}
+
+#[tokio::test]
+async fn ci_21_the_pages_and_the_metrics_show_a_job_that_waits_for_another_worker() {
+    let clock = Clock::manual(1000);
+    let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
+    let mut browser = Browser {
+        app: Router::new()
+            .nest("/jobs/metrics", esker_dashboard::metrics(store.clone()))
+            .nest("/jobs", pages(store.clone())),
+        cookie: String::new(),
+    };
+    let queue = store.queue("q", QueueOptions::default()).unwrap();
+    queue.enqueue("x").await.unwrap();
+    assert!(!browser.sees("", &[]).await.contains("refused"));
+
+    for seconds in [0, 90] {
+        clock.advance(seconds);
+        let refuse = async |job: &esker_coord_api::Attempt| Err(decline(job, "<b>no task", 3600).unwrap());
+        queue.work_ready(refuse).await.unwrap();
+        browser.sees("", &[">refused<"]).await;
+    }
+    let notice = "Job 1 has waited 1 min 30 s for a worker that can run it: &lt;b&gt;no task";
+    browser.sees("?queue=q", &[notice]).await;
+    browser
+        .sees(
+            "/metrics",
+            &["esker_queue_oldest_ready_seconds{queue=\"q\"} 90\n"],
+        )
+        .await;
 }
 
 #[tokio::test]

@@ -309,8 +309,9 @@
 //!
 //! Each handler runs in a [`tracing`](https://docs.rs/tracing) span named `job`, which records the queue, the id
 //! and the attempt. With the `opentelemetry` feature, that span belongs to the trace that enqueued the job. With
-//! the `metrics` feature, the counter `esker_jobs_total` and the histogram `esker_job_seconds` are reported to the
-//! recorder that your application has installed for the [`metrics`](https://docs.rs/metrics) crate. With the
+//! the `metrics` feature, the counter `esker_jobs_total` and the histograms `esker_job_seconds` and
+//! `esker_job_wait_seconds` are reported to the recorder that your application has installed for the
+//! [`metrics`](https://docs.rs/metrics) crate. With the
 //! `tower` feature, `serve` passes jobs to a service and its layers.
 //!
 //! # Tests

@@ -168,6 +168,7 @@ mod measuring {
             recorded,
             [
                 ("esker_job_seconds queue=mails", 3),
+                ("esker_job_wait_seconds queue=mails", 3),
                 ("esker_jobs_total queue=mails result=dead", 1),
                 ("esker_jobs_total queue=mails result=done", 2),
             ]

@@ -381,7 +381,7 @@ impl Jobs {
 
     /// Sweeps those jobs of the queue whose id is wanted.
     pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
-        let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted);
+        let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted).len() as u64;
         self.rows.retain(|id, Row { job, .. }| {
             !(job.queue == *queue && wanted(*id) && is_past_retention(job, now))
         });
@@ -579,7 +579,7 @@ impl Jobs {
         is_valid.then_some(&mut row.job)
     }
 
-    /// Moves jobs to dead that have a reason for it, at most `limit` for each reason, and returns their number.
+    /// Moves jobs to dead that have a reason for it, at most `limit` for each reason, and returns them without their payloads.
     fn move_to_dead(
         &mut self,
         queue: &Name,
@@ -587,8 +587,9 @@ impl Jobs {
         sweep: bool,
         limit: usize,
         wanted: impl Fn(i64) -> bool,
-    ) -> u64 {
+    ) -> Vec<Job> {
         let (mut expired, mut exhausted) = (0, 0);
+        let mut dead = Vec::new();
         let live = self
             .of(queue)
             .filter(|row| !row.is_held && row.job.state != JobState::Dead && wanted(row.job.id));
@@ -607,9 +608,13 @@ impl Jobs {
             if *count < limit {
                 *count += 1;
                 die(job, error, now);
+                dead.push(Job {
+                    payload: Vec::new().into(),
+                    ..job.clone()
+                });
             }
         }
-        (expired + exhausted) as u64
+        dead
     }
 }
 

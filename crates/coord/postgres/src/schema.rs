@@ -115,7 +115,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 5_782_920_413_723_605_990),
+            (18, 4_311_697_413_951_553_527),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

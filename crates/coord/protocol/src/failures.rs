@@ -1,4 +1,4 @@
-//! Reports each failed run to the app, after the failure is stored (WORK-16).
+//! Reports each failed run to the app after the failure is stored (WORK-16), and each job that dies without a run (CJ-46).
 
 use std::{
     sync::{Arc, OnceLock},
@@ -132,7 +132,44 @@ impl Drop for RunObserver {
         // If the receiver is gone, the report is dropped, which logs it.
         let _stopped = self.reports.send(Report {
             failure,
-            origin: self.process.clone(),
+            origin: Some(self.process.clone()),
+            is_delivered: false,
+        });
+    }
+}
+
+/// Reports the failures that have happened in no process, such as the expiry of a job.
+pub(super) struct WorkerObserver(ReportSender);
+
+impl WorkerObserver {
+    pub(super) fn reporting_to(reports: &ReportSender) -> Arc<dyn FailureObserver> {
+        Arc::new(Self(reports.clone()))
+    }
+}
+
+impl FailureObserver for WorkerObserver {
+    fn on_stored(&self, job: &Attempt, stored: JobFailure) {
+        let failure = Failure {
+            id: job.id,
+            queue: job.queue.to_string(),
+            attempt: stored.attempt,
+            max_attempts: job.options.max_attempts,
+            state: if stored.is_dead { "dead" } else { "retrying" },
+            cause: match stored.cause {
+                FailureCause::Crash => Cause::Crash,
+                _ => Cause::Esker,
+            },
+            error: stored.error,
+            stack: None,
+            trace_context: job.trace_context.clone(),
+            run: None,
+            payload_json: text_of(&job.payload),
+        };
+
+        // If the receiver is gone, the report is dropped, which logs it.
+        let _stopped = self.0.send(Report {
+            failure,
+            origin: None,
             is_delivered: false,
         });
     }
@@ -141,15 +178,18 @@ impl Drop for RunObserver {
 /// A failure on its way to the app. If it never arrives, it goes to Esker's own log.
 pub(super) struct Report {
     failure: Failure,
-    origin: InUse,
+    /// The process of the run, if there was one.
+    origin: Option<InUse>,
     is_delivered: bool,
 }
 
 impl Report {
-    /// Sends the report to the run's process, or to `another` if that process has ended. There is no third
+    /// Sends the report to the run's process, or to `another` if there is no such process. There is no third
     /// attempt, because the app's hook may be what kills the processes.
     pub(super) async fn deliver(mut self, another: impl Future<Output = Option<Arc<Link>>>) {
-        self.is_delivered = self.send_to(&self.origin.link).await;
+        if let Some(origin) = &self.origin {
+            self.is_delivered = self.send_to(&origin.link).await;
+        }
         if !self.is_delivered
             && let Some(link) = another.await
         {

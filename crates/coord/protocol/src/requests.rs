@@ -4,7 +4,7 @@
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_api::internal::fire_due_schedules;
+use esker_coord_api::internal::{Observers, fire_due_schedules, work_ready_observed};
 use esker_coord_api::{
     Attempt, Clock, JobPage, Queue, QueueOptions, SettingsChange, Store, Stream, StreamEvent,
 };
@@ -18,6 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    failures::WorkerObserver,
     link::{Link, OnHang, Parsed},
     managing::{NewSchedule, warn_without_scheduler},
     messages::{Hello, Json, Outgoing, Request, json_of, to_json},
@@ -329,6 +330,10 @@ impl Session<'_> {
             reports: reports_failures.then_some(&report),
             on_hang: OnHang::Wait,
         };
+        let observers = Observers {
+            failures: forwarder.reports.map(WorkerObserver::reporting_to),
+            metrics: None,
+        };
 
         let mut runs = 0;
         fire_due_schedules(self.store).await?;
@@ -336,9 +341,9 @@ impl Session<'_> {
             let before = runs;
             for (spec, queue) in &queues {
                 let handler = async |job: &Attempt| forwarder.forward(spec, job, self.link).await;
-                runs += queue.work_ready(handler).await?.claimed;
+                runs += work_ready_observed(queue, &observers, handler).await?.claimed;
                 while let Ok(report) = reports.try_recv() {
-                    report.deliver(async { None }).await;
+                    report.deliver(async { Some(Arc::clone(self.link)) }).await;
                 }
             }
             if runs == before {

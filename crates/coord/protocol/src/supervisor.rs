@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_coord_api::internal::{DispatcherGroup, Execution, Placement, Remote, dispatch};
+use esker_coord_api::internal::{DispatcherGroup, Execution, Observers, Placement, Remote, dispatch};
 use esker_coord_api::{Attempt, JobError, Queue, Store, WorkOptions};
 use esker_dashboard::internal::Metrics;
 use esker_support::text::printable;
@@ -15,7 +15,7 @@ use tokio::{sync::mpsc, task::coop::unconstrained, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    failures::{Report, ReportSender},
+    failures::{Report, ReportSender, WorkerObserver},
     filter::QueueFilter,
     link::{Link, OnHang},
     messages::Hello,
@@ -214,9 +214,7 @@ impl Supervisor<'_> {
                 if let Some(seconds) = spec.timeout {
                     job.set_timeout(duration(seconds));
                 }
-                let result = forwarder.forward(spec, job, link).await;
-                self.metrics.count(job, &result);
-                result
+                forwarder.forward(spec, job, link).await
             };
             match Remote::slot(job).map(|slot| slot.executor()) {
                 Some(executor) => forward(&pool.process(executor).ok_or_else(JobError::release)?).await,
@@ -232,10 +230,14 @@ impl Supervisor<'_> {
             grace: self.grace,
             ..WorkOptions::default()
         };
+        let observers = Observers {
+            failures: reports.map(WorkerObserver::reporting_to),
+            metrics: Some(Arc::new(self.metrics.clone())),
+        };
         let dispatching = dispatch(
             served.collect(),
             options,
-            pool.execution.take(),
+            pool.execution.take().observed_by(observers),
             handler,
             self.stop.clone(),
         );

@@ -20,7 +20,7 @@ pub(crate) use self::{
 };
 use crate::{
     clock::Pace,
-    history::{Event, History, ProcessId, RunId},
+    history::{Event, Failure, History, ProcessId, RunId},
 };
 
 /// The version of the app's code.
@@ -96,7 +96,22 @@ impl App {
                 .map(drop);
         }
 
-        Worker::with_state(&self.store, Arc::clone(self))
+        let mut worker = Worker::with_state(&self.store, Arc::clone(self));
+        if self.pace == Pace::Simulated {
+            // It never fires, but the worker has to store it at its start. Its runner's lock lasts too long for real time.
+            worker = worker.schedule("yearly", "@yearly", Tick);
+        }
+
+        self.record(Event::HookAdded);
+        worker
+            .on_error(async |failure, job| {
+                job.state().record(Event::HookCalled(Failure {
+                    job: job.id,
+                    error: failure.error,
+                    is_dead: failure.is_dead,
+                    max_attempts: job.options.max_attempts,
+                }));
+            })
             .options(self.options.clone())
             .task(async |chore, job: JobContext<Arc<Self>>| job.state().do_chore(chore, &job).await)
             .task(async |Tick, job| job.state().tick(&job).await)

@@ -1,6 +1,7 @@
 //! The promises that each history must keep. They say what must never happen, and what must happen in the end.
 
 mod claims;
+mod endings;
 mod workflows;
 
 use std::{
@@ -77,12 +78,16 @@ pub fn check(history: &History) -> Vec<Violation> {
         workflows::check_steps(&entries),
         workflows::check_reports(&entries),
         check_limits(&entries),
+        endings::check_starts(&entries),
+        endings::check_last_attempts(&entries),
         check_fences(&entries),
         check_schedule(&entries, history.pace),
     ];
     // A busy machine could make any real process late.
     if history.pace == Pace::Simulated {
         results.extend([claims::check_expiries(&entries), check_stops(&entries)]);
+        // In real time, a job can change between its failure and the read that describes it.
+        results.push(endings::check_hooks(&entries));
     }
 
     let violation = |breach: Breach| Violation {

@@ -10,7 +10,7 @@ mod transaction;
 use std::{future::poll_fn, sync::Arc, task::Waker, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, CancellationToken, Channel, Claim, Claimed, Error, Outcome, Result, StepCall, Store,
+    BoxFuture, CancellationToken, Channel, Claim, Claimed, Error, Job, Outcome, Result, StepCall, Store,
     WakeReceiver, internal::ClaimEnd, sleep,
 };
 use futures_util::FutureExt as _;
@@ -57,6 +57,8 @@ pub(crate) enum Effect<'a> {
     Acked(&'a Claim),
     Ended(&'a Claim, &'a ClaimEnd),
     Step(&'a StepCall),
+    /// The job as a failure has left it. Unlike the others, this is observed when the caller gets its answer.
+    FailureHeard(&'a Job),
 }
 
 /// The source of one process's faults.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-use esker_coord_api::Claim;
+use esker_coord_api::{Claim, Job, JobState};
 use esker_db_api::internal::Instant;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
@@ -40,6 +40,26 @@ pub(crate) enum ClaimOutcome {
     Failed(String),
     /// The job is pending again, and the attempt does not count.
     GivenBack,
+}
+
+/// A failed attempt, or the death of a job without a run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) job: i64,
+    pub(crate) error: String,
+    pub(crate) is_dead: bool,
+    pub(crate) max_attempts: i64,
+}
+
+impl From<&Job> for Failure {
+    fn from(job: &Job) -> Self {
+        Self {
+            job: job.id,
+            error: job.last_error.clone().unwrap_or_default(),
+            is_dead: job.state == JobState::Dead,
+            max_attempts: job.options.max_attempts,
+        }
+    }
 }
 
 /// One call of a handler.
@@ -84,12 +104,17 @@ pub(crate) enum Event {
     },
     Renewed(ClaimId),
     ClaimEnded(ClaimId, ClaimOutcome),
+    /// The answer to a call that has stored this failure has reached its worker.
+    FailureHeard(Failure),
     /// A step has its result, or its final error.
     StepSaved(i64, String),
     /// A failed attempt that is retried, or a note.
     NoteSaved(i64, String),
 
     // What the app does.
+    /// Its worker has an error hook.
+    HookAdded,
+    HookCalled(Failure),
     RunBegan(RunId, Vec<Limit>),
     /// The handler is polled.
     RunActive(RunId),
@@ -117,6 +142,7 @@ impl Event {
             Self::Claimed { claim, .. } | Self::Renewed(claim) | Self::ClaimEnded(claim, _) => {
                 Some(claim.job)
             }
+            Self::FailureHeard(failure) | Self::HookCalled(failure) => Some(failure.job),
             Self::RunBegan(run, _)
             | Self::RunActive(run)
             | Self::RunSucceeded(run)

@@ -214,6 +214,7 @@ impl Faults for Connection {
                 ClaimOutcome::Failed(error.clone().unwrap_or_default()),
             ),
             Effect::Ended(claim, _) => Event::ClaimEnded(claim.into(), ClaimOutcome::GivenBack),
+            Effect::FailureHeard(job) => Event::FailureHeard(job.into()),
             Effect::Step(call) => match &call.action {
                 StepAction::Sleep(claim) => Event::ClaimEnded(claim.into(), ClaimOutcome::GivenBack),
                 StepAction::Save(_, value) => describe_save(call, value),

@@ -185,6 +185,9 @@ impl Scenario<'_> {
             Action::Start(host) => {
                 let is_inline = self.rng.u8(..5) == 0;
                 self.start(host, is_inline);
+                if self.rng.u8(..8) == 0 {
+                    self.cut_off(Some(host));
+                }
             }
             Action::Restart(host) => {
                 self.stop(host);

@@ -10,10 +10,10 @@ use esker_coord_api::{
     QueueOptions, QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply,
     Store, StreamEvent, WakeReceiver,
     internal::{
-        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs,
-        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, KeyKind,
-        Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables,
-        WakeEngine, WorkerEngine, WorkflowEngine,
+        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, DeclinedJob, Exchange, ExchangeReply,
+        FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan,
+        KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset,
+        Tables, WakeEngine, WorkerEngine, WorkflowEngine,
     },
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
@@ -399,6 +399,7 @@ impl<E: Engine + FullEngine> AdminEngine for Joining<E> {
         job_details(queue: Name, id: i64) -> Option<JobDetails>;
         scan_jobs(queue: Name, list: JobList) -> JobScan;
         count_jobs(queues: Vec<Name>) -> Vec<JobCount>;
+        declined_jobs(queues: Vec<Name>) -> Vec<DeclinedJob>;
         search_jobs(text: String, is_thorough: bool) -> FoundJobs;
         recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
         oldest_snapshot() -> Option<HeldSnapshot>;

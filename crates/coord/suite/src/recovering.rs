@@ -1,13 +1,17 @@
 //! CQ-03, CJ-21, CP-11 and CP-15: what a store remembers of claims, crashes and redrives.
 
 use esker_coord_api::{
-    Claim, JobState, NewJob, SettingsChange, Step, StepAction, StepCall, StepReply,
-    internal::{Admission, ClaimEnd, ClaimReply, Crash, Exchange, JobExtras, JobFacts, ObjectKind},
+    Claim, Job, JobError, JobState, NewJob, Payload, SettingsChange, Start, Step, StepAction, StepCall,
+    StepReply,
+    internal::{
+        Admission, ClaimEnd, ClaimReply, Crash, Exchange, JobExtras, JobFacts, ObjectKind, decline,
+        worker_waits,
+    },
 };
 
 use crate::{
     World,
-    world::{job, local, name, options},
+    world::{expiring, job, local, name, options},
 };
 
 const RETRY: ClaimEnd = ClaimEnd::Retry {
@@ -211,6 +215,135 @@ pub async fn cj_21_an_attempt_that_is_taken_back_outlives_its_claim(world: World
         assert_eq!((found.state, found.attempts), (state, 2));
         jobs.cancel(id).await.unwrap();
     }
+}
+
+pub async fn cj_46_a_claim_returns_each_job_that_it_marks_as_dead_once(world: World) {
+    let jobs = world.queue_with("q", options(10, 2));
+    let exhausted = jobs.enqueue(NewJob::new("x").max_attempts(1)).await.unwrap();
+    let expired_in_claim = jobs.enqueue(expiring("x", 5)).await.unwrap();
+    jobs.enqueue("lives").await.unwrap();
+    assert_eq!(try_claim(&world, 9, Admission::All).await.dead, []);
+    let expired = jobs.enqueue(expiring("x", 11)).await.unwrap();
+    jobs.enqueue(expiring("lives", 12)).await.unwrap();
+    world.queue("other").enqueue("lives").await.unwrap();
+    world.advance(11).await;
+
+    let mut exchange = Exchange::claim(name("q"), local("w"), 1, 1, Admission::All);
+    let other = Exchange::claim(name("other"), local("w"), 1, 1, Admission::All);
+    exchange.claims.extend(other.claims);
+    let mut replies = world.inner().exchange(exchange).await.unwrap().claims;
+    replies[0].dead.sort_by_key(|job| job.id);
+
+    let mut expected = Vec::new();
+    for id in [exhausted, expired_in_claim, expired] {
+        expected.push(Job {
+            payload: Payload::from(""),
+            ..job(&jobs, id).await
+        });
+    }
+    assert_eq!((&replies[0].dead, &replies[1].dead), (&expected, &Vec::new()));
+    assert_eq!(try_claim(&world, 9, Admission::All).await.dead, []);
+}
+
+pub async fn cj_47_a_last_attempt_that_has_expired_among_others_runs_once_more(world: World) {
+    let plain = || NewJob::new("x");
+    for (new, crash, admission, isolate, is_spared) in [
+        (plain(), None, Admission::NoSuspects, true, true),
+        (plain(), None, Admission::NoLastAttempts, true, true),
+        (plain().serial("key", 1), None, Admission::NoSuspects, true, true),
+        (plain(), Some(Crash::Process), Admission::NoSuspects, true, true),
+        (plain(), None, Admission::All, true, false),
+        (plain(), None, Admission::NoSuspects, false, false),
+        (plain().max_attempts(1), None, Admission::NoSuspects, true, false),
+        (expiring("x", 11), None, Admission::NoSuspects, true, false),
+    ] {
+        let case = format!("{new:?}, {crash:?}, {admission:?}, isolate {isolate}");
+        let jobs = world.queue_with("q", options(10, 2));
+        jobs.configure(SettingsChange::new().isolate(isolate))
+            .await
+            .unwrap();
+        let id = jobs.enqueue(new).await.unwrap();
+        if job(&jobs, id).await.options.max_attempts == 2 {
+            attempt(&world, RETRY, crash).await;
+        }
+        claim(&world).await;
+
+        world.advance(11).await;
+        let reply = try_claim(&world, 9, admission).await;
+        let is_suspect = reply.risky.is_some_and(|job| job.is_suspect);
+        assert_eq!(
+            (is_suspect, reply.dead.is_empty()),
+            (is_spared, is_spared),
+            "{case}"
+        );
+
+        if is_spared {
+            let alone = try_claim(&world, 9, Admission::UpToSuspect).await;
+            assert_eq!(
+                (alone.claimed_suspect(), alone.jobs[0].job.attempts),
+                (Some(id), 2)
+            );
+            world.advance(11).await;
+            try_claim(&world, 9, admission).await;
+        }
+        assert_eq!(job(&jobs, id).await.state, JobState::Dead, "{case}");
+    }
+}
+
+pub async fn cj_47_a_job_that_has_had_its_run_alone_is_not_spared(world: World) {
+    let jobs = world.queue_with("q", options(10, 2));
+    let id = jobs.enqueue("x").await.unwrap();
+    claim(&world).await;
+    world.advance(11).await;
+    assert_eq!(
+        try_claim(&world, 9, Admission::UpToSuspect)
+            .await
+            .claimed_suspect(),
+        Some(id)
+    );
+
+    world.advance(11).await;
+    let reply = try_claim(&world, 9, Admission::UpToSuspect).await;
+    assert_eq!((reply.jobs.len(), reply.dead.len()), (0, 1));
+}
+
+pub async fn ci_21_a_refused_job_waits_from_its_first_refusal_until_it_runs(world: World) {
+    let jobs = world.queue("q");
+    let end_ready_jobs = async |error: fn(&Job) -> JobError| {
+        jobs.work_ready(async |job| Err(error(job))).await.unwrap();
+    };
+    let refuse = |job: &Job| decline(job, "ImportError: no such task\nat line 1", 3600).unwrap();
+    let waited = async || {
+        let waits = worker_waits(world.store(), vec![name("other"), name("q")])
+            .await
+            .unwrap();
+        assert!(
+            waits
+                .iter()
+                .all(|(queue, wait)| queue == "q" && wait.reason == "ImportError: no such task")
+        );
+        waits.get("q").map(|wait| (wait.job, wait.waited_s))
+    };
+
+    jobs.enqueue(NewJob::new("later").start(Start::After(100)))
+        .await
+        .unwrap();
+    let first = jobs.enqueue(NewJob::new("first").tenant("ann", 1)).await.unwrap();
+    assert_eq!(waited().await, None);
+    end_ready_jobs(refuse).await;
+    assert_eq!(waited().await, Some((first, 0)));
+
+    for round in 1..=6 {
+        world.advance(60).await;
+        end_ready_jobs(refuse).await;
+        world.advance(1).await;
+        assert_eq!(waited().await, Some((first, 61 * round)));
+    }
+
+    // A worker has run them. They keep their errors, and are soon due again.
+    world.advance(60).await;
+    end_ready_jobs(|_| JobError::snooze(60)).await;
+    assert_eq!(waited().await, None);
 }
 
 pub async fn cp_11_a_valid_claim_can_begin_to_count_attempts_per_step(world: World) {

@@ -9,6 +9,7 @@ use crate::{
         tables::Tables,
     },
     queues::owners::Owners,
+    worker::decline::DeclinedJob,
 };
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for the dashboard and the commands.
@@ -28,6 +29,12 @@ pub trait AdminEngine: Send + Sync {
     /// Counts what [`scan_jobs`](Self::scan_jobs) finds: for each queue in turn, in each list of
     /// [`JobList::ALL`] (CI-19).
     fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>>;
+
+    /// Returns the jobs that a worker may have declined (CI-21): for each queue, the first
+    /// [`MAX_DECLINED`](crate::internal::MAX_DECLINED) by id among the scheduled jobs that
+    /// [`scan_jobs`](Self::scan_jobs) finds, if they are due within [`MAX_DECLINE_DELAY_S`](crate::internal::MAX_DECLINE_DELAY_S) and
+    /// their last error begins with [`DECLINED_PREFIX`](crate::internal::DECLINED_PREFIX).
+    fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>>;
 
     /// Finds the jobs of all queues that have a text as their id, key or tenant, or in their payload or error. Unless it `is_thorough`,
     /// it reads only the job with that id and the newest live, dead and done jobs (CI-04).

@@ -27,6 +27,7 @@ use crate::{
     },
     schedules::engine::ScheduleEngine,
     wakes::engine::WakeEngine,
+    worker::decline::DeclinedJob,
     worker::engine::WorkerEngine,
     workflows::{engine::WorkflowEngine, repair::StepReset},
 };
@@ -291,6 +292,11 @@ impl AdminEngine for Fallback {
         })
     }
 
+    fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>> {
+        let _ = queues;
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {
         let _ = (text, is_thorough);
         lacking("search jobs")
@@ -357,7 +363,11 @@ async fn exchange_in_parts(engine: &dyn Engine, exchange: Exchange) -> Result<Ex
             is_claimed: true,
             visibility_timeout_s: last.job.options.visibility_timeout_s,
         });
-        reply.claims.push(ClaimReply { jobs, risky });
+        reply.claims.push(ClaimReply {
+            jobs,
+            risky,
+            dead: Vec::new(),
+        });
     }
 
     Ok(reply)

@@ -18,7 +18,7 @@ pub enum ClaimEnd {
     Release,
     /// See [`Engine::snooze`](crate::Engine::snooze).
     Snooze(i64),
-    /// A snooze that says why its worker cannot run the job (WORK-27).
+    /// A snooze with an error: the worker cannot run the job (WORK-27), or its shared process has died (CJ-47).
     Decline {
         /// The job's new last error.
         reason: String,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use esker_db_api::LONGEST_SLEEP;
 
 use super::claim_end::Crash;
-use crate::{Claim, Claimed, Job, LocalName, Name, NextTime, is_suspect};
+use crate::{Claim, Claimed, Job, LocalName, Name, NextTime, death_reason, is_suspect, last_error};
 
 /// The result of polling a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +54,22 @@ pub enum Admission {
     NoSuspects,
     /// The claim ends before the first last attempt.
     NoLastAttempts,
+}
+
+impl Admission {
+    /// True if the claim's worker runs suspects alone.
+    pub fn isolates(self) -> bool {
+        self != Self::All
+    }
+}
+
+/// Returns whether a job gets its last attempt back, because that claim has expired while other jobs could
+/// have caused the crash (CJ-47). `crash` is the job's stored crash. The claim of a suspect stores
+/// [`Crash::Worker`], so a job that has run alone is not spared.
+pub fn is_spared(job: &Job, crash: Option<Crash>, now: i64) -> bool {
+    death_reason(job, now, false) == Some(last_error::MAX_ATTEMPTS)
+        && job.options.max_attempts > 1
+        && crash != Some(Crash::Worker)
 }
 
 /// The job at which its [`Admission`] has ended a claim.
@@ -136,6 +152,17 @@ pub struct ClaimReply {
     pub jobs: Vec<Claimed>,
     /// The job at which the claim has ended early.
     pub risky: Option<RiskyJob>,
+    /// The jobs that the claim has marked as dead (CQ-05), in no order. Their payloads are empty, because
+    /// there may be thousands of large ones.
+    pub dead: Vec<Job>,
+}
+
+impl ClaimReply {
+    /// Returns the id of the claimed job that must run alone.
+    pub fn claimed_suspect(&self) -> Option<i64> {
+        self.risky.filter(|job| job.is_suspect && job.is_claimed)?;
+        self.jobs.last().map(|claimed| claimed.job.id)
+    }
 }
 
 /// Acknowledgements and claims that share a commit. The acknowledgements come first.

@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Attempt, Effects, JobError, Name, NewJob, Queue, QueueOptions, Result, WorkOptions, WorkReport,
-    engine::full::FullEngine,
+    engine::full::FullEngine, worker::outcomes::Observers,
 };
 
 /// A handle to an outbox: a queue of deliveries with its own options. Applications cannot open the underlying queue
@@ -74,7 +74,8 @@ impl Outbox {
         worker: &str,
         delivery: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     ) -> Result<bool> {
-        Ok(self.queue.work_one(worker, delivery).await?.is_some())
+        let observers = Observers::default();
+        Ok(self.queue.work_one(worker, &observers, delivery).await?.is_some())
     }
 
     /// Runs deliveries until `stop` is cancelled, like [`Queue::work`] (CO-02).

@@ -18,9 +18,14 @@ use serde_json::value::RawValue;
 use tokio::{sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{executors::ExecutorSlot, result_waits::ResultWaits, served_queue::ServedQueue};
+use super::{
+    executors::ExecutorSlot,
+    outcomes::{FailureObserver, OutcomeFacts},
+    result_waits::ResultWaits,
+    served_queue::ServedQueue,
+};
 use crate::{
-    Effects, Error, Job, JobError, JobFailure, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
+    Effects, Error, Job, JobError, JobHandle, Name, QueueSettings, Result, StepAction, StepCall,
     locks::lease::Lease,
     log_targets,
     queues::{claim_end::Crash, extras::JobExtras},
@@ -38,12 +43,6 @@ use crate::{
 const OWN_LOCK_WAIT: Duration = Duration::from_secs(10);
 
 const OWN_LOCK: &str = "the job is locked by the transaction that has saved its step or acknowledged it; commit that before the job's next call";
-
-/// Watches one run, and is dropped after its outcome is stored.
-pub trait FailureObserver: Send + Sync {
-    /// Is called if the run has failed.
-    fn on_stored(&self, job: &Attempt, failure: JobFailure);
-}
 
 /// A handler's value as JSON, or the reason why it could not be encoded.
 pub(super) type EncodedResult = Result<Box<RawValue>, String>;
@@ -80,7 +79,9 @@ pub struct Attempt {
     /// Tells of a change to the last three.
     changed: Notify,
     pub(super) has_timed_out: AtomicBool,
+    /// Watches only this run, and is dropped after its outcome is stored.
     pub(super) observer: OnceLock<Arc<dyn FailureObserver>>,
+    pub(super) facts: OutcomeFacts,
     this: Weak<Self>,
     /// The job's queue, if a dispatcher has claimed it.
     served_queue: Option<Arc<ServedQueue>>,
@@ -134,6 +135,7 @@ impl Attempt {
             changed: Notify::new(),
             has_timed_out: AtomicBool::new(false),
             observer: OnceLock::new(),
+            facts: OutcomeFacts::default(),
             this: this.clone(),
             served_queue,
             slot: OnceLock::new(),
@@ -325,7 +327,8 @@ impl Attempt {
             return self.attempts;
         }
 
-        let stored = self.handle.engine.get_job(self.handle.queue(), self.id).await;
+        let read = || self.handle.engine.get_job(self.handle.queue(), self.id);
+        let stored = Box::pin(self.retrying(read)).await;
         stored.ok().flatten().map_or(self.attempts, |job| job.attempts)
     }
 

@@ -440,6 +440,7 @@ impl ClaimLoop<'_> {
         let mut suspect = None;
         let mut jobs = Vec::new();
         for ((quota, reply), (taken, configured)) in quotas.iter().zip(reply.claims).zip(receivers) {
+            self.dispatcher.deaths.add(reply.dead);
             for claimed in reply.jobs {
                 let is_last = claimed.job.attempts >= claimed.job.options.max_attempts;
                 jobs.push(ClaimedJob {

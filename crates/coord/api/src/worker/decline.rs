@@ -1,18 +1,27 @@
 //! A job that does not fit its worker's code waits for another worker (WORK-27).
 //!
 //! The end of the wait is part of the job's last error. Operators and all workers read it there, and it
-//! costs no statement of its own.
+//! costs no statement of its own. The error's second line has the times of the first and the latest refusal,
+//! from which the dashboard, `doctor` and the metrics see the wait (CI-21).
+
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
 use super::{JobError, error::FailureAction};
-use crate::{Job, log_targets};
+use crate::{Job, Name, Result, Store, log_targets};
 
-const PREFIX: &str = "may wait for another worker until ";
+/// The start of the last error of a declined job.
+pub const DECLINED_PREFIX: &str = "may wait for another worker until ";
 
-/// The bounds of the time between two offers of the job, which grows as the job waits.
+/// The shortest time between two offers of the job. That time grows as the job waits.
 const MIN_DELAY_S: i64 = 2;
-const MAX_DELAY_S: i64 = 60;
+
+/// The longest time between two offers of the job.
+pub const MAX_DECLINE_DELAY_S: i64 = 60;
+
+/// The most declined jobs that an engine returns for one queue.
+pub const MAX_DECLINED: usize = 100;
 
 /// A job that is due this long after the end of its wait has run and slept since, so it may wait again.
 const STALE_AFTER_S: i64 = 300;
@@ -46,12 +55,94 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
         );
     }
 
+    let first = job
+        .last_error
+        .as_deref()
+        .and_then(parse_refusals)
+        .filter(|(_, latest)| is_next_offer(job.run_at, *latest))
+        .map_or(now, |(first, _)| first);
+    let (first, latest) = (
+        Timestamp::from_second(first).ok()?,
+        Timestamp::from_second(now).ok()?,
+    );
+
     let left = end - now;
-    let delay = (limit_s.saturating_sub(left) / 4).clamp(MIN_DELAY_S, MAX_DELAY_S);
+    let delay = (limit_s.saturating_sub(left) / 4).clamp(MIN_DELAY_S, MAX_DECLINE_DELAY_S);
     Some(JobError::new(
-        format!("{PREFIX}{until}: {reason}"),
+        format!("{DECLINED_PREFIX}{until}: {reason}\nrefused from {first} to {latest}"),
         FailureAction::Decline(delay.min(left)),
     ))
+}
+
+/// A scheduled job whose last error is that of a refusal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeclinedJob {
+    /// Its queue.
+    pub queue: String,
+    /// Its id.
+    pub id: i64,
+    /// The time at which it is ready again.
+    pub run_at: i64,
+    /// Its last error.
+    pub last_error: String,
+    /// The store's time.
+    pub now: i64,
+}
+
+/// The wait of a job for another worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WorkerWait {
+    /// The job's id.
+    pub job: i64,
+    /// The seconds since its first refusal.
+    pub waited_s: i64,
+    /// Why the latest worker could not run it.
+    pub reason: String,
+}
+
+/// Returns the longest wait in each of these queues that has one (CI-21).
+pub async fn worker_waits(store: &Store, queues: Vec<Name>) -> Result<BTreeMap<String, WorkerWait>> {
+    let mut waits: BTreeMap<String, WorkerWait> = BTreeMap::new();
+    for job in store.0.declined_jobs(queues).await? {
+        if let Some(wait) = job.wait()
+            && waits
+                .get(&job.queue)
+                .is_none_or(|longest| wait.waited_s > longest.waited_s)
+        {
+            waits.insert(job.queue, wait);
+        }
+    }
+    Ok(waits)
+}
+
+impl DeclinedJob {
+    fn wait(&self) -> Option<WorkerWait> {
+        let (first, latest) = parse_refusals(&self.last_error)?;
+        let (_, reason) = first_line(&self.last_error).split_once(": ")?;
+        is_next_offer(self.run_at, latest).then(|| WorkerWait {
+            job: self.id,
+            waited_s: self.now.saturating_sub(first).max(0),
+            reason: reason.to_owned(),
+        })
+    }
+}
+
+/// True if a job's start follows from its latest refusal. A job that has run and slept since keeps its error.
+/// The margin covers the time from the claim to the stored refusal.
+fn is_next_offer(run_at: i64, refused_at: i64) -> bool {
+    run_at <= refused_at.saturating_add(2 * MAX_DECLINE_DELAY_S)
+}
+
+/// Returns the times of the first and the latest refusal. Workers of 0.1.3 store neither.
+fn parse_refusals(last_error: &str) -> Option<(i64, i64)> {
+    let times = last_error.strip_prefix(DECLINED_PREFIX)?.lines().nth(1)?;
+    let (first, latest) = times.strip_prefix("refused from ")?.split_once(" to ")?;
+    Some((parse_time(first)?, parse_time(latest)?))
+}
+
+fn parse_time(text: &str) -> Option<i64> {
+    text.parse().ok().map(Timestamp::as_second)
 }
 
 fn first_line(text: &str) -> &str {
@@ -59,6 +150,6 @@ fn first_line(text: &str) -> &str {
 }
 
 fn parse_end(last_error: &str) -> Option<i64> {
-    let (time, _) = last_error.strip_prefix(PREFIX)?.split_once(": ")?;
-    time.parse().ok().map(Timestamp::as_second)
+    let (time, _) = last_error.strip_prefix(DECLINED_PREFIX)?.split_once(": ")?;
+    parse_time(time)
 }

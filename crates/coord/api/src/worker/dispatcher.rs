@@ -15,11 +15,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Attempt, JobError, WorkOptions, WorkReport, check_prefetch, claim_loop,
+    deaths::Deaths,
     executors::Executors,
     isolation::{DispatcherGroup, Permits},
     lost_claims::LostClaims,
     maintenance,
     maintenance::Maintenance,
+    outcomes::Observers,
     presence::Presence,
     result_waits::ResultWaits,
     run::{RunContext, RunOutcome, run},
@@ -69,9 +71,16 @@ pub struct Execution {
     pub(super) group: Arc<DispatcherGroup>,
     /// Cancelling this ends the grace period early.
     pub(super) grace_expired: CancellationToken,
+    pub(super) observers: Observers,
 }
 
 impl Execution {
+    /// Reports the outcomes of the jobs to these observers.
+    #[must_use]
+    pub fn observed_by(self, observers: Observers) -> Self {
+        Self { observers, ..self }
+    }
+
     /// Runs handlers in other processes, which the caller adds to the [`executors`](Self::executors).
     pub fn in_processes(placement: Placement, group: Arc<DispatcherGroup>) -> Self {
         Self {
@@ -123,6 +132,8 @@ pub(super) struct Dispatcher {
     pub(super) maintenance: Maintenance,
     pub(super) lost_claims: LostClaims,
     pub(super) result_waits: Arc<ResultWaits>,
+    pub(super) deaths: Deaths,
+    observers: Observers,
     presence: Presence,
     pub(super) placement: Placement,
     pub(super) executors: Arc<Executors>,
@@ -211,6 +222,8 @@ impl Dispatcher {
         Ok(Self {
             lost_claims: LostClaims::new(engine.clone(), worker.clone()),
             result_waits: ResultWaits::new(names.clone()),
+            deaths: Deaths::new(engine.clone(), worker.clone(), execution.observers.clone()),
+            observers: execution.observers.clone(),
             presence: Presence::new(engine.clone(), &options.worker, names, options.concurrency),
             worker,
             placement: execution.placement,
@@ -274,8 +287,19 @@ impl Dispatcher {
             .boxed()
     }
 
-    /// Runs a handler for each received job, until the channel is closed.
+    /// Runs the claimed jobs, and reports those that the claims have marked as dead.
     async fn run_jobs(
+        &self,
+        handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
+        claimed: mpsc::UnboundedReceiver<Vec<ClaimedJob>>,
+        tally: &mut Tally,
+    ) {
+        let running = self.run_handlers(handler, claimed, tally);
+        self.deaths.report_during(running, &self.grace_expired).await;
+    }
+
+    /// Runs a handler for each received job, until the channel is closed.
+    async fn run_handlers(
         &self,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
         mut claimed: mpsc::UnboundedReceiver<Vec<ClaimedJob>>,
@@ -305,6 +329,7 @@ impl Dispatcher {
     ) -> RunOutcome {
         let context = RunContext {
             options: &self.options,
+            observers: &self.observers,
             stopping: &self.stopping,
             grace_expired: &self.grace_expired,
             dispatched: Some((self, &job.assignment)),

@@ -99,6 +99,7 @@ impl JobError {
 
     /// The label in `esker_jobs_total` for a run that ends with this error.
     #[doc(hidden)]
+    #[deprecated(note = "only the stored outcome decides about the label")]
     pub fn result(&self, job: &crate::Job) -> &'static str {
         match self.action {
             FailureAction::Retry(_) | FailureAction::Crash if job.attempts < job.options.max_attempts => {
@@ -157,7 +158,7 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for JobError {
     }
 }
 
-/// A failed run of a job, as an [error hook](crate::Worker::on_error) gets it.
+/// A failed run of a job, or its death without a run, as an [error hook](crate::Worker::on_error) gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JobFailure {
@@ -165,7 +166,8 @@ pub struct JobFailure {
     pub error: String,
     /// The way in which the run has failed.
     pub cause: FailureCause,
-    /// The number of the attempt. It is lower than the job's own count if a step has reset that (CP-11).
+    /// The number of the attempt. It is lower than the job's own count if a step has reset that (CP-11),
+    /// and 0 if the job has expired before its first attempt.
     pub attempt: i64,
     /// True if the job is dead, and false if it will be retried.
     pub is_dead: bool,
@@ -181,6 +183,10 @@ pub enum FailureCause {
     Panic,
     /// The run has exceeded its [timeout](crate::Task::timeout).
     Timeout,
+    /// The job has [expired](crate::NewJob::expires_after) while no worker held it.
+    Expired,
+    /// The claim of the job's last attempt has expired, usually because its worker has died.
+    Crash,
 }
 
 #[cfg(test)]

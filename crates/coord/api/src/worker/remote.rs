@@ -5,7 +5,7 @@ use std::{
     task::{Context, Waker},
 };
 
-use super::{Attempt, JobError, attempt::FailureObserver, error::FailureAction, executors::ExecutorSlot};
+use super::{Attempt, JobError, error::FailureAction, executors::ExecutorSlot, outcomes::FailureObserver};
 use crate::workflows::{
     calls::step_name,
     replay::{catch_up::OnChange, sequencer::Call},

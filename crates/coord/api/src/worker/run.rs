@@ -15,6 +15,7 @@ use tracing::Instrument as _;
 use super::{
     Attempt, JobError, WorkOptions,
     dispatcher::{Assignment, Dispatcher, Placement},
+    outcomes::{HandlerTimer, Observers},
     verdict::Verdict,
 };
 use crate::{Error, JobHandle, Result, locks::lease::Lease, log_targets};
@@ -26,6 +27,7 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) struct RunContext<'w> {
     pub(super) options: &'w WorkOptions,
+    pub(super) observers: &'w Observers,
     /// Cancelled when no handler may start any more.
     pub(super) stopping: &'w CancellationToken,
     /// Cancelled when handlers are dropped and failed calls are not repeated.
@@ -69,19 +71,6 @@ pub(super) async fn run(
     handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
     context: RunContext<'_>,
 ) -> Result<RunOutcome> {
-    #[cfg(feature = "metrics")]
-    let queue = handle.job().queue.to_string();
-    let running = supervise(handle, handler, context);
-    #[cfg(feature = "metrics")]
-    let running = super::measured::measured(queue, running);
-    running.await
-}
-
-async fn supervise(
-    handle: JobHandle,
-    handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
-    context: RunContext<'_>,
-) -> Result<RunOutcome> {
     let assignment = context.assignment();
     let queue = assignment.map(|assignment| Arc::clone(&assignment.queue));
     let lease = Lease::of_claim(
@@ -92,6 +81,19 @@ async fn supervise(
     .renewed_early_by(assignment.map(|assignment| assignment.taken.clone()))
     .timed_by(assignment.map(|assignment| &*assignment.first_renewals));
     let job = Attempt::new(handle, lease, context.stopping.clone(), queue);
+
+    let outcome = supervise(Arc::clone(&job), handler, context).await;
+    context
+        .observers
+        .report(&job, *outcome.as_ref().unwrap_or(&RunOutcome::Lost));
+    outcome
+}
+
+async fn supervise(
+    job: Arc<Attempt>,
+    handler: impl AsyncFnOnce(&Attempt) -> Result<(), JobError>,
+    context: RunContext<'_>,
+) -> Result<RunOutcome> {
     let lease = &job.lease;
 
     // The store may have made a slow claim much later than it was asked for. A release then saves the attempt.
@@ -205,11 +207,7 @@ async fn call_handler(
         ),
         None => None,
     };
-    #[cfg(feature = "metrics")]
-    let _timer = super::measured::Timer {
-        queue: job.queue.as_str(),
-        begun: esker_db_api::internal::Instant::now(),
-    };
+    let _timer = HandlerTimer::start(job);
 
     let handler = pin!(async { handler(job).await }.instrument(span));
     match context.placement() {

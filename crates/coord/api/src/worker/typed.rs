@@ -1,12 +1,14 @@
 //! A worker with a typed handler for each task (CJ-27 to CJ-30). It is a thin layer over the dispatcher.
 
 mod context;
+mod ending;
 mod failures;
 mod signals;
 mod workflow;
 
 use std::{collections::BTreeMap, fmt, future::pending, pin::pin, sync::Arc};
 
+use esker_db_api::Backoff;
 use futures_util::{
     FutureExt as _,
     future::{Either, join, select},
@@ -16,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     context::Shared,
+    ending::log_ending,
     failures::{ErrorHook, FailureReporter},
     signals::StopSignals,
 };
@@ -26,10 +29,11 @@ pub use self::{
 use super::{
     Attempt, JobError, WorkOptions, WorkReport,
     dispatcher::{Execution, Placement, dispatch},
+    outcomes::Observers,
     run::RunOutcome,
 };
 use crate::{
-    BoxFuture, Error, JobFailure, NewJob, Queue, QueueOptions, Result, Store, Task,
+    BoxFuture, Error, JobFailure, NewJob, Queue, QueueOptions, Result, Store, Task, log_targets,
     schedules::scheduler::fire_due_schedules, workflows::replay::catch_up::OnChange,
 };
 
@@ -64,7 +68,8 @@ type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>
 /// Retries, cancellation and the renewal of claims work as in [`Queue::work`]. The tasks share the worker's
 /// [slots](WorkOptions::concurrency), and the most urgent job goes first.
 ///
-/// Mistakes in the setup, such as two handlers for one queue, are returned when the worker starts.
+/// Mistakes in the setup, such as two handlers for one queue, are returned when the worker starts. It also logs
+/// the error that ends it, or that it was dropped, and waits out an outage of the database (CJ-48).
 #[must_use = "a worker does nothing until it is run"]
 pub struct Worker<S = ()> {
     shared: Arc<Shared<S>>,
@@ -217,7 +222,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         self
     }
 
-    /// Calls `hook` for each failed run, once the failure is stored. That includes panics and timeouts.
+    /// Calls `hook` for each failed run, once the failure is stored. That includes panics and timeouts, and jobs
+    /// that this worker finds dead because they or their last claims have expired (CJ-46).
     ///
     /// A hook runs as its own task. It can read the job and the worker's state, but the job's claim has ended.
     /// A stopping worker waits five seconds for it.
@@ -268,6 +274,10 @@ impl<S: Send + Sync + 'static> Worker<S> {
     /// From this call on, those signals no longer end the process by themselves. If the worker is only one
     /// part of your program, use [`run_until`](Self::run_until).
     pub async fn run(self) -> Result<WorkReport> {
+        log_ending(self.run_until_signal()).await
+    }
+
+    async fn run_until_signal(self) -> Result<WorkReport> {
         let mut signals = StopSignals::listen()
             .map_err(|error| Error::option("the worker", format!("it cannot listen for signals: {error}")))?;
         let stop = CancellationToken::new();
@@ -291,7 +301,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
             shutdown.await;
             stop.cancel();
         };
-        alongside(self.work(&stop, CancellationToken::new()), stopping).await
+        log_ending(alongside(self.work(&stop, CancellationToken::new()), stopping)).await
     }
 
     /// Fires the schedules that are due, and runs one job at a time until none is ready (CJ-30).
@@ -303,11 +313,12 @@ impl<S: Send + Sync + 'static> Worker<S> {
         fire_due_schedules(&self.shared.store).await?;
 
         let failures = FailureReporter::new(self.error_hooks.clone());
+        let observers = failures.observers();
         let mut report = WorkReport::default();
         loop {
             let claimed_before = report.claimed;
             for queue in std::mem::take(&mut queues) {
-                let outcome = self.run_one(&queue, &failures).await?;
+                let outcome = self.run_one(&queue, &observers).await?;
                 if let Some(outcome) = outcome {
                     report.count(outcome);
                 }
@@ -327,11 +338,11 @@ impl<S: Send + Sync + 'static> Worker<S> {
     fn run_one<'a>(
         &'a self,
         queue: &'a Queue,
-        failures: &Arc<FailureReporter>,
+        observers: &'a Observers,
     ) -> BoxFuture<'a, Result<Option<RunOutcome>>> {
-        let route = self.router(failures);
+        let route = self.router();
         let handler = move |job: &Attempt| route(job);
-        Box::pin(queue.work_one(&self.options.worker, handler))
+        Box::pin(queue.work_one(&self.options.worker, observers, handler))
     }
 
     /// Checks the setup, stores the schedules, and returns the queues.
@@ -361,13 +372,33 @@ impl<S: Send + Sync + 'static> Worker<S> {
         Ok(queues)
     }
 
+    /// Repeats the setup while the database fails.
+    async fn set_up_when_available(&self) -> Result<Vec<Queue>> {
+        let mut backoff = Backoff::default();
+        loop {
+            match self.set_up().await {
+                Err(error) if error.is_transient() => tracing::warn!(
+                    target: log_targets::WORKER,
+                    error = error.report(),
+                    "could not store the worker's schedules; retrying"
+                ),
+                result => return result,
+            }
+            backoff.wait().await;
+        }
+    }
+
     fn work<'a>(
         &'a self,
         stop: &'a CancellationToken,
         grace_expired: CancellationToken,
     ) -> BoxFuture<'a, Result<WorkReport>> {
         Box::pin(async move {
-            let Some(queues) = stop.run_until_cancelled(self.set_up()).await.transpose()? else {
+            let Some(queues) = stop
+                .run_until_cancelled(self.set_up_when_available())
+                .await
+                .transpose()?
+            else {
                 return Ok(WorkReport::default());
             };
             let failures = FailureReporter::new(self.error_hooks.clone());
@@ -406,24 +437,22 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let execution = Execution {
             placement: Placement::Tasks,
             grace_expired,
+            observers: failures.observers(),
             ..Execution::default()
         };
-        let route = self.router(failures);
+        let route = self.router();
         let handler = move |job: &Attempt| job.shared().run_as_task(route(job));
         Box::pin(dispatch(queues, self.options.clone(), execution, handler, stop))
     }
 
     /// Returns a function that wraps a job's handler in the middleware. None of the app's code runs before
     /// the first poll of its result.
-    fn router(&self, failures: &Arc<FailureReporter>) -> impl Fn(&Attempt) -> RunFuture + use<S> {
-        let failures = Arc::clone(failures);
+    fn router(&self) -> impl Fn(&Attempt) -> RunFuture + use<S> {
         let shared = Arc::clone(&self.shared);
         let handlers = self.handlers.clone();
         let all_middleware = self.middleware.clone();
 
         move |job| {
-            job.observer
-                .get_or_init(|| Arc::<FailureReporter>::clone(&failures));
             let context = JobContext::new(job.shared(), Arc::clone(&shared));
 
             let mut running = handlers[job.queue.as_str()](context.clone());

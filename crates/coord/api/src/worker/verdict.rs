@@ -8,6 +8,7 @@ use futures_util::future::select;
 use super::{
     Attempt, JobError,
     attempt::Interruption,
+    dispatcher::Placement,
     error::FailureAction,
     run::{RunContext, RunOutcome},
 };
@@ -58,7 +59,7 @@ impl Verdict {
         Self::NotDone(JobError::release(), FailureCause::Error)
     }
 
-    /// Stores the verdict, and reports a failure to the run's observer.
+    /// Stores the verdict, and notes a stored failure for the run's report.
     pub(super) async fn conclude(
         self,
         job: &Attempt,
@@ -116,13 +117,28 @@ impl VerdictWriter<'_> {
         let action = error.action;
         self.prepare(action == FailureAction::Crash).await;
 
-        let attempt = job.counted_attempts().await;
+        let attempt = match action {
+            FailureAction::Retry(_) | FailureAction::Crash | FailureAction::Fail => {
+                job.counted_attempts().await
+            }
+            // A release at a stop must not wait for that read.
+            _ => job.attempts,
+        };
+        let usual_delay = || backoff(attempt, job.options.backoff_base_s);
         let retry = |delay: Option<i64>| ClaimEnd::Retry {
             error: error.text.clone(),
-            delay: delay.unwrap_or_else(|| backoff(attempt, job.options.backoff_base_s)),
+            delay: delay.unwrap_or_else(usual_delay),
         };
+        let is_spared = action == FailureAction::Crash && self.spares_last_attempt(attempt).await?;
         let (end, crash) = match action {
             FailureAction::Retry(delay) => (retry(delay), None),
+            FailureAction::Crash if is_spared => {
+                let end = ClaimEnd::Decline {
+                    reason: error.to_string(),
+                    delay: usual_delay(),
+                };
+                (end, Some(self.context.placement().crash_extent()))
+            }
             FailureAction::Crash => (retry(None), Some(self.context.placement().crash_extent())),
             FailureAction::Fail => (ClaimEnd::Fail(error.text.clone()), None),
             FailureAction::Snooze(delay) => (ClaimEnd::Snooze(delay.max(1)), None),
@@ -141,6 +157,7 @@ impl VerdictWriter<'_> {
 
         let panicked = cause == FailureCause::Panic;
         let outcome = match end {
+            _ if is_spared => RunOutcome::Retried { panicked },
             ClaimEnd::Retry { .. } if attempt < job.options.max_attempts => RunOutcome::Retried { panicked },
             ClaimEnd::Retry { .. } | ClaimEnd::Fail(_) => RunOutcome::Failed { panicked },
             ClaimEnd::Release if action == FailureAction::Release => RunOutcome::Released,
@@ -159,18 +176,29 @@ impl VerdictWriter<'_> {
         };
         let outcome = self.store(outcome, write).await?;
 
-        if matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. })
-            && let Some(observer) = job.observer.get()
-        {
+        if matches!(outcome, RunOutcome::Retried { .. } | RunOutcome::Failed { .. }) {
             let failure = JobFailure {
                 error: error.text.unwrap_or_default(),
                 cause,
                 attempt,
                 is_dead,
             };
-            observer.on_stored(job, failure);
+            job.facts.failure.get_or_init(|| failure);
         }
         Ok(outcome)
+    }
+
+    /// Returns whether a crash has ended the job's last attempt in a process that it shared with others. That
+    /// attempt does not count, and runs again alone (CJ-47).
+    async fn spares_last_attempt(&self, attempt: i64) -> Result<bool> {
+        let job = self.job;
+        let is_last_retry = attempt > 1 && attempt >= job.options.max_attempts;
+        let has_shared_process =
+            job.previous_crash.get().is_none() && self.context.placement() != Placement::SingleJobProcesses;
+
+        // Only a dispatcher isolates jobs.
+        let can_isolate = self.context.dispatched.is_some();
+        Ok(is_last_retry && has_shared_process && can_isolate && job.queue_settings().await?.isolate)
     }
 
     /// Makes the writes that an isolated run owes before its claim ends. A stop does not wait long for them.

@@ -5,8 +5,10 @@ mod finding;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 
-use esker_coord::{Controls, Inspection, Location, inspection::QueueInspection};
-use esker_coord_api::internal::{LiveWorker, is_unserved, live_workers};
+use std::collections::BTreeMap;
+
+use esker_coord::{Controls, Inspection, Location, Name, Store, inspection::QueueInspection};
+use esker_coord_api::internal::{LiveWorker, WorkerWait, is_unserved, live_workers, worker_waits};
 use esker_db_api::internal::versions::Need;
 
 pub use self::finding::{Check, Finding, Status, report};
@@ -15,6 +17,7 @@ use crate::{
     context::Context,
     exit::Exit,
     format::{counted, duration},
+    output::printable,
     program::with_own_name,
     store::{self, Access},
 };
@@ -77,12 +80,13 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
         return Ok(vec![outdated.remedy(remedy)]);
     }
     let store = store::open(context, Access::Read, None).await?;
-    let read = tokio::try_join!(store.inspect(), store.controls(), live_workers(&store));
+    let read = tokio::try_join!(inspect_with_waits(&store), store.controls(), live_workers(&store));
     store.close().await;
-    let (found, controls, live) = read?;
+    let ((found, waits), controls, live) = read?;
     let mut findings = vec![TABLES.ok("they are up to date")];
     let warnings = |queue: &QueueInspection| queue_warnings(queue, controls.of_queue(&queue.name).paused);
     findings.extend(found.queues.iter().flat_map(warnings));
+    findings.extend(waits.iter().map(|(queue, wait)| refusal_warning(queue, wait)));
     if !findings.iter().any(Finding::needs_attention) {
         let queues = counted(found.queues.len() as u64, "queue");
         findings.push(QUEUES.ok(format!("{queues}, without dead or overdue jobs")));
@@ -90,6 +94,30 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     findings.extend(workers(&found, &controls, &live));
     findings.push(schedules(&found, &controls));
     Ok(findings)
+}
+
+async fn inspect_with_waits(
+    store: &Store,
+) -> esker_coord::Result<(Inspection, BTreeMap<String, WorkerWait>)> {
+    let found = store.inspect().await?;
+    let names = found
+        .queues
+        .iter()
+        .map(|queue| Name::trusted(queue.name.as_str()));
+    let waits = worker_waits(store, names.collect()).await?;
+    Ok((found, waits))
+}
+
+fn refusal_warning(queue: &str, wait: &WorkerWait) -> Finding {
+    let found = format!(
+        "job {} in `{queue}` has waited {} for a worker that can run it: {}",
+        wait.job,
+        duration(wait.waited_s),
+        printable(&wait.reason)
+    );
+    QUEUES
+        .warning(found)
+        .remedy("unless a deploy is under way, fix the task's import or arguments, and restart the workers")
 }
 
 fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {

@@ -1,4 +1,7 @@
 //! The Rust app of `packages/tests/test_runtimes.py`, which describes its tasks and actions.
+//! With `--endings`, it is that of `test_endings.py`.
+
+mod endings;
 
 use std::{
     env, error::Error, fs::OpenOptions, future::pending, io::Write as _, path::Path, process, time::Duration,
@@ -55,6 +58,10 @@ impl Task for Parallel {
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<(), Box<dyn Error>> {
     let store = open(&env::var("DATABASE_URL")?).await?;
+    if env::args().any(|argument| argument == "--endings") {
+        return endings::work(&store).await;
+    }
+
     let options = WorkOptions {
         grace: Duration::from_hours(1),
         ..WorkOptions::default()

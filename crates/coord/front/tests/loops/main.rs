@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod endings;
 mod heartbeats;
 mod locking;
 mod lost_claims;

@@ -3,8 +3,8 @@
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
     internal::{
-        ActivityByQueue, AdminEngine, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList, JobScan,
-        Owners, SliceEngine, Tables,
+        ActivityByQueue, AdminEngine, DeclinedJob, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList,
+        JobScan, Owners, SliceEngine, Tables,
     },
 };
 
@@ -44,6 +44,13 @@ impl AdminEngine for MemoryEngine {
         self.view(|state, now| {
             let count_lists = |queue| JobList::ALL.map(|list| state.jobs.scan(queue, list, now).count());
             queues.iter().flat_map(count_lists).collect()
+        })
+    }
+
+    fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>> {
+        self.view(|state, now| {
+            let of_queue = |queue| state.jobs.declined(queue, now);
+            queues.iter().flat_map(of_queue).collect()
         })
     }
 

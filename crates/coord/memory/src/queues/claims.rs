@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use esker_coord_api::{
     Budget, Claimed, Gate, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, MAX_TURNS_PER_CLAIM, Name,
     NextTime, QueueSettings, claim_sort_key,
-    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, SettingsEdit, is_ahead},
+    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, SettingsEdit, is_ahead, is_spared},
     is_claim_expired, is_claimable,
 };
 
@@ -21,7 +21,10 @@ impl Jobs {
         now: i64,
     ) -> ClaimReply {
         let queue = &request.queue;
-        self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM, |_| true);
+        if request.admission.isolates() && self.gate(queue).settings.isolate {
+            self.spare_last_attempts(queue, now);
+        }
+        let dead = self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM, |_| true);
         self.settle_steps(now);
         self.rewind(queue, now);
         let gate = self.gate(queue);
@@ -76,7 +79,26 @@ impl Jobs {
                 .or_default()
                 .spend(claimed.len(), now);
         }
-        ClaimReply { jobs: claimed, risky }
+
+        let reply = ClaimReply {
+            jobs: claimed,
+            risky,
+            dead,
+        };
+        if let Some(suspect) = reply.claimed_suspect().and_then(|id| self.rows.get_mut(&id)) {
+            suspect.crash = Some(Crash::Worker);
+        }
+        reply
+    }
+
+    /// Gives jobs their last attempts back, which they have lost beside others (CJ-47).
+    fn spare_last_attempts(&mut self, queue: &Name, now: i64) {
+        for row in self.of(queue) {
+            if !row.is_held && is_spared(&row.job, row.crash, now) {
+                row.job.attempts = row.job.options.max_attempts - 1;
+                row.crash = Some(Crash::Worker);
+            }
+        }
     }
 
     /// The jobs whose valid claims have this token, each with its stored crash.

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use esker_coord_api::{
     JobState, Name, Phase,
     internal::{
-        ACTIVITY_MINUTES, Activity, ActivityByQueue, FoundJobs, JobDetails, JobFacts, JobList, JobScan,
-        MAX_FOUND, MAX_PRUNED, Parent,
+        ACTIVITY_MINUTES, Activity, ActivityByQueue, DECLINED_PREFIX, DeclinedJob, FoundJobs, JobDetails,
+        JobFacts, JobList, JobScan, MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_PRUNED, Parent,
     },
 };
 
@@ -141,6 +141,27 @@ impl Jobs {
             .all()
             .filter(|job| job.queue == *queue && Phase::of(job, now) == phase);
         JobScan::of(list, jobs.map(|job| (job.id, job.run_at)), now)
+    }
+
+    pub(crate) fn declined(&self, queue: &Name, now: i64) -> Vec<DeclinedJob> {
+        let declined = |id| {
+            let job = &self.rows[&id].job;
+            let last_error = job.last_error.clone()?;
+            let is_due_soon = job.run_at <= now.saturating_add(MAX_DECLINE_DELAY_S);
+            (is_due_soon && last_error.starts_with(DECLINED_PREFIX)).then(|| DeclinedJob {
+                queue: queue.to_string(),
+                id,
+                run_at: job.run_at,
+                last_error,
+                now,
+            })
+        };
+        let scheduled = self.scan(queue, JobList::In(Phase::Scheduled), now).ids;
+        scheduled
+            .into_iter()
+            .filter_map(declined)
+            .take(MAX_DECLINED)
+            .collect()
     }
 
     pub(crate) fn search(&self, text: &str) -> FoundJobs {

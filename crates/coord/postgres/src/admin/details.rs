@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use esker_coord_api::{
     Name,
-    internal::{FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
+    internal::{
+        DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
+        MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED,
+    },
 };
 use esker_db_postgres::{Database, Planner};
 use tokio_postgres::types::Type;
@@ -12,7 +15,7 @@ use tokio_postgres::types::Type;
 use crate::{
     Error,
     queues::job::{self, dead_columns, live_columns, one},
-    text::escape,
+    text::{escape, unescape},
 };
 
 const DETAILS: &str = concat!(
@@ -91,6 +94,40 @@ pub(crate) async fn count(database: &Database, queues: &[Name]) -> Result<Vec<Jo
         }
     });
     Ok(counts.collect())
+}
+
+const DECLINED: &str = "SELECT q.name, found.*, c.now_s FROM (SELECT {schema}.clock($1) AS now_s OFFSET 0) c, \
+    unnest($2) WITH ORDINALITY q (name, place), \
+    LATERAL (SELECT j.id, j.run_at, j.last_error FROM {schema}.scan_jobs(c.now_s, q.name, 'scheduled', $3) s, \
+            LATERAL (SELECT id, run_at, last_error FROM {schema}.jobs WHERE id = s.id OFFSET 0) j \
+        WHERE s.run_at > c.now_s AND s.run_at <= {schema}.after(c.now_s, $4) AND starts_with(j.last_error, $5) \
+        ORDER BY j.id LIMIT $6) found \
+    ORDER BY q.place, found.id";
+
+pub(crate) async fn declined(database: &Database, queues: &[Name]) -> Result<Vec<DeclinedJob>, Error> {
+    let queues: Vec<&str> = queues.iter().map(Name::as_str).collect();
+    let most_scanned = i64::try_from(MAX_SCANNED).expect("the limit is small");
+    let most_found = i64::try_from(MAX_DECLINED).expect("the limit is small");
+    let parameters = [
+        (&database.now() as _, Type::INT8),
+        (&queues as _, Type::TEXT_ARRAY),
+        (&most_scanned as _, Type::INT8),
+        (&MAX_DECLINE_DELAY_S as _, Type::INT8),
+        (&DECLINED_PREFIX as _, Type::TEXT),
+        (&most_found as _, Type::INT8),
+    ];
+    let rows = database
+        .read_planned(Planner::ByIndex, Duration::MAX, DECLINED, &parameters)
+        .await?;
+
+    let jobs = rows.iter().map(|row| DeclinedJob {
+        queue: row.get(0),
+        id: row.get(1),
+        run_at: row.get(2),
+        last_error: unescape(row.get(3)),
+        now: row.get(4),
+    });
+    Ok(jobs.collect())
 }
 
 pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {

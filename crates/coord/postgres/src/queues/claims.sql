@@ -38,18 +38,21 @@ END $$;
 
 -- Changes the jobs of a queue whose claim or time has expired, at most `max_jobs` of each kind. Expired jobs, and those
 -- without attempts left, become dead jobs. The others can be claimed again, and the first `wanted` of them are among those
--- that are changed. Returns the number of jobs that died. The last two arguments come from a bookmark.
+-- that are changed. Returns the ids of the jobs that died. `first_deadline` and `first_expiry` come from a bookmark.
+-- With `spares`, a job gets its last attempt back unless that has run alone (CJ-47).
 CREATE OR REPLACE FUNCTION {schema}.expire_claims(
     now_s bigint, queue_name text, max_jobs bigint, wanted bigint,
-    first_deadline bigint DEFAULT -9223372036854775808, first_expiry bigint DEFAULT -9223372036854775808
-) RETURNS bigint
+    first_deadline bigint DEFAULT -9223372036854775808, first_expiry bigint DEFAULT -9223372036854775808,
+    spares boolean DEFAULT false
+) RETURNS bigint[]
 LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     expired bigint[];
     others bigint[];
-    died bigint := 0;
+    spared bigint[];
+    died bigint[] := '{}';
 BEGIN
     SELECT array_agg(c.id) FILTER (WHERE c.is_expired), array_agg(c.id) FILTER (WHERE NOT c.is_expired)
         INTO expired, others
@@ -58,7 +61,8 @@ BEGIN
                 AND j.claim_expires_at >= first_deadline
             ORDER BY j.claim_expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED) c;
     IF expired IS NOT NULL THEN
-        died := died + {schema}.move_to_dead(now_s, expired, 'expired');
+        PERFORM {schema}.move_to_dead(now_s, expired, 'expired');
+        died := died || expired;
     END IF;
     IF others IS NOT NULL THEN
         -- They were due before, although the clock may have been set back since.
@@ -67,17 +71,25 @@ BEGIN
     IF coalesce(cardinality(expired), 0) + coalesce(cardinality(others), 0) = max_jobs THEN
         PERFORM {schema}.expire_first_claims(now_s, queue_name, wanted);
     END IF;
-    SELECT array_agg(c.id) FILTER (WHERE c.is_expired), array_agg(c.id) FILTER (WHERE NOT c.is_expired)
-        INTO expired, others
-        FROM (SELECT j.id, j.expires_at IS NOT NULL AND j.expires_at <= now_s AS is_expired FROM {schema}.jobs j
+    SELECT array_agg(c.id) FILTER (WHERE c.is_expired), array_agg(c.id) FILTER (WHERE NOT c.is_expired AND c.is_spared),
+            array_agg(c.id) FILTER (WHERE NOT c.is_expired AND NOT c.is_spared)
+        INTO expired, spared, others
+        FROM (SELECT j.id, j.expires_at IS NOT NULL AND j.expires_at <= now_s AS is_expired,
+                spares AND j.max_attempts > 1 AND j.crash IS DISTINCT FROM 'worker' AS is_spared FROM {schema}.jobs j
             WHERE j.queue = queue_name AND j.state = 'final_attempt' AND j.claim_expires_at < now_s
                 AND j.claim_expires_at >= first_deadline
             ORDER BY j.claim_expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED) c;
     IF expired IS NOT NULL THEN
-        died := died + {schema}.move_to_dead(now_s, expired, 'expired');
+        PERFORM {schema}.move_to_dead(now_s, expired, 'expired');
+        died := died || expired;
+    END IF;
+    IF spared IS NOT NULL THEN
+        UPDATE {schema}.jobs j SET state = 'expired_claim', run_at = least(j.run_at, now_s),
+            attempts = j.max_attempts - 1, crash = 'worker' WHERE j.id = ANY (spared);
     END IF;
     IF others IS NOT NULL THEN
-        died := died + {schema}.move_to_dead(now_s, others, NULL);
+        PERFORM {schema}.move_to_dead(now_s, others, NULL);
+        died := died || others;
     END IF;
     expired := ARRAY(SELECT j.id FROM {schema}.jobs j
         WHERE j.queue = queue_name AND j.state IN ('pending', 'expired_claim', 'waiting', 'tenant_waiting')
@@ -85,7 +97,8 @@ BEGIN
             AND (j.token IS NULL OR j.claim_expires_at < now_s)
         ORDER BY j.expires_at LIMIT max_jobs FOR UPDATE SKIP LOCKED);
     IF cardinality(expired) > 0 THEN
-        died := died + {schema}.move_to_dead(now_s, expired, 'expired');
+        PERFORM {schema}.move_to_dead(now_s, expired, 'expired');
+        died := died || expired;
     END IF;
     RETURN died;
 END $$;
@@ -120,7 +133,8 @@ AS $$ SELECT ARRAY[job.id, octet_length(job.payload),
 -- request gets the first jobs in the order of claims. It has enough when it has its number of jobs, or `max_bytes` of their
 -- payloads. Within a priority the due jobs come first in the index. Each priority is therefore read from its first job to the
 -- first that is not due, and jobs that wait cost nothing.
--- A job that must run alone is the last of its request, and has the state `alone` (CJ-21).
+-- A job that must run alone is the last of its request, and has the state `alone` (CJ-21). Its stored crash becomes
+-- `worker`, so that `expire_claims` does not spare it.
 --
 -- A request ends before a job below its minimum priority, or above its maximum risk. A last attempt has the risk 1, or 2 if it must run
 -- alone. With `request_bookmarks`, the searches start at those (`bookmarks.sql`).
@@ -128,7 +142,7 @@ AS $$ SELECT ARRAY[job.id, octet_length(job.payload),
 -- One result carries all kinds of rows, to save round trips. If `request` is
 --   1 or more: the row is a job of that request, and `rank` is its order. A row without an id stands for the risky job
 --     that has ended the request, and its state is `last_attempt` or `suspect`;
---   0: `rank` is the number of jobs that died of an expiry;
+--   0: the row is a job that has died of an expiry, without its payload, and `rank` is its queue's first request;
 --   -2: `state` is a queue's new bookmark, and `rank` is the queue's first request.
 CREATE OR REPLACE FUNCTION {schema}.claim(
     given_now bigint, request_queues text[], request_workers text[], request_tokens bigint[], request_counts bigint[],
@@ -157,6 +171,8 @@ DECLARE
     overdue_kind int;
     gate {schema}.queue_settings;
     alone bigint[];
+    spares boolean;
+    died bigint[];
     mark {schema}.bookmark;
     has_bookmark boolean := false;
     -- The result of `pick` for each job.
@@ -198,19 +214,23 @@ BEGIN
             END IF;
         END IF;
         IF overdue_kind = 1 THEN
+            spares := gate.isolate IS NOT FALSE
+                AND (request_isolates[current_request] OR request_max_risks[current_request] < 2) IS TRUE;
             IF has_bookmark THEN
-                rank := {schema}.expire_claims(
-                    now_s, queue_name, max_expired, wanted, mark.first_deadline, mark.first_expiry);
+                died := {schema}.expire_claims(
+                    now_s, queue_name, max_expired, wanted, mark.first_deadline, mark.first_expiry, spares);
                 PERFORM {schema}.settle_changed_keys(),
                     {schema}.settle_keys(now_s, queue_name, mark.first_unsettled);
                 mark := {schema}.advance_bookmark(now_s, queue_name, mark, gate.concurrency IS NOT NULL);
             ELSE
-                rank := {schema}.expire_claims(now_s, queue_name, max_expired, wanted);
+                died := {schema}.expire_claims(now_s, queue_name, max_expired, wanted, spares => spares);
                 PERFORM {schema}.settle_changed_keys(), {schema}.settle_keys(now_s, queue_name);
             END IF;
-            IF rank > 0 THEN
-                request := 0;
-                RETURN NEXT;
+            IF cardinality(died) > 0 THEN
+                RETURN QUERY SELECT 0, current_request::bigint, d.id, 'dead'::text, ''::bytea, d.priority, d.run_at, d.attempts,
+                        d.max_attempts, d.visibility_timeout_s, d.backoff_base_s, d.dead_letter_retention_s, NULL::text,
+                        NULL::bigint, NULL::bigint, d.created_at, d.expires_at, d.boundary, d.last_error, d.died_at, NULL::text
+                    FROM {schema}.dead_jobs d WHERE d.id = ANY (died);
             END IF;
         END IF;
         IF gate.queue IS NOT NULL THEN
@@ -295,7 +315,7 @@ BEGIN
                     attempts = j.attempts + 1, token = request_tokens[p.request],
                     worker = request_workers[p.request], claimed_at = now_s,
                     claim_expires_at = {schema}.after(now_s, j.visibility_timeout_s),
-                    written_by = pg_current_xact_id(),
+                    written_by = pg_current_xact_id(), crash = CASE WHEN j.id = ANY (alone) THEN 'worker' ELSE j.crash END,
                     unique_key = CASE WHEN j.key_until_done THEN j.unique_key END, former_key = coalesce(j.unique_key, j.former_key),
                     notes_end = j.notes_end OR nullif(gate.concurrency IS NOT NULL OR {schema}.keeps_done(gate.options), false)
                 FROM unnest(ids, requests) WITH ORDINALITY AS p (id, request, rank)

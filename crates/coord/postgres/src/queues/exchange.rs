@@ -20,7 +20,7 @@ use crate::{Error, single_row, streams::MAX_BYTES, text::escape};
 ///
 /// The column [`REQUEST`] says what a row means:
 /// - -1: a valid acknowledgement, whose position is in [`RANK`].
-/// - 0: a count of further dead rows for the vacuum, in [`RANK`].
+/// - 0: a job that has died, for the claim request whose number is in [`RANK`].
 /// - 1 or more: a job for the claim request with that number.
 /// - [`BOOKMARK_ROW`]: a queue's new bookmark.
 ///
@@ -84,12 +84,18 @@ impl Call for ExchangeCall {
         rows.sort_by_cached_key(|row| row.get::<_, i64>(RANK));
 
         let mut acked = vec![false; calls.iter().map(|call| call.exchange.acks.len()).sum()];
-        let mut dead_rows = rows.len() as u64;
         for row in &rows {
             let rank: i64 = row.get(RANK);
             match usize::try_from(row.get::<_, i32>(REQUEST)) {
                 Err(_) => acked[usize::try_from(rank - 1).expect("positions are counted from 1")] = true,
-                Ok(0) => dead_rows += rank.unsigned_abs(),
+                Ok(0) => {
+                    let request = usize::try_from(rank - 1).expect("positions are counted from 1");
+                    let (call, claim) = requests.origins[request];
+                    let queue = &calls[call].exchange.claims[claim].queue;
+                    replies[call].claims[claim]
+                        .dead
+                        .push(job::read(row, RANK + 1, queue));
+                }
                 Ok(request) => {
                     let (call, claim) = requests.origins[request - 1];
                     let exchange = &calls[call].exchange;
@@ -102,7 +108,7 @@ impl Call for ExchangeCall {
                 }
             }
         }
-        database.note_dead_rows("jobs", dead_rows);
+        database.note_dead_rows("jobs", rows.len() as u64);
 
         let mut acked = acked.into_iter();
         for (call, reply) in calls.iter().zip(&mut replies) {

@@ -556,7 +556,8 @@ CREATE FUNCTION esker.escaped(given text) RETURNS text;
 CREATE FUNCTION esker.exact_clock(given bigint) RETURNS double precision;
 CREATE FUNCTION esker.expire_claims(now_s bigint, queue_name text, max_jobs bigint, wanted bigint,
     first_deadline bigint DEFAULT '-9223372036854775808'::bigint,
-    first_expiry bigint DEFAULT '-9223372036854775808'::bigint) RETURNS bigint;
+    first_expiry bigint DEFAULT '-9223372036854775808'::bigint,
+    spares boolean DEFAULT false) RETURNS bigint[];
 CREATE FUNCTION esker.expire_first_claims(now_s bigint, queue_name text, wanted bigint) RETURNS void;
 CREATE FUNCTION esker.fail_job(id bigint, token bigint, error text DEFAULT NULL::text,
     given_now bigint DEFAULT NULL::bigint) RETURNS void;

@@ -311,7 +311,7 @@ BEGIN
     died := {schema}.move_to_dead(now_s, ARRAY(SELECT j.id FROM {schema}.jobs j
         WHERE j.queue = queue_name AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
         ORDER BY j.id FOR UPDATE), 'expired');
-    died := died + {schema}.expire_claims(now_s, queue_name, 9223372036854775807, 0);
+    died := died + cardinality({schema}.expire_claims(now_s, queue_name, 9223372036854775807, 0));
     WITH gone AS (DELETE FROM {schema}.dead_jobs d WHERE d.queue = queue_name AND d.delete_at IS NOT NULL AND d.delete_at <= now_s
         RETURNING d.id) SELECT array_agg(g.id) INTO ids FROM gone g;
     PERFORM {schema}.forget_steps(ids);

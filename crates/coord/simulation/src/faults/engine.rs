@@ -8,10 +8,10 @@ use esker_coord_api::{
     LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step,
     StepCall, StepReply, StreamEvent, WakeReceiver,
     internal::{
-        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, Exchange, ExchangeReply, FoundJobs,
-        FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan, KeyKind,
-        Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, Tables,
-        WakeEngine, WorkerEngine, WorkflowEngine, engine,
+        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, DeclinedJob, Exchange, ExchangeReply,
+        FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan,
+        KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset,
+        Tables, WakeEngine, WorkerEngine, WorkflowEngine, engine,
     },
 };
 
@@ -203,7 +203,7 @@ impl QueueEngine for FaultyEngine {
     }
 
     fn exchange(&self, exchange: Exchange) -> BoxFuture<'_, Result<ExchangeReply>> {
-        send!(self, exchange, |inner, faults| {
+        let answer = send!(self, exchange, |inner, faults| {
             let acks = exchange.acks.clone();
             let reply = inner.exchange(exchange).await?;
             for ((_, claim), _) in acks.iter().zip(&reply.acked).filter(|(_, was_valid)| **was_valid) {
@@ -211,6 +211,14 @@ impl QueueEngine for FaultyEngine {
             }
             for claimed in reply.claims.iter().flat_map(|claim| &claim.jobs) {
                 faults.observe(Effect::Claimed(claimed));
+            }
+            Ok(reply)
+        });
+
+        Box::pin(async move {
+            let reply: ExchangeReply = answer.await?;
+            for job in reply.claims.iter().flat_map(|claim| &claim.dead) {
+                self.layer.0.observe(Effect::FailureHeard(job));
             }
             Ok(reply)
         })
@@ -223,10 +231,27 @@ impl QueueEngine for FaultyEngine {
         end: ClaimEnd,
         crash: Option<Crash>,
     ) -> BoxFuture<'_, Result<bool>> {
-        send!(self, end_claim, |inner, faults| {
-            let was_valid = inner.end_claim(queue, claim.clone(), end.clone(), crash).await?;
+        let answer = send!(self, end_claim, |inner, faults| {
+            let was_valid = inner
+                .end_claim(queue.clone(), claim.clone(), end.clone(), crash)
+                .await?;
             if was_valid {
                 faults.observe(Effect::Ended(&claim, &end));
+            }
+
+            let has_failed = was_valid && matches!(end, ClaimEnd::Retry { .. } | ClaimEnd::Fail(_));
+            let failed = if has_failed {
+                inner.get_job(queue, claim.id).await?
+            } else {
+                None
+            };
+            Ok((was_valid, failed))
+        });
+
+        Box::pin(async move {
+            let (was_valid, failed) = answer.await?;
+            if let Some(job) = &failed {
+                self.layer.0.observe(Effect::FailureHeard(job));
             }
             Ok(was_valid)
         })
@@ -267,6 +292,7 @@ impl AdminEngine for FaultyEngine {
         job_details(queue: Name, id: i64) -> Option<JobDetails>;
         scan_jobs(queue: Name, list: JobList) -> JobScan;
         count_jobs(queues: Vec<Name>) -> Vec<JobCount>;
+        declined_jobs(queues: Vec<Name>) -> Vec<DeclinedJob>;
         search_jobs(text: String, is_thorough: bool) -> FoundJobs;
         recent_activity(queues: Vec<Name>, minutes: i64) -> ActivityByQueue;
         oldest_snapshot() -> Option<HeldSnapshot>;

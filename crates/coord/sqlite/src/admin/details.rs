@@ -2,7 +2,10 @@
 
 use esker_coord_api::{
     Name, Phase,
-    internal::{FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan, MAX_FOUND, MAX_SCANNED},
+    internal::{
+        DECLINED_PREFIX, DeclinedJob, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
+        MAX_DECLINE_DELAY_S, MAX_DECLINED, MAX_FOUND, MAX_SCANNED,
+    },
 };
 use rusqlite::{Connection, OptionalExtension, params, types::Type};
 
@@ -159,6 +162,36 @@ pub(crate) fn count(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<
         }
     }
     Ok(counts)
+}
+
+const DECLINED: &str =
+    "SELECT run_at, last_error FROM esker_jobs WHERE id = ?1 AND run_at <= ?2 AND instr(last_error, ?3) = 1";
+
+pub(crate) fn declined(conn: &Connection, queues: &[Name], now: i64) -> Result<Vec<DeclinedJob>, Error> {
+    let list = JobList::In(Phase::Scheduled);
+    let latest = now.saturating_add(MAX_DECLINE_DELAY_S);
+    let mut select = conn.prepare_cached(DECLINED)?;
+
+    let mut jobs = Vec::new();
+    for queue in queues {
+        let read = |id| {
+            let job = select.query_one(params![id, latest, DECLINED_PREFIX], |row| {
+                Ok(DeclinedJob {
+                    queue: queue.to_string(),
+                    id,
+                    run_at: row.get(0)?,
+                    last_error: row.get(1)?,
+                    now,
+                })
+            });
+            job.optional().transpose()
+        };
+        let scheduled = scan(conn, queue, list, now)?.after(list, 0);
+        for job in scheduled.into_iter().filter_map(read).take(MAX_DECLINED) {
+            jobs.push(job?);
+        }
+    }
+    Ok(jobs)
 }
 
 pub(crate) fn search(conn: &Connection, text: &str, is_thorough: bool) -> Result<FoundJobs, Error> {

@@ -3,8 +3,8 @@
 use esker_coord_api::{
     BoxFuture, Inspection, Name, Result,
     internal::{
-        ActivityByQueue, AdminEngine, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList, JobScan,
-        Owners, SliceEngine, Tables,
+        ActivityByQueue, AdminEngine, DeclinedJob, FoundJobs, HeldSnapshot, JobCount, JobDetails, JobList,
+        JobScan, Owners, SliceEngine, Tables,
     },
 };
 
@@ -34,6 +34,10 @@ impl AdminEngine for SqliteEngine {
 
     fn count_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<JobCount>>> {
         self.read_at(move |snapshot, now| details::count(snapshot.connection(), &queues, now))
+    }
+
+    fn declined_jobs(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<DeclinedJob>>> {
+        self.read_at(move |snapshot, now| details::declined(snapshot.connection(), &queues, now))
     }
 
     fn search_jobs(&self, text: String, is_thorough: bool) -> BoxFuture<'_, Result<FoundJobs>> {

@@ -195,7 +195,7 @@ fn sweep(conn: &Connection, queue: i64, name: &Name, id: i64, now: i64) -> rusql
         .prepare_cached(LIVE)?
         .query_one([id, queue], |row| read_live(row, name));
     let has_died = match live.optional()? {
-        Some(job) => move_if_dead(conn, queue, &job, now, true)?,
+        Some(job) => move_if_dead(conn, queue, &job, now, true)?.is_some(),
         None => false,
     };
 

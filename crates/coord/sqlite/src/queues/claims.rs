@@ -10,7 +10,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 
 use esker_coord_api::{
     Budget, Claimed, Job, JobState, LocalName, MAX_EXPIRED_PER_CLAIM, Name, NextTime,
-    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, is_ahead},
+    internal::{ClaimReply, ClaimRequest, Crash, QueuePoll, is_ahead, is_spared},
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
@@ -60,6 +60,10 @@ pub(crate) const MARK_CLAIM_EXPIRED: &str = concat!(
     state!(ExpiredClaim),
     ", run_at = min(run_at, ?2) WHERE id = ?1"
 );
+/// Gives a job its last attempt back, and makes it a suspect (CJ-47).
+const SPARE: &str = "UPDATE esker_jobs SET attempts = max_attempts - 1, crash = 'worker' WHERE id = ?1";
+/// Notes that a claimed job runs alone, so that it is not spared.
+const MARK_ALONE: &str = "UPDATE esker_jobs SET crash = 'worker' WHERE id = ?1";
 pub(crate) const FIRST_PRIORITY: &str = concat!(
     "SELECT priority FROM esker_jobs INDEXED BY esker_jobs_claimable WHERE queue_id = ?1 AND ",
     claimable!(),
@@ -157,7 +161,7 @@ pub(crate) fn claim(
     let Some(id) = find_queue(conn, queue)? else {
         return Ok(ClaimReply::default());
     };
-    expire(conn, id, queue, request.count, now)?;
+    let dead = expire(conn, id, request, now)?;
 
     let mut gate = settings::gate(conn, id)?;
     if is_ahead(&gate, now) {
@@ -205,17 +209,24 @@ pub(crate) fn claim(
         ])?;
     }
 
-    Ok(ClaimReply {
+    let reply = ClaimReply {
         jobs: claimed.into_iter().map(|job| Claimed { job, token }).collect(),
         risky,
-    })
+        dead,
+    };
+    if let Some(suspect) = reply.claimed_suspect() {
+        conn.prepare_cached(MARK_ALONE)?.execute([suspect])?;
+    }
+    Ok(reply)
 }
 
 /// Handles expired claims and expired jobs. A job with an expired claim becomes claimable, and keeps that
-/// claim until the next. If it has no attempt left or has expired, it is moved to the dead ones.
+/// claim until the next. If it has no attempt left or has expired, it is moved to the dead ones, and returned.
 ///
-/// One call handles a bounded number. The first `n` claimable jobs, in the order of claims, are among them.
-fn expire(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Result<(), Error> {
+/// One call handles a bounded number. The first claimable jobs that the request wants are among them.
+fn expire(conn: &Connection, queue: i64, request: &ClaimRequest, now: i64) -> Result<Vec<Job>, Error> {
+    let name = &request.queue;
+    let mut dead = Vec::new();
     let mut mark = conn.prepare_cached(MARK_CLAIM_EXPIRED)?;
     for state in [State::Processing, State::FinalAttempt] {
         let expired = select(
@@ -225,24 +236,47 @@ fn expire(conn: &Connection, queue: i64, name: &Name, n: usize, now: i64) -> Res
             name,
         )?;
         let may_be_more = expired.len() == MAX_EXPIRED_PER_CLAIM;
-        for job in expired {
-            if !jobs::move_if_dead(conn, queue, &job, now, false)? {
-                mark.execute([job.id, now])?;
+        for (job, crash) in expired {
+            if request.admission.isolates()
+                && is_spared(&job, crash, now)
+                && settings::gate(conn, queue)?.settings.isolate
+            {
+                conn.prepare_cached(SPARE)?.execute([job.id])?;
+            } else if let Some(error) = jobs::move_if_dead(conn, queue, &job, now, false)? {
+                dead.push(as_dead(job, error, now));
+                continue;
             }
+            mark.execute([job.id, now])?;
         }
 
         // The batch was chosen by deadline, so it may have missed the jobs that must be claimed first.
         if may_be_more && state == State::Processing {
-            for (_, _, id) in first_expired(conn, queue, n, now)? {
+            for (_, _, id) in first_expired(conn, queue, request.count, now)? {
                 mark.execute([id, now])?;
             }
         }
     }
 
-    for job in select(conn, EXPIRED_JOBS, params![queue, now, most_expired()], name)? {
-        jobs::move_if_dead(conn, queue, &job, now, false)?;
+    for (job, _) in select(conn, EXPIRED_JOBS, params![queue, now, most_expired()], name)? {
+        if let Some(error) = jobs::move_if_dead(conn, queue, &job, now, false)? {
+            dead.push(as_dead(job, error, now));
+        }
     }
-    Ok(())
+    Ok(dead)
+}
+
+/// Returns a job as the table of dead jobs has it.
+fn as_dead(job: Job, error: String, now: i64) -> Job {
+    Job {
+        state: JobState::Dead,
+        last_error: Some(error),
+        died_at: Some(now),
+        worker: None,
+        claimed_at: None,
+        claim_expires_at: None,
+        trace_context: None,
+        ..job
+    }
 }
 
 /// The position of a job in the order of claims: its priority, start and id.
@@ -440,14 +474,15 @@ pub(crate) fn next_priority(conn: &Connection, queue: i64, below: i64) -> rusqli
         .optional()
 }
 
+/// Reads live jobs, each with its stored crash.
 fn select(
     conn: &Connection,
     sql: &str,
     params: impl rusqlite::Params,
     queue: &Name,
-) -> rusqlite::Result<Vec<Job>> {
+) -> rusqlite::Result<Vec<(Job, Option<Crash>)>> {
     let mut statement = conn.prepare_cached(sql)?;
-    let jobs = statement.query_map(params, |row| read_live(row, queue))?;
+    let jobs = statement.query_map(params, |row| Ok((read_live(row, queue)?, read_crash(row)?)))?;
     jobs.collect()
 }
 

@@ -230,7 +230,7 @@ fn move_all(
 
         let before = moved;
         for job in jobs {
-            moved += u64::from(move_if_dead(conn, queue, &job, now, true)?);
+            moved += u64::from(move_if_dead(conn, queue, &job, now, true)?.is_some());
         }
         if moved == before {
             return Ok(moved);

@@ -351,22 +351,22 @@ pub(crate) fn move_to_dead(
     Ok(())
 }
 
-/// Moves a live job to the dead ones if it has expired or has used its last attempt. Returns whether it did.
+/// Moves a live job to the dead ones if it has expired or has used its last attempt. If it did, returns the job's error.
 pub(crate) fn move_if_dead(
     conn: &Connection,
     queue: i64,
     job: &Job,
     now: i64,
     sweep: bool,
-) -> rusqlite::Result<bool> {
+) -> rusqlite::Result<Option<String>> {
     let error = match death_reason(job, now, sweep) {
-        None => return Ok(false),
+        None => return Ok(None),
         Some(last_error::MAX_ATTEMPTS) => last_attempt_error(None, job.last_error.clone()),
         Some(error) => error.to_owned(),
     };
 
     move_to_dead(conn, queue, job, &error, now)?;
-    Ok(true)
+    Ok(Some(error))
 }
 
 /// The state of a claimed job.

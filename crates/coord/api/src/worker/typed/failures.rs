@@ -4,9 +4,12 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use esker_db_api::sleep;
 use futures_util::future::{Either, select};
-use tokio::sync::watch;
+use tokio::{runtime::Handle, sync::watch};
 
-use crate::{Attempt, BoxFuture, JobFailure, log_targets, worker::attempt::FailureObserver};
+use crate::{
+    Attempt, BoxFuture, JobFailure, log_targets,
+    worker::outcomes::{FailureObserver, Observers, log_failure},
+};
 
 /// The time for which a stopping worker waits for its error hooks.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,6 +30,13 @@ impl FailureReporter {
         })
     }
 
+    pub(super) fn observers(self: &Arc<Self>) -> Observers {
+        Observers {
+            failures: Some(Arc::<Self>::clone(self)),
+            metrics: None,
+        }
+    }
+
     pub(super) async fn wait_for_hooks(&self) {
         if let Either::Right(_) = select(pin!(self.running_hooks.closed()), pin!(sleep(HOOK_TIMEOUT))).await {
             tracing::warn!(
@@ -39,32 +49,17 @@ impl FailureReporter {
 
 impl FailureObserver for FailureReporter {
     fn on_stored(&self, job: &Attempt, failure: JobFailure) {
-        let JobFailure { error, attempt, .. } = &failure;
-        if failure.is_dead {
-            tracing::error!(
-                target: log_targets::WORKER_FAILURES,
-                queue = %job.queue,
-                job = job.id,
-                attempt,
-                error,
-                "a job is dead"
-            );
-        } else {
-            tracing::warn!(
-                target: log_targets::WORKER_FAILURES,
-                queue = %job.queue,
-                job = job.id,
-                attempt,
-                error,
-                "a job has failed, and will be retried"
-            );
-        }
+        log_failure(job, &failure);
 
+        // A worker can be dropped outside of its runtime, with deaths that it has not reported yet.
+        let Ok(runtime) = Handle::try_current() else {
+            return;
+        };
         for hook in self.hooks.iter().cloned() {
             let failure = failure.clone();
             let job = job.shared();
             let running = self.running_hooks.subscribe();
-            tokio::spawn(async move {
+            runtime.spawn(async move {
                 hook(failure, job).await;
                 drop(running);
             });

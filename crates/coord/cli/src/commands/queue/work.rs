@@ -5,12 +5,13 @@ use std::{
     io::{self, Write as _},
     net::SocketAddr,
     process::{ExitStatus, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::Context as _;
 use esker_coord::{Attempt, CancellationToken, JobError, Store, WorkOptions};
-use esker_coord_api::internal::{Remote, without_isolation};
+use esker_coord_api::internal::{Execution, Observers, Remote, dispatch, without_isolation};
 use esker_dashboard::internal::Metrics;
 use esker_db_api::internal::parse_seconds;
 use esker_external::internal::{EXIT_FAIL, EXIT_SNOOZE, Exchange, Program, Scope};
@@ -115,17 +116,18 @@ impl ExecWorker {
             ..WorkOptions::default()
         };
         let queue = without_isolation(store.inspected_queue(queue)?);
-        let handler = async |job: &Attempt| {
-            let result = self.handle(job).await;
-            metrics.count(job, &result);
-            result
-        };
+        let handler = async |job: &Attempt| self.handle(job).await;
+        let execution = Execution::default().observed_by(Observers {
+            failures: None,
+            metrics: Some(Arc::new(metrics.clone())),
+        });
         if !json {
             eprintln!("working on `{}`", output::printable(queue.name()));
         }
         let working = Box::pin(async {
             let _stop = self.stop.drop_guard_ref();
-            queue.work(options, handler, self.stop.clone()).await
+            let queues = vec![(queue, options.prefetch)];
+            dispatch(queues, options, execution, handler, self.stop.clone()).await
         });
         let (report, scheduled) = tokio::join!(working, self.run_schedules(store));
         let report = report?;

@@ -1,0 +1,134 @@
+//! Reports the jobs that a worker's claims have marked as dead (CJ-46).
+//!
+//! A claim returns them without their payloads. Those are read one at a time beside the claim loop, so a
+//! backlog of expired jobs does not delay other jobs.
+
+use std::{
+    collections::VecDeque,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use esker_db_api::{Backoff, internal::Instant};
+use futures_util::future::{Either, select};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{Attempt, FailureCause, JobFailure, outcomes::Observers, run::RunOutcome};
+use crate::{Claimed, Job, JobHandle, LocalName, Payload, engine::full::FullEngine, locks::lease::Lease};
+
+/// The token of a dead job's handle. No claim has it.
+const NO_CLAIM: i64 = 0;
+
+/// The dead jobs that a worker has yet to report. Dropping this reports them without their payloads.
+pub(super) struct Deaths {
+    engine: Arc<dyn FullEngine>,
+    worker: LocalName,
+    observers: Observers,
+    unreported: Mutex<VecDeque<Job>>,
+    has_more: Notify,
+}
+
+impl Deaths {
+    pub(super) fn new(engine: Arc<dyn FullEngine>, worker: LocalName, observers: Observers) -> Self {
+        Self {
+            engine,
+            worker,
+            observers,
+            unreported: Mutex::default(),
+            has_more: Notify::new(),
+        }
+    }
+
+    pub(super) fn add(&self, jobs: Vec<Job>) {
+        if !jobs.is_empty() {
+            self.unreported().extend(jobs);
+            self.has_more.notify_one();
+        }
+    }
+
+    /// Runs `work`, and reports the jobs that it adds, also those that are left at its end.
+    pub(super) async fn report_during<T>(
+        &self,
+        work: impl Future<Output = T>,
+        give_up: &CancellationToken,
+    ) -> T {
+        let reporting = async {
+            loop {
+                self.has_more.notified().await;
+                self.report_all(give_up).await;
+            }
+        };
+
+        let result = match select(pin!(work), pin!(reporting)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => unreachable!("the loop is endless"),
+        };
+        self.report_all(give_up).await;
+        result
+    }
+
+    /// Reports the jobs that were added. A failed read is repeated until `give_up` is cancelled.
+    pub(super) async fn report_all(&self, give_up: &CancellationToken) {
+        loop {
+            // The job stays in the list during the read, in case this future is dropped.
+            let Some(mut job) = self.unreported().front().cloned() else {
+                return;
+            };
+            if self.observers.failures.is_some()
+                && let Some(payload) = self.read_payload(&job, give_up).await
+            {
+                job.payload = payload;
+            }
+
+            self.unreported().pop_front();
+            self.report(job);
+        }
+    }
+
+    /// Returns `None` if the job has been deleted since, or cannot be read.
+    async fn read_payload(&self, job: &Job, give_up: &CancellationToken) -> Option<Payload> {
+        let mut backoff = Backoff::default();
+        loop {
+            match self.engine.get_job(job.queue.clone(), job.id).await {
+                Err(error) if error.is_transient() => give_up.run_until_cancelled(backoff.wait()).await?,
+                read => return Some(read.ok()??.payload),
+            }
+        }
+    }
+
+    fn report(&self, job: Job) {
+        let has_expired = job.expires_at.is_some_and(|time| Some(time) <= job.died_at);
+        let failure = JobFailure {
+            error: job.last_error.clone().unwrap_or_default(),
+            cause: if has_expired {
+                FailureCause::Expired
+            } else {
+                FailureCause::Crash
+            },
+            attempt: job.attempts,
+            is_dead: true,
+        };
+
+        let claimed = Claimed { job, token: NO_CLAIM };
+        let handle = JobHandle::new(self.engine.clone(), claimed, self.worker.clone(), Instant::now());
+        let ended = Lease::of_claim(handle.asked, 0, 1);
+        let job = Attempt::new(handle, ended, CancellationToken::new(), None);
+        job.facts.failure.get_or_init(|| failure);
+        self.observers
+            .report(&job, RunOutcome::Failed { panicked: false });
+    }
+
+    fn unreported(&self) -> MutexGuard<'_, VecDeque<Job>> {
+        self.unreported.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Deaths {
+    fn drop(&mut self) {
+        let jobs = std::mem::take(&mut *self.unreported());
+        for job in jobs {
+            self.report(job);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The one route by which an outcome reaches the metrics, the log and the error hooks (CJ-45).
+//!
+//! It begins after the store has answered, so each outcome has the name of what was stored.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use esker_db_api::internal::Instant;
+
+use super::{Attempt, JobFailure, maintenance, run::RunOutcome};
+use crate::log_targets;
+
+/// Takes over stored failures: it logs them, and passes them to the app's error hooks.
+pub trait FailureObserver: Send + Sync {
+    /// Is called once for each failure.
+    fn on_stored(&self, job: &Attempt, failure: JobFailure);
+}
+
+/// Keeps the metrics of a worker that has no recorder of the crate `metrics`.
+pub trait JobMetrics: Send + Sync {
+    /// Is called once for each outcome.
+    fn record(&self, measurement: &Measurement<'_>);
+}
+
+/// An outcome, as the metrics get it.
+#[derive(Debug, Clone, Copy)]
+pub struct Measurement<'a> {
+    /// The job's queue.
+    pub queue: &'a str,
+    /// The label in `esker_jobs_total`.
+    pub result: &'static str,
+    /// The time from the job's due time to the start of its handler, if that has started.
+    pub wait: Option<Duration>,
+    /// The time for which the handler has run.
+    pub duration: Option<Duration>,
+}
+
+/// Those who hear of a worker's outcomes. By default, failures are only logged.
+#[derive(Clone, Default)]
+pub struct Observers {
+    /// Gets the failures of the jobs that have no [observer of their own](crate::internal::Remote::observe).
+    pub failures: Option<Arc<dyn FailureObserver>>,
+    /// Gets all outcomes.
+    pub metrics: Option<Arc<dyn JobMetrics>>,
+}
+
+impl Observers {
+    /// Reports an outcome, together with the facts that the job has collected.
+    pub(super) fn report(&self, job: &Attempt, outcome: RunOutcome) {
+        let measurement = Measurement {
+            queue: job.queue.as_str(),
+            result: match outcome {
+                RunOutcome::Acked => "done",
+                RunOutcome::Retried { .. } => "retried",
+                RunOutcome::Failed { .. } => "dead",
+                RunOutcome::Released | RunOutcome::Snoozed => "released",
+                RunOutcome::Lost => "lost",
+            },
+            wait: job.facts.wait.get().copied(),
+            duration: job.facts.duration.get().copied(),
+        };
+        #[cfg(feature = "metrics")]
+        super::measured::record(&measurement);
+        if let Some(metrics) = &self.metrics {
+            metrics.record(&measurement);
+        }
+
+        if let Some(failure) = job.facts.failure.get() {
+            match job.observer.get().or(self.failures.as_ref()) {
+                Some(observer) => observer.on_stored(job, failure.clone()),
+                None => log_failure(job, failure),
+            }
+        }
+    }
+}
+
+/// What a job collects for its report.
+#[derive(Default)]
+pub(super) struct OutcomeFacts {
+    /// Set once the store has the failure.
+    pub(super) failure: OnceLock<JobFailure>,
+    wait: OnceLock<Duration>,
+    duration: OnceLock<Duration>,
+}
+
+/// Notes the duration of a handler when it is dropped.
+pub(super) struct HandlerTimer<'a> {
+    job: &'a Attempt,
+    begun: Instant,
+}
+
+impl<'a> HandlerTimer<'a> {
+    /// Ends the job's wait.
+    pub(super) fn start(job: &'a Attempt) -> Self {
+        let until_claim = Duration::from_secs(maintenance::waited(job).try_into().unwrap_or(0));
+        let wait = until_claim.saturating_add(job.handle.asked.elapsed());
+        job.facts.wait.get_or_init(|| wait);
+
+        Self {
+            job,
+            begun: Instant::now(),
+        }
+    }
+}
+
+impl Drop for HandlerTimer<'_> {
+    fn drop(&mut self) {
+        self.job.facts.duration.get_or_init(|| self.begun.elapsed());
+    }
+}
+
+/// Logs a dead job as an error, and a failed attempt as a warning.
+pub(super) fn log_failure(job: &Attempt, failure: &JobFailure) {
+    let JobFailure { error, attempt, .. } = failure;
+    if failure.is_dead {
+        tracing::error!(
+            target: log_targets::WORKER_FAILURES,
+            queue = %job.queue,
+            job = job.id,
+            attempt,
+            error,
+            "a job is dead"
+        );
+    } else {
+        tracing::warn!(
+            target: log_targets::WORKER_FAILURES,
+            queue = %job.queue,
+            job = job.id,
+            attempt,
+            error,
+            "a job has failed, and will be retried"
+        );
+    }
+}
