@@ -35,6 +35,7 @@ const QUEUES: [&str; 4] = [Chore::QUEUE, Strict::QUEUE, Lenient::QUEUE, Tick::QU
 /// A machine, by its position. It runs one process at a time, except while an old one stops.
 type Host = usize;
 
+#[derive(Clone, Copy)]
 enum Action {
     Enqueue,
     Signal(&'static str, i64),

@@ -55,22 +55,28 @@ pub fn decline(job: &Job, error: &str, limit_s: i64) -> Option<JobError> {
         );
     }
 
+    let left = end - now;
+    let delay = (limit_s.saturating_sub(left) / 4).clamp(MIN_DELAY_S, MAX_DECLINE_DELAY_S);
+    refusal(job, reason, end, delay.min(left))
+}
+
+/// Returns the error that offers a claimed job to the workers again after `delay` seconds, and shows its wait until `end`.
+pub(crate) fn refusal(job: &Job, reason: &str, end: i64, delay: i64) -> Option<JobError> {
+    let now = job.claimed_at?;
     let first = job
         .last_error
         .as_deref()
         .and_then(parse_refusals)
         .filter(|(_, latest)| is_next_offer(job.run_at, *latest))
         .map_or(now, |(first, _)| first);
-    let (first, latest) = (
-        Timestamp::from_second(first).ok()?,
-        Timestamp::from_second(now).ok()?,
-    );
 
-    let left = end - now;
-    let delay = (limit_s.saturating_sub(left) / 4).clamp(MIN_DELAY_S, MAX_DECLINE_DELAY_S);
+    let [until, first, latest] = [end, first, now].map(|time| Timestamp::from_second(time).ok());
     Some(JobError::new(
-        format!("{DECLINED_PREFIX}{until}: {reason}\nrefused from {first} to {latest}"),
-        FailureAction::Decline(delay.min(left)),
+        format!(
+            "{DECLINED_PREFIX}{}: {reason}\nrefused from {} to {}",
+            until?, first?, latest?
+        ),
+        FailureAction::Decline(delay),
     ))
 }
 

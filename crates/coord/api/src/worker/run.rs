@@ -98,7 +98,7 @@ async fn supervise(
 
     // The store may have made a slow claim much later than it was asked for. A release then saves the attempt.
     if lease.has_ended() {
-        return Box::pin(Verdict::release().conclude(&job, lease, context)).await;
+        return Box::pin(Verdict::release().conclude(&job, context)).await;
     }
 
     // An `Err` means that the claim is lost, and has the database's error if that is the reason.
@@ -168,7 +168,7 @@ async fn supervise(
     }
 
     match verdict {
-        Ok(verdict) => verdict.conclude(&job, lease, context).await,
+        Ok(verdict) => verdict.conclude(&job, context).await,
         Err(error) => {
             tracing::warn!(
                 target: log_targets::RUN,

@@ -13,9 +13,7 @@ use super::{
     run::{RunContext, RunOutcome},
 };
 use crate::{
-    FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff,
-    locks::lease::Lease,
-    log_targets,
+    FailureCause, JobFailure, Name, Outcome, Result, StepAction, StepCall, StepReply, backoff, log_targets,
     queues::{claim_end::ClaimEnd, last_error},
     workflows::retries::note_end_of_run,
 };
@@ -60,13 +58,8 @@ impl Verdict {
     }
 
     /// Stores the verdict, and notes a stored failure for the run's report.
-    pub(super) async fn conclude(
-        self,
-        job: &Attempt,
-        lease: &Lease,
-        context: RunContext<'_>,
-    ) -> Result<RunOutcome> {
-        let writer = VerdictWriter { job, lease, context };
+    pub(super) async fn conclude(self, job: &Attempt, context: RunContext<'_>) -> Result<RunOutcome> {
+        let writer = VerdictWriter { job, context };
         match self {
             Self::Ack => writer.ack().await,
             Self::Sleep(call) => Box::pin(writer.sleep(&call)).await,
@@ -87,7 +80,6 @@ impl Verdict {
 
 struct VerdictWriter<'a> {
     job: &'a Attempt,
-    lease: &'a Lease,
     context: RunContext<'a>,
 }
 
@@ -246,7 +238,7 @@ impl VerdictWriter<'_> {
                 Ok(_) => return Ok(RunOutcome::Lost),
                 Err(error) => error,
             };
-            if !error.is_transient() || self.lease.has_ended() || grace_expired.is_cancelled() {
+            if !error.is_transient() || self.job.lease.has_ended() || grace_expired.is_cancelled() {
                 return Err(error);
             }
 

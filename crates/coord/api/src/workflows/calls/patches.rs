@@ -3,7 +3,7 @@
 use super::{finish, lasting, other_use, step_name};
 use crate::{
     Name, Step,
-    worker::{Attempt, JobError},
+    worker::{Attempt, JobError, decline::refusal},
     workflows::{
         replay::{
             probes::Departure,
@@ -135,7 +135,9 @@ impl Attempt {
             format!("a worker whose code lacks the patch {patch:?} has left the job to a newer one");
         match self.warn(&missing_patch_note(patch), &warning).await {
             Ok(since) if self.claimed_at.unwrap_or(since) - since < HANDOVER_TIMEOUT_S => {
-                JobError::snooze(HANDOVER_DELAY_S)
+                let reason = format!("this worker's code lacks the patch {patch:?}");
+                refusal(self, &reason, since + HANDOVER_TIMEOUT_S, HANDOVER_DELAY_S)
+                    .unwrap_or_else(|| JobError::snooze(HANDOVER_DELAY_S))
             }
             Ok(_) => JobError::fail(format!(
                 "the job has used the patch {patch:?}, which this worker's code lacks; \

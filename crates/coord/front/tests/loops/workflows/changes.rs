@@ -6,7 +6,7 @@ mod patches;
 use std::{sync::Arc, time::Duration};
 
 use esker_coord::{JobError, Worker};
-use esker_coord_api::internal::replay_warning;
+use esker_coord_api::internal::{replay_warning, worker_waits};
 use tokio::time::sleep;
 
 use super::{Context, DAY, Order, Shop, try_once};
@@ -340,6 +340,8 @@ fn cp_20_old_code_leaves_a_patched_job_to_a_newer_worker() {
             let job = shop.queue.get_job(shop.order).await.unwrap().unwrap();
             assert_eq!((job.died_at, job.attempts), (None, 0), "{new}");
             assert!(shop.warnings().await[0].contains(r#"lacks the patch "v2""#));
+            let waits = worker_waits(&shop.store, vec![job.queue]).await.unwrap();
+            assert_eq!(waits["orders"].waited_s, 5, "CI-21");
 
             assert_eq!(shop.finish(&shop.strict(new)).await, None);
             assert_eq!(shop.calls.take(), ["ship"]);
