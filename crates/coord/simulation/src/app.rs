@@ -66,12 +66,12 @@ impl App {
             tokio::spawn(Arc::clone(&self).use_lock());
         }
 
-        let scheduler = SchedulerOptions {
+        let options = SchedulerOptions {
             ttl_s: self.pace.seconds(20),
         };
         let running = join(
             self.work(stop.clone()),
-            self.store.run_schedules_with(scheduler, stop),
+            self.store.run_schedules_with(options, stop),
         );
 
         let error = match AssertUnwindSafe(running).catch_unwind().await {

@@ -44,6 +44,8 @@ struct Term {
     end: Instant,
     /// The earliest moment at which another can get the lock or the job.
     expiry: Instant,
+    /// The moment at which the store's answer has arrived. The store may have begun the term only then.
+    answered: Instant,
 }
 
 impl Term {
@@ -53,6 +55,7 @@ impl Term {
         Self {
             end: expiry.checked_sub(margin.min(left / 3)).unwrap_or(expiry),
             expiry,
+            answered: Instant::now(),
         }
     }
 }
@@ -120,6 +123,11 @@ impl Lease {
         Instant::now() >= self.term().end
     }
 
+    /// Returns `true` while the store may still accept a write, even if the holder has had to stop its work.
+    pub(crate) fn may_be_valid(&self) -> bool {
+        self.term().answered.elapsed() < self.window
+    }
+
     /// Runs `work` until the lease ends. `None` means that it has ended. The work is never polled after that, not even if
     /// the process was suspended.
     ///
@@ -174,7 +182,7 @@ impl Lease {
             }
 
             let now = Instant::now();
-            let Term { end, expiry } = self.term();
+            let Term { end, expiry, .. } = self.term();
             if now >= expiry {
                 return Ok(());
             }
@@ -387,6 +395,18 @@ mod tests {
             Some(Ok(number < 3))
         };
         keep(&Lease::of_claim(asked, 30, 3), answer).0.unwrap();
+    }
+
+    #[test]
+    fn cq_03_an_outcome_may_be_stored_for_a_whole_timeout_after_a_late_answer() {
+        let asked = stop_time();
+        pass(3 * THIRD);
+        let lease = Lease::of_claim(asked, 30, 3);
+
+        pass(Duration::from_secs(29));
+        assert!(lease.has_ended() && lease.may_be_valid());
+        pass(Duration::from_secs(1));
+        assert!(!lease.may_be_valid());
     }
 
     #[tokio::test]

@@ -238,7 +238,7 @@ impl VerdictWriter<'_> {
                 Ok(_) => return Ok(RunOutcome::Lost),
                 Err(error) => error,
             };
-            if !error.is_transient() || self.job.lease.has_ended() || grace_expired.is_cancelled() {
+            if !error.is_transient() || !self.job.lease.may_be_valid() || grace_expired.is_cancelled() {
                 return Err(error);
             }
 
