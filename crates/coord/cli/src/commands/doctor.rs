@@ -117,7 +117,7 @@ fn refusal_warning(queue: &str, wait: &WorkerWait) -> Finding {
     );
     QUEUES
         .warning(found)
-        .remedy("unless a deploy is under way, fix the task's import or arguments, and restart the workers")
+        .remedy("unless a deploy is under way, deploy code that has the job's task, arguments and patches")
 }
 
 fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {
