@@ -298,14 +298,15 @@ async fn ci_18_an_interrupted_redrive_prints_its_exact_count() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    let mut wait_for = |text: &str| assert!(lines.any(|line| line.unwrap().contains(text)), "{text}");
+    assert!(lines.any(|line| line.unwrap().contains("dead jobs were checked")));
 
-    // The signal arrives before the first slice, or while that waits for the write lock.
-    wait_for("dead jobs were checked");
+    // The signal arrives before the first slice, or while that waits for the write lock. In the first case, the
+    // command may answer it before it has printed that it is stopping.
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-    wait_for("stopping");
+    let first_reaction = lines.next().unwrap().unwrap();
     conn.execute_batch("COMMIT").unwrap();
-    wait_for("run the command again");
+    let reactions = lines.fold(first_reaction, |text, line| text + &line.unwrap());
+    assert!(reactions.contains("run the command again"), "{reactions}");
 
     let output = child.wait_with_output().unwrap();
     let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
