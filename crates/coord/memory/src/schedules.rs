@@ -66,7 +66,7 @@ impl Schedules {
         self.0.remove(name).is_some()
     }
 
-    /// [`Engine::retract_schedule`](esker_coord_api::Engine::retract_schedule).
+    /// [`ScheduleEngine::retract_schedule`](esker_coord_api::internal::ScheduleEngine::retract_schedule).
     pub(crate) fn retract(&mut self, name: &Name, app: &str) -> bool {
         let apps = self.0.get_mut(name).map(|known| &mut known.extras.declared_by);
         apps.is_some_and(|apps| apps.remove(app) && apps.is_empty()) && self.remove(name)

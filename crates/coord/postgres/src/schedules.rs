@@ -83,7 +83,7 @@ pub(crate) async fn remove(database: &Database, name: &Name) -> Result<bool, Err
 const OPTIONS: &str = "SELECT options FROM {schema}.schedules WHERE name = $1 FOR UPDATE";
 const SET_OPTIONS: &str = "UPDATE {schema}.schedules SET options = $2 WHERE name = $1";
 
-/// [`Engine::retract_schedule`](esker_coord_api::Engine::retract_schedule).
+/// [`ScheduleEngine::retract_schedule`](esker_coord_api::internal::ScheduleEngine::retract_schedule).
 pub(crate) async fn retract(database: &Database, name: &Name, app: &str) -> Result<bool, Error> {
     let name = name.as_str();
     let mut transaction = database.begin_short().await?;

@@ -77,7 +77,7 @@ pub(crate) fn unschedule(tx: &mut Savepoint<'_>, name: &Name) -> Result<bool, Er
     Ok(removed)
 }
 
-/// [`Engine::retract_schedule`](esker_coord_api::Engine::retract_schedule).
+/// [`ScheduleEngine::retract_schedule`](esker_coord_api::internal::ScheduleEngine::retract_schedule).
 pub(crate) fn retract(tx: &mut Savepoint<'_>, name: &Name, app: &str) -> Result<bool, Error> {
     let conn = tx.connection();
     let options: Option<String> = conn

@@ -22,7 +22,7 @@ pub enum QueuePoll {
 }
 
 impl QueuePoll {
-    /// Combines the result of [`Engine::next_work`] with the highest priority of a ready job, if that is known.
+    /// Combines the result of [`Engine::next_work`](crate::Engine::next_work) with the highest priority of a ready job, if that is known.
     pub fn new(next_work: Option<NextTime>, priority: Option<i64>) -> Self {
         match next_work {
             Some(time) if time.wait.is_zero() => Self::Ready {
@@ -33,7 +33,7 @@ impl QueuePoll {
         }
     }
 
-    /// Returns the result of [`Engine::next_work`].
+    /// Returns the result of [`Engine::next_work`](crate::Engine::next_work).
     pub fn next_work(self) -> Option<NextTime> {
         match self {
             Self::Ready { now, .. } => Some(NextTime::new(now, now)),
@@ -48,7 +48,7 @@ impl QueuePoll {
 pub enum Admission {
     /// Any job.
     All,
-    /// The claim ends with the first suspect, as in [`Engine::claim_marked`].
+    /// The claim ends with the first suspect, as in [`Engine::claim_marked`](crate::Engine::claim_marked).
     UpToSuspect,
     /// The claim ends before the first suspect.
     NoSuspects,
@@ -179,7 +179,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// One claim, with the arguments of [`Engine::claim`].
+    /// One claim, with the arguments of [`Engine::claim`](crate::Engine::claim).
     pub fn claim(queue: Name, worker: LocalName, token: i64, count: usize, admission: Admission) -> Self {
         Self {
             acks: Vec::new(),
@@ -215,7 +215,7 @@ pub struct ExchangeReply {
 }
 
 impl ExchangeReply {
-    /// The answer to [`Exchange::claim`], in the form of [`Engine::claim_marked`].
+    /// The answer to [`Exchange::claim`], in the form of [`Engine::claim_marked`](crate::Engine::claim_marked).
     pub fn into_marked(mut self) -> (Vec<Claimed>, bool) {
         let reply = self.claims.pop().unwrap_or_default();
         (reply.jobs, reply.risky.is_some())

@@ -16,6 +16,7 @@ pub trait WorkerEngine: Send + Sync {
     /// Adds to the queue's activity in this minute.
     fn add_activity(&self, queue: Name, activity: Activity) -> BoxFuture<'_, Result<()>>;
 
-    /// Like [`prune`](crate::Engine::prune), for several queues.
+    /// Deletes some of what each queue's settings no longer keep, and returns when to call this again for it (CQ-17).
+    /// It writes nothing if there is nothing to delete.
     fn prune_queues(&self, queues: Vec<Name>) -> BoxFuture<'_, Result<Vec<NextTime>>>;
 }

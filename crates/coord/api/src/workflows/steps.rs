@@ -215,7 +215,7 @@ impl Joined {
     }
 }
 
-/// An operation on a step, for [`Engine::step`]. One that carries an invalid claim is
+/// An operation on a step, for [`Engine::step`](crate::Engine::step). One that carries an invalid claim is
 /// [`Refused`](StepReply::Refused).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

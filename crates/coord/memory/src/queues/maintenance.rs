@@ -27,7 +27,7 @@ impl Jobs {
         self.queue_of(id) == Some(queue)
     }
 
-    /// [`Engine::run_now`](esker_coord_api::Engine::run_now).
+    /// [`QueueEngine::run_now`](esker_coord_api::internal::QueueEngine::run_now).
     pub(crate) fn run_now(&mut self, queue: &Name, id: i64, now: i64) -> bool {
         if self
             .get(queue, id)

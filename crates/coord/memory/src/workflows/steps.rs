@@ -263,7 +263,7 @@ impl Jobs {
         StepReply::Stored(None)
     }
 
-    /// [`Engine::children`](esker_coord_api::Engine::children).
+    /// [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children).
     pub(crate) fn children(
         &self,
         queue: &Name,

@@ -115,7 +115,7 @@ const CHILDREN: &str = "SELECT c.child_id, {schema}.queue_of(c.child_id), c.ende
         FROM (SELECT * FROM {schema}.job_children WHERE job_id = $2 AND name = $3 AND child_id > $4 AND {schema}.is_in_queue($2, $1) \
             ORDER BY child_id + 0 LIMIT $5) page) c WHERE coalesce(c.before, 0) < $6 ORDER BY c.child_id";
 
-/// [`Engine::children`](esker_coord_api::Engine::children).
+/// [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children).
 pub(crate) async fn children(
     database: &Database,
     queue: &Name,

@@ -251,7 +251,7 @@ pub(crate) fn page(conn: &Connection, queue: &Name, job: i64, after: &str) -> Re
         .collect::<rusqlite::Result<_>>()?)
 }
 
-/// [`Engine::children`](esker_coord_api::Engine::children).
+/// [`WorkflowEngine::children`](esker_coord_api::internal::WorkflowEngine::children).
 pub(crate) fn children(
     conn: &Connection,
     queue: &Name,
