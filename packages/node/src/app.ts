@@ -8,36 +8,25 @@ import type { Job } from './job.js';
 import type { Jsonified, WithJsonPayload } from './json.js';
 import { withLock } from './lock.js';
 import { type Failure, type Logger, type Middleware, Observers } from './observers.js';
-import { type Fields, type JobOptions, type TaskOptions, booleanOption, finite, translate } from './options.js';
+import { type Fields, type JobOptions, type TaskOptions, booleanOption, translate } from './options.js';
 import { environment } from './program.js';
 import { IS_NEXT, IS_NEXT_DEV, TaskNames, replaceWorker, sharedHelper } from './reloading.js';
 import { type AppParts, type Definition, Runner } from './runner.js';
 import { type SentrySdk, checkSentry } from './sentry.js';
 import { IS_WORKER, connectToWorker } from './serve.js';
 import * as sql from './sql.js';
+import { type Event, type Listener, listen, read } from './streams.js';
 import { type Store, Task } from './task.js';
 import { forever } from './timers.js';
 import { locate } from './url.js';
 import { type Worker, startInProcess, workInProcesses } from './worker.js';
 import type { WorkflowJob } from './workflow.js';
 
-export interface Event<T = unknown> {
-  offset: number;
-  key: string | null;
-  createdAt: Date;
-  /** The decoded JSON, or a buffer if the payload is not JSON. */
-  payload: T;
-}
-
 export interface Lock {
   /** Pass this to what the lock guards, so that it can refuse an earlier holder. */
   fence: number;
   /** Aborted if the lock is lost. */
   signal: AbortSignal;
-}
-
-export interface Listener {
-  close(): void;
 }
 
 export interface WorkOptions {
@@ -219,15 +208,7 @@ export class App {
 
   /** The events after the consumer's saved offset and after `after`. If there is none, waits `wait` seconds for one. */
   async read<T = unknown>(stream: string, options: { consumer?: string; after?: number; limit?: number; wait?: number } = {}): Promise<Event<T>[]> {
-    const { consumer, after, limit = 100, wait = 0 } = options;
-    type Stored = Omit<Event<T>, 'createdAt'> & { created_at: number; hex: string | null };
-    const events = await this.#store.channel().ask<Stored[]>('read', { stream, consumer, after, limit, seconds: finite(wait) });
-    return events.map(({ offset, key, created_at, payload, hex }) => ({
-      offset,
-      key,
-      createdAt: new Date(created_at * 1000),
-      payload: hex === null ? payload : (Buffer.from(hex, 'hex') as T),
-    }));
+    return read(this.#store.channel(), stream, options);
   }
 
   async saveOffset(stream: string, consumer: string, offset: number): Promise<void> {
@@ -249,22 +230,7 @@ export class App {
 
   /** Calls `onWake` after notifications, and once with an error if listening ends. Resolves when it listens. */
   listen(name: string, onWake: (error?: EskerError) => void): Promise<Listener> {
-    return new Promise((listening, reject) => {
-      const channel = this.#store.channel();
-      let isListening = false;
-      const close = (): void => {
-        channel.send(tag, 'close');
-        channel.forget(tag);
-      };
-      const tag = channel.open('listen', { channel: name }, (kind, { text }) => {
-        const error = kind === 'ok' ? undefined : new EskerError(String(text));
-        if (error) channel.forget(tag);
-        if (isListening) onWake(error);
-        else if (error) reject(error);
-        else listening({ close });
-        isListening = true;
-      });
-    });
+    return listen(this.#store, name, onWake);
   }
 
   /** Runs `work` under a lock across all processes, which Esker renews. Throws if the lock stays taken for `timeout` seconds, or is lost. */

@@ -1,4 +1,4 @@
-export { App, type Event, type Listener, type Lock, type StartOptions, TestJobs, type WorkOptions } from './app.js';
+export { App, type Lock, type StartOptions, TestJobs, type WorkOptions } from './app.js';
 export { EskerError, Fail, Interrupted, JobFailed, Retry, Snooze, StepError } from './errors.js';
 export { type Child, Job, type Joined, type Winner } from './job.js';
 export type { Jsonified } from './json.js';
@@ -6,6 +6,7 @@ export type { Failure, Logger, Middleware } from './observers.js';
 export type { JobOptions, TaskOptions } from './options.js';
 export type { SentrySdk } from './sentry.js';
 export type { Connection, Driver, In, PgClient, SqliteDatabase } from './sql.js';
+export type { Event, Listener } from './streams.js';
 export { JobHandle, type ListedJob, type Status, Task } from './task.js';
 export type { Worker } from './worker.js';
 export type { StepAttempt, StepOptions, WorkflowJob } from './workflow.js';

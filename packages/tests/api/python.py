@@ -79,10 +79,19 @@ def facts(path: str, node: ast.AST, definitions: dict[str, ast.AST]) -> Iterator
 
 
 def definitions_in(file: Path) -> dict[str, ast.AST]:
-    """The classes and functions of a module, including those under `with`, which guards an optional import."""
+    """The classes and functions of a module, including those under `with`, which guards an optional import.
+
+    The private classes that it imports count too, because they may be bases.
+    """
     body = ast.parse(file.read_text()).body
     body += [inner for node in body if isinstance(node, ast.With) for inner in node.body]
-    return {node.name: node for node in body if isinstance(node, Function | ast.ClassDef)}
+    definitions = {node.name: node for node in body if isinstance(node, Function | ast.ClassDef)}
+    for node in body:
+        if isinstance(node, ast.ImportFrom) and node.level == 1 and node.module:
+            for name in (alias.name for alias in node.names if not is_public(alias.name)):
+                if isinstance(base := definitions_in(file.with_name(f"{node.module}.py")).get(name), ast.ClassDef):
+                    definitions[name] = base
+    return definitions
 
 
 def package_facts(package: Path) -> Iterator[str]:

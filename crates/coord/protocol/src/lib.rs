@@ -25,6 +25,7 @@ mod requests;
 mod run;
 mod setup;
 mod status;
+mod streams;
 #[cfg(unix)]
 mod supervisor;
 

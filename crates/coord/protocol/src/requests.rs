@@ -5,11 +5,8 @@ use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use esker_coord_api::internal::{Observers, fire_due_schedules, work_ready_observed};
-use esker_coord_api::{
-    Attempt, Clock, JobPage, Queue, QueueOptions, SettingsChange, Store, Stream, StreamEvent,
-};
+use esker_coord_api::{Attempt, Clock, JobPage, Queue, QueueOptions, SettingsChange, Store};
 use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
-use serde::Serialize;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::{mpsc, oneshot},
@@ -21,11 +18,12 @@ use super::{
     failures::WorkerObserver,
     link::{Link, OnHang, Parsed},
     managing::{NewSchedule, warn_without_scheduler},
-    messages::{Hello, Json, Outgoing, Request, json_of, to_json},
+    messages::{Hello, Json, Outgoing, Request, to_json},
     options::{QueueSpec, ceil_seconds, duration},
     run::Forwarder,
     setup::{declare, remove_undeclared},
     status::status,
+    streams::read,
 };
 
 /// The most requests that a program may have open.
@@ -138,7 +136,7 @@ impl Session<'_> {
         async move { drop(timeout(CLEANUP_TIMEOUT, open.count()).await) }
     }
 
-    fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
+    pub(super) fn reply(&self, tag: u64, result: anyhow::Result<Json>) {
         let message = result.map_or_else(
             |error| Outgoing::Error {
                 text: format!("{error:#}"),
@@ -273,19 +271,6 @@ impl Session<'_> {
         clear(&self.queue(queue)?).await
     }
 
-    /// Listens to a channel. Replies when listening has begun, and again at each wake, until the request is
-    /// closed.
-    async fn listen(&self, tag: u64, channel: &str, closed: &CancellationToken) -> anyhow::Result<Json> {
-        let mut wakes = self.store.listen(channel).await?;
-        self.reply(tag, Ok(to_json(&true)));
-
-        while let Some(wake) = closed.run_until_cancelled(wakes.recv()).await {
-            wake.context("the store was closed")?;
-            self.reply(tag, Ok(to_json(&true)));
-        }
-        Ok(to_json(&()))
-    }
-
     /// Acquires a lock, replies with its fence, and renews it until the request is closed. The last reply
     /// says whether the lock was held throughout, or is `null` if it was not acquired.
     async fn hold_lock(
@@ -353,26 +338,6 @@ impl Session<'_> {
     }
 }
 
-/// Returns the events after an offset. If there are none, it waits up to `seconds` for one.
-async fn read(
-    stream: &Stream,
-    after: i64,
-    limit: i64,
-    seconds: f64,
-    closed: &CancellationToken,
-) -> anyhow::Result<Json> {
-    let mut events = stream.read_since(after, limit).await?;
-    if events.is_empty() && seconds > 0.0 {
-        let mut subscription = stream.subscribe_after(after).await?;
-        closed
-            .run_until_cancelled(timeout(duration(seconds), subscription.recv()))
-            .await;
-        events = stream.read_since(after, limit).await?;
-    }
-
-    Ok(to_json(&events.iter().map(Event::of).collect::<Vec<_>>()))
-}
-
 /// Deletes the idempotency keys and the live and dead jobs, and returns the number of jobs.
 async fn clear(queue: &Queue) -> anyhow::Result<u64> {
     let (engine, name) = esker_coord_api::internal::engine_of(queue);
@@ -389,32 +354,6 @@ async fn clear(queue: &Queue) -> anyhow::Result<u64> {
         page = page.after(last.id);
         for job in &jobs {
             deleted += u64::from(queue.cancel(job.id).await?);
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct Event<'a> {
-    offset: i64,
-    key: Option<&'a str>,
-    created_at: i64,
-    payload: Option<Json>,
-    /// The payload if it is not JSON.
-    hex: Option<String>,
-}
-
-impl<'a> Event<'a> {
-    fn of(event: &'a StreamEvent) -> Self {
-        let payload = json_of(&event.payload);
-        let hex = payload
-            .is_none()
-            .then(|| const_hex::encode(event.payload.as_bytes()));
-        Self {
-            offset: event.offset,
-            key: event.key.as_deref(),
-            created_at: event.created_at,
-            payload,
-            hex,
         }
     }
 }

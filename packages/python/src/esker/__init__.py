@@ -1,12 +1,13 @@
 """Background jobs, workflows, streams and locks in your SQLite or PostgreSQL database."""
 
-from ._app import App, Event, Listener, Lock
+from ._app import App, Lock
 from ._errors import Error, Fail, Interrupted, JobFailed, JobTimeout, Retry, Snooze, StepError
 from ._failures import Failure
 from ._job import AsyncJob, Child, Job, Joined, Winner, async_job, job
 from ._middleware import JobInfo
 from ._options import JobOptions, TaskOptions
 from ._sql import prepare_sqlite
+from ._streams import Event, Listener
 from ._task import JobHandle, ListedJob, Status, Task
 
 __all__ = [
