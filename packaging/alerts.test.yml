@@ -20,3 +20,14 @@ tests:
           - { labels: '{alertname="EskerWarning", instance="a"}', value: 1 }
           - { labels: '{alertname="EskerDiskFillsUp", instance="a"}', value: 1 }
           - { labels: '{alertname="EskerEventsFail", instance="a"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'esker_consumer_lag_seconds{instance="a", stream="orders", consumer="stuck"}', values: 0+60x20 }
+      - { series: 'esker_consumer_lag_seconds{instance="b", stream="orders", consumer="stuck"}', values: 0+60x20 }
+      - { series: 'esker_consumer_lag_seconds{instance="a", stream="orders", consumer="busy"}', values: 300x20 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"}) or vector(0)', eval_time: 10m, exp_samples: [{ labels: "{}", value: 0 }] }
+      - expr: count by (alertname, consumer) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="EskerConsumerBehind", consumer="stuck"}', value: 1 }

@@ -32,3 +32,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The relay at {{ $labels.instance }} keeps failing to store events.
+  # This one needs the metrics of `esker worker` or `esker dashboard`. Each of them reports the same lag.
+  - name: esker-jobs
+    rules:
+      - alert: EskerConsumerBehind
+        expr: max by (job, stream, consumer) (esker_consumer_lag_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The consumer {{ $labels.consumer }} of {{ $labels.stream }} is more than five minutes behind.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The answer of an engine that was written before an operation existed.
-fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
+pub(crate) fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
     let reason = format!("this engine cannot {what}");
     Box::pin(async { Err(Error::database(reason, Outcome::Aborted)) })
 }
@@ -35,6 +35,7 @@ fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
 /// - A job with a tenant, an idempotency key or attempts per step is refused, and so is a schedule with `latest_only`.
 /// - Listing or cancelling children, `redrive_from`, `run_now`, searching jobs, deleting one dead job, finding a job
 ///   by its key, `enqueue_or_find` with a key, and the declarations of Python and Node apps fail with an error.
+/// - Deleting a consumer or a stream, and `trim_consumed`, fail too. Consumers' failures and lag are not shown.
 /// - A worker makes one call for each of its queues, and they take turns whatever their priorities are (CQ-20).
 /// - If the answer to a claim is lost, its jobs wait for their visibility timeout, and lose an attempt (CQ-03).
 /// - Crashes of processes are not stored (CJ-21), and a clock that is set back is not noticed (CX-14).

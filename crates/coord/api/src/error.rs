@@ -64,6 +64,32 @@ pub enum Error {
         /// The offset of the newest event that was ever published, or 0.
         newest: i64,
     },
+    /// Another replica or a seek has moved the consumer since its batch was read (CS-12). Roll the transaction
+    /// back.
+    #[error(
+        "the consumer {consumer:?} of the stream {stream:?} has moved from offset {expected} to {found}; \
+         roll the transaction back"
+    )]
+    #[non_exhaustive]
+    OffsetMoved {
+        /// The name of the stream.
+        stream: String,
+        /// The name of the consumer.
+        consumer: String,
+        /// The offset from which the batch began.
+        expected: i64,
+        /// The offset that is saved.
+        found: i64,
+    },
+    /// The consumer was not deleted, because its worker would handle all events again (CS-18).
+    #[error("a worker is running the consumer {consumer:?} of the stream {stream:?}; stop it first")]
+    #[non_exhaustive]
+    ConsumerRunning {
+        /// The name of the stream.
+        stream: String,
+        /// The name of the consumer.
+        consumer: String,
+    },
     /// A schedule runner is no longer the leader. [`Store::run_schedules`](crate::Store::run_schedules) does not return this, but
     /// stands by (CD-02).
     #[error("another runner is the scheduler leader")]

@@ -83,7 +83,9 @@ pub use schedules::{
 };
 pub use store::Store;
 pub use streams::{
+    batch::EventBatch,
     receiver::EventReceiver,
+    status::ConsumerFailure,
     stream::{NewEvent, ReadFrom, Stream, StreamEvent},
 };
 pub use tokio_util::sync::CancellationToken;
@@ -98,7 +100,8 @@ pub use wakes::channels;
 pub use worker::tower::serve;
 pub use worker::{
     Attempt, FailureCause, JobError, JobFailure, WorkOptions, WorkReport,
-    typed::{JobContext, Next, StepError, StepOptions, Worker, WorkflowContext},
+    consumer::options::ConsumerOptions,
+    typed::{BatchContext, JobContext, Next, StepError, StepOptions, Worker, WorkflowContext},
 };
 use workflows::steps::Timer;
 pub use workflows::steps::{Child, Joined, MAX_STEP_BYTES, Step, StepAction, StepCall, StepReply};
@@ -117,7 +120,11 @@ pub mod internal {
             engine::AdminEngine,
             old_snapshot::{HeldSnapshot, old_snapshot},
             rewind::{CLOCK_TOLERANCE, cut_lease, is_ahead, rewind_schedule},
-            slices::engine::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine},
+            slices::{
+                Trim,
+                engine::{BulkAction, ItemSize, JobSlice, SliceCounts, SliceEngine},
+                prepare_trim,
+            },
             tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
         },
         engine::full::FullEngine,
@@ -130,11 +137,18 @@ pub mod internal {
             extras::{FullJob, JobExtras, settings_from_options, settings_to_options},
             idempotency::MIN_KEY_CHECK_INTERVAL_S,
             keyed::KeyKind,
+            outbox::queue_or_outbox,
             owners::{Owners, Setting, SettingOwners, SettingsEdit},
         },
         schedules::{engine::ScheduleEngine, scheduler::fire_due_schedules},
+        streams::{
+            batch::{OffsetAdvance, advance_offset},
+            engine::{ConsumerDeletion, StoredConsumer, StoredFailure, StreamEngine},
+            status::{ConsumerQuery, ConsumerStatus, MAX_LISTED_CONSUMERS, slowest_consumers},
+        },
         wakes::engine::WakeEngine,
         worker::{
+            consumer::{BatchHandler, Consumer, ConsumerStop, ReadyBatches},
             decline::{
                 DECLINED_PREFIX, DeclinedJob, MAX_DECLINE_DELAY_S, MAX_DECLINED, WorkerWait, decline,
                 worker_waits,
@@ -166,6 +180,11 @@ pub mod internal {
     /// Returns the engine behind a store.
     pub fn engine(store: &crate::Store) -> &dyn FullEngine {
         &*store.0
+    }
+
+    /// Like [`Store::inspect`](crate::Store::inspect), at a cost that does not grow with the streams (CI-22).
+    pub async fn inspect_without_streams(store: &crate::Store) -> crate::Result<crate::Inspection> {
+        store.0.outline(true).await
     }
 
     /// Returns the queue for workers that start a process for each job, and isolate nothing (CJ-21).

@@ -4,6 +4,7 @@
 pub(crate) const ATTEMPT: &str = "esker_coord_api::work::attempt";
 pub(crate) const CHANGES: &str = "esker_coord_api::work::changes";
 pub(crate) const CLAIM_LOOP: &str = "esker_coord_api::work::claim_loop";
+pub(crate) const CONSUMER: &str = "esker_coord_api::consumer";
 pub(crate) const DECLARATIONS: &str = "esker_coord_api::declarations";
 pub(crate) const DECLINE: &str = "esker_coord_api::work::decline";
 pub(crate) const DISPATCHER: &str = "esker_coord_api::work::dispatcher";

@@ -71,6 +71,15 @@ impl Name {
         Self::reserved("scheduler")
     }
 
+    /// The lock of the replica that runs a consumer (CS-14). The escapes keep different pairs of names apart.
+    pub(crate) fn consumer_lock(stream: &str, consumer: &str) -> Self {
+        let consumer = consumer
+            .replace('%', "%25")
+            .replace('@', "%40")
+            .replace('\0', "%00");
+        Self::reserved(&format!("consumer:{consumer}@{stream}"))
+    }
+
     /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0

@@ -1,4 +1,8 @@
 //! Streams: ordered events, and the saved offsets of their consumers (CS-*).
 
+pub(crate) mod batch;
+pub(crate) mod engine;
+mod managing;
 pub(crate) mod receiver;
+pub(crate) mod status;
 pub(crate) mod stream;

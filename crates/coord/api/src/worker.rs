@@ -5,12 +5,14 @@
 //! - `start.rs`, `run.rs` and `verdict.rs` take one job from its claim to its stored outcome. Its handler gets an [`Attempt`].
 //! - `outcomes.rs` passes each outcome to the metrics, the log and the error hooks. `deaths.rs` adds the jobs that die without a run.
 //! - `maintenance.rs` applies retention, and `presence.rs` lists the live workers.
+//! - `consumer.rs` runs a consumer of a stream, under a lock and with retries.
 //! - `typed.rs` is the [`Worker`](crate::Worker) for Rust. `remote.rs` serves handlers in other processes.
 
 mod alarms;
 pub(crate) mod attempt;
 mod claim_loop;
 mod claim_planner;
+pub(crate) mod consumer;
 mod deaths;
 pub(crate) mod decline;
 pub(crate) mod dispatcher;

@@ -11,7 +11,7 @@ use esker_coord_api::{Queue, Store};
 use crate::{
     bulk::{self, BulkAnswer},
     page::{Problem, Query, link},
-    retry, settings,
+    retry, settings, streams,
 };
 
 /// Does the action of a form, and sends the browser back to its page.
@@ -54,6 +54,7 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
     match (action, job) {
         ("pause", None) => store.inspected_queue(name)?.pause().await?,
         ("resume", None) => store.inspected_queue(name)?.resume().await?,
+        ("skip", None) => return streams::skip(store, name, &form).await,
         ("pause_schedule", None) => unless(store.pause_schedule(name).await?, "The schedule was removed.")?,
         ("resume_schedule", None) => unless(store.resume_schedule(name).await?, "The schedule was removed.")?,
         ("retry" | "retry_or_ask", None) => {

@@ -14,6 +14,7 @@ mod queue_table;
 mod retry;
 mod settings;
 mod sign_in;
+mod streams;
 mod timeline;
 
 use axum::{
@@ -67,12 +68,19 @@ async fn show(store: &Store, query: &str) -> Result<View, Problem> {
     if let Some(text) = query.get("search").filter(|text| !text.trim().is_empty()) {
         return queue::search(store, text, query.get("all").is_some()).await;
     }
+    if let Some(first) = query.get("streams") {
+        return streams::list(store, first).await;
+    }
+    if let Some(stream) = query.get("stream") {
+        return streams::show(store, stream, &query).await;
+    }
+
     match (query.get("queue"), query.number("job")?) {
         (Some(queue), job) if query.get("ask").is_some() => {
             job::ask(&store.inspected_queue(queue)?, job, &query).await
         }
         (Some(queue), Some(job)) => job::show(&store.inspected_queue(queue)?, job).await,
         (Some(queue), None) => queue::show(store, queue, &query).await,
-        (None, _) => overview::show(store, &engine(store).outline().await?).await,
+        (None, _) => overview::show(store, &engine(store).outline(false).await?).await,
     }
 }

@@ -1,4 +1,4 @@
-//! The depth and the age of queues in the text format of Prometheus (CI-07).
+//! The depth and the age of queues, and the lag of consumers, in the text format of Prometheus (CI-07, CI-23).
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,9 @@ use axum::{
 };
 use esker_coord_api::{
     Name, Store,
-    internal::{JobMetrics, Measurement, worker_waits},
+    internal::{
+        ConsumerStatus, JobMetrics, Measurement, inspect_without_streams, slowest_consumers, worker_waits,
+    },
 };
 use esker_support::prometheus::{Histogram, MetricFamily};
 
@@ -24,7 +26,8 @@ use crate::{old_snapshot, page::Problem};
 /// Counting reads through all jobs, so a result is reused for this many times as long as it took.
 const REUSE: u32 = 10;
 
-/// Serves the metrics of a store's queues at `/`, without a sign-in. They show the names of queues, and nothing of jobs.
+/// Serves the metrics of a store's queues at `/`, without a sign-in. They show the names of queues,
+/// streams and consumers, and nothing of jobs or events.
 pub fn metrics<S: Clone + Send + Sync + 'static>(store: Store) -> Router<S> {
     Metrics::new(store).route()
 }
@@ -124,7 +127,7 @@ fn append_runs(queues: &BTreeMap<String, QueueRuns>, text: &mut String) {
 }
 
 async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
-    let queues = store.inspect().await?.queues;
+    let queues = inspect_without_streams(store).await?.queues;
     let controls = store.controls().await?;
     let names = queues.iter().map(|queue| Name::trusted(queue.name.as_str()));
     let waits = worker_waits(store, names.collect()).await?;
@@ -155,6 +158,38 @@ async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
         let is_paused = controls.of_queue(&queue.name).paused;
         pauses.sample(&[("queue", &queue.name)], u8::from(is_paused));
     }
+    append_consumers(&slowest_consumers(store).await?, &mut text);
     old_snapshot::append_metric(store, &mut text).await;
     Ok(text)
+}
+
+fn append_consumers(consumers: &[ConsumerStatus], text: &mut String) {
+    if consumers.is_empty() {
+        return;
+    }
+
+    let mut append = |name, help, value: fn(&ConsumerStatus) -> i64| {
+        let mut family = MetricFamily::new(text, name, help);
+        for consumer in consumers {
+            family.sample(
+                &[("stream", &consumer.stream), ("consumer", &consumer.name)],
+                value(consumer),
+            );
+        }
+    };
+    append(
+        "esker_consumer_lag_events",
+        "The stored events after the saved offset.",
+        |consumer| consumer.unread,
+    );
+    append(
+        "esker_consumer_lag_seconds",
+        "The age of the consumer's next event.",
+        |consumer| consumer.lag_s,
+    );
+    append(
+        "esker_consumer_failed_attempts",
+        "The handler's failures since the consumer has last moved.",
+        |consumer| consumer.failure.as_ref().map_or(0, |failure| failure.attempt),
+    );
 }

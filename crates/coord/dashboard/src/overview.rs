@@ -8,11 +8,15 @@ use maud::{Markup, html};
 
 use crate::{
     old_snapshot,
-    page::{Problem, View, button, duration, queue_name, search_form, table, time},
+    page::{Problem, View, button, duration, number, queue_name, search_form, table, time},
     queue_table::queue_table,
+    streams,
 };
 
-/// The first page. The numbers of jobs in `found` are not used.
+/// An app may hold a lock for each of its users.
+const SHOWN_LOCKS: usize = 100;
+
+/// The first page. The streams and the numbers of jobs in `found` are not used.
 pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let controls = store.controls().await?;
     let live = live_workers(store).await?;
@@ -22,7 +26,7 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
         h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
         h2 { "Workers" } (workers(&live))
         h2 { "Schedules" } (schedules(found, &controls))
-        h2 { "Streams" } (streams(found))
+        h2 { "Streams" } (streams::overview(store).await?)
         h2 { "Locks" } (locks(found))
     };
     Ok(View::refreshing("Overview", &body))
@@ -70,44 +74,16 @@ fn schedules(found: &Inspection, controls: &Controls) -> Markup {
     }
 }
 
-fn streams(found: &Inspection) -> Markup {
-    let rows = html! {
-        @for stream in &found.streams {
-            @let offsets = html! {
-                td { (stream.name) }
-                td.number { @if let Some(first) = stream.first { (first) } }
-                td.number { (stream.last) }
-            };
-            @if stream.consumers.is_empty() { tr { (offsets) td colspan="3" {} } }
-            @for consumer in &stream.consumers {
-                tr {
-                    (offsets)
-                    td { (consumer.name) }
-                    td.number { (consumer.offset) }
-                    td.number {
-                        (consumer.lag)
-                        @if let missed @ 1.. = stream.missed(consumer) { span.alarm { " (" (missed) " trimmed)" } }
-                    }
-                }
-            }
-        }
-    };
-    table(
-        &["Stream", "#First", "#Last", "Consumer", "#Offset", "#Lag"],
-        &rows,
-        "No streams.",
-    )
-}
-
 fn locks(found: &Inspection) -> Markup {
     let rows = html! {
-        @for lock in &found.locks {
+        @for lock in found.locks.iter().take(SHOWN_LOCKS) {
             tr { td { (lock.name) } td { (lock.owner) } td.number { (lock.fence) } td.number { (duration(lock.expires_in_s)) } }
         }
     };
-    table(
-        &["Lock", "Owner", "#Fence", "#Expires in"],
-        &rows,
-        "No locks are held.",
-    )
+    html! {
+        (table(&["Lock", "Owner", "#Fence", "#Expires in"], &rows, "No locks are held."))
+        @if found.locks.len() > SHOWN_LOCKS {
+            p { (number(found.locks.len() as u64)) " locks are held. " code { "esker lock list" } " shows all of them." }
+        }
+    }
 }

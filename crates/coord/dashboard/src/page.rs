@@ -163,7 +163,7 @@ pub(crate) fn button(label: &str, action: &str, name: &str, job: Option<i64>) ->
     )
 }
 
-/// A form about a queue or a schedule, or about a job.
+/// A form about a queue, a stream or a schedule, or about a job.
 pub(crate) fn action_form(name: &str, job: Option<i64>, fields: &Markup) -> Markup {
     html! {
         form method="post" {

@@ -49,7 +49,7 @@ pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
 pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<View, Problem> {
     let queue = store.inspected_queue(name)?;
     if engine(store)
-        .outline()
+        .outline(false)
         .await?
         .queues
         .iter()

@@ -448,6 +448,8 @@ pub use esker_coord_api::{
     WorkOptions, WorkReport, last_error,
 };
 #[doc(inline)]
+pub use esker_coord_api::{BatchContext, ConsumerFailure, ConsumerOptions, EventBatch};
+#[doc(inline)]
 pub use esker_coord_api::{
     BulkOperation, Child, Controls, Enqueued, FailureCause, JobContext, JobFailure, JobPage, Joined, Next,
     Phase, QueueSettings, Rate, SettingsChange, Step, StepError, StepOptions, Worker, WorkflowContext,

@@ -1,8 +1,12 @@
 //! Streams and the saved offsets of their consumers.
 
+mod engine;
+
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-use esker_coord_api::{Budget, LocalName, Name, NewEvent, ReadFrom, SavedOffset, StreamEvent};
+use esker_coord_api::{
+    Budget, LocalName, Name, NewEvent, ReadFrom, SavedOffset, StreamEvent, internal::StoredFailure,
+};
 
 /// The streams by name.
 #[derive(Clone, Default)]
@@ -14,6 +18,16 @@ pub(crate) struct Stream {
     pub(crate) last: i64,
     pub(crate) events: BTreeMap<i64, StreamEvent>,
     pub(crate) consumers: BTreeMap<LocalName, i64>,
+    failures: BTreeMap<LocalName, StoredFailure>,
+    was_deleted: bool,
+}
+
+impl Stream {
+    /// True if an inspection lists it (CS-19).
+    pub(crate) fn is_listed(&self) -> bool {
+        let is_gone = self.was_deleted && self.events.is_empty() && self.consumers.is_empty();
+        self.last > 0 && !is_gone
+    }
 }
 
 impl Streams {
@@ -87,6 +101,15 @@ impl Streams {
         let before = stream.events.len();
         stream.events.retain(|offset, _| *offset > horizon);
         (before - stream.events.len()) as u64
+    }
+
+    /// The lowest offset of the stream's consumers, or 0.
+    pub(crate) fn consumed(&self, name: &Name) -> i64 {
+        let lowest = self
+            .0
+            .get(name)
+            .and_then(|stream| stream.consumers.values().min());
+        lowest.copied().unwrap_or(0)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = (&Name, &Stream)> {

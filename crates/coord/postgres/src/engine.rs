@@ -269,7 +269,7 @@ impl Engine for PostgresEngine {
     }
 
     fn inspect(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.run(move |database| async move { inspect::inspect(&database, true).await })
+        self.run(move |database| async move { inspect::inspect(&database, true, i64::MAX).await })
     }
 
     fn begin(&self) -> BoxFuture<'_, Result<Box<dyn EngineTransaction>>> {

@@ -17,7 +17,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("schema/upgrades/17_to_18_counters.sql"),
         include_str!("schema/upgrades/17_to_18_key_locks.sql"),
         include_str!("schema/upgrades/17_to_18_idempotency.sql"),
-        include_str!("schema/upgrades/17_to_18_stamps.sql")
+        include_str!("schema/upgrades/17_to_18_stamps.sql"),
+        include_str!("schema/upgrades/18_to_19_consumers.sql")
     ),
     upgrades: &[
         include_str!("schema/upgrades/1_to_2.sql"),
@@ -43,7 +44,10 @@ pub const SCHEMA: Schema = Schema {
             include_str!("schema/upgrades/17_to_18_idempotency.sql"),
             include_str!("schema/upgrades/17_to_18_stamps.sql")
         ),
-        include_str!("schema/upgrades/18_to_19.sql"),
+        concat!(
+            include_str!("schema/upgrades/18_to_19.sql"),
+            include_str!("schema/upgrades/18_to_19_consumers.sql")
+        ),
     ],
     functions: concat!(
         include_str!("schema/functions.sql"),
@@ -55,6 +59,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/keys.sql"),
         include_str!("queues/idempotency.sql"),
         include_str!("schema/plain.sql"),
+        include_str!("streams/consumers.sql"),
         include_str!("queues/repeats.sql"),
         include_str!("queues/bulk.sql"),
         include_str!("queues/journal.sql"),
@@ -115,7 +120,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 4_311_697_413_951_553_527),
+            (18, 1_211_845_483_268_816_729),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

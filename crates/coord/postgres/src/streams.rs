@@ -4,6 +4,9 @@
 //! skips the streams that an open transaction holds. Their calls then wait in a separate queue for each
 //! stream, its lane. `streams.sql` explains the locks.
 
+mod consumers;
+mod engine;
+
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},

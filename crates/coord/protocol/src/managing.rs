@@ -116,7 +116,7 @@ pub(super) async fn warn_without_scheduler(store: &Store) {
     static HAS_CHECKED: AtomicBool = AtomicBool::new(false);
 
     if !HAS_CHECKED.swap(true, Relaxed)
-        && let Ok(outline) = engine(store).outline().await
+        && let Ok(outline) = engine(store).outline(false).await
         && outline.scheduler().is_none()
     {
         tracing::warn!(

@@ -20,6 +20,12 @@ macro_rules! to_version_12 {
     };
 }
 
+macro_rules! to_version_16 {
+    () => {
+        concat!(include_str!("schema/upgrades/15_to_16_consumers.sql"))
+    };
+}
+
 /// The tables of the coordination store, for [`Database::open`](crate::Database::open).
 pub const SCHEMA: Schema = Schema {
     component: "coord",
@@ -51,6 +57,7 @@ pub const SCHEMA: Schema = Schema {
             include_str!("queues/enqueue.sql"),
             include_str!("queues/idempotency.sql")
         ),
+        to_version_16!(),
     ],
 };
 
@@ -197,7 +204,8 @@ const TABLES: &str = concat!(
     to_version_12!(),
     include_str!("schema/upgrades/12_to_13.sql"),
     include_str!("schema/upgrades/13_to_14.sql"),
-    include_str!("schema/upgrades/14_to_15.sql"), include_str!("queues/enqueue.sql"), include_str!("queues/idempotency.sql")
+    include_str!("schema/upgrades/14_to_15.sql"), include_str!("queues/enqueue.sql"), include_str!("queues/idempotency.sql"),
+    to_version_16!()
 );
 
 /// The tables in memory, with those of the database handle.

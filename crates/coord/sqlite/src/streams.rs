@@ -1,5 +1,8 @@
 //! Streams: their events, the offset counters, and the saved offsets of consumers (CS-*).
 
+pub(crate) mod consumers;
+mod engine;
+
 use std::ops::RangeInclusive;
 
 use esker_coord_api::{

@@ -8,12 +8,13 @@ use esker_coord_api::{
     Engine, EngineEffects, EngineTransaction, Enqueued, Error, Firing, ForeignError, ForeignTransaction,
     Inspection, Job, JobHandle, JobPage, LocalName, LockAttempt, Name, NewEvent, NextTime, Payload,
     QueueOptions, QueueSettings, ReadFrom, Result, SavedOffset, SettingsChange, Step, StepCall, StepReply,
-    Store, StreamEvent, WakeReceiver,
+    Store, StreamEvent, StreamInspection, WakeReceiver,
     internal::{
-        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, DeclinedJob, Exchange, ExchangeReply,
-        FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan,
-        KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset,
-        Tables, WakeEngine, WorkerEngine, WorkflowEngine,
+        Activity, ActivityByQueue, AdminEngine, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
+        Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount,
+        JobDetails, JobExtras, JobList, JobScan, KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine,
+        SettingsEdit, SliceEngine, StepReset, StoredConsumer, StoredFailure, StreamEngine, Tables,
+        WakeEngine, WorkerEngine, WorkflowEngine,
     },
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
@@ -384,6 +385,18 @@ impl<E: Engine + FullEngine> WorkflowEngine for Joining<E> {
     }
 }
 
+impl<E: Engine + FullEngine> StreamEngine for Joining<E> {
+    forward! { engine:
+        newest_offset(stream: Name) -> i64;
+        consumer(stream: Name, consumer: LocalName) -> Option<StoredConsumer>;
+        set_consumer_failure(stream: Name, consumer: LocalName, failure: Option<StoredFailure>) -> ();
+        delete_consumer(stream: Name, consumer: LocalName, lock: Name) -> ConsumerDeletion;
+        delete_stream(stream: Name) -> u64;
+        inspect_streams(first: String, limit: u32) -> Vec<StreamInspection>;
+        consumer_statuses(query: ConsumerQuery, limit: u32) -> Vec<ConsumerStatus>;
+    }
+}
+
 impl<E: Engine + FullEngine> AdminEngine for Joining<E> {
     fn slices(&self) -> Option<&dyn SliceEngine> {
         self.engine.slices()
@@ -394,7 +407,7 @@ impl<E: Engine + FullEngine> AdminEngine for Joining<E> {
     }
 
     forward! { engine:
-        outline() -> Inspection;
+        outline(counts_jobs: bool) -> Inspection;
         owners() -> Owners;
         job_details(queue: Name, id: i64) -> Option<JobDetails>;
         scan_jobs(queue: Name, list: JobList) -> JobScan;

@@ -49,6 +49,7 @@ pub mod basics;
 pub mod claims;
 pub mod clocks;
 pub mod combining;
+pub mod consumers;
 pub mod crowd;
 pub mod declaring;
 pub mod dispatching;
@@ -192,6 +193,21 @@ macro_rules! all_rules {
                 cs_08_trimming_keeps_offsets,
                 cs_09_a_consumer_moves_back_and_forward,
                 cs_09_a_move_waits_for_transactions_of_the_consumer,
+            ],
+            consumers: [
+                cs_12_an_offset_advances_only_from_the_stored_one,
+                cs_12_a_late_batch_does_not_undo_a_seek,
+                cs_12_one_of_many_transactions_with_one_batch_commits,
+                cs_15_a_failure_is_stored_for_as_long_as_its_consumer_stays,
+                cs_16_only_the_next_event_can_be_skipped,
+                cs_17_a_trim_keeps_what_any_consumer_has_not_saved,
+                cs_17_each_slice_respects_a_consumer_that_has_moved_back,
+                cs_18_a_consumer_is_deleted_unless_a_worker_runs_it,
+                cs_19_a_deleted_stream_is_gone_and_its_offsets_are_not_used_again,
+                cs_19_events_that_arrive_during_a_deletion_go_with_the_consumers,
+                ci_22_the_pages_of_streams_add_up_to_the_inspection,
+                ci_23_lag_counts_the_stored_events_and_the_age_of_the_next,
+                ci_23_failing_consumers_come_first_and_then_the_oldest_events,
             ],
             ordering: [
                 cs_04_every_reader_sees_each_committed_event_once_in_order,

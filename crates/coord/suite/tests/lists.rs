@@ -51,6 +51,7 @@ fn no_rule_is_left_out_of_the_suite() {
         ("transactions", include_str!("../src/transactions.rs")),
         ("wakes", include_str!("../src/wakes.rs")),
         ("streams", include_str!("../src/streams.rs")),
+        ("consumers", include_str!("../src/consumers.rs")),
         ("ordering", include_str!("../src/ordering.rs")),
         ("subscribing", include_str!("../src/subscribing.rs")),
         ("queues", include_str!("../src/queues.rs")),

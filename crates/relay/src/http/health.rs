@@ -9,6 +9,7 @@ use axum::{
     extract::{Extension, State},
     response::Response,
 };
+use esker_coord_api::internal::inspect_without_streams;
 use esker_events_api::{Clock, Error, EventStore};
 use esker_support::format::time;
 use hyper::StatusCode;
@@ -147,7 +148,10 @@ pub(super) async fn report(site: &Site) -> Vec<Finding> {
 }
 
 async fn of_store(site: &Site) -> Result<Vec<Finding>, ServiceError> {
-    let (node, inspection) = (&site.node, site.node.coordination.inspect().await?);
+    let (node, inspection) = (
+        &site.node,
+        inspect_without_streams(&site.node.coordination).await?,
+    );
     let mut statuses = site.services.statuses(node, leader(&inspection)).await?;
     let mut findings = vec![
         match leader(&inspection) {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use esker_coord_api::internal::inspect_without_streams;
 use esker_coord_api::{BoxFuture, Error, Inspection, Lock, Outcome, Store};
 use esker_nostr::hex;
 use tokio::time::sleep;
@@ -70,7 +71,7 @@ impl Leadership {
 
 /// Returns the address that the leader listens on, if a relay runs on this store.
 pub async fn leader_address(store: &Store) -> Result<Option<SocketAddr>, Error> {
-    let inspection = store.inspect().await?;
+    let inspection = inspect_without_streams(store).await?;
     Ok(leader(&inspection).and_then(|name| name.split(' ').next()?.parse().ok()))
 }
 

@@ -14,8 +14,9 @@ use crate::{
 
 /// The part of a [`FullEngine`](crate::internal::FullEngine) for the dashboard and the commands.
 pub trait AdminEngine: Send + Sync {
-    /// Like [`inspect`](crate::Engine::inspect), but may leave the numbers of jobs at 0.
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>>;
+    /// Like [`inspect`](crate::Engine::inspect), but may leave out the streams, of which there can be millions
+    /// (CI-22). Unless it `counts_jobs`, it may also leave their numbers at 0.
+    fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>>;
 
     /// Returns all settings and schedules with their owners.
     fn owners(&self) -> BoxFuture<'_, Result<Owners>>;

@@ -9,7 +9,7 @@ use crate::Name;
 pub struct Inspection {
     /// The queues that have or had jobs.
     pub queues: Vec<QueueInspection>,
-    /// The streams that have or had events.
+    /// The streams that have or had events. A deleted one is listed only while it has events or consumers again.
     pub streams: Vec<StreamInspection>,
     /// The locks that are currently held.
     pub locks: Vec<LockInspection>,
@@ -97,11 +97,11 @@ impl Inspection {
 impl StreamInspection {
     /// The number of events that were trimmed before a consumer of this stream had saved their offsets (CS-10).
     pub fn missed(&self, consumer: &ConsumerInspection) -> i64 {
-        let trimmed_to = self.first.map_or(self.last, |first| first - 1);
-        trimmed_to
-            .saturating_sub(consumer.offset)
-            .min(consumer.lag)
-            .max(0)
+        // The lag leaves out the offsets that a jump has skipped (CX-12), so those do not count here either.
+        let stored = self
+            .first
+            .map_or(0, |first| self.last.saturating_sub(first).saturating_add(1));
+        consumer.lag.saturating_sub(stored).max(0)
     }
 }
 

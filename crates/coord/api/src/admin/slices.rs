@@ -12,7 +12,10 @@ use self::{
     engine::{BulkAction, ItemSize, JobSlice, SliceEngine},
     pacer::Pacer,
 };
-use crate::{Name, Queue, Result, Stream, engine::full::FullEngine};
+use crate::{
+    Name, Queue, Result, Stream,
+    engine::{full::FullEngine, lacking},
+};
 
 /// The most jobs in a slice.
 const MAX_JOBS: usize = 250;
@@ -52,7 +55,19 @@ enum Target {
     Events {
         after: i64,
         horizon: i64,
+        trim: Trim,
     },
+}
+
+/// The events that a trim deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trim {
+    /// Those up to and including an offset (CS-08).
+    UpTo(i64),
+    /// Those that all consumers have saved (CS-17).
+    Consumed,
+    /// All of them, and in the end the consumers too (CS-19).
+    WholeStream,
 }
 
 impl Queue {
@@ -92,14 +107,26 @@ impl Stream {
     /// Prepares a [`trim_to`](Self::trim_to) that lets other writers in (CX-16). Events that are published
     /// after this call stay, whatever the horizon is.
     pub async fn trim_in_slices(&self, horizon: i64) -> Result<BulkOperation> {
-        let horizon = match self.engine.slices() {
-            Some(engine) => horizon.min(engine.last_offset(self.name.clone()).await?),
-            None => horizon,
-        };
-
-        let target = Target::Events { after: 0, horizon };
-        Ok(BulkOperation::new(&self.engine, &self.name, target))
+        prepare_trim(self, Trim::UpTo(horizon)).await
     }
+}
+
+/// Prepares a trim of the events that a stream has now.
+pub async fn prepare_trim(stream: &Stream, trim: Trim) -> Result<BulkOperation> {
+    let mut horizon = match trim {
+        Trim::UpTo(horizon) => horizon,
+        Trim::Consumed | Trim::WholeStream => i64::MAX,
+    };
+    if stream.engine.slices().is_some() {
+        horizon = horizon.min(stream.newest_offset().await?);
+    }
+
+    let target = Target::Events {
+        after: 0,
+        horizon,
+        trim,
+    };
+    Ok(BulkOperation::new(&stream.engine, &stream.name, target))
 }
 
 impl BulkOperation {
@@ -142,6 +169,14 @@ impl BulkOperation {
         }
         let keys = fitting_keys(&self.measured);
         if keys.is_empty() {
+            if let Target::Events {
+                trim: Trim::WholeStream,
+                ..
+            } = self.target
+            {
+                // The consumers go together with the last events. Otherwise one could read an event again.
+                self.changed += self.engine.delete_stream(self.name.clone()).await?;
+            }
             self.is_finished = true;
             return Ok(false);
         }
@@ -152,6 +187,9 @@ impl BulkOperation {
         let length = keys.len();
         self.commit(engine, keys).await?;
         self.measured.drain(..length);
+        if let Target::Events { horizon, .. } = self.target {
+            self.measured.retain(|event| event.key <= horizon);
+        }
         Ok(true)
     }
 
@@ -184,7 +222,7 @@ impl BulkOperation {
                 ids.drain(..sizes.len());
                 Ok(sizes)
             }
-            Target::Events { after, horizon } => {
+            Target::Events { after, horizon, .. } => {
                 let stream = self.name.clone();
                 let sizes = engine.event_sizes(stream, *after, *horizon, MAX_ROWS).await?;
                 *after = sizes.last().map_or(*after, |last| last.key);
@@ -194,6 +232,7 @@ impl BulkOperation {
     }
 
     async fn commit(&mut self, engine: &dyn SliceEngine, keys: Vec<i64>) -> Result<()> {
+        let offsets = keys[0]..=keys[keys.len() - 1];
         match self.target {
             Target::Jobs {
                 action, selected_at, ..
@@ -208,10 +247,17 @@ impl BulkOperation {
                 self.changed += counts.changed;
                 self.blocked += counts.blocked;
             }
-            Target::Events { .. } => {
-                let offsets = keys[0]..=keys[keys.len() - 1];
-                self.changed += engine.trim_slice(self.name.clone(), offsets).await?;
+            Target::Events {
+                ref mut horizon,
+                trim: Trim::Consumed,
+                ..
+            } => {
+                // Each slice checks the consumers itself, because one can be added or moved back meanwhile.
+                let (deleted, consumed) = engine.trim_consumed_slice(self.name.clone(), offsets).await?;
+                self.changed += deleted;
+                *horizon = consumed.min(*horizon);
             }
+            Target::Events { .. } => self.changed += engine.trim_slice(self.name.clone(), offsets).await?,
         }
         Ok(())
     }
@@ -225,7 +271,11 @@ impl BulkOperation {
                 BulkAction::Purge => self.engine.purge_dead(name).await,
                 BulkAction::Sweep => self.engine.sweep_expired(name).await,
             },
-            Target::Events { horizon, .. } => self.engine.trim_to(name, horizon).await,
+            Target::Events { trim, .. } => match trim {
+                Trim::UpTo(horizon) => self.engine.trim_to(name, horizon).await,
+                Trim::Consumed => lacking("trim what its consumers have read").await,
+                Trim::WholeStream => self.engine.delete_stream(name).await,
+            },
         }
     }
 }

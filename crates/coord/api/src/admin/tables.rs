@@ -92,6 +92,8 @@ pub enum Table {
     Crashes,
     /// A queue's idempotency keys.
     IdempotencyKeys,
+    /// One row if a stream was ever deleted.
+    StreamDeletion,
 }
 
 impl Table {
@@ -133,6 +135,7 @@ impl Table {
             Self::Reports => "job_id progress",
             Self::Crashes => "id crash",
             Self::IdempotencyKeys => "idempotency_key job_id ttl_s has_ended due_at",
+            Self::StreamDeletion => "is_deleted",
         };
         columns.split_whitespace()
     }
@@ -151,7 +154,10 @@ impl Table {
 
     /// True if it has at most one row for a name.
     pub fn has_one_row(self) -> bool {
-        matches!(self, Self::Queue | Self::Stream | Self::Schedule | Self::JobIds)
+        matches!(
+            self,
+            Self::Queue | Self::Stream | Self::StreamDeletion | Self::Schedule | Self::JobIds
+        )
     }
 
     /// The first two cells of a row, or values below those of every row.
@@ -195,7 +201,7 @@ impl ObjectKind {
     pub fn tables(self) -> &'static [Table] {
         use Table::{
             Children, Consumers, Crashes, DeadJobs, DoneJobs, Events, IdempotencyKeys, Jobs, Queue, Reports,
-            Schedule, Steps, Stream,
+            Schedule, Steps, Stream, StreamDeletion,
         };
         match self {
             Self::Queue => &[
@@ -209,7 +215,7 @@ impl ObjectKind {
                 Crashes,
                 IdempotencyKeys,
             ],
-            Self::Stream => &[Stream, Events, Consumers],
+            Self::Stream => &[Stream, Events, Consumers, StreamDeletion],
             Self::Schedule => &[Schedule],
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{full::FullEngine, lacking};
 use crate::{
     BoxFuture, Channel, CheckedSchedule, Child, Claim, Clock, DeadPage, Engine, Error, Inspection, JobPage,
-    LocalName, Name, NextTime, Outcome, QueueSettings, Result, Step,
+    LocalName, Name, NextTime, Outcome, QueueSettings, Result, Step, StreamInspection,
     admin::{
         details::{
             Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
@@ -26,6 +26,10 @@ use crate::{
         owners::{Owners, SettingsEdit},
     },
     schedules::engine::ScheduleEngine,
+    streams::{
+        engine::{ConsumerDeletion, StoredConsumer, StoredFailure, StreamEngine},
+        status::{ConsumerQuery, ConsumerStatus},
+    },
     wakes::engine::WakeEngine,
     worker::decline::DeclinedJob,
     worker::engine::WorkerEngine,
@@ -46,6 +50,68 @@ impl WakeEngine for Fallback {
     }
 
     fn wake_others(&self, _channel: Channel) {}
+}
+
+impl StreamEngine for Fallback {
+    fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
+        Box::pin(async move {
+            let streams = self.0.inspect().await?.streams;
+            let found = streams.iter().find(|found| found.name == stream.as_str());
+            Ok(found.map_or(0, |found| found.last))
+        })
+    }
+
+    fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>> {
+        Box::pin(async move {
+            let offset = self.0.get_offset(stream, consumer).await?;
+            Ok(Some(StoredConsumer {
+                offset,
+                failure: None,
+            }))
+        })
+    }
+
+    fn set_consumer_failure(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        failure: Option<StoredFailure>,
+    ) -> BoxFuture<'_, Result<()>> {
+        let _ = (stream, consumer, failure);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn delete_consumer(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        lock: Name,
+    ) -> BoxFuture<'_, Result<ConsumerDeletion>> {
+        let _ = (stream, consumer, lock);
+        lacking("delete consumers")
+    }
+
+    fn delete_stream(&self, stream: Name) -> BoxFuture<'_, Result<u64>> {
+        let _ = stream;
+        lacking("delete streams")
+    }
+
+    fn inspect_streams(&self, first: String, limit: u32) -> BoxFuture<'_, Result<Vec<StreamInspection>>> {
+        Box::pin(async move {
+            let streams = self.0.inspect().await?.streams.into_iter();
+            let from_first = streams.filter(|stream| stream.name >= first);
+            Ok(from_first.take(limit as usize).collect())
+        })
+    }
+
+    fn consumer_statuses(
+        &self,
+        query: ConsumerQuery,
+        limit: u32,
+    ) -> BoxFuture<'_, Result<Vec<ConsumerStatus>>> {
+        let _ = (query, limit);
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }
 
 impl QueueEngine for Fallback {
@@ -236,7 +302,7 @@ impl WorkflowEngine for Fallback {
 }
 
 impl AdminEngine for Fallback {
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
+    fn outline(&self, _counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
         self.0.inspect()
     }
 

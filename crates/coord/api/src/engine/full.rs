@@ -10,6 +10,7 @@ use crate::{
     },
     queues::engine::QueueEngine,
     schedules::engine::ScheduleEngine,
+    streams::engine::StreamEngine,
     wakes::engine::WakeEngine,
     worker::engine::WorkerEngine,
     workflows::engine::WorkflowEngine,
@@ -17,10 +18,17 @@ use crate::{
 
 /// An engine with all internal calls. They have no defaults, so an engine that lacks one does not compile.
 ///
-/// Streams and locks have only released calls. An application's own [`Engine`] gets the internal ones from
+/// Locks have only released calls. An application's own [`Engine`] gets the internal ones from
 /// `fallback.rs`.
 pub trait FullEngine:
-    WakeEngine + QueueEngine + ScheduleEngine + WorkerEngine + WorkflowEngine + AdminEngine + 'static
+    WakeEngine
+    + StreamEngine
+    + QueueEngine
+    + ScheduleEngine
+    + WorkerEngine
+    + WorkflowEngine
+    + AdminEngine
+    + 'static
 {
     /// Returns the same engine with its released calls.
     fn released(&self) -> &dyn Engine;

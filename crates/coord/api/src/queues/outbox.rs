@@ -6,7 +6,7 @@ use esker_db_api::RESERVED;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Attempt, Effects, JobError, Name, NewJob, Queue, QueueOptions, Result, WorkOptions, WorkReport,
+    Attempt, Effects, JobError, Name, NewJob, Queue, QueueOptions, Result, Store, WorkOptions, WorkReport,
     engine::full::FullEngine, worker::outcomes::Observers,
 };
 
@@ -24,6 +24,14 @@ const QUEUE: &str = "outbox:";
 /// The name of the outbox's queue, which applications cannot use (CO-01).
 pub(crate) fn queue_name(outbox: &Name) -> Name {
     Name::reserved(&format!("{QUEUE}{outbox}"))
+}
+
+/// Like [`Store::queue`], but also accepts the name of an outbox's queue. The packages treat that as a task (CO-03).
+pub fn queue_or_outbox(store: &Store, name: &str, options: QueueOptions) -> Result<Queue> {
+    match Outbox::of_queue_name(name) {
+        Some(outbox) => Queue::new(store.0.clone(), Outbox::queue_name(outbox)?, options),
+        None => store.queue(name, options),
+    }
 }
 
 impl Outbox {

@@ -1,5 +1,6 @@
 //! A worker with a typed handler for each task (CJ-27 to CJ-30). It is a thin layer over the dispatcher.
 
+mod consumers;
 mod context;
 mod ending;
 mod failures;
@@ -11,29 +12,32 @@ use std::{collections::BTreeMap, fmt, future::pending, pin::pin, sync::Arc};
 use esker_db_api::Backoff;
 use futures_util::{
     FutureExt as _,
-    future::{Either, join, select},
+    future::{Either, join_all, join3, select},
 };
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
-use self::{
-    context::Shared,
-    ending::log_ending,
-    failures::{ErrorHook, FailureReporter},
-    signals::StopSignals,
-};
 pub use self::{
+    consumers::BatchContext,
     context::{JobContext, Next},
     workflow::{StepError, StepOptions, WorkflowContext},
 };
+use self::{
+    consumers::ConsumerSetup,
+    context::Shared,
+    ending::log_ending,
+    failures::{ErrorHooks, FailureReporter},
+    signals::StopSignals,
+};
 use super::{
     Attempt, JobError, WorkOptions, WorkReport,
+    consumer::ConsumerStop,
     dispatcher::{Execution, Placement, dispatch},
     outcomes::Observers,
     run::RunOutcome,
 };
 use crate::{
-    BoxFuture, Error, JobFailure, NewJob, Queue, QueueOptions, Result, Store, Task, log_targets,
+    BoxFuture, Error, JobFailure, NewJob, Outbox, Queue, QueueOptions, Result, Store, Task, log_targets,
     schedules::scheduler::fire_due_schedules, workflows::replay::catch_up::OnChange,
 };
 
@@ -41,7 +45,8 @@ type RunFuture = BoxFuture<'static, Result<(), JobError>>;
 type Handler<S> = Arc<dyn Fn(JobContext<S>) -> RunFuture + Send + Sync>;
 type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>;
 
-/// Runs the jobs of several [`Task`]s, each job as a tokio task of its own (CJ-27).
+/// Runs the jobs of several [`Task`]s, each job as a tokio task of its own (CJ-27). It also runs
+/// [consumers](Self::consumer) of streams and [outboxes](Self::outbox).
 ///
 /// ```no_run
 /// # use esker_coord_api::{JobContext, JobError, Result, Store, Task, Worker};
@@ -74,9 +79,11 @@ type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>
 pub struct Worker<S = ()> {
     shared: Arc<Shared<S>>,
     options: WorkOptions,
-    handlers: BTreeMap<&'static str, Handler<S>>,
+    /// By the names of their queues.
+    handlers: BTreeMap<String, Handler<S>>,
+    consumers: Vec<ConsumerSetup>,
     middleware: Vec<Middleware<S>>,
-    error_hooks: Vec<ErrorHook>,
+    hooks: ErrorHooks,
     schedules: Vec<TaskSchedule>,
     setup_error: Option<String>,
 }
@@ -105,8 +112,9 @@ impl<S: Send + Sync + 'static> Worker<S> {
             shared: Arc::new(Shared { store, state }),
             options: WorkOptions::default(),
             handlers: BTreeMap::new(),
+            consumers: Vec::new(),
             middleware: Vec::new(),
-            error_hooks: Vec::new(),
+            hooks: ErrorHooks::default(),
             schedules: Vec::new(),
             setup_error: None,
         }
@@ -122,7 +130,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
     ///
     /// The handler's value is the job's result. It goes to the job's parent and journal, and stays with
     /// a done job if the queue keeps those.
-    pub fn task<T, R, F>(mut self, handler: impl Fn(T, JobContext<S>) -> F + Send + Sync + 'static) -> Self
+    pub fn task<T, R, F>(self, handler: impl Fn(T, JobContext<S>) -> F + Send + Sync + 'static) -> Self
     where
         T: Task + 'static,
         R: Serialize,
@@ -138,9 +146,37 @@ impl<S: Send + Sync + 'static> Worker<S> {
             }
             .boxed()
         };
+        self.add_handler(T::QUEUE, Arc::new(untyped))
+    }
 
-        if self.handlers.insert(T::QUEUE, Arc::new(untyped)).is_some() {
-            self.setup_error = Some(format!("the queue {:?} has two handlers", T::QUEUE));
+    /// Registers the handler of an [outbox](Store::outbox)'s deliveries (CO-03). They share the worker's slots,
+    /// middleware and error hooks with its tasks.
+    pub fn outbox<F>(
+        mut self,
+        name: &str,
+        handler: impl Fn(JobContext<S>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), JobError>> + Send + 'static,
+    {
+        let handler = Arc::new(handler);
+        let lazy = move |delivery| {
+            let handler = Arc::clone(&handler);
+            async move { handler(delivery).await }.boxed()
+        };
+
+        match Outbox::queue_name(name) {
+            Ok(queue) => self.add_handler(queue.as_str(), Arc::new(lazy)),
+            Err(error) => {
+                self.setup_error = Some(format!("it cannot serve an outbox: {error}"));
+                self
+            }
+        }
+    }
+
+    fn add_handler(mut self, queue: &str, handler: Handler<S>) -> Self {
+        if self.handlers.insert(queue.to_owned(), handler).is_some() {
+            self.setup_error = Some(format!("the queue {queue:?} has two handlers"));
         }
         self
     }
@@ -236,7 +272,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
     {
         let shared = Arc::clone(&self.shared);
         let untyped = move |failure, job| hook(failure, JobContext::new(job, Arc::clone(&shared))).boxed();
-        self.error_hooks.push(Arc::new(untyped));
+        self.hooks.of_jobs.push(Arc::new(untyped));
         self
     }
 
@@ -304,7 +340,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         log_ending(alongside(self.work(&stop, CancellationToken::new()), stopping)).await
     }
 
-    /// Fires the schedules that are due, and runs one job at a time until none is ready (CJ-30).
+    /// Fires the schedules that are due, and runs one job at a time until none is ready (CJ-30). Consumers get
+    /// all their events, or stop at the one that fails.
     ///
     /// This is meant for tests with a manual [`Clock`](crate::Clock). Middleware and error hooks run too.
     /// The first call stores the schedules, so make it before you advance the clock.
@@ -312,8 +349,9 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let mut queues = self.set_up().await?;
         fire_due_schedules(&self.shared.store).await?;
 
-        let failures = FailureReporter::new(self.error_hooks.clone());
+        let failures = FailureReporter::new(self.hooks.clone());
         let observers = failures.observers();
+        let mut consumers = self.consumers(&failures)?;
         let mut report = WorkReport::default();
         loop {
             let claimed_before = report.claimed;
@@ -329,7 +367,19 @@ impl<S: Send + Sync + 'static> Worker<S> {
                     queues.push(queue);
                 }
             }
-            if report.claimed == claimed_before {
+
+            let mut batches = 0;
+            for (consumer, handler) in std::mem::take(&mut consumers) {
+                let ready = consumer.run_ready(&handler).await?;
+                batches += ready.batches;
+                failures.wait_for_hooks().await;
+
+                if !ready.is_stuck {
+                    consumers.push((consumer, handler));
+                }
+            }
+
+            if report.claimed == claimed_before && batches == 0 {
                 return Ok(report);
             }
         }
@@ -351,7 +401,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         if let Some(reason) = &self.setup_error {
             return Err(Error::option("the worker", reason.clone()));
         }
-        if self.handlers.is_empty() {
+        if self.handlers.is_empty() && self.consumers.is_empty() {
             return Err(Error::option(
                 "the worker",
                 "it needs at least one task or workflow",
@@ -361,7 +411,7 @@ impl<S: Send + Sync + 'static> Worker<S> {
         let store = &self.shared.store;
         let mut queues = Vec::new();
         for name in self.handlers.keys() {
-            queues.push(store.queue(name, QueueOptions::default())?);
+            queues.push(store.inspected_queue(name)?);
         }
         for schedule in &self.schedules {
             let queue = store.queue(schedule.queue, schedule.options)?;
@@ -394,6 +444,8 @@ impl<S: Send + Sync + 'static> Worker<S> {
         grace_expired: CancellationToken,
     ) -> BoxFuture<'a, Result<WorkReport>> {
         Box::pin(async move {
+            let failures = FailureReporter::new(self.hooks.clone());
+            let consumers = self.consumers(&failures)?;
             let Some(queues) = stop
                 .run_until_cancelled(self.set_up_when_available())
                 .await
@@ -401,10 +453,21 @@ impl<S: Send + Sync + 'static> Worker<S> {
             else {
                 return Ok(WorkReport::default());
             };
-            let failures = FailureReporter::new(self.error_hooks.clone());
 
-            // A lasting error of either half stops the other.
+            // A lasting error of any part stops the others.
+            let until = ConsumerStop {
+                stop: stop.clone(),
+                grace: self.options.grace,
+                grace_expired: grace_expired.clone(),
+            };
+            let consuming = join_all(consumers.iter().map(|(consumer, handler)| {
+                let stop = stop.drop_guard_ref();
+                consumer.run(handler, &until).inspect(|_| drop(stop))
+            }));
             let dispatching = async {
+                if queues.is_empty() {
+                    return Ok(WorkReport::default());
+                }
                 let _stop = stop.drop_guard_ref();
                 self.dispatch(queues, &failures, stop.clone(), grace_expired)
                     .await
@@ -416,10 +479,14 @@ impl<S: Send + Sync + 'static> Worker<S> {
                 let _stop = stop.drop_guard_ref();
                 self.shared.store.run_schedules(stop.clone()).await
             };
-            let (report, scheduled) = join(dispatching, scheduling).await;
+            let (report, scheduled, consumed) = join3(dispatching, scheduling, consuming).await;
 
             failures.wait_for_hooks().await;
-            scheduled.and(report)
+            consumed
+                .into_iter()
+                .collect::<Result<()>>()
+                .and(scheduled)
+                .and(report)
         })
     }
 

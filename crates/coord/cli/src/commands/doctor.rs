@@ -1,6 +1,7 @@
 //! `doctor`: checks an app's job database (CI-09). `esker doctor` uses the modules for a relay too.
 
 pub mod clock;
+mod consumers;
 mod finding;
 #[cfg(feature = "postgres")]
 pub mod postgres;
@@ -8,7 +9,10 @@ pub mod postgres;
 use std::collections::BTreeMap;
 
 use esker_coord::{Controls, Inspection, Location, Name, Store, inspection::QueueInspection};
-use esker_coord_api::internal::{LiveWorker, WorkerWait, is_unserved, live_workers, worker_waits};
+use esker_coord_api::internal::{
+    LiveWorker, WorkerWait, inspect_without_streams, is_unserved, live_workers, slowest_consumers,
+    worker_waits,
+};
 use esker_db_api::internal::versions::Need;
 
 pub use self::finding::{Check, Finding, Status, report};
@@ -27,7 +31,7 @@ const QUEUES: Check = Check("queues");
 const WORKERS: Check = Check("workers");
 const SCHEDULES: Check = Check("schedules");
 
-/// The seconds for which a ready job may wait without a warning.
+/// The seconds for which a ready job or an unread event may wait without a warning.
 const LONG_WAIT: i64 = 300;
 
 /// Runs the command.
@@ -80,9 +84,14 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
         return Ok(vec![outdated.remedy(remedy)]);
     }
     let store = store::open(context, Access::Read, None).await?;
-    let read = tokio::try_join!(inspect_with_waits(&store), store.controls(), live_workers(&store));
+    let read = tokio::try_join!(
+        inspect_with_waits(&store),
+        store.controls(),
+        live_workers(&store),
+        slowest_consumers(&store)
+    );
     store.close().await;
-    let ((found, waits), controls, live) = read?;
+    let ((found, waits), controls, live, slowest) = read?;
     let mut findings = vec![TABLES.ok("they are up to date")];
     let warnings = |queue: &QueueInspection| queue_warnings(queue, controls.of_queue(&queue.name).paused);
     findings.extend(found.queues.iter().flat_map(warnings));
@@ -93,13 +102,14 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     }
     findings.extend(workers(&found, &controls, &live));
     findings.push(schedules(&found, &controls));
+    findings.extend(consumers::check(&slowest, &found.locks));
     Ok(findings)
 }
 
 async fn inspect_with_waits(
     store: &Store,
 ) -> esker_coord::Result<(Inspection, BTreeMap<String, WorkerWait>)> {
-    let found = store.inspect().await?;
+    let found = inspect_without_streams(store).await?;
     let names = found
         .queues
         .iter()

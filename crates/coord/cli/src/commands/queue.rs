@@ -8,6 +8,7 @@ mod work;
 
 use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
 use esker_coord_api::internal::JobList;
+use esker_coord_api::internal::inspect_without_streams;
 use esker_db_api::internal::parse_seconds;
 use esker_support::time::parse_time;
 use serde_json::json;
@@ -265,7 +266,7 @@ async fn enqueue(queue: &Queue, payloads: Payloads, job: impl Fn(Payload) -> New
 /// Fails if the queue does not exist. Commands that found nothing call it, so that a mistyped name does not look like an
 /// empty queue.
 async fn ensure_queue_exists(store: &Store, queue: &str) -> anyhow::Result<()> {
-    let queues = store.inspect().await?.queues;
+    let queues = inspect_without_streams(store).await?.queues;
     unknown_name::find("queue", queue, queues, |queue| &queue.name)?;
     Ok(())
 }
@@ -327,7 +328,10 @@ impl BulkChange {
 }
 
 async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
-    let (queues, controls) = (store.inspect().await?.queues, store.controls().await?);
+    let (queues, controls) = (
+        inspect_without_streams(store).await?.queues,
+        store.controls().await?,
+    );
     if json {
         let mut all = json!(queues);
         for (index, queue) in queues.iter().enumerate() {

@@ -2,6 +2,7 @@
 
 use esker_coord::{SchedulerOptions, Store};
 use esker_coord_api::internal::engine;
+use esker_coord_api::internal::inspect_without_streams;
 use esker_db_api::internal::parse_seconds;
 use serde_json::json;
 
@@ -130,7 +131,7 @@ async fn change(
 ) -> anyhow::Result<Exit> {
     let changing = async {
         if !work.await? {
-            let schedules = store.inspect().await?.schedules;
+            let schedules = inspect_without_streams(store).await?.schedules;
             unknown_name::find("schedule", name, schedules, |schedule| &schedule.name)?;
             anyhow::bail!(
                 "another process has just added the schedule `{}`; try again",
@@ -158,7 +159,7 @@ fn report(done: &str, name: &str, json: bool) -> anyhow::Result<Exit> {
 }
 
 async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
-    let found = store.inspect().await?;
+    let found = inspect_without_streams(store).await?;
     let paused = store.controls().await?.paused_schedules;
     if json {
         let mut options = engine(store).owners().await?.schedules;

@@ -1,5 +1,6 @@
-//! `esker stream`: publishes, prints and trims events, and shows and moves the offsets of consumers.
+//! `esker stream`: publishes, prints and deletes events, and shows and moves the offsets of consumers.
 
+mod delete;
 mod seek;
 
 use std::{
@@ -8,13 +9,13 @@ use std::{
 };
 
 use esker_coord::{NewEvent, Store, Stream, StreamEvent, inspection::StreamInspection};
-use seek::Seek;
+use esker_coord_api::internal::engine;
+use seek::{Seek, Skip};
 use serde_json::json;
 
 use crate::{
-    bulk,
     context::Context,
-    exit::{Exit, Usage},
+    exit::Exit,
     output::{self, printable},
     payloads::{self, Payloads},
     store::{self, Access, pause_before_retry},
@@ -34,6 +35,8 @@ Examples:
   esker stream tail orders --consumer billing   from the consumer's offset,
                                                 without advancing it
   esker stream trim orders 5000                 deletes up to offset 5000
+  esker stream trim orders --consumed           deletes what all consumers
+                                                have saved
   esker stream seek orders billing --start      lets billing read all events
                                                 again; --end skips them")]
 pub struct StreamArgs {
@@ -44,7 +47,7 @@ pub struct StreamArgs {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// List the streams
-    List,
+    List(ListArgs),
     /// Publish events and print their offsets
     Publish(PublishArgs),
     /// Print events
@@ -52,14 +55,32 @@ enum Command {
     /// Print new events until Ctrl-C
     Tail(TailArgs),
     /// Delete the oldest events
-    Trim(TrimArgs),
+    Trim(delete::TrimArgs),
     /// List the consumers of a stream with their saved offsets
     Offsets(StreamName),
     /// Move a consumer backward or forward
     ///
-    /// A running subscription picks up a move backward. After a move forward, restart it. If a consumer
-    /// tracks its own offsets, stop it first.
+    /// A consumer that a worker runs follows each move. A running subscription picks up a move backward. After a
+    /// move forward, restart it. If a consumer tracks its own offsets, stop it first.
     Seek(Seek),
+    /// Move a consumer past the event at which it fails
+    Skip(Skip),
+    /// Delete a stream with its events and consumers
+    ///
+    /// The store remembers the stream's name and newest offset, so that no offset is used twice.
+    Delete(StreamName),
+    /// Delete a consumer's saved offset
+    DeleteConsumer(delete::ConsumerArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct ListArgs {
+    /// Start after the stream with this name
+    #[arg(long, value_name = "STREAM")]
+    after: Option<String>,
+    /// Maximum number of streams [default: all]
+    #[arg(long, value_name = "N")]
+    limit: Option<u32>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -107,17 +128,6 @@ struct TailArgs {
     consumer: Option<String>,
 }
 
-#[derive(Debug, clap::Args)]
-struct TrimArgs {
-    /// The stream
-    stream: String,
-    /// The last offset to delete
-    offset: i64,
-}
-
-/// The stream in which a relay on the same store keeps its settings.
-const SETTINGS_STREAM: &str = "relay.settings";
-
 /// The number of events in one read.
 const PAGE: i64 = 256;
 
@@ -126,21 +136,25 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Exit> {
-    if matches!(&args.command, Command::Trim(trim) if trim.stream == SETTINGS_STREAM) {
-        return Err(Usage(format!(
-            "`{SETTINGS_STREAM}` cannot be trimmed, because the relay would forget its bans, roles and other settings; \
-             `esker undo` takes back one change"
-        ))
-        .into());
+    match &args.command {
+        Command::Trim(trim) => delete::protect_settings(&trim.stream, "trimmed")?,
+        Command::Delete(delete) => delete::protect_settings(&delete.stream, "deleted")?,
+        _ => {}
     }
+
     let access = match args.command {
         Command::Publish(_) => Access::Announce,
-        Command::List | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,
-        Command::Trim(_) | Command::Seek(_) => Access::Change,
+        Command::List(_) | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,
+        Command::Trim(_)
+        | Command::Seek(_)
+        | Command::Skip(_)
+        | Command::Delete(_)
+        | Command::DeleteConsumer(_) => Access::Change,
     };
     let is_endless = matches!(args.command, Command::Tail(_));
     let work = async |store: &Store| match args.command {
-        Command::Trim(args) => trim(store, &args.stream, args.offset, &context).await,
+        Command::Trim(args) => delete::trim(store, &args, &context).await,
+        Command::Delete(args) => delete::stream(store, &args.stream, &context).await,
         command => context.interruptible(execute(store, command, context.json)).await,
     };
     if is_endless {
@@ -152,7 +166,11 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
 
 async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<Exit> {
     match command {
-        Command::List => list(&store.inspect().await?.streams, json)?,
+        Command::List(args) => {
+            let after = args.after.unwrap_or_default();
+            let limit = args.limit.map_or(i64::MAX, i64::from);
+            list(&store.inspect_streams(&after, limit).await?, json)?;
+        }
         Command::Publish(args) => publish(store, args).await?,
         Command::Read(args) => {
             let stream = store.stream(&args.stream)?;
@@ -179,35 +197,16 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             ended = tail(store, args, json) => ended?,
             () = output::closed() => {}
         },
-        Command::Trim(_) => unreachable!("a trim handles interrupts itself"),
+        Command::Trim(_) | Command::Delete(_) => unreachable!("work in slices handles interrupts itself"),
         Command::Offsets(args) => {
             store.stream(&args.stream)?;
             list_consumers(&find(store, &args.stream).await?, json)?;
         }
         Command::Seek(args) => seek::run(store, args, json).await?,
+        Command::Skip(args) => seek::skip(store, &args, json).await?,
+        Command::DeleteConsumer(args) => delete::consumer(store, &args, json).await?,
     }
     Ok(Exit::Done)
-}
-
-async fn trim(store: &Store, name: &str, horizon: i64, context: &Context) -> anyhow::Result<Exit> {
-    let outcome = bulk::run(context, "deleted", store.stream(name)?.trim_in_slices(horizon)).await?;
-    let deleted = outcome.changed;
-
-    let stream = find(store, name).await?;
-    for consumer in &stream.consumers {
-        let missed = stream.missed(consumer);
-        if deleted > 0 && missed > 0 {
-            let name = printable(&consumer.name);
-            eprintln!("warning: the consumer `{name}` had not read all deleted events; it misses {missed}");
-        }
-    }
-
-    output::result(
-        context.json,
-        json!({ "deleted": deleted }),
-        format!("deleted {deleted}"),
-    )?;
-    Ok(outcome.exit)
 }
 
 async fn publish(store: &Store, args: PublishArgs) -> anyhow::Result<()> {
@@ -280,9 +279,14 @@ async fn saved_offset(store: &Store, stream: &Stream, consumer: &str) -> anyhow:
     Ok(offset)
 }
 
-/// The state of a stream. The error is [`UnknownName`] if nothing was ever published to it.
+/// The state of a stream. The error is [`UnknownName`] if nothing was ever published to it, or if it was deleted.
 async fn find(store: &Store, name: &str) -> anyhow::Result<StreamInspection> {
-    let streams = store.inspect().await?.streams;
+    let mut streams = engine(store).inspect_streams(name.to_owned(), 1).await?;
+    if streams.first().is_none_or(|stream| stream.name != name) {
+        // Only the error needs the other names.
+        streams = store.inspect_streams("", i64::MAX).await?;
+    }
+
     Ok(unknown_name::find("stream", name, streams, |stream| {
         &stream.name
     })?)

@@ -11,8 +11,11 @@ use esker_coord_api::{
 use crate::{MemoryEngine, admin::inspect::inspect};
 
 impl AdminEngine for MemoryEngine {
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.view(inspect)
+    fn outline(&self, _counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
+        self.view(|state, now| Inspection {
+            streams: Vec::new(),
+            ..inspect(state, now)
+        })
     }
 
     fn owners(&self) -> BoxFuture<'_, Result<Owners>> {

@@ -23,14 +23,13 @@ pub(crate) fn inspect(state: &State, now: i64) -> Inspection {
             queue: schedule.queue.to_string(),
             next: *next,
         });
-    let streams = state.streams.all().filter(|(_, stream)| stream.last > 0);
     Inspection {
         queues: state
             .jobs
             .queues()
             .map(|name| queue(&state.jobs, name, now))
             .collect(),
-        streams: streams.map(|(name, of)| stream(name, of)).collect(),
+        streams: streams(state).collect(),
         locks: locks.collect(),
         schedules: schedules.collect(),
         size_bytes: None,
@@ -55,6 +54,11 @@ fn queue(jobs: &Jobs, name: &Name, now: i64) -> QueueInspection {
         }
     }
     queue
+}
+
+pub(crate) fn streams(state: &State) -> impl Iterator<Item = StreamInspection> {
+    let listed = state.streams.all().filter(|(_, stream)| stream.is_listed());
+    listed.map(|(name, of)| stream(name, of))
 }
 
 fn stream(name: &Name, stream: &Stream) -> StreamInspection {

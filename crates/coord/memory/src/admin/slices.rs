@@ -61,10 +61,6 @@ impl SliceEngine for MemoryEngine {
         })
     }
 
-    fn last_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
-        self.view(|state, _| state.streams.last(&stream))
-    }
-
     fn event_sizes(
         &self,
         stream: Name,
@@ -87,5 +83,19 @@ impl SliceEngine for MemoryEngine {
 
     fn trim_slice(&self, stream: Name, offsets: RangeInclusive<i64>) -> BoxFuture<'_, Result<u64>> {
         self.trim_to(stream, *offsets.end())
+    }
+
+    fn trim_consumed_slice(
+        &self,
+        stream: Name,
+        offsets: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<(u64, i64)>> {
+        self.write(|state, _, _| {
+            let consumed = state.streams.consumed(&stream);
+            (
+                state.streams.trim_to(&stream, consumed.min(*offsets.end())),
+                consumed,
+            )
+        })
     }
 }

@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl AdminEngine for PostgresEngine {
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.run(move |database| async move { inspect::inspect(&database, false).await })
+    fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
+        self.run(move |database| async move { inspect::inspect(&database, counts_jobs, 0).await })
     }
 
     fn owners(&self) -> BoxFuture<'_, Result<Owners>> {

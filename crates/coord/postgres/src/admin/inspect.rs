@@ -1,12 +1,10 @@
 //! Counts of everything in the store (CI-01).
 
-use std::collections::BTreeMap;
-
 use esker_coord_api::{
     ConsumerInspection, Inspection, LockInspection, QueueInspection, ScheduleInspection, StreamInspection,
 };
 use esker_db_postgres::Database;
-use tokio_postgres::types::Type;
+use tokio_postgres::{Row, types::Type};
 
 use crate::{Error, text::unescape};
 
@@ -15,14 +13,16 @@ const QUEUES: &str =
 
 const NAMES: &str = "SELECT DISTINCT name, 0::bigint, 0::bigint, 0::bigint, 0::bigint, NULL::bigint, $1 FROM {schema}.queues ORDER BY name";
 
-const STREAMS: &str = "SELECT s.name, (SELECT min(e.event_offset) FROM {schema}.stream_events e WHERE e.stream = s.name), \
-    s.last_offset FROM {schema}.streams s ORDER BY s.name";
-
-/// The last column is the number of offsets ahead of a consumer that have no event, because a fail-over made the stream jump.
-const CONSUMERS: &str = "SELECT c.stream, coalesce(c.long_name, c.consumer), c.saved_offset, \
-    CASE WHEN c.saved_offset < s.resumed_at THEN s.resumed_at - c.saved_offset - (SELECT count(*) FROM {schema}.stream_events e \
-        WHERE e.stream = c.stream AND e.event_offset > c.saved_offset AND e.event_offset <= s.resumed_at) ELSE 0 END \
-    FROM {schema}.consumers c LEFT JOIN {schema}.streams s ON s.name = c.stream";
+/// Up to `$2` streams from the name `$1` on, with a row for each consumer, or one row without.
+pub(crate) const STREAMS: &str = "SELECT s.*, coalesce(c.long_name, c.consumer), c.saved_offset, \
+        {schema}.lag_after(c.stream, c.saved_offset) \
+    FROM (SELECT s.name, e.first, s.last_offset FROM {schema}.streams s, \
+            LATERAL (SELECT min(event_offset) AS first FROM {schema}.stream_events WHERE stream = s.name) e \
+        WHERE s.name >= $1 AND (e.first IS NOT NULL \
+            OR (SELECT true FROM {schema}.deleted_streams d WHERE d.name = s.name) IS NULL \
+            OR (SELECT true FROM {schema}.consumers c WHERE c.stream = s.name LIMIT 1)) \
+        ORDER BY s.name LIMIT $2) s \
+    LEFT JOIN {schema}.consumers c ON c.stream = s.name ORDER BY s.name";
 
 const LOCKS: &str = "SELECT l.name, l.owner, l.fence, l.expires_at - c.now_s FROM {schema}.locks l, \
     (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
@@ -50,8 +50,12 @@ async fn wake_answered(database: &Database, now: Option<i64>) -> Result<(), Erro
     Ok(())
 }
 
-/// Inspects one snapshot of the store. Unless it `counts_jobs`, their numbers are 0.
-pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<Inspection, Error> {
+/// Inspects one snapshot of the store, with at most `max_streams`. Unless it `counts_jobs`, their numbers are 0.
+pub(crate) async fn inspect(
+    database: &Database,
+    counts_jobs: bool,
+    max_streams: i64,
+) -> Result<Inspection, Error> {
     let now = database.now();
     wake_answered(database, now).await?;
 
@@ -59,14 +63,9 @@ pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<In
     let queues = snapshot
         .query(if counts_jobs { QUEUES } else { NAMES }, &[(&now, Type::INT8)])
         .await?;
-    let streams = snapshot.query(STREAMS, &[]).await?;
-    let mut consumers: BTreeMap<String, Vec<(String, i64, i64)>> = BTreeMap::new();
-    for row in snapshot.query(CONSUMERS, &[]).await? {
-        consumers
-            .entry(row.get(0))
-            .or_default()
-            .push((unescape(row.get(1)), row.get(2), row.get(3)));
-    }
+    let stream_rows = snapshot
+        .query(STREAMS, &[(&"", Type::TEXT), (&max_streams, Type::INT8)])
+        .await?;
     let locks = snapshot.query(LOCKS, &[(&now, Type::INT8)]).await?;
     let schedules = snapshot.query(SCHEDULES, &[]).await?;
     let size = snapshot.query(SIZE, &[(&database.schema(), Type::TEXT)]).await?;
@@ -87,26 +86,7 @@ pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<In
                     .map(|oldest| row.get::<_, i64>(6).saturating_sub(oldest)),
             })
             .collect(),
-        streams: streams
-            .iter()
-            .map(|row| {
-                let name: String = row.get(0);
-                let last: i64 = row.get(2);
-                let mut consumers = consumers.remove(&name).unwrap_or_default();
-                consumers.sort();
-                StreamInspection {
-                    first: row.get(1),
-                    last,
-                    consumers: consumers
-                        .into_iter()
-                        .map(|(consumer, offset, skipped)| {
-                            ConsumerInspection::new(consumer, offset, last - skipped)
-                        })
-                        .collect(),
-                    name,
-                }
-            })
-            .collect(),
+        streams: streams(&stream_rows),
         locks: locks
             .iter()
             .map(|row| LockInspection {
@@ -127,4 +107,29 @@ pub(crate) async fn inspect(database: &Database, counts_jobs: bool) -> Result<In
             .collect(),
         size_bytes: size.first().map(|row| number(row.get(0))),
     })
+}
+
+/// Reads the rows of [`STREAMS`].
+pub(crate) fn streams(rows: &[Row]) -> Vec<StreamInspection> {
+    let consumer = |row: &Row| {
+        Some(ConsumerInspection {
+            name: unescape(row.get::<_, Option<_>>(3)?),
+            offset: row.get(4),
+            lag: row.get(5),
+        })
+    };
+    let stream = |rows: &[Row]| {
+        let mut consumers: Vec<_> = rows.iter().filter_map(consumer).collect();
+        consumers.sort_by(|one, other| one.name.cmp(&other.name));
+        StreamInspection {
+            name: rows[0].get(0),
+            first: rows[0].get(1),
+            last: rows[0].get(2),
+            consumers,
+        }
+    };
+
+    rows.chunk_by(|row, next| row.get::<_, &str>(0) == next.get::<_, &str>(0))
+        .map(stream)
+        .collect()
 }

@@ -34,13 +34,17 @@ const REDRIVE: &str = "SELECT changed, blocked FROM {schema}.redrive_slice($1, $
 const PURGE: &str = "SELECT {schema}.purge_slice($1, $2, $3), 0::bigint";
 const SWEEP: &str = "SELECT {schema}.sweep_slice($1, $2, $3), 0::bigint";
 
-const LAST_OFFSET: &str = "SELECT coalesce(max(last_offset), 0) FROM {schema}.streams WHERE name = $1";
 const EVENT_SIZES: &str = "SELECT event_offset, 1::bigint, octet_length(payload)::bigint \
     FROM {schema}.stream_events WHERE stream = $1 AND event_offset > $2 AND event_offset <= $3 \
     ORDER BY event_offset LIMIT $4";
 /// The lower bound skips the rows that earlier slices have deleted, which stay in the index until a vacuum.
 const TRIM: &str = "WITH trimmed AS (DELETE FROM {schema}.stream_events \
     WHERE stream = $1 AND event_offset BETWEEN $2 AND $3 RETURNING 1) SELECT count(*) FROM trimmed";
+const TRIM_CONSUMED: &str = "WITH consumed AS MATERIALIZED (SELECT coalesce(min(saved_offset), 0) AS lowest \
+        FROM {schema}.consumers WHERE stream = $1), \
+    trimmed AS (DELETE FROM {schema}.stream_events \
+        WHERE stream = $1 AND event_offset BETWEEN $2 AND least($3, (TABLE consumed)) RETURNING 1) \
+    SELECT count(*), (TABLE consumed) FROM trimmed";
 
 impl SliceEngine for PostgresEngine {
     fn select_jobs(&self, queue: Name, action: BulkAction) -> BoxFuture<'_, Result<(Vec<i64>, i64)>> {
@@ -67,15 +71,6 @@ impl SliceEngine for PostgresEngine {
 
     fn change_jobs(&self, slice: JobSlice) -> BoxFuture<'_, Result<SliceCounts>> {
         self.run(move |database| async move { change(&database, &slice).await })
-    }
-
-    fn last_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
-        self.run(move |database| async move {
-            let rows = database
-                .read(LAST_OFFSET, &[(&stream.as_str(), Type::TEXT)])
-                .await?;
-            Ok(one(&rows)?)
-        })
     }
 
     fn event_sizes(
@@ -105,6 +100,22 @@ impl SliceEngine for PostgresEngine {
             ];
             let rows = database.write(TRIM, &parameters).await?;
             Ok(one::<i64>(&rows)?.unsigned_abs())
+        })
+    }
+
+    fn trim_consumed_slice(
+        &self,
+        stream: Name,
+        offsets: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<(u64, i64)>> {
+        self.run(move |database| async move {
+            let parameters = [
+                (&stream.as_str() as _, Type::TEXT),
+                (offsets.start() as _, Type::INT8),
+                (offsets.end() as _, Type::INT8),
+            ];
+            let rows = database.write(TRIM_CONSUMED, &parameters).await?;
+            Ok((one::<i64>(&rows)?.unsigned_abs(), rows[0].get(1)))
         })
     }
 }

@@ -60,6 +60,9 @@ fn source(table: Table) -> &'static str {
             "(SELECT coalesce(long_name, consumer) COLLATE \"C\" AS consumer, saved_offset FROM {schema}.consumers \
              WHERE stream = $1) c WHERE consumer > $2 ORDER BY consumer"
         }
+        Table::StreamDeletion => {
+            "(SELECT 1::bigint AS is_deleted FROM {schema}.deleted_streams WHERE name = $1) d"
+        }
         Table::Schedule => "{schema}.schedules WHERE name = $1",
         Table::JobIds => "(SELECT {schema}.last_job_id() AS last_id) s",
         Table::Fences => "{schema}.locks WHERE name > $2 ORDER BY name",
@@ -102,6 +105,9 @@ fn insert(table: Table) -> &'static str {
              SELECT $1, key, nullif(consumer, key), saved_offset \
              FROM unnest($2, $3, $4) AS c(consumer, saved_offset, key)"
         }
+        Table::StreamDeletion => {
+            "INSERT INTO {schema}.deleted_streams SELECT $1 FROM r ON CONFLICT DO NOTHING"
+        }
         Table::Schedule => "INSERT INTO {schema}.schedules (name, {columns}) SELECT $1, * FROM r",
         // The mark's trigger moves the sequence.
         Table::JobIds => {
@@ -127,7 +133,9 @@ fn delete(kind: ObjectKind) -> &'static str {
              DELETE FROM {schema}.queue_settings WHERE queue = $1"
         }
         ObjectKind::Stream => {
-            "WITH events AS (DELETE FROM {schema}.stream_events WHERE stream = $1) \
+            "WITH events AS (DELETE FROM {schema}.stream_events WHERE stream = $1), \
+             failures AS (DELETE FROM {schema}.consumer_failures WHERE stream = $1), \
+             deletion AS (DELETE FROM {schema}.deleted_streams WHERE name = $1) \
              DELETE FROM {schema}.consumers WHERE stream = $1"
         }
         ObjectKind::Schedule => "DELETE FROM {schema}.schedules WHERE name = $1",

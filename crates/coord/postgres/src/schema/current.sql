@@ -49,6 +49,14 @@ CREATE CONSTRAINT TRIGGER changed_keys_settle AFTER INSERT ON esker.changed_keys
     FOR EACH ROW EXECUTE FUNCTION esker.settle_at_commit();
 ALTER TABLE esker.changed_keys ENABLE ALWAYS TRIGGER changed_keys_settle;
 
+CREATE TABLE esker.consumer_failures (
+    stream text COLLATE "C" NOT NULL,
+    consumer text COLLATE "C" NOT NULL,
+    saved_offset bigint NOT NULL,
+    failure text NOT NULL,
+    CONSTRAINT consumer_failures_pkey PRIMARY KEY (stream, consumer)
+);
+
 CREATE TABLE esker.consumers (
     stream text COLLATE "C" NOT NULL,
     consumer text COLLATE "C" NOT NULL,
@@ -87,6 +95,11 @@ CREATE INDEX dead_jobs_age ON esker.dead_jobs USING btree (queue, died_at)
 CREATE INDEX dead_jobs_queue ON esker.dead_jobs USING btree (queue, id);
 CREATE INDEX dead_jobs_retention ON esker.dead_jobs USING btree (queue, delete_at)
     WHERE (delete_at IS NOT NULL);
+
+CREATE TABLE esker.deleted_streams (
+    name text COLLATE "C" NOT NULL,
+    CONSTRAINT deleted_streams_pkey PRIMARY KEY (name)
+);
 
 CREATE TABLE esker.done_jobs (
     id bigint NOT NULL,
@@ -400,6 +413,8 @@ CREATE FUNCTION esker.advance_bookmark(now_s bigint, queue_name text, mark esker
     has_limit boolean) RETURNS esker.bookmark;
 CREATE FUNCTION esker.advance_bounds(now_s bigint, queue_name text, mark esker.bookmark,
     arrivals esker.job_position[]) RETURNS esker.bookmark;
+CREATE FUNCTION esker.advance_offset(stream text, consumer text, old_offset bigint,
+    new_offset bigint) RETURNS void;
 CREATE FUNCTION esker.advance_sequence(sequence regclass, used bigint) RETURNS bigint;
 CREATE FUNCTION esker.after(start bigint, seconds bigint) RETURNS bigint;
 CREATE FUNCTION esker.after_new_jobs() RETURNS trigger;
@@ -449,6 +464,7 @@ CREATE FUNCTION esker.count_attempts_per_step(given_now bigint, queue_name text,
 CREATE FUNCTION esker.counts(given_now bigint) RETURNS TABLE(queue text, ready bigint, scheduled bigint,
     running bigint, dead bigint, oldest bigint, now_s bigint);
 CREATE FUNCTION esker.dead_job(job bigint) RETURNS SETOF esker.dead_jobs;
+CREATE FUNCTION esker.delete_stream(stream_name text) RETURNS bigint;
 CREATE FUNCTION esker.end_claim(given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text,
     verb text, error text, delay bigint, new_crash text DEFAULT NULL::text) RETURNS boolean;
 CREATE FUNCTION esker.end_idempotency_key(job esker.jobs, now_s bigint) RETURNS void;
@@ -596,6 +612,7 @@ CREATE FUNCTION esker.jobs_with_steps(ids bigint[]) RETURNS bigint[];
 CREATE FUNCTION esker.keep_journal(queue_name text, keep boolean) RETURNS void;
 CREATE FUNCTION esker.keeps_done(options text) RETURNS boolean;
 CREATE FUNCTION esker.key_locks(queue_names text[], job_queues integer[], keys text[]) RETURNS SETOF bigint;
+CREATE FUNCTION esker.lag_after(stream_name text, after_offset bigint) RETURNS bigint;
 CREATE FUNCTION esker.lagging_counters() RETURNS TABLE(counter text, stream text, value bigint, used bigint);
 CREATE FUNCTION esker.last_job_id() RETURNS bigint;
 CREATE FUNCTION esker.leave_gate(queue_name text) RETURNS void;

@@ -6,12 +6,13 @@ use esker_coord_api::{
     BoxFuture, Channel, CheckedSchedule, Child, Claim, Controls, DeadPage, Engine, EngineEffects,
     EngineTransaction, Enqueued, Firing, ForeignTransaction, Inspection, Job, JobPage, LocalName,
     LockAttempt, Name, NewEvent, NextTime, Payload, QueueSettings, ReadFrom, Result, SavedOffset, Step,
-    StepCall, StepReply, StreamEvent, WakeReceiver,
+    StepCall, StepReply, StreamEvent, StreamInspection, WakeReceiver,
     internal::{
-        Activity, ActivityByQueue, AdminEngine, ClaimEnd, Crash, DeclinedJob, Exchange, ExchangeReply,
-        FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount, JobDetails, JobExtras, JobList, JobScan,
-        KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset,
-        Tables, WakeEngine, WorkerEngine, WorkflowEngine, engine,
+        Activity, ActivityByQueue, AdminEngine, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
+        Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount,
+        JobDetails, JobExtras, JobList, JobScan, KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine,
+        SettingsEdit, SliceEngine, StepReset, StoredConsumer, StoredFailure, StreamEngine, Tables,
+        WakeEngine, WorkerEngine, WorkflowEngine, engine,
     },
 };
 
@@ -285,9 +286,21 @@ impl WorkflowEngine for FaultyEngine {
     }
 }
 
+impl StreamEngine for FaultyEngine {
+    forward! {
+        newest_offset(stream: Name) -> i64;
+        consumer(stream: Name, consumer: LocalName) -> Option<StoredConsumer>;
+        set_consumer_failure(stream: Name, consumer: LocalName, failure: Option<StoredFailure>) -> ();
+        delete_consumer(stream: Name, consumer: LocalName, lock: Name) -> ConsumerDeletion;
+        delete_stream(stream: Name) -> u64;
+        inspect_streams(first: String, limit: u32) -> Vec<StreamInspection>;
+        consumer_statuses(query: ConsumerQuery, limit: u32) -> Vec<ConsumerStatus>;
+    }
+}
+
 impl AdminEngine for FaultyEngine {
     forward! {
-        outline() -> Inspection;
+        outline(counts_jobs: bool) -> Inspection;
         owners() -> Owners;
         job_details(queue: Name, id: i64) -> Option<JobDetails>;
         scan_jobs(queue: Name, list: JobList) -> JobScan;

@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl AdminEngine for SqliteEngine {
-    fn outline(&self) -> BoxFuture<'_, Result<Inspection>> {
-        self.read_at(|snapshot, now| inspect::outline(snapshot.connection(), now))
+    fn outline(&self, counts_jobs: bool) -> BoxFuture<'_, Result<Inspection>> {
+        self.read_at(move |snapshot, now| inspect::outline(snapshot.connection(), counts_jobs, now))
     }
 
     fn owners(&self) -> BoxFuture<'_, Result<Owners>> {

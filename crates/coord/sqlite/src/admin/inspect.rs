@@ -11,7 +11,7 @@ use crate::{
         claims,
         state::{claimable, state},
     },
-    streams::event_key,
+    streams::{consumers::StreamCounters, event_key},
 };
 
 pub(crate) const QUEUES: &str = "SELECT id, name FROM esker_queues ORDER BY name";
@@ -50,12 +50,14 @@ pub(crate) const EXPIRED_CLAIMS: &str = concat!(
     " AND claim_expires_at IS NOT NULL"
 );
 pub(crate) const DEAD: &str = "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1";
-pub(crate) const STREAMS: &str =
-    "SELECT id, name, last_offset, resumed_at FROM esker_streams WHERE last_offset > 0 ORDER BY name";
+pub(crate) const STREAMS: &str = "SELECT id, name, last_offset, resumed_at FROM esker_streams \
+     WHERE name >= ?1 AND last_offset > 0 AND (NOT EXISTS (SELECT 1 FROM esker_deleted_streams WHERE stream_id = id) \
+        OR EXISTS (SELECT 1 FROM esker_consumers WHERE stream_id = id) \
+        OR EXISTS (SELECT 1 FROM esker_stream_events \
+            WHERE stream_and_offset BETWEEN id << 40 AND (id << 40 | last_offset))) \
+     ORDER BY name LIMIT ?2";
 pub(crate) const FIRST: &str = "SELECT stream_and_offset FROM esker_stream_events \
      WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2 ORDER BY stream_and_offset LIMIT 1";
-const BETWEEN: &str =
-    "SELECT count(*) FROM esker_stream_events WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2";
 pub(crate) const CONSUMERS: &str =
     "SELECT consumer, saved_offset FROM esker_consumers WHERE stream_id = ?1 ORDER BY consumer";
 const LOCKS: &str = "SELECT name, owner, fence, expires_at FROM esker_locks INDEXED BY esker_locks_held \
@@ -65,13 +67,26 @@ pub(crate) const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM esker
 /// The contents of the store now.
 pub(crate) fn inspect(conn: &Connection, now: i64) -> Result<Inspection, Error> {
     Ok(Inspection {
-        queues: queues(conn, now)?,
-        ..outline(conn, now)?
+        streams: streams(conn, "", u32::MAX)?,
+        ..outline(conn, true, now)?
     })
 }
 
-/// Like [`inspect`], without the numbers of jobs.
-pub(crate) fn outline(conn: &Connection, now: i64) -> Result<Inspection, Error> {
+/// Like [`inspect`], without the streams. Unless it `counts_jobs`, their numbers are 0.
+pub(crate) fn outline(conn: &Connection, counts_jobs: bool, now: i64) -> Result<Inspection, Error> {
+    Ok(Inspection {
+        queues: if counts_jobs {
+            queues(conn, now)?
+        } else {
+            queue_names(conn)?
+        },
+        locks: locks(conn, now)?,
+        schedules: schedules(conn)?,
+        ..Inspection::default()
+    })
+}
+
+fn queue_names(conn: &Connection) -> Result<Vec<QueueInspection>, Error> {
     let mut all = conn.prepare_cached(QUEUES)?;
     let queues = all.query_map([], |row| {
         Ok(QueueInspection {
@@ -79,13 +94,7 @@ pub(crate) fn outline(conn: &Connection, now: i64) -> Result<Inspection, Error> 
             ..QueueInspection::default()
         })
     })?;
-    Ok(Inspection {
-        queues: queues.collect::<Result<_, _>>()?,
-        streams: streams(conn)?,
-        locks: locks(conn, now)?,
-        schedules: schedules(conn)?,
-        size_bytes: None,
-    })
+    Ok(queues.collect::<Result<_, _>>()?)
 }
 
 fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
@@ -139,9 +148,14 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
     Ok(queues)
 }
 
-fn streams(conn: &Connection) -> Result<Vec<StreamInspection>, Error> {
-    let mut all = conn.prepare_cached(STREAMS)?;
-    let mut rows = all.query([])?;
+/// Returns up to `limit` streams, from a name on.
+pub(crate) fn streams(
+    conn: &Connection,
+    first_name: &str,
+    limit: u32,
+) -> Result<Vec<StreamInspection>, Error> {
+    let mut page = conn.prepare_cached(STREAMS)?;
+    let mut rows = page.query(params![first_name, limit])?;
     let mut streams = Vec::new();
     while let Some(row) = rows.next()? {
         let id: i64 = row.get(0)?;
@@ -153,24 +167,20 @@ fn streams(conn: &Connection) -> Result<Vec<StreamInspection>, Error> {
             })
             .optional()?;
 
-        let resumed_at: i64 = row.get(3)?;
-        // The offsets that a jump has skipped do not count as lag.
-        let skipped = |saved: i64| {
-            if saved >= resumed_at {
-                return Ok(0);
-            }
-            let events = count(conn, BETWEEN, [event_key(id, saved), event_key(id, resumed_at)]);
-            events.map(|events| resumed_at - saved - events.cast_signed())
+        let counters = StreamCounters {
+            id,
+            last_offset: last,
+            resumed_at: row.get(3)?,
         };
         let consumers = conn
             .prepare_cached(CONSUMERS)?
             .query_map([id], |row| {
-                let saved = row.get(1)?;
-                Ok(ConsumerInspection::new(
-                    row.get(0)?,
-                    saved,
-                    last - skipped(saved)?,
-                ))
+                let offset = row.get(1)?;
+                Ok(ConsumerInspection {
+                    name: row.get(0)?,
+                    offset,
+                    lag: counters.lag_after(conn, offset)?,
+                })
             })?
             .collect::<rusqlite::Result<_>>()?;
 

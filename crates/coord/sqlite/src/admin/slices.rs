@@ -54,7 +54,6 @@ pub(crate) const DELETE_IF_OLD: &str =
 pub(crate) const COUNT_DEAD: &str =
     "SELECT count(*) FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3";
 
-const LAST_OFFSET: &str = "SELECT ifnull(max(last_offset), 0) FROM esker_streams WHERE name = ?1";
 pub(crate) const EVENT_SIZES: &str = "SELECT stream_and_offset - ?1, 1, length(payload) \
      FROM esker_stream_events WHERE stream_and_offset > ?2 AND stream_and_offset <= ?3 \
      ORDER BY stream_and_offset LIMIT ?4";
@@ -77,13 +76,6 @@ impl SliceEngine for SqliteEngine {
 
     fn change_jobs(&self, slice: JobSlice) -> BoxFuture<'_, Result<SliceCounts>> {
         self.write_alone_at(move |tx, now| change(tx, &slice, now))
-    }
-
-    fn last_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
-        self.read_at(move |snapshot, _| {
-            let conn = snapshot.connection();
-            Ok(conn.query_one(LAST_OFFSET, [stream.as_str()], |row| row.get(0))?)
-        })
     }
 
     fn event_sizes(
@@ -113,6 +105,18 @@ impl SliceEngine for SqliteEngine {
 
     fn trim_slice(&self, stream: Name, offsets: RangeInclusive<i64>) -> BoxFuture<'_, Result<u64>> {
         self.trim_to(stream, *offsets.end())
+    }
+
+    fn trim_consumed_slice(
+        &self,
+        stream: Name,
+        offsets: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<(u64, i64)>> {
+        self.write_at(move |tx, _| {
+            let consumed = streams::consumers::lowest_offset(tx.connection(), &stream)?;
+            let deleted = streams::trim_to(tx.connection(), &stream, consumed.min(*offsets.end()))?;
+            Ok((deleted, consumed))
+        })
     }
 }
 

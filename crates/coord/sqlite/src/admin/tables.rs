@@ -80,6 +80,7 @@ fn select(table: Table) -> &'static str {
         Table::Consumers => {
             "SELECT {columns} FROM esker_consumers WHERE stream_id = {stream} AND consumer > :first ORDER BY consumer"
         }
+        Table::StreamDeletion => "SELECT 1 FROM esker_deleted_streams WHERE stream_id = {stream}",
         Table::Schedule => "SELECT {columns} FROM esker_schedules WHERE name = :object",
         Table::JobIds => "SELECT last_id FROM esker_job_ids",
         Table::Fences => "SELECT {columns} FROM esker_locks WHERE name > :first ORDER BY name",
@@ -133,6 +134,7 @@ fn inserts(table: Table) -> &'static [&'static str] {
         Table::Events => &["INSERT OR REPLACE INTO esker_stream_events \
             VALUES (({stream} << 40) + :event_offset, :created_at, :key, :payload, :job_id)"],
         Table::Consumers => &["INSERT INTO esker_consumers VALUES ({stream}, {:columns})"],
+        Table::StreamDeletion => &["INSERT OR IGNORE INTO esker_deleted_streams VALUES ({stream})"],
         Table::Schedule => &["INSERT INTO esker_schedules (name, {columns}) VALUES (:object, {:columns})"],
         Table::JobIds => &["UPDATE esker_job_ids SET last_id = :last_id WHERE last_id < :last_id"],
         Table::Fences => &[
@@ -163,6 +165,8 @@ fn deletes(kind: ObjectKind) -> &'static [&'static str] {
         ObjectKind::Stream => &[
             "DELETE FROM esker_stream_events WHERE stream_and_offset BETWEEN {stream} << 40 AND ({stream} << 40) + {mask}",
             "DELETE FROM esker_consumers WHERE stream_id = {stream}",
+            "DELETE FROM esker_consumer_failures WHERE stream_id = {stream}",
+            "DELETE FROM esker_deleted_streams WHERE stream_id = {stream}",
         ],
         ObjectKind::Schedule => &["DELETE FROM esker_schedules WHERE name = :object"],
     }

@@ -2,7 +2,8 @@
 
 use esker_coord_api::{
     Job, LocalName, Name, NewEvent, NewJob, Outbox, Payload, QueueOptions, ReadFrom, Result, SavedOffset,
-    StreamEvent, channels, clamp_limit, internal::FullJob,
+    StreamEvent, channels, clamp_limit,
+    internal::{FullJob, OffsetAdvance},
 };
 use esker_db_sqlite::Savepoint;
 
@@ -116,6 +117,14 @@ impl<'t, 'c> Effects<'t, 'c> {
         let lower = SavedOffset::below(offset);
         let saved = streams::save_offset(connection, &stream, &consumer, offset, &lower)?;
         saved.check(&stream, offset).map(drop)
+    }
+
+    /// Moves a consumer from the offset `from` to `to`, and fails with
+    /// [`OffsetMoved`](esker_coord_api::Error::OffsetMoved) unless it is at `from` (CS-12).
+    pub fn advance_offset(&mut self, stream: &str, consumer: &str, from: i64, to: i64) -> Result<()> {
+        let advance = OffsetAdvance::new(stream, consumer, from, to)?;
+        advance.expect(from, self.get_offset(stream, consumer)?)?;
+        self.save_offset(stream, consumer, to)
     }
 
     /// The saved offset of a consumer, 0 if it has none.

@@ -2,6 +2,7 @@
 //! and schedules in its store (RELAY-66). Only admins see what may contain the data of others (RELAY-32).
 
 use axum::body::Bytes;
+use esker_coord_api::internal::inspect_without_streams;
 use esker_coord_api::{Inspection, QueueInspection};
 use esker_dashboard::internal as dashboard;
 use hyper::StatusCode;
@@ -24,7 +25,7 @@ const FOR_ADMINS: &str = "Only relay admins may do this.";
 
 pub(super) async fn page(console: Console) -> Page {
     let store = &console.site.node.coordination;
-    if ["queue", "search"]
+    if ["queue", "search", "stream", "streams"]
         .iter()
         .any(|name| !console.parameter(name).is_empty())
     {
@@ -36,7 +37,7 @@ pub(super) async fn page(console: Console) -> Page {
             Err(problem) => console.problem(problem.0, &problem.1).await,
         };
     }
-    let inspection = store.inspect().await?;
+    let inspection = inspect_without_streams(store).await?;
     let body = if console.is_admin() {
         match dashboard::overview(store, &inspection).await {
             Ok(view) => {

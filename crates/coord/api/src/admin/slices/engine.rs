@@ -65,9 +65,6 @@ pub trait SliceEngine: Send + Sync {
     /// Applies the action to those jobs of the slice that still qualify, in one transaction.
     fn change_jobs(&self, slice: JobSlice) -> BoxFuture<'_, Result<SliceCounts>>;
 
-    /// Returns the offset of the newest event that was ever published, or 0.
-    fn last_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>>;
-
     /// Returns the sizes of the first events after an offset, up to and including `horizon`.
     fn event_sizes(
         &self,
@@ -79,4 +76,12 @@ pub trait SliceEngine: Send + Sync {
 
     /// Deletes these events, which are the stream's oldest, and returns their number.
     fn trim_slice(&self, stream: Name, offsets: RangeInclusive<i64>) -> BoxFuture<'_, Result<u64>>;
+
+    /// Like [`trim_slice`](Self::trim_slice), but keeps the events after the lowest offset of the stream's
+    /// consumers, which is 0 if it has none (CS-17). Returns the number of deleted events, and that offset.
+    fn trim_consumed_slice(
+        &self,
+        stream: Name,
+        offsets: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<(u64, i64)>>;
 }

@@ -1,4 +1,4 @@
-//! Logs the failed runs of a worker, and passes them to its error hooks (CJ-29).
+//! Logs the failed runs and batches of a worker, and passes them to its error hooks (CJ-29, CS-15).
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -7,23 +7,30 @@ use futures_util::future::{Either, select};
 use tokio::{runtime::Handle, sync::watch};
 
 use crate::{
-    Attempt, BoxFuture, JobFailure, log_targets,
+    Attempt, BoxFuture, ConsumerFailure, JobFailure, log_targets,
     worker::outcomes::{FailureObserver, Observers, log_failure},
 };
 
 /// The time for which a stopping worker waits for its error hooks.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) type ErrorHook = Arc<dyn Fn(JobFailure, Arc<Attempt>) -> BoxFuture<'static, ()> + Send + Sync>;
+type JobHook = Arc<dyn Fn(JobFailure, Arc<Attempt>) -> BoxFuture<'static, ()> + Send + Sync>;
+type ConsumerHook = Arc<dyn Fn(ConsumerFailure) -> BoxFuture<'static, ()> + Send + Sync>;
+
+#[derive(Clone, Default)]
+pub(super) struct ErrorHooks {
+    pub(super) of_jobs: Vec<JobHook>,
+    pub(super) of_consumers: Vec<ConsumerHook>,
+}
 
 pub(super) struct FailureReporter {
-    hooks: Vec<ErrorHook>,
+    hooks: ErrorHooks,
     /// Each running hook holds a receiver.
     running_hooks: watch::Sender<()>,
 }
 
 impl FailureReporter {
-    pub(super) fn new(hooks: Vec<ErrorHook>) -> Arc<Self> {
+    pub(super) fn new(hooks: ErrorHooks) -> Arc<Self> {
         Arc::new(Self {
             hooks,
             running_hooks: watch::Sender::default(),
@@ -45,24 +52,47 @@ impl FailureReporter {
             );
         }
     }
+
+    pub(super) fn on_consumer_failure(&self, failure: &ConsumerFailure) {
+        tracing::warn!(
+            target: log_targets::WORKER_FAILURES,
+            stream = failure.stream,
+            consumer = failure.consumer,
+            first_offset = failure.first_offset,
+            last_offset = failure.last_offset,
+            attempt = failure.attempt,
+            error = failure.error,
+            "a consumer has failed"
+        );
+
+        for hook in self.hooks.of_consumers.iter().cloned() {
+            let failure = failure.clone();
+            self.spawn_hook(async move { hook(failure).await });
+        }
+    }
+
+    fn spawn_hook(&self, hook: impl Future<Output = ()> + Send + 'static) {
+        // A worker can be dropped outside of its runtime, with deaths that it has not reported yet.
+        let Ok(runtime) = Handle::try_current() else {
+            return;
+        };
+
+        let running = self.running_hooks.subscribe();
+        runtime.spawn(async move {
+            hook.await;
+            drop(running);
+        });
+    }
 }
 
 impl FailureObserver for FailureReporter {
     fn on_stored(&self, job: &Attempt, failure: JobFailure) {
         log_failure(job, &failure);
 
-        // A worker can be dropped outside of its runtime, with deaths that it has not reported yet.
-        let Ok(runtime) = Handle::try_current() else {
-            return;
-        };
-        for hook in self.hooks.iter().cloned() {
+        for hook in self.hooks.of_jobs.iter().cloned() {
             let failure = failure.clone();
             let job = job.shared();
-            let running = self.running_hooks.subscribe();
-            runtime.spawn(async move {
-                hook(failure, job).await;
-                drop(running);
-            });
+            self.spawn_hook(async move { hook(failure, job).await });
         }
     }
 }

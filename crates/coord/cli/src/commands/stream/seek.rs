@@ -1,4 +1,4 @@
-//! `esker stream seek`: moves a consumer, and tells what it reads again or skips.
+//! `esker stream seek` and `skip`: move a consumer, and tell what it reads again or skips.
 
 use esker_coord::{Store, Stream, inspection::StreamInspection};
 use esker_support::time::parse_time;
@@ -40,7 +40,36 @@ struct SeekTarget {
     time: Option<i64>,
 }
 
-/// Runs the command.
+#[derive(Debug, clap::Args)]
+pub(super) struct Skip {
+    /// The stream
+    stream: String,
+    /// The consumer
+    consumer: String,
+    /// The offset of the event, which must be the consumer's next one
+    offset: i64,
+}
+
+/// Runs `skip`.
+pub(super) async fn skip(store: &Store, args: &Skip, json: bool) -> anyhow::Result<()> {
+    let stream = store.stream(&args.stream)?;
+    if !stream.skip(&args.consumer, args.offset).await? {
+        let consumers = super::find(store, &args.stream).await?.consumers;
+        unknown_name::find("consumer", &args.consumer, consumers, |one| &one.name)?;
+        match stream.read_from_consumer(&args.consumer, 1).await?.first() {
+            Some(next) => anyhow::bail!(
+                "nothing was skipped: the consumer's next event is {}",
+                next.offset
+            ),
+            None => anyhow::bail!("nothing was skipped: the consumer has saved all events"),
+        }
+    }
+
+    let text = format!("{} skips the event {}", printable(&args.consumer), args.offset);
+    Ok(output::result(json, json!({ "skipped": args.offset }), text)?)
+}
+
+/// Runs `seek`.
 pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
     let mut found = super::find(store, &args.stream).await?;
@@ -58,6 +87,12 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
         (0, skipped) => format!("events skipped: {}", table::number(skipped)),
         (again, _) => format!("events to replay: {}", table::number(again)),
     };
+    if args.to.start
+        && let Some(first @ 2..) = found.first
+    {
+        eprintln!("note: the stream begins at offset {first}; earlier events cannot be replayed");
+    }
+
     let consumer = printable(&args.consumer);
     let text = format!("moved {consumer} from offset {from} to {to}; {effect}");
     let figures = json!({ "from": from, "to": to, "read_again": again, "skipped": skipped });

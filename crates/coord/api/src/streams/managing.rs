@@ -1,0 +1,99 @@
+//! Listing streams, skipping an event, and deleting consumers, events and streams (CS-16 to CS-19, CI-22).
+
+use super::engine::ConsumerDeletion;
+use crate::{
+    Error, LocalName, Name, ReadFrom, Result, Store, Stream, StreamInspection,
+    admin::slices::{Trim, prepare_trim},
+    wakes::channels,
+};
+
+impl Stream {
+    /// Returns the offset of the newest event that was ever published, or 0. A subscription
+    /// [after](Self::subscribe_after) that offset gets only later events.
+    pub async fn newest_offset(&self) -> Result<i64> {
+        self.engine.newest_offset(self.name.clone()).await
+    }
+
+    /// Moves a consumer past the event at `offset`, if that is its next one, and returns whether it was (CS-16).
+    ///
+    /// Use this for an event that a [consumer](crate::Worker::consumer) cannot handle. Unlike a
+    /// [seek](Self::seek), it changes nothing if the consumer has moved meanwhile.
+    pub async fn skip(&self, consumer: &str, offset: i64) -> Result<bool> {
+        let consumer = LocalName::new(consumer)?;
+        if self
+            .engine
+            .consumer(self.name.clone(), consumer.clone())
+            .await?
+            .is_none()
+        {
+            return Ok(false);
+        }
+
+        // Reading the offset in the transaction also locks the consumer until the commit.
+        let mut transaction = self.engine.begin().await?;
+        let saved = transaction
+            .get_offset(self.name.clone(), consumer.clone())
+            .await?;
+        let next = transaction
+            .read(self.name.clone(), ReadFrom::After(saved), 1)
+            .await?;
+        if next.first().is_none_or(|event| event.offset != offset) {
+            transaction.rollback().await?;
+            return Ok(false);
+        }
+
+        let now_saved = transaction
+            .save_offset(self.name.clone(), consumer, offset, saved..=saved)
+            .await?
+            .check(&self.name, offset)?;
+        transaction.wake(channels::stream(&self.name)).await?;
+        transaction.commit().await?;
+        Ok(now_saved == offset)
+    }
+
+    /// Deletes the events that all consumers have saved, and returns their number (CS-17). Without consumers, it
+    /// deletes nothing. It works [in slices](Self::trim_in_slices).
+    pub async fn trim_consumed(&self) -> Result<u64> {
+        prepare_trim(self, Trim::Consumed).await?.finish().await
+    }
+
+    /// Deletes a consumer's saved offset, and returns whether it had one (CS-18). The consumer then no longer
+    /// holds back [`trim_consumed`](Self::trim_consumed), and would start again at the first event.
+    ///
+    /// Fails with [`ConsumerRunning`](Error::ConsumerRunning) while a worker runs the consumer.
+    pub async fn delete_consumer(&self, consumer: &str) -> Result<bool> {
+        let lock = Name::consumer_lock(self.name(), consumer);
+        let deleting = self
+            .engine
+            .delete_consumer(self.name.clone(), LocalName::new(consumer)?, lock);
+
+        match deleting.await? {
+            ConsumerDeletion::Deleted => Ok(true),
+            ConsumerDeletion::Missing => Ok(false),
+            ConsumerDeletion::Running => Err(Error::ConsumerRunning {
+                stream: self.name.to_string(),
+                consumer: consumer.to_owned(),
+            }),
+        }
+    }
+
+    /// Deletes the stream's events and consumers, and returns the number of events (CS-19). It works
+    /// [in slices](Self::trim_in_slices).
+    ///
+    /// The store remembers the stream's name and newest offset, so a later event never gets the offset of a
+    /// deleted one.
+    pub async fn delete(&self) -> Result<u64> {
+        prepare_trim(self, Trim::WholeStream).await?.finish().await
+    }
+}
+
+impl Store {
+    /// Returns a page of the streams that [`inspect`](Self::inspect) lists: up to `limit` whose names come after
+    /// `after` (CI-22). Begin with `""`, and continue with the last name of each page until one is empty.
+    pub async fn inspect_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInspection>> {
+        // No name has a control character, so the next possible name is not below this text.
+        let first = format!("{}\u{1}", after.split('\0').next().unwrap_or_default());
+        let limit = u32::try_from(limit.max(0)).unwrap_or(u32::MAX);
+        self.0.inspect_streams(first, limit).await
+    }
+}

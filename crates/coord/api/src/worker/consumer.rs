@@ -1,0 +1,263 @@
+//! A consumer that a worker runs, in Rust or in another language (CS-13 to CS-15).
+//!
+//! Each replica waits for the consumer's lock. The holder reads batches, and passes them to the handler.
+//!
+//! The lock only spares the replicas double work. Events take effect once because of two other rules:
+//!
+//! - Each batch begins at the stored offset. A replica keeps no position of its own.
+//! - A batch's save fails unless the stored offset is still that one (CS-12).
+
+pub(crate) mod options;
+mod progress;
+
+use std::{pin::pin, time::Duration};
+
+use esker_db_api::{Backoff, internal::Instant, sleep};
+use futures_util::{FutureExt as _, select_biased};
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    options::ConsumerOptions,
+    progress::{Progress, Step},
+};
+use crate::{
+    ConsumerFailure, Error, EventBatch, JobError, LocalName, Lock, LockAttempt, Name, Result, Store, Stream,
+    locks::lock::unique_owner,
+    log_targets,
+    wakes::wait::{LAST_CALLS_TIMEOUT, Waiting, Woken},
+};
+
+/// The shortest time between two reads of the offset during a back-off, because each publish is a wake.
+const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The app's side of a consumer.
+pub trait BatchHandler {
+    /// Handles and saves a batch. Dropping the future must interrupt that work.
+    fn handle(&self, batch: EventBatch) -> impl Future<Output = Result<(), JobError>>;
+
+    /// Logs a failure, and passes it to the app's hooks.
+    fn report(&self, failure: ConsumerFailure);
+}
+
+/// Tells a consumer when to stop.
+#[derive(Clone)]
+pub struct ConsumerStop {
+    /// Once this is cancelled, no further batch begins.
+    pub stop: CancellationToken,
+    /// The time in which the running batch may then finish.
+    pub grace: Duration,
+    /// Ends that time early.
+    pub grace_expired: CancellationToken,
+}
+
+/// What [`Consumer::run_ready`] has done.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReadyBatches {
+    /// The number of the handler's calls.
+    pub batches: u64,
+    /// True if the next call would get the last one's events again.
+    pub is_stuck: bool,
+}
+
+/// One replica of a consumer.
+pub struct Consumer {
+    stream: Stream,
+    name: LocalName,
+    options: ConsumerOptions,
+}
+
+impl Consumer {
+    /// Checks the names and the options.
+    pub fn new(store: &Store, stream: &str, name: &str, options: ConsumerOptions) -> Result<Self> {
+        options.check()?;
+        // It becomes part of a lock's name, so the stricter rules of shared names apply.
+        Name::new(name)?;
+
+        Ok(Self {
+            stream: store.stream(stream)?,
+            name: LocalName::new(name)?,
+            options,
+        })
+    }
+
+    /// Handles batches whenever this replica has the lock, until the stop. It waits out failures of the database.
+    pub async fn run(&self, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
+        let owner = LocalName::trusted(unique_owner());
+        let mut backoff = Backoff::default();
+        loop {
+            let lock = match until.stop.run_until_cancelled(self.stand_by(&owner)).await {
+                Some(Ok(lock)) => lock,
+                Some(Err(error)) => {
+                    self.warn_if_transient(error)?;
+                    until.stop.run_until_cancelled(backoff.wait()).await;
+                    continue;
+                }
+                None => return Ok(()),
+            };
+
+            backoff.reset();
+            self.lead(lock, handler, until).await?;
+        }
+    }
+
+    /// Handles batches until none is left or a single event has failed. This is for tests, so it takes no lock,
+    /// and does not back off (CJ-30).
+    pub async fn run_ready(&self, handler: &impl BatchHandler) -> Result<ReadyBatches> {
+        let mut progress = Progress::new(self);
+        let mut ready = ReadyBatches::default();
+        while !ready.is_stuck
+            && let Some(batch) = progress.next_batch().await?
+        {
+            let step = progress.handle(batch, handler).await?;
+            ready.batches += 1;
+            ready.is_stuck = matches!(
+                step,
+                Step::BackOff {
+                    is_narrowing: false,
+                    ..
+                }
+            );
+        }
+        Ok(ready)
+    }
+
+    /// Makes the consumer known, so that a trim keeps its events (CS-17), and waits for its lock.
+    async fn stand_by(&self, owner: &LocalName) -> Result<Lock> {
+        Progress::new(self).load().await?;
+
+        let engine = &self.stream.engine;
+        let name = Name::consumer_lock(self.stream.name(), self.name.as_str());
+        let ttl = self.options.ttl_s;
+        loop {
+            let asked = Instant::now();
+            if let LockAttempt::Held { fence, until } =
+                engine.try_lock(name.clone(), owner.clone(), ttl).await?
+            {
+                return Ok(Lock::new(engine.clone(), name, fence, ttl, asked, until.wait));
+            }
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+
+    /// Handles batches until the stop, or until the lock is lost.
+    async fn lead(&self, lock: Lock, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
+        let (stream, consumer) = (self.stream.name(), self.name.as_str());
+        tracing::debug!(target: log_targets::CONSUMER, stream, consumer, "this replica runs the consumer");
+
+        let grace_is_over = async {
+            until.stop.cancelled().await;
+            until.grace_expired.run_until_cancelled(sleep(until.grace)).await;
+        };
+        let result = select_biased! {
+            _ = pin!(lock.keep_alive().fuse()) => {
+                tracing::warn!(target: log_targets::CONSUMER, stream, consumer, "this replica has lost the consumer's lock; standing by");
+                Ok(())
+            }
+            followed = pin!(self.follow(handler, &until.stop).fuse()) => followed,
+            () = pin!(grace_is_over.fuse()) => Ok(()),
+        };
+
+        select_biased! {
+            _ = pin!(lock.release().fuse()) => {}
+            () = pin!(sleep(LAST_CALLS_TIMEOUT).fuse()) => {}
+        }
+        result
+    }
+
+    /// Handles batches until the stop. A failure of the database keeps the count of the handler's attempts.
+    async fn follow(&self, handler: &impl BatchHandler, stop: &CancellationToken) -> Result<()> {
+        let mut progress = Progress::new(self);
+        let mut backoff = Backoff::default();
+        loop {
+            let Err(error) = self
+                .follow_until_error(&mut progress, &mut backoff, handler, stop)
+                .await
+            else {
+                return Ok(());
+            };
+            self.warn_if_transient(error)?;
+            stop.run_until_cancelled(backoff.wait()).await;
+        }
+    }
+
+    async fn follow_until_error(
+        &self,
+        progress: &mut Progress<'_>,
+        backoff: &mut Backoff,
+        handler: &impl BatchHandler,
+        stop: &CancellationToken,
+    ) -> Result<()> {
+        // Listen before the first read, so that no event or seek is missed between them.
+        let Some(wakes) = stop.run_until_cancelled(self.stream.listen()).await else {
+            return Ok(());
+        };
+        let mut waiting = Waiting::new(self.stream.engine.clone(), wakes?);
+
+        let mut step = Step::Continue;
+        loop {
+            let next = wait_for_batch(progress, step, &mut waiting);
+            let Some(batch) = stop.run_until_cancelled(next).await else {
+                return Ok(());
+            };
+
+            step = progress.handle(batch?, handler).await?;
+            backoff.reset();
+        }
+    }
+
+    /// Returns the error if a retry cannot help.
+    fn warn_if_transient(&self, error: Error) -> Result<()> {
+        if !error.is_transient() {
+            return Err(error);
+        }
+
+        tracing::warn!(
+            target: log_targets::CONSUMER,
+            stream = self.stream.name(),
+            consumer = %self.name,
+            error = error.report(),
+            "the database failed; retrying"
+        );
+        Ok(())
+    }
+}
+
+/// Waits for the back-off that the last batch has asked for, and then for events.
+async fn wait_for_batch(
+    progress: &mut Progress<'_>,
+    last: Step,
+    waiting: &mut Waiting,
+) -> Result<EventBatch> {
+    if let Step::BackOff { delay, .. } = last {
+        select_biased! {
+            () = pin!(sleep(delay).fuse()) => {}
+            moved = pin!(wait_for_move(progress, waiting).fuse()) => moved?,
+        }
+    }
+
+    loop {
+        if let Some(batch) = progress.next_batch().await? {
+            waiting.found();
+            return Ok(batch);
+        }
+        wait_for_wake(waiting).await?;
+    }
+}
+
+/// Resolves once an operator has skipped the failing event, or has moved the consumer.
+async fn wait_for_move(progress: &mut Progress<'_>, waiting: &mut Waiting) -> Result<()> {
+    loop {
+        wait_for_wake(waiting).await?;
+        if progress.load().await? {
+            return Ok(());
+        }
+        sleep(MOVE_CHECK_INTERVAL).await;
+    }
+}
+
+async fn wait_for_wake(waiting: &mut Waiting) -> Result<()> {
+    match waiting.wait(None).await {
+        Woken::Look => Ok(()),
+        Woken::Closed => Err(Error::Closed),
+    }
+}

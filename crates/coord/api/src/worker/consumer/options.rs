@@ -1,0 +1,62 @@
+//! The options of a consumer that a worker runs.
+
+use std::time::Duration;
+
+use crate::{
+    Error, Result,
+    queues::options::{ceil_seconds, renewable},
+};
+
+/// The most events in a batch.
+const MAX_BATCH_SIZE: usize = 10_000;
+
+/// Options for [`Worker::consumer_with`](crate::Worker::consumer_with).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub struct ConsumerOptions {
+    pub(super) batch_size: usize,
+    pub(super) ttl_s: i64,
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Default for ConsumerOptions {
+    fn default() -> Self {
+        Self {
+            batch_size: 100,
+            ttl_s: 15,
+            timeout: None,
+        }
+    }
+}
+
+impl ConsumerOptions {
+    /// Sets the most events in a batch: 1 to 10,000, and 100 by default. A batch also ends with the event that
+    /// brings its payloads to 4 MiB.
+    pub fn batch_size(self, batch_size: usize) -> Self {
+        Self { batch_size, ..self }
+    }
+
+    /// Sets the time after which another replica takes over from one that has crashed. It is at least 2 seconds,
+    /// and 15 by default.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        let ttl_s = ceil_seconds(ttl);
+        Self { ttl_s, ..self }
+    }
+
+    /// Lets a batch fail with the error `timed out` after this time. By default, a handler can take any time.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        let timeout = Some(timeout);
+        Self { timeout, ..self }
+    }
+
+    pub(super) fn check(self) -> Result<()> {
+        if !(1..=MAX_BATCH_SIZE).contains(&self.batch_size) {
+            let reason = format!("it must be from 1 to {MAX_BATCH_SIZE}, not {}", self.batch_size);
+            return Err(Error::option("batch_size", reason));
+        }
+        if self.timeout.is_some_and(|timeout| timeout.is_zero()) {
+            return Err(Error::option("timeout", "it must be positive"));
+        }
+        renewable("ttl", self.ttl_s)
+    }
+}

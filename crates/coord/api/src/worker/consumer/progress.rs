@@ -1,0 +1,245 @@
+//! The next batch of a consumer, and what follows from its handler's result (CS-13, CS-15).
+//!
+//! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
+//! events of that batch are handled one at a time, until the one that fails is alone.
+
+use std::time::Duration;
+
+use super::{BatchHandler, Consumer};
+use crate::{
+    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, SavedOffset, StreamEvent, backoff, log_targets,
+    streams::engine::{StoredConsumer, StoredFailure},
+    worker::error::FailureAction,
+};
+
+/// The back-off begins with a second, and stops doubling after so many attempts, at about a minute.
+const LAST_DOUBLING: i64 = 7;
+
+/// The most characters of a stored error.
+const MAX_ERROR_CHARS: usize = 8000;
+
+const NOT_SAVED: &str = "the handler has returned, but its batch is not saved; save the batch, and commit";
+
+/// What a consumer does after a batch.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    Continue,
+    BackOff {
+        delay: Duration,
+        /// True if the next batch is smaller than the one that has failed.
+        is_narrowing: bool,
+    },
+}
+
+/// What one replica knows about its consumer.
+pub(super) struct Progress<'a> {
+    consumer: &'a Consumer,
+    /// The stored offset, as it was last read.
+    offset: i64,
+    /// True if nothing has waited since that read.
+    is_offset_fresh: bool,
+    /// The failed attempts at that offset.
+    failures: i64,
+    /// The events up to this offset are handled one at a time.
+    narrowed_to: i64,
+    has_stored_failure: bool,
+}
+
+impl<'a> Progress<'a> {
+    pub(super) fn new(consumer: &'a Consumer) -> Self {
+        Self {
+            consumer,
+            offset: 0,
+            is_offset_fresh: false,
+            failures: 0,
+            narrowed_to: 0,
+            has_stored_failure: false,
+        }
+    }
+
+    /// Reads the stored offset, and returns whether it has changed. A consumer without one is stored at 0.
+    pub(super) async fn load(&mut self) -> Result<bool> {
+        let Consumer { stream, name, .. } = self.consumer;
+        let stored = match stream.engine.consumer(stream.name.clone(), name.clone()).await? {
+            Some(stored) => stored,
+            None => StoredConsumer {
+                offset: stream.save(name.clone(), 0, SavedOffset::below(0)).await?,
+                failure: None,
+            },
+        };
+
+        let has_moved = stored.offset != self.offset;
+        if stored.offset < self.offset {
+            self.narrowed_to = 0;
+        }
+        if has_moved {
+            self.offset = stored.offset;
+            self.failures = 0;
+        }
+
+        // A replica that takes over continues the count and the narrowing.
+        self.has_stored_failure = stored.failure.is_some();
+        let current = stored
+            .failure
+            .filter(|failure| failure.saved_offset == stored.offset);
+        if let Some(failure) = current.and_then(|failure| ConsumerFailure::from_json(&failure.json)) {
+            self.failures = self.failures.max(failure.attempt);
+            self.narrowed_to = self.narrowed_to.max(failure.last_offset);
+        }
+        Ok(has_moved)
+    }
+
+    /// Reads the events after the stored offset, or returns `None` if there are none.
+    pub(super) async fn next_batch(&mut self) -> Result<Option<EventBatch>> {
+        let Consumer {
+            stream,
+            name,
+            options,
+        } = self.consumer;
+        if !std::mem::take(&mut self.is_offset_fresh) {
+            self.load().await?;
+        }
+
+        let limit = if self.offset < self.narrowed_to {
+            1
+        } else {
+            options.batch_size
+        };
+        let after = ReadFrom::After(self.offset);
+        let events = stream.engine.read(stream.name.clone(), after, limit).await?;
+
+        // The consumer has moved past its failure, or the failing event was trimmed.
+        if self.has_stored_failure && (self.failures == 0 || events.is_empty()) {
+            self.failures = 0;
+            self.store_failure(None).await;
+        }
+
+        let Some(first) = events.first() else {
+            return Ok(None);
+        };
+        Ok(Some(EventBatch {
+            stream: stream.clone(),
+            consumer: name.clone(),
+            saved_offset: self.offset,
+            missed: self.count_missed(first).await?,
+            attempt: self.failures + 1,
+            events,
+        }))
+    }
+
+    /// Counts the offsets before a batch that were trimmed, by the rule of subscriptions (CS-10).
+    async fn count_missed(&self, first: &StreamEvent) -> Result<u64> {
+        let Consumer { stream, name, .. } = self.consumer;
+        if self.offset == 0 || first.offset - 1 == self.offset {
+            return Ok(0);
+        }
+        let oldest = stream.read_since(0, 1).await?;
+        if oldest.first().is_some_and(|oldest| oldest.offset <= self.offset) {
+            return Ok(0);
+        }
+
+        let missed = first.offset.abs_diff(self.offset) - 1;
+        tracing::warn!(
+            target: log_targets::STREAM,
+            stream = stream.name(),
+            consumer = %name,
+            missed,
+            "events were trimmed before they were read"
+        );
+        Ok(missed)
+    }
+
+    /// Lets the handler work on a batch, and reports its failure.
+    pub(super) async fn handle(&mut self, batch: EventBatch, handler: &impl BatchHandler) -> Result<Step> {
+        let mut failure = ConsumerFailure {
+            stream: batch.stream.name.to_string(),
+            consumer: batch.consumer.to_string(),
+            first_offset: batch.events[0].offset,
+            last_offset: batch.last_offset(),
+            attempt: batch.attempt,
+            error: String::new(),
+        };
+        let result = handler.handle(batch).await;
+
+        // If the offset cannot be read, the handler's error must still be reported.
+        let has_moved = match (self.load().await, &result) {
+            (Ok(has_moved), _) => has_moved,
+            (Err(error), Ok(())) => return Err(error),
+            (Err(_), Err(_)) => false,
+        };
+        self.is_offset_fresh = has_moved;
+
+        let error = match result {
+            Ok(()) if has_moved => return Ok(Step::Continue),
+            Ok(()) => JobError::retry(NOT_SAVED),
+            Err(error) => error,
+        };
+        failure.error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
+
+        let delay_s = match error.action {
+            FailureAction::Retry(Some(delay_s)) => delay_s,
+            FailureAction::Retry(None) | FailureAction::Crash | FailureAction::Fail => {
+                backoff(failure.attempt.min(LAST_DOUBLING), 1)
+            }
+            FailureAction::Snooze(delay_s) | FailureAction::Decline(delay_s) => {
+                return Ok(pause(delay_s, false));
+            }
+            FailureAction::Release | FailureAction::Replay => return Ok(pause(0, false)),
+        };
+
+        if has_moved {
+            self.note_failure_after_move(failure, handler);
+            return Ok(Step::Continue);
+        }
+
+        self.failures = failure.attempt;
+        self.narrowed_to = self.narrowed_to.max(failure.last_offset);
+        let is_narrowing = failure.first_offset < failure.last_offset;
+        self.store_failure(Some(&failure)).await;
+        handler.report(failure);
+        Ok(pause(delay_s, is_narrowing))
+    }
+
+    /// The handler has failed after its save, or its save was refused. Only the former is an error of the app.
+    fn note_failure_after_move(&self, failure: ConsumerFailure, handler: &impl BatchHandler) {
+        if self.offset == failure.last_offset {
+            return handler.report(failure);
+        }
+
+        tracing::info!(
+            target: log_targets::CONSUMER,
+            stream = failure.stream,
+            consumer = failure.consumer,
+            offset = self.offset,
+            "the consumer was moved during a batch, and continues from its new offset"
+        );
+    }
+
+    /// An error is only logged, because the stored failure is for display, and the next attempt writes it again.
+    async fn store_failure(&self, failure: Option<&ConsumerFailure>) {
+        let Consumer { stream, name, .. } = self.consumer;
+        let stored = failure.map(|failure| StoredFailure {
+            saved_offset: self.offset,
+            json: serde_json::to_string(failure).expect("numbers and text can be encoded"),
+        });
+
+        let storing = stream
+            .engine
+            .set_consumer_failure(stream.name.clone(), name.clone(), stored);
+        if let Err(error) = storing.await {
+            tracing::warn!(
+                target: log_targets::CONSUMER,
+                stream = stream.name(),
+                consumer = %name,
+                error = error.report(),
+                "could not store the state of a failing consumer"
+            );
+        }
+    }
+}
+
+/// Waits at least a second, so that no handler can keep the database busy.
+fn pause(delay_s: i64, is_narrowing: bool) -> Step {
+    let delay = Duration::from_secs(delay_s.max(1).unsigned_abs());
+    Step::BackOff { delay, is_narrowing }
+}

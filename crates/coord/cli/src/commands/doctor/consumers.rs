@@ -1,0 +1,115 @@
+//! The check of the streams' consumers (CI-23).
+
+use esker_coord::inspection::LockInspection;
+use esker_coord_api::internal::{ConsumerStatus, MAX_LISTED_CONSUMERS};
+
+use super::{Check, Finding, LONG_WAIT};
+use crate::{
+    format::{counted, duration},
+    output::printable,
+};
+
+const CONSUMERS: Check = Check("consumers");
+
+/// The most consumers that get a warning of their own.
+const MAX_WARNINGS: usize = 10;
+
+/// The most characters of a handler's error in a warning.
+const MAX_ERROR_CHARS: usize = 200;
+
+/// Warns of the consumers that fail or are far behind. A store without consumers has no finding.
+pub(super) fn check(slowest: &[ConsumerStatus], locks: &[LockInspection]) -> Vec<Finding> {
+    let mut findings: Vec<_> = slowest
+        .iter()
+        .filter_map(|consumer| warning(consumer, locks))
+        .collect();
+    if findings.len() > MAX_WARNINGS {
+        findings.truncate(MAX_WARNINGS);
+        let more = CONSUMERS.warning("more consumers are failing or behind");
+        findings.push(more.remedy("`esker stream list` shows the largest lag of each stream"));
+    }
+
+    if findings.is_empty() && !slowest.is_empty() {
+        let mut consumers = counted(slowest.len() as u64, "consumer");
+        if slowest.len() == MAX_LISTED_CONSUMERS as usize {
+            consumers.insert_str(0, "at least ");
+        }
+        findings.push(CONSUMERS.ok(format!("{consumers}, without failures or overdue events")));
+    }
+    findings
+}
+
+fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Finding> {
+    let lag = format!(
+        "`{}` of `{}` is {} and {} behind",
+        printable(&consumer.name),
+        printable(&consumer.stream),
+        counted(consumer.unread.unsigned_abs(), "event"),
+        duration(consumer.lag_s)
+    );
+
+    if let Some(failure) = &consumer.failure {
+        let error: String = failure.error.chars().take(MAX_ERROR_CHARS).collect();
+        let (first, last) = (failure.first_offset, failure.last_offset);
+        let (place, remedy) = if first == last {
+            let remedy = format!("fix its handler, or run `esker stream skip STREAM CONSUMER {first}`");
+            (format!("event {first}"), remedy)
+        } else {
+            let remedy = "its worker retries them one at a time, which shows the event that fails";
+            (format!("events {first} to {last}"), remedy.to_owned())
+        };
+        return Some(
+            CONSUMERS
+                .warning(format!("{lag}, and fails at {place}: {}", printable(&error)))
+                .remedy(remedy),
+        );
+    }
+
+    let lock = consumer.lock_name();
+    let remedy = if locks.iter().any(|held| held.name == lock.as_str()) {
+        "a worker runs it; unless it is being rebuilt, its handler is too slow or hangs"
+    } else {
+        "no worker runs it; start it, or remove it with `esker stream delete-consumer STREAM CONSUMER`"
+    };
+    (consumer.lag_s >= LONG_WAIT).then(|| CONSUMERS.warning(lag).remedy(remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn behind(lag_s: i64) -> ConsumerStatus {
+        ConsumerStatus {
+            stream: "orders".into(),
+            name: "billing".into(),
+            offset: 3,
+            unread: 2,
+            missed: 0,
+            lag_s,
+            failure: None,
+        }
+    }
+
+    #[test]
+    fn ci_23_a_lag_of_five_minutes_is_reported_with_its_likely_cause() {
+        let remedy = |lag_s, locks: &[LockInspection]| {
+            warning(&behind(lag_s), locks).map(|found| found.remedy.unwrap())
+        };
+        let lock = LockInspection {
+            name: behind(0).lock_name().to_string(),
+            ..LockInspection::default()
+        };
+
+        assert_eq!(remedy(299, &[]), None);
+        assert!(remedy(300, &[]).unwrap().starts_with("no worker runs it"));
+        assert!(remedy(300, &[lock]).unwrap().starts_with("a worker runs it"));
+    }
+
+    #[test]
+    fn ci_23_doctor_names_at_most_ten_consumers() {
+        for (consumers, findings) in [(0, 0), (10, 10), (11, 11), (100, 11)] {
+            assert_eq!(check(&vec![behind(300); consumers], &[]).len(), findings);
+        }
+        assert!(!check(&[behind(299)], &[])[0].needs_attention());
+    }
+}

@@ -1,0 +1,141 @@
+//! The failures, lag and deletion of consumers (CS-15, CS-18, CI-23).
+
+use esker_coord_api::{
+    ConsumerFailure, Name,
+    internal::{ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure},
+};
+use esker_db_postgres::{Database, Parameter};
+use tokio_postgres::{Row, types::Type};
+
+use super::Consumer;
+use crate::{
+    Error,
+    queues::job::one,
+    text::{escape, unescape},
+};
+
+const READ: &str = "SELECT c.saved_offset, f.saved_offset, f.failure FROM {schema}.consumers c \
+    LEFT JOIN {schema}.consumer_failures f USING (stream, consumer) WHERE stream = $1 AND consumer = $2";
+const SET_FAILURE: &str = "INSERT INTO {schema}.consumer_failures VALUES ($1, $2, $3, $4) \
+    ON CONFLICT (stream, consumer) DO UPDATE SET saved_offset = excluded.saved_offset, failure = excluded.failure";
+const DELETE_FAILURE: &str = "DELETE FROM {schema}.consumer_failures WHERE stream = $1 AND consumer = $2";
+
+/// Returns whether the lock is held, and whether a consumer was deleted.
+const DELETE: &str = "WITH held AS (SELECT FROM {schema}.locks \
+        WHERE name = $3 AND owner IS NOT NULL AND expires_at > {schema}.clock($4)), \
+    failure AS (DELETE FROM {schema}.consumer_failures \
+        WHERE stream = $1 AND consumer = $2 AND NOT EXISTS (TABLE held)), \
+    deleted AS (DELETE FROM {schema}.consumers \
+        WHERE stream = $1 AND consumer = $2 AND NOT EXISTS (TABLE held) RETURNING 1) \
+    SELECT EXISTS (TABLE held), EXISTS (TABLE deleted)";
+
+/// Each consumer with its next event and its failure. Only the selected ones get their lag counted.
+macro_rules! statuses {
+    ($filter:literal, $order:literal) => {
+        concat!(
+            "SELECT stream, name, saved_offset, coalesce({schema}.lag_after(stream, event_offset - 1), 0), \
+                {schema}.lag_after(stream, saved_offset), greatest({schema}.clock($1) - created_at, 0), failure \
+             FROM (SELECT * FROM (SELECT c.stream, coalesce(c.long_name, c.consumer) COLLATE \"C\" AS name, \
+                    c.saved_offset, e.event_offset, e.created_at, f.failure \
+                FROM {schema}.consumers c LEFT JOIN {schema}.consumer_failures f USING (stream, consumer, saved_offset) \
+                LEFT JOIN LATERAL (SELECT event_offset, created_at FROM {schema}.stream_events \
+                    WHERE stream = c.stream AND event_offset > c.saved_offset ORDER BY event_offset LIMIT 1) e ON true \
+             ) consumers WHERE ",
+            $filter,
+            " ORDER BY ",
+            $order,
+            " LIMIT $2) selected ORDER BY ",
+            $order
+        )
+    };
+}
+const OF_STREAM: &str = statuses!("stream = $3 AND name > $4", "name");
+const FAILING: &str = statuses!("failure IS NOT NULL", "stream, name");
+const SLOWEST: &str = statuses!("true", "failure IS NULL, created_at, stream, name");
+
+pub(super) async fn read(database: &Database, consumer: &Consumer) -> Result<Option<StoredConsumer>, Error> {
+    let rows = database.read(READ, &consumer.parameters()).await?;
+    Ok(rows.first().map(|row| {
+        let failure = Option::zip(row.get(1), row.get(2));
+        StoredConsumer {
+            offset: row.get(0),
+            failure: failure.map(|(saved_offset, json)| StoredFailure { saved_offset, json }),
+        }
+    }))
+}
+
+pub(super) async fn set_failure(
+    database: &Database,
+    consumer: &Consumer,
+    failure: Option<StoredFailure>,
+) -> Result<(), Error> {
+    let [stream, key] = consumer.parameters();
+    match failure {
+        Some(StoredFailure { saved_offset, json }) => {
+            let parameters = [stream, key, (&saved_offset, Type::INT8), (&json, Type::TEXT)];
+            database.write(SET_FAILURE, &parameters).await?
+        }
+        None => database.write(DELETE_FAILURE, &[stream, key]).await?,
+    };
+    Ok(())
+}
+
+/// Deletes a consumer, unless a worker holds its lock (CS-18).
+pub(super) async fn delete(
+    database: &Database,
+    consumer: &Consumer,
+    lock: &Name,
+) -> Result<ConsumerDeletion, Error> {
+    let [stream, key] = consumer.parameters();
+    let parameters = [
+        stream,
+        key,
+        (&lock.as_str(), Type::TEXT),
+        (&database.now(), Type::INT8),
+    ];
+
+    // The statement waits for a transaction that has saved the consumer's offset.
+    let rows = database.write_waiting(DELETE, &parameters).await?;
+    Ok(match (one(&rows)?, rows[0].get(1)) {
+        (true, _) => ConsumerDeletion::Running,
+        (false, true) => ConsumerDeletion::Deleted,
+        (false, false) => ConsumerDeletion::Missing,
+    })
+}
+
+pub(super) async fn statuses(
+    database: &Database,
+    query: &ConsumerQuery,
+    limit: u32,
+) -> Result<Vec<ConsumerStatus>, Error> {
+    let (now, limit) = (database.now(), i64::from(limit));
+    let [now, limit]: [Parameter<'_>; 2] = [(&now, Type::INT8), (&limit, Type::INT8)];
+
+    let rows = match query {
+        ConsumerQuery::OfStream { stream, after } => {
+            let parameters = [
+                now,
+                limit,
+                (&stream.as_str(), Type::TEXT),
+                (&escape(after), Type::TEXT),
+            ];
+            database.read(OF_STREAM, &parameters).await?
+        }
+        ConsumerQuery::Failing => database.read(FAILING, &[now, limit]).await?,
+        ConsumerQuery::Slowest => database.read(SLOWEST, &[now, limit]).await?,
+    };
+    Ok(rows.iter().map(status).collect())
+}
+
+fn status(row: &Row) -> ConsumerStatus {
+    let unread = row.get(3);
+    ConsumerStatus {
+        stream: row.get(0),
+        name: unescape(row.get(1)),
+        offset: row.get(2),
+        unread,
+        missed: row.get::<_, i64>(4) - unread,
+        lag_s: row.get(5),
+        failure: row.get::<_, Option<&str>>(6).and_then(ConsumerFailure::from_json),
+    }
+}

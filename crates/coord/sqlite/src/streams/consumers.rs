@@ -1,0 +1,199 @@
+//! The failures, lag and deletion of consumers (CS-15 to CS-19, CI-23).
+
+use esker_coord_api::{
+    ConsumerFailure, LocalName, Name, channels,
+    internal::{ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure},
+};
+use rusqlite::{Connection, OptionalExtension, Row, params};
+
+use super::{MAX_OFFSET, event_key, find, trim_to};
+use crate::{Error, Savepoint};
+
+const READ: &str = "SELECT c.saved_offset, f.saved_offset, failure FROM esker_streams \
+     JOIN esker_consumers c ON stream_id = id LEFT JOIN esker_consumer_failures f USING (stream_id, consumer) \
+     WHERE name = ?1 AND consumer = ?2";
+const SET_FAILURE: &str = "INSERT OR REPLACE INTO esker_consumer_failures \
+     SELECT id, ?2, ?3, ?4 FROM esker_streams WHERE name = ?1";
+const DELETE_FAILURE: &str = "DELETE FROM esker_consumer_failures \
+     WHERE stream_id = (SELECT id FROM esker_streams WHERE name = ?1) AND consumer = ?2";
+const DELETE: &str = "DELETE FROM esker_consumers \
+     WHERE stream_id = (SELECT id FROM esker_streams WHERE name = ?1) AND consumer = ?2";
+const IS_LOCKED: &str =
+    "SELECT EXISTS (SELECT 1 FROM esker_locks WHERE name = ?1 AND owner IS NOT NULL AND expires_at > ?2)";
+const DELETE_WITH_STREAM: [&str; 3] = [
+    "DELETE FROM esker_consumers WHERE stream_id = ?1",
+    "DELETE FROM esker_consumer_failures WHERE stream_id = ?1",
+    "INSERT OR IGNORE INTO esker_deleted_streams SELECT id FROM esker_streams WHERE id = ?1 AND last_offset > 0",
+];
+const LOWEST_OFFSET: &str = "SELECT ifnull(min(saved_offset), 0) FROM esker_consumers \
+     WHERE stream_id = (SELECT id FROM esker_streams WHERE name = ?1)";
+const EVENTS_BETWEEN: &str =
+    "SELECT count(*) FROM esker_stream_events WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2";
+
+/// Each consumer with its stream, its next event and its failure.
+macro_rules! statuses {
+    ($selection:literal) => {
+        concat!(
+            "SELECT s.id, s.name, s.last_offset, s.resumed_at, c.consumer, c.saved_offset, e.stream_and_offset, \
+                e.created_at, f.failure \
+             FROM esker_consumers c JOIN esker_streams s ON s.id = c.stream_id \
+             LEFT JOIN esker_consumer_failures f USING (stream_id, consumer, saved_offset) \
+             LEFT JOIN esker_stream_events e ON e.stream_and_offset = (SELECT min(stream_and_offset) \
+                FROM esker_stream_events WHERE stream_and_offset > ((s.id << 40) | c.saved_offset) \
+                    AND stream_and_offset <= ((s.id << 40) | 1099511627775)) ",
+            $selection,
+            " LIMIT ?1"
+        )
+    };
+}
+const OF_STREAM: &str = statuses!("WHERE s.name = ?2 AND c.consumer > ?3 ORDER BY c.consumer");
+const FAILING: &str = statuses!(
+    "WHERE (c.stream_id, c.consumer, c.saved_offset) IN \
+        (SELECT stream_id, consumer, saved_offset FROM esker_consumer_failures) ORDER BY +s.name, c.consumer"
+);
+const SLOWEST: &str = statuses!("ORDER BY f.failure IS NULL, e.created_at NULLS LAST, s.name, c.consumer");
+
+/// The counters of a stream.
+#[derive(Clone, Copy)]
+pub(crate) struct StreamCounters {
+    pub(crate) id: i64,
+    pub(crate) last_offset: i64,
+    /// The offset to which the stream has last jumped (CX-12).
+    pub(crate) resumed_at: i64,
+}
+
+impl StreamCounters {
+    /// The number of offsets after this one, without those that a jump has skipped.
+    pub(crate) fn lag_after(self, conn: &Connection, offset: i64) -> rusqlite::Result<i64> {
+        let since_jump = (self.last_offset - offset.max(self.resumed_at)).max(0);
+        if offset >= self.resumed_at {
+            return Ok(since_jump);
+        }
+
+        let keys = [event_key(self.id, offset), event_key(self.id, self.resumed_at)];
+        let before_jump: i64 = conn
+            .prepare_cached(EVENTS_BETWEEN)?
+            .query_one(keys, |row| row.get(0))?;
+        Ok(before_jump + since_jump)
+    }
+}
+
+pub(crate) fn read(
+    conn: &Connection,
+    stream: &Name,
+    consumer: &LocalName,
+) -> Result<Option<StoredConsumer>, Error> {
+    let stored = |row: &Row<'_>| {
+        let failure = Option::zip(row.get(1)?, row.get(2)?);
+        Ok(StoredConsumer {
+            offset: row.get(0)?,
+            failure: failure.map(|(saved_offset, json)| StoredFailure { saved_offset, json }),
+        })
+    };
+
+    let mut read = conn.prepare_cached(READ)?;
+    Ok(read
+        .query_one([stream.as_str(), consumer.as_str()], stored)
+        .optional()?)
+}
+
+pub(crate) fn set_failure(
+    conn: &Connection,
+    stream: &Name,
+    consumer: &LocalName,
+    failure: Option<&StoredFailure>,
+) -> Result<(), Error> {
+    let (stream, consumer) = (stream.as_str(), consumer.as_str());
+    match failure {
+        Some(failure) => conn.execute(
+            SET_FAILURE,
+            params![stream, consumer, failure.saved_offset, failure.json],
+        )?,
+        None => conn.execute(DELETE_FAILURE, [stream, consumer])?,
+    };
+    Ok(())
+}
+
+/// Deletes a consumer, unless a worker holds its lock (CS-18).
+pub(crate) fn delete(
+    conn: &Connection,
+    stream: &Name,
+    consumer: &LocalName,
+    lock: &Name,
+    now: i64,
+) -> Result<ConsumerDeletion, Error> {
+    if conn.query_one(IS_LOCKED, params![lock.as_str(), now], |row| row.get(0))? {
+        return Ok(ConsumerDeletion::Running);
+    }
+
+    set_failure(conn, stream, consumer, None)?;
+    Ok(
+        match conn.execute(DELETE, [stream.as_str(), consumer.as_str()])? {
+            0 => ConsumerDeletion::Missing,
+            _ => ConsumerDeletion::Deleted,
+        },
+    )
+}
+
+/// Deletes a stream's consumers together with its events, and returns the number of events (CS-19).
+pub(crate) fn delete_with_stream(tx: &mut Savepoint<'_>, stream: &Name) -> Result<u64, Error> {
+    let conn = tx.connection();
+    let Some(id) = find(conn, stream)? else {
+        return Ok(0);
+    };
+
+    for statement in DELETE_WITH_STREAM {
+        conn.prepare_cached(statement)?.execute([id])?;
+    }
+    let deleted = trim_to(conn, stream, i64::MAX)?;
+
+    tx.wake(&channels::stream(stream));
+    Ok(deleted)
+}
+
+/// The lowest offset of the stream's consumers, or 0.
+pub(crate) fn lowest_offset(conn: &Connection, stream: &Name) -> rusqlite::Result<i64> {
+    conn.query_one(LOWEST_OFFSET, [stream.as_str()], |row| row.get(0))
+}
+
+pub(crate) fn statuses(
+    conn: &Connection,
+    query: &ConsumerQuery,
+    limit: u32,
+    now: i64,
+) -> Result<Vec<ConsumerStatus>, Error> {
+    let (sql, values) = match query {
+        ConsumerQuery::OfStream { stream, after } => (OF_STREAM, params![limit, stream.as_str(), *after]),
+        ConsumerQuery::Failing => (FAILING, params![limit]),
+        ConsumerQuery::Slowest => (SLOWEST, params![limit]),
+    };
+
+    let mut statement = conn.prepare_cached(sql)?;
+    let found = statement.query_map(values, |row| status(conn, row, now))?;
+    Ok(found.collect::<rusqlite::Result<_>>()?)
+}
+
+fn status(conn: &Connection, row: &Row<'_>, now: i64) -> rusqlite::Result<ConsumerStatus> {
+    let counters = StreamCounters {
+        id: row.get(0)?,
+        last_offset: row.get(2)?,
+        resumed_at: row.get(3)?,
+    };
+    let offset = row.get(5)?;
+    let unread = match row.get::<_, Option<i64>>(6)? {
+        Some(next) => counters.lag_after(conn, (next & MAX_OFFSET) - 1)?,
+        None => 0,
+    };
+
+    let published_at: Option<i64> = row.get(7)?;
+    let failure: Option<String> = row.get(8)?;
+    Ok(ConsumerStatus {
+        stream: row.get(1)?,
+        name: row.get(4)?,
+        offset,
+        unread,
+        missed: counters.lag_after(conn, offset)? - unread,
+        lag_s: published_at.map_or(0, |time| now.saturating_sub(time).max(0)),
+        failure: failure.as_deref().and_then(ConsumerFailure::from_json),
+    })
+}

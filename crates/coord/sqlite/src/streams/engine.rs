@@ -1,0 +1,62 @@
+//! The engine's internal calls for streams.
+
+use esker_coord_api::{
+    BoxFuture, LocalName, Name, Result, StreamInspection,
+    internal::{
+        ConsumerDeletion, ConsumerQuery, ConsumerStatus, StoredConsumer, StoredFailure, StreamEngine,
+    },
+};
+
+use super::consumers;
+use crate::{SqliteEngine, admin::inspect};
+
+const NEWEST_OFFSET: &str = "SELECT ifnull(max(last_offset), 0) FROM esker_streams WHERE name = ?1";
+
+impl StreamEngine for SqliteEngine {
+    fn newest_offset(&self, stream: Name) -> BoxFuture<'_, Result<i64>> {
+        self.read_at(move |snapshot, _| {
+            let mut newest = snapshot.connection().prepare_cached(NEWEST_OFFSET)?;
+            Ok(newest.query_one([stream.as_str()], |row| row.get(0))?)
+        })
+    }
+
+    fn consumer(&self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<Option<StoredConsumer>>> {
+        self.read_at(move |snapshot, _| consumers::read(snapshot.connection(), &stream, &consumer))
+    }
+
+    fn set_consumer_failure(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        failure: Option<StoredFailure>,
+    ) -> BoxFuture<'_, Result<()>> {
+        self.write_at(move |tx, _| {
+            consumers::set_failure(tx.connection(), &stream, &consumer, failure.as_ref())
+        })
+    }
+
+    fn delete_consumer(
+        &self,
+        stream: Name,
+        consumer: LocalName,
+        lock: Name,
+    ) -> BoxFuture<'_, Result<ConsumerDeletion>> {
+        self.write_at(move |tx, now| consumers::delete(tx.connection(), &stream, &consumer, &lock, now))
+    }
+
+    fn delete_stream(&self, stream: Name) -> BoxFuture<'_, Result<u64>> {
+        self.write_at(move |tx, _| consumers::delete_with_stream(tx, &stream))
+    }
+
+    fn inspect_streams(&self, first: String, limit: u32) -> BoxFuture<'_, Result<Vec<StreamInspection>>> {
+        self.read_at(move |snapshot, _| inspect::streams(snapshot.connection(), &first, limit))
+    }
+
+    fn consumer_statuses(
+        &self,
+        query: ConsumerQuery,
+        limit: u32,
+    ) -> BoxFuture<'_, Result<Vec<ConsumerStatus>>> {
+        self.read_at(move |snapshot, now| consumers::statuses(snapshot.connection(), &query, limit, now))
+    }
+}
