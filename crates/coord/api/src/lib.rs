@@ -144,6 +144,8 @@ pub mod internal {
         streams::{
             batch::{OffsetAdvance, advance_offset},
             engine::{ConsumerDeletion, StoredConsumer, StoredFailure, StreamEngine},
+            feed::{EVENTS_PER_PAGE, has_subscriptions},
+            receiver::{count_missed, failed_reads, next_buffered},
             status::{ConsumerQuery, ConsumerStatus, MAX_LISTED_CONSUMERS, slowest_consumers},
         },
         wakes::engine::WakeEngine,

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod engine;
+pub(crate) mod feed;
 mod managing;
 pub(crate) mod receiver;
 pub(crate) mod status;

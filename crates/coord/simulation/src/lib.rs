@@ -10,6 +10,7 @@
 //! - `faults.rs` is the layer around an engine. `network.rs` draws its faults, and a test's [`Script`] orders them.
 //! - `history.rs` records what has happened, and `checks.rs` holds that to the contract.
 //! - `sharing.rs` is a second scenario, without faults: how workers share steady traffic.
+//! - `following.rs` is the scenario of readers that share the reads of a stream.
 
 // An unexpected error fails the test.
 #![allow(clippy::unwrap_used)]
@@ -19,6 +20,7 @@ mod checks;
 mod clock;
 mod cluster;
 mod faults;
+mod following;
 mod history;
 mod network;
 mod scenario;
@@ -36,6 +38,7 @@ pub use faults::{
     FaultyEngine,
     script::{Fault, Script},
 };
+pub use following::simulate_readers;
 pub use history::History;
 pub use sharing::{Costs, Traffic};
 

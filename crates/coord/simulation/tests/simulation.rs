@@ -9,7 +9,9 @@ use std::{
 
 use esker_coord_api::Store;
 use esker_coord_postgres::PostgresEngine;
-use esker_coord_simulation::{History, Traffic, Violation, check, run_in_real_time, simulate};
+use esker_coord_simulation::{
+    History, Traffic, Violation, check, run_in_real_time, simulate, simulate_readers,
+};
 use esker_coord_sqlite::SqliteEngine;
 use esker_testing::{histories::seeds, postgres::Database};
 use tokio::runtime::Runtime;
@@ -63,6 +65,11 @@ fn assert_kept(seeds: Range<u64>, threads: usize, run: impl Fn(u64) -> History +
 fn cx_19_simulated_workers_keep_their_promises() {
     let cores = thread::available_parallelism().unwrap().get();
     assert_kept(seeds(0..300), cores, simulate);
+}
+
+#[test]
+fn cs_21_simulated_readers_get_each_event_once_or_count_it_as_missed() {
+    seeds(0..100).for_each(simulate_readers);
 }
 
 #[test]

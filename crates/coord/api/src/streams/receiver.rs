@@ -5,36 +5,50 @@ use std::collections::VecDeque;
 use esker_db_api::Backoff;
 use futures_util::stream::{FusedStream, StreamExt as _, unfold};
 
-use crate::{
-    Error, LocalName, ReadFrom, Result, Stream, StreamEvent, log_targets,
-    wakes::wait::{Waiting, Woken},
-};
-
-/// The most events that a subscription holds in memory (CS-07).
-const PAGE: usize = 256;
+use super::feed::FeedReader;
+use crate::{Error, LocalName, Result, Stream, StreamEvent, log_targets, wakes::wait::Woken};
 
 /// A subscription that yields a stream's stored events, then new ones as they are published. Created by
 /// [`Stream::subscribe`] and [`Stream::subscribe_after`].
 ///
 /// It reads one page at a time, and pages are limited in both events and bytes, so a slow consumer uses no extra
-/// memory. Dropping it does not save the offset. If the consumer is [moved back](Stream::seek), the receiver
+/// memory. The subscriptions of one stream on a store share their reads (CS-20).
+///
+/// Dropping it does not save the offset. If the consumer is [moved back](Stream::seek), the receiver
 /// resumes from there once it runs out of events, or at the next [`save_offset`](Self::save_offset).
 pub struct EventReceiver {
-    pub(crate) stream: Stream,
-    pub(crate) consumer: Option<LocalName>,
-    pub(crate) waiting: Waiting,
-    pub(crate) page: VecDeque<StreamEvent>,
-    /// The offset of the last event that was read.
-    pub(crate) position: i64,
+    stream: Stream,
+    consumer: Option<LocalName>,
+    feed: FeedReader,
+    page: VecDeque<StreamEvent>,
     /// The consumer's saved offset, as far as this subscription knows. Only a move back makes it lower.
-    pub(crate) saved: i64,
-    pub(crate) yielded: Option<i64>,
+    saved: i64,
+    yielded: Option<i64>,
     /// Present after a failed read.
-    pub(crate) backoff: Option<Backoff>,
-    pub(crate) missed: u64,
+    backoff: Option<Backoff>,
+    missed: u64,
 }
 
 impl EventReceiver {
+    pub(super) fn new(
+        stream: &Stream,
+        consumer: Option<LocalName>,
+        mut feed: FeedReader,
+        after: i64,
+    ) -> Self {
+        feed.restart_after(after);
+        Self {
+            stream: stream.clone(),
+            consumer,
+            feed,
+            page: VecDeque::new(),
+            saved: after,
+            yielded: None,
+            backoff: None,
+            missed: 0,
+        }
+    }
+
     /// Waits for the next event. Returns `None` if the store was closed or its source has ended. After an error,
     /// the next call retries after a pause, which grows from 20 ms to 5 s.
     pub async fn recv(&mut self) -> Option<Result<StreamEvent>> {
@@ -47,13 +61,16 @@ impl EventReceiver {
             if let Some(backoff) = &mut self.backoff {
                 backoff.wait().await;
             }
-            let filled = self.fill(woken).await;
+            let filled = match self.feed.read().await {
+                Ok(events) => self.fill(events, woken).await,
+                Err(error) => Err(error),
+            };
             self.backoff = filled.is_err().then(|| self.backoff.take().unwrap_or_default());
 
             match filled {
                 Ok(true) => {}
                 Ok(false) => {
-                    if self.waiting.wait(None).await == Woken::Closed {
+                    if self.feed.wait().await == Woken::Closed {
                         return None;
                     }
                     woken = true;
@@ -79,7 +96,12 @@ impl EventReceiver {
 
     /// Returns the next event if one is available, without waiting for new ones.
     pub async fn try_recv(&mut self) -> Result<Option<StreamEvent>> {
-        while self.page.is_empty() && self.fill(true).await? {}
+        while self.page.is_empty() {
+            let events = self.feed.read_alone().await?;
+            if !self.fill(events, true).await? {
+                break;
+            }
+        }
         Ok(self.next())
     }
 
@@ -118,27 +140,6 @@ impl EventReceiver {
         self.missed
     }
 
-    /// Counts the offsets before `first` as missed, unless the gap is a fail-over's jump (CX-12).
-    ///
-    /// Trims delete from the start, so the gap is a jump if an event that was already read is still stored.
-    /// Otherwise the whole gap counts, including any jump within it.
-    async fn note_gap(&mut self, first: i64) -> Result<()> {
-        let oldest = self.stream.read_since(0, 1).await?;
-        if oldest.first().is_none_or(|oldest| oldest.offset > self.position) {
-            let missed = first.abs_diff(self.position) - 1;
-            self.missed += missed;
-            let consumer = self.consumer.as_ref().map(LocalName::as_str);
-            tracing::warn!(
-                target: log_targets::STREAM,
-                stream = self.stream.name(),
-                consumer,
-                missed,
-                "events were trimmed before they were read"
-            );
-        }
-        Ok(())
-    }
-
     fn next(&mut self) -> Option<StreamEvent> {
         let event = self.page.pop_front()?;
         self.yielded = Some(event.offset);
@@ -154,7 +155,7 @@ impl EventReceiver {
             offset = saved,
             "a consumer was moved back"
         );
-        self.position = saved;
+        self.feed.restart_after(saved);
         self.yielded = None;
         self.page.clear();
     }
@@ -174,26 +175,60 @@ impl EventReceiver {
         Ok(moved)
     }
 
-    /// Reads the next page, and returns whether there may be events. If there are none after a wake, the consumer may have
+    /// Takes the next page, and returns whether there may be events. If there are none after a wake, the consumer may have
     /// been moved back.
-    async fn fill(&mut self, woken: bool) -> Result<bool> {
-        let cursor = ReadFrom::After(self.position);
-        let events = self
-            .stream
-            .engine
-            .read(self.stream.name.clone(), cursor, PAGE)
-            .await?;
+    async fn fill(&mut self, events: Vec<StreamEvent>, woken: bool) -> Result<bool> {
         let Some(last) = events.last() else {
             return if woken { self.follow().await } else { Ok(false) };
         };
 
-        if self.position > 0 && events[0].offset - 1 > self.position {
-            self.note_gap(events[0].offset).await?;
-        }
+        let consumer = self.consumer.as_ref().map(LocalName::as_str);
+        self.missed += count_missed(&self.stream, consumer, self.feed.position(), &events).await?;
 
-        self.position = last.offset;
-        self.waiting.found();
+        self.feed.advance_to(last.offset);
         self.page = events.into();
         Ok(true)
     }
+}
+
+/// Returns the receiver's next event if it has read that already.
+pub fn next_buffered(receiver: &mut EventReceiver) -> Option<StreamEvent> {
+    receiver.next()
+}
+
+/// Returns the number of reads in a row that have failed in [`EventReceiver::recv`].
+pub fn failed_reads(receiver: &EventReceiver) -> u32 {
+    let pauses = receiver.backoff.as_ref().map(Backoff::taken);
+    pauses.map_or(0, |pauses| pauses.saturating_add(1))
+}
+
+/// Counts and logs the events that were trimmed between `after` and the events that were read after it (CS-10).
+/// A fail-over's jump (CX-12) does not count.
+///
+/// Trims delete from the start, so the gap is a jump if an event that was already read is still stored.
+/// Otherwise the whole gap counts, including any jump within it.
+pub async fn count_missed(
+    stream: &Stream,
+    consumer: Option<&str>,
+    after: i64,
+    events: &[StreamEvent],
+) -> Result<u64> {
+    let missed = events.first().map_or(0, |first| first.offset.abs_diff(after) - 1);
+    if after <= 0 || missed == 0 {
+        return Ok(0);
+    }
+
+    let oldest = stream.read_since(0, 1).await?;
+    if oldest.first().is_some_and(|oldest| oldest.offset <= after) {
+        return Ok(0);
+    }
+
+    tracing::warn!(
+        target: log_targets::STREAM,
+        stream = stream.name(),
+        consumer,
+        missed,
+        "events were trimmed before they were read"
+    );
+    Ok(missed)
 }

@@ -1,15 +1,13 @@
 //! Streams and the consumers that follow them (CS-*).
 
-use std::{collections::VecDeque, ops::RangeInclusive, sync::Arc};
+use std::{ops::RangeInclusive, sync::Arc};
 
 use serde::de::DeserializeOwned;
 
-use super::receiver::EventReceiver;
+use super::{feed::FeedReader, receiver::EventReceiver};
 use crate::{
-    Error, LocalName, Name, Payload, Result, SavedOffset, WakeReceiver,
-    engine::full::FullEngine,
-    queues::options::clamp_limit,
-    wakes::{channels, wait::Waiting},
+    Error, LocalName, Name, Payload, Result, SavedOffset, WakeReceiver, engine::full::FullEngine,
+    queues::options::clamp_limit, wakes::channels,
 };
 
 /// An event in a stream (CS-02).
@@ -226,34 +224,20 @@ impl Stream {
         let consumer = LocalName::new(consumer)?;
 
         // Listen before the first read, so that no event is missed between them.
-        let wakes = self.listen().await?;
+        let feed = FeedReader::join(self).await?;
         let position = self
             .engine
             .get_offset(self.name.clone(), consumer.clone())
             .await?;
-        Ok(self.receiver(Some(consumer), wakes, position))
+        Ok(EventReceiver::new(self, Some(consumer), feed, position))
     }
 
     /// Subscribes to the stream after an offset that the caller tracks, such as that of the last event shown in a
     /// browser (CS-07). 0 starts at the beginning. There is no consumer, so [`EventReceiver::save_offset`] does
     /// nothing.
     pub async fn subscribe_after(&self, offset: i64) -> Result<EventReceiver> {
-        let wakes = self.listen().await?;
-        Ok(self.receiver(None, wakes, offset))
-    }
-
-    fn receiver(&self, consumer: Option<LocalName>, wakes: WakeReceiver, position: i64) -> EventReceiver {
-        EventReceiver {
-            stream: self.clone(),
-            consumer,
-            waiting: Waiting::new(self.engine.clone(), wakes),
-            page: VecDeque::new(),
-            position,
-            saved: position,
-            yielded: None,
-            backoff: None,
-            missed: 0,
-        }
+        let feed = FeedReader::join(self).await?;
+        Ok(EventReceiver::new(self, None, feed, offset))
     }
 
     /// Saves an offset if the one that was saved before is in `from`. Returns the one that is saved now.

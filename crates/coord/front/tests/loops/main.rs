@@ -13,6 +13,7 @@ mod scheduling;
 mod stepping;
 mod stopping;
 mod storage;
+mod subscriptions;
 mod time;
 mod traits;
 mod typed_tasks;

@@ -1,0 +1,387 @@
+//! The reads and wakes that the subscriptions of one stream share (CS-20 to CS-22).
+//!
+//! A feed has no task. Each read and each wait is a shared future that any of its readers can drive, so a
+//! reader that is cancelled or frozen delays no other.
+//!
+//! Each wake ends a *round*. An empty read holds for the round in which it began, because a later commit ends
+//! that round. Events never change, so a page holds in any round. It may have been trimmed since, and so
+//! serves only the readers that were there when its read began.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    error, fmt,
+    future::poll_fn,
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
+
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{Shared, WeakShared},
+    select_biased,
+};
+
+use crate::{
+    BoxFuture, Budget, Error, Name, ReadFrom, Result, Stream, StreamEvent, WakeReceiver,
+    wakes::wait::{Woken, safety_interval},
+};
+
+/// The most events in a page (CS-07).
+pub const EVENTS_PER_PAGE: usize = 256;
+
+/// The most events that a feed keeps for its slower readers. Their payloads have the limit of one result.
+const MAX_KEPT_EVENTS: usize = 4 * EVENTS_PER_PAGE;
+
+/// The address of an engine, and the name of a stream. A feed keeps its engine alive, so the address is unique.
+type Key = (usize, Name);
+
+/// The feeds that have readers.
+static FEEDS: Mutex<BTreeMap<Key, Weak<Feed>>> = Mutex::new(BTreeMap::new());
+
+type Read = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
+
+struct Feed {
+    stream: Stream,
+    wakes: Arc<Mutex<WakeReceiver>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    round: u64,
+    /// The wait for the end of this round, once a reader has begun it.
+    round_end: Option<Shared<BoxFuture<'static, RoundEnd>>>,
+    /// True if the safety interval has begun this round. Events that a waiting reader finds now had no wake.
+    lacks_wake: bool,
+    /// The number of reads that have begun.
+    reads: u64,
+    /// The reads in progress, by the offset after which they read.
+    running: BTreeMap<i64, WeakShared<Read>>,
+    /// The pages that some reader has not passed, in the order of their arrival.
+    pages: VecDeque<Arc<Page>>,
+    /// The most useful of the empty pages.
+    end: Option<Arc<Page>>,
+    /// The number of readers at each position.
+    positions: BTreeMap<i64, usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RoundEnd {
+    Wake,
+    SafetyInterval,
+    Closed,
+}
+
+/// The result of one read.
+struct Page {
+    /// Counts the feed's reads from 1.
+    number: u64,
+    round: u64,
+    after: i64,
+    events: Vec<StreamEvent>,
+    bytes: usize,
+}
+
+/// One reader's place in the feed of its stream.
+pub(super) struct FeedReader {
+    feed: Arc<Feed>,
+    /// The offset of the last event that was read.
+    position: i64,
+    /// The round in which the last wait has ended.
+    round: u64,
+    /// The number of reads that began too early for this reader.
+    earlier_reads: u64,
+    /// True if no event was found since the last wait.
+    has_waited: bool,
+}
+
+impl FeedReader {
+    /// Joins the stream's feed, or begins one. The reader gets all wakes from now on.
+    pub(super) async fn join(stream: &Stream) -> Result<Self> {
+        let feed = match Feed::find(stream) {
+            Some(feed) if !stream.engine.is_closed() => feed,
+            _ => Feed::find_or_begin(stream, stream.listen().await?),
+        };
+
+        let mut state = lock(&feed.state);
+        *state.positions.entry(0).or_default() += 1;
+        let (round, earlier_reads) = (state.round, state.reads);
+        drop(state);
+
+        Ok(Self {
+            feed,
+            position: 0,
+            round,
+            earlier_reads,
+            has_waited: false,
+        })
+    }
+
+    pub(super) fn position(&self) -> i64 {
+        self.position
+    }
+
+    /// Continues after any offset. Only reads that begin from now on provide the events.
+    pub(super) fn restart_after(&mut self, offset: i64) {
+        self.earlier_reads = lock(&self.feed.state).reads;
+        self.move_to(offset);
+    }
+
+    /// Continues after events that were read.
+    pub(super) fn advance_to(&mut self, offset: i64) {
+        self.move_to(offset);
+        if mem::take(&mut self.has_waited) && mem::take(&mut lock(&self.feed.state).lacks_wake) {
+            self.feed.stream.engine.note_lost_wake();
+        }
+    }
+
+    /// Returns a page of the events after the position. If it is empty, [`wait`](Self::wait) ends after any
+    /// commit that it has missed.
+    pub(super) async fn read(&self) -> Result<Vec<StreamEvent>> {
+        loop {
+            let read = {
+                let mut state = lock(&self.feed.state);
+                let mut known = state.pages.iter().chain(&state.end);
+                if let Some(events) = known.find_map(|page| self.events_in(page)) {
+                    return Ok(events);
+                }
+                self.feed.join_read(&mut state, self.position)
+            };
+
+            // A read that was already running may be too old.
+            let page = read.await.map_err(own_error)?;
+            if let Some(events) = self.events_in(&page) {
+                return Ok(events);
+            }
+        }
+    }
+
+    /// Like [`read`](Self::read), but sees each commit that came before the call, even without its wake.
+    pub(super) async fn read_alone(&self) -> Result<Vec<StreamEvent>> {
+        read_page(&self.feed.stream, self.position).await
+    }
+
+    /// Waits for a wake since the last wait. If wakes can be lost, it waits no longer than the safety interval.
+    pub(super) async fn wait(&mut self) -> Woken {
+        loop {
+            let round_end = {
+                let mut state = lock(&self.feed.state);
+                if state.round > self.round {
+                    self.round = state.round;
+                    self.has_waited = true;
+                    return Woken::Look;
+                }
+                let round_end = state
+                    .round_end
+                    .get_or_insert_with(|| self.feed.round_end().shared());
+                round_end.clone()
+            };
+
+            let end = round_end.await;
+            if end == RoundEnd::Closed {
+                return Woken::Closed;
+            }
+
+            // The first reader that gets here begins the next round.
+            let mut state = lock(&self.feed.state);
+            if state.round == self.round {
+                state.round += 1;
+                state.round_end = None;
+                state.lacks_wake = end == RoundEnd::SafetyInterval;
+            }
+        }
+    }
+
+    /// Returns the events after the position, unless the page cannot tell this reader what they are.
+    fn events_in(&self, page: &Page) -> Option<Vec<StreamEvent>> {
+        if page.after > self.position {
+            return None;
+        }
+        if page.events.is_empty() {
+            return (page.round >= self.round).then(Vec::new);
+        }
+
+        let passed = page.events.partition_point(|event| event.offset <= self.position);
+        let unread = &page.events[passed..];
+        (page.number > self.earlier_reads && !unread.is_empty()).then(|| unread.to_vec())
+    }
+
+    fn move_to(&mut self, position: i64) {
+        let mut state = lock(&self.feed.state);
+        *state.positions.entry(position).or_default() += 1;
+        state.leave(mem::replace(&mut self.position, position));
+    }
+}
+
+impl Drop for FeedReader {
+    fn drop(&mut self) {
+        lock(&self.feed.state).leave(self.position);
+    }
+}
+
+/// Returns `true` if the stream has subscriptions on its store.
+pub fn has_subscriptions(stream: &Stream) -> bool {
+    Feed::find(stream).is_some()
+}
+
+impl Feed {
+    fn find(stream: &Stream) -> Option<Arc<Self>> {
+        lock(&FEEDS).get(&key(stream))?.upgrade()
+    }
+
+    fn find_or_begin(stream: &Stream, wakes: WakeReceiver) -> Arc<Self> {
+        let mut feeds = lock(&FEEDS);
+        let known = feeds.entry(key(stream)).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let feed = Arc::new(Self {
+                stream: stream.clone(),
+                wakes: Arc::new(Mutex::new(wakes)),
+                state: Mutex::default(),
+            });
+            *known = Arc::downgrade(&feed);
+            feed
+        })
+    }
+
+    /// Returns the running read after this offset, or begins one. It is dropped with its last reader.
+    fn join_read(self: &Arc<Self>, state: &mut State, after: i64) -> Shared<Read> {
+        if let Some(read) = state.running.get(&after).and_then(WeakShared::upgrade) {
+            return read;
+        }
+
+        state.reads += 1;
+        let (feed, number, round) = (Arc::clone(self), state.reads, state.round);
+        let read = async move {
+            let events = read_page(&feed.stream, after).await;
+            let mut state = lock(&feed.state);
+            state.running.remove(&after);
+
+            let events = events?;
+            let page = Arc::new(Page {
+                number,
+                round,
+                after,
+                bytes: events.iter().map(|event| event.payload.as_bytes().len()).sum(),
+                events,
+            });
+            state.keep(Arc::clone(&page));
+            Ok(page)
+        };
+
+        let read = read.boxed().shared();
+        state.running.extend(read.downgrade().map(|read| (after, read)));
+        read
+    }
+
+    fn round_end(&self) -> BoxFuture<'static, RoundEnd> {
+        let wakes = Arc::clone(&self.wakes);
+        let safety = safety_interval(&*self.stream.engine);
+        Box::pin(async move {
+            select_biased! {
+                wake = poll_fn(|cx| lock(&wakes).poll_next_unpin(cx)).fuse() => match wake {
+                    Some(_) => RoundEnd::Wake,
+                    None => RoundEnd::Closed,
+                },
+                () = safety.fuse() => RoundEnd::SafetyInterval,
+            }
+        })
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        let key = key(&self.stream);
+        let mut feeds = lock(&FEEDS);
+        // A new feed may have taken the place already.
+        if feeds.get(&key).is_some_and(|feed| feed.strong_count() == 0) {
+            feeds.remove(&key);
+        }
+    }
+}
+
+impl State {
+    /// Keeps a page for other readers. The older pages make room for it.
+    fn keep(&mut self, page: Arc<Page>) {
+        if page.events.is_empty() {
+            let is_better = |end: &Arc<Page>| (page.round, end.after) >= (end.round, page.after);
+            if self.end.as_ref().is_none_or(is_better) {
+                self.end = Some(page);
+            }
+            return;
+        }
+
+        self.pages.push_back(page);
+        while self.pages.len() > 1 && self.keeps_too_much() {
+            self.pages.pop_front();
+        }
+    }
+
+    fn keeps_too_much(&self) -> bool {
+        let events: usize = self.pages.iter().map(|page| page.events.len()).sum();
+        let bytes: usize = self.pages.iter().map(|page| page.bytes).sum();
+        events > MAX_KEPT_EVENTS || bytes > Budget::BYTES
+    }
+
+    /// Removes a reader from a position, and drops what no reader needs any more.
+    fn leave(&mut self, position: i64) {
+        let readers = self.positions.get_mut(&position).expect("each reader is counted");
+        *readers -= 1;
+        if *readers > 0 {
+            return;
+        }
+
+        self.positions.remove(&position);
+        self.running.remove(&position);
+        let slowest = self.positions.keys().next().copied().unwrap_or(i64::MAX);
+        self.pages
+            .retain(|page| page.events.last().is_some_and(|last| last.offset > slowest));
+    }
+}
+
+async fn read_page(stream: &Stream, after: i64) -> Result<Vec<StreamEvent>> {
+    let name = stream.name.clone();
+    stream
+        .engine
+        .read(name, ReadFrom::After(after), EVENTS_PER_PAGE)
+        .await
+}
+
+fn key(stream: &Stream) -> Key {
+    (Arc::as_ptr(&stream.engine).addr(), stream.name.clone())
+}
+
+/// Ignores poisoning, because no change of the state can be left half done.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Gives one reader its own copy of a shared read's error.
+fn own_error(error: Arc<Error>) -> Error {
+    Arc::try_unwrap(error).unwrap_or_else(|error| match *error {
+        Error::Closed => Error::Closed,
+        Error::Conflict(_) => Error::Conflict(Box::new(SharedCause(error))),
+        _ => {
+            let outcome = error.outcome();
+            Error::database(SharedCause(error), outcome)
+        }
+    })
+}
+
+/// Stands for the cause of an error that several readers get.
+#[derive(Debug)]
+struct SharedCause(Arc<Error>);
+
+impl fmt::Display for SharedCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match error::Error::source(&*self.0) {
+            Some(cause) => write!(f, "{cause}"),
+            None => write!(f, "{}", self.0),
+        }
+    }
+}
+
+impl error::Error for SharedCause {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        error::Error::source(&*self.0)?.source()
+    }
+}
