@@ -55,6 +55,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/claims.sql"),
         include_str!("streams/streams.sql"),
         include_str!("queues/key_locks.sql"),
+        include_str!("streams/stream_locks.sql"),
+        include_str!("streams/bulk.sql"),
         include_str!("admin/counters.sql"),
         include_str!("queues/keys.sql"),
         include_str!("queues/idempotency.sql"),
@@ -120,7 +122,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 1_211_845_483_268_816_729),
+            (18, 13_260_073_560_516_837_440),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

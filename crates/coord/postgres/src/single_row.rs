@@ -103,10 +103,11 @@ pub(crate) async fn ack(database: &Database, queue: &Name, claim: &Claim) -> Res
     one(&with_claim(database, ACK, queue, claim, &[]).await?)
 }
 
-/// `streams/streams.sql` explains the locks.
+/// `streams/stream_locks.sql` explains the locks.
 const PUBLISH: &str = "WITH counted AS (UPDATE {schema}.streams SET last_offset = last_offset + 1 WHERE name = $2 \
         AND (timeline <> (SELECT {schema}.timeline())) IS NOT TRUE \
-        AND (SELECT pg_try_advisory_xact_lock_shared(hashtextextended('{schema}' || chr(10) || $2, 0))) RETURNING last_offset) \
+        AND (SELECT pg_try_advisory_xact_lock_shared(hashtextextended('{schema}' || chr(10) || $2, 0)) \
+            AND {schema}.keep_stream_flag_down()) RETURNING last_offset) \
     INSERT INTO {schema}.stream_events (stream, event_offset, created_at, key, payload) \
     SELECT $2, last_offset, {schema}.clock($1), $3, $4 FROM counted RETURNING event_offset";
 

@@ -2,7 +2,7 @@
 //!
 //! An append locks its stream's counter until the commit, so offsets grow in commit order (CS-04). A batch
 //! skips the streams that an open transaction holds. Their calls then wait in a separate queue for each
-//! stream, its lane. `streams.sql` explains the locks.
+//! stream, its lane. `stream_locks.sql` explains the locks.
 
 mod consumers;
 mod engine;

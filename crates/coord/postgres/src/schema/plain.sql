@@ -210,11 +210,11 @@ BEGIN
     END IF;
     WITH taken AS (DELETE FROM {schema}.late_events l
             WHERE l.transaction_id = pg_current_xact_id() AND l.stream = coalesce(only_stream, l.stream) RETURNING l.*),
-        streams AS (SELECT t.stream, count(*) AS events, row_number() OVER (ORDER BY t.stream) AS number
-            FROM taken t GROUP BY t.stream),
-        ranked AS (SELECT s.number, row_number() OVER (PARTITION BY t.stream ORDER BY t.id) AS rank, t.id,
-                max(t.created_at) OVER () - t.created_at AS age, t.created_at, t.key, t.payload, t.job_id
-            FROM taken t JOIN streams s ON s.stream = t.stream)
+        -- A join would take quadratic time, because the plan expects few rows.
+        ranked AS (SELECT t.*, dense_rank() OVER (ORDER BY t.stream) AS number,
+                row_number() OVER (PARTITION BY t.stream ORDER BY t.id) AS rank, max(t.created_at) OVER () - t.created_at AS age
+            FROM taken t),
+        streams AS (SELECT r.stream, r.number, count(*) AS events FROM ranked r GROUP BY r.stream, r.number)
         SELECT (SELECT array_agg(s.stream ORDER BY s.number) FROM streams s),
                 (SELECT array_agg(s.events ORDER BY s.number) FROM streams s),
                 max(r.created_at), array_agg(r.number::int ORDER BY r.id), array_agg(r.rank ORDER BY r.id),

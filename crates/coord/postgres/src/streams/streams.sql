@@ -14,10 +14,7 @@ END $$;
 -- concurrent appends lock them in the same order. An event's age is the time since the call that published it, in
 -- microseconds.
 --
--- The counters of the streams stay locked until the commit, which keeps offsets in commit order. Most callers commit at once.
--- One that does not has the mode `hold`, and an advisory lock on the stream tells the others so. They either wait for that
--- lock before they lock any counter (`wait`), or leave the stream out and return null for it (`skip`). Therefore nobody waits
--- long for a counter, and a stream that is held delays no other.
+-- `stream_locks.sql` explains `mode`. The result is null for a stream that is left out.
 CREATE OR REPLACE FUNCTION {schema}.publish(
     given_now bigint, mode text, stream_names text[], stream_counts bigint[],
     event_streams int[], event_ranks bigint[], event_ages bigint[], event_keys text[], event_payloads bytea[],
@@ -28,21 +25,10 @@ AS $$
 DECLARE
     exact double precision := {schema}.exact_clock(given_now);
     bases bigint[];
-    stream_lock bigint;
     newest bigint;
     current_timeline int := {schema}.timeline();
 BEGIN
-    FOR i IN 1 .. cardinality(stream_names) LOOP
-        stream_lock := hashtextextended('{schema}' || E'\n' || stream_names[i], 0);
-        bases[i] := 0;
-        IF mode = 'hold' THEN
-            PERFORM pg_advisory_xact_lock(stream_lock);
-        ELSIF mode = 'wait' THEN
-            PERFORM pg_advisory_xact_lock_shared(stream_lock);
-        ELSIF NOT pg_try_advisory_xact_lock_shared(stream_lock) THEN
-            bases[i] := NULL;
-        END IF;
-    END LOOP;
+    bases := {schema}.lock_streams(mode, stream_names);
     FOR i IN 1 .. cardinality(stream_names) LOOP
         CONTINUE WHEN bases[i] IS NULL;
         UPDATE {schema}.streams s SET last_offset = s.last_offset + stream_counts[i]

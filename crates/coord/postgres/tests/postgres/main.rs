@@ -28,6 +28,7 @@ mod queues;
 mod schedules;
 mod standby;
 mod steps;
+mod stream_locks;
 mod streams;
 mod support;
 mod upgrade;
