@@ -3,6 +3,7 @@ import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { type Channel, Helper } from './channel.js';
 import { EskerError } from './errors.js';
+import type { Event } from './events.js';
 import { findProgram } from './find-program.js';
 import type { Job } from './job.js';
 import type { Jsonified, WithJsonPayload } from './json.js';
@@ -15,7 +16,8 @@ import { type AppParts, type Definition, Runner } from './runner.js';
 import { type SentrySdk, checkSentry } from './sentry.js';
 import { IS_WORKER, connectToWorker } from './serve.js';
 import * as sql from './sql.js';
-import { type Event, type Listener, listen, read } from './streams.js';
+import { type BatchOptions, type Listener, batchOf, listen, offsetsOf, read } from './streams.js';
+import { type SubscribeOptions, type Subscription, subscribe } from './subscription.js';
 import { type Store, Task } from './task.js';
 import { forever } from './timers.js';
 import { locate } from './url.js';
@@ -206,6 +208,31 @@ export class App {
     return sql.run(connection, sql.publish(stream, payload, key ?? null), this.#store.schema, Number);
   }
 
+  /** Appends an event when the connection's transaction commits. Until then, it blocks no other publisher. */
+  publishAtCommitIn<C extends sql.Connection>(connection: C, stream: string, payload: unknown, { key }: { key?: string } = {}): sql.In<C, void> {
+    return sql.run(connection, sql.publishAtCommit(stream, payload, key ?? null), this.#store.schema, (): void => undefined);
+  }
+
+  /** Appends events, all or none, and returns their offsets in order. */
+  async publishMany(stream: string, payloads: Iterable<unknown>, options: BatchOptions = {}): Promise<number[]> {
+    return this.#store.channel().ask('publish_events', batchOf(stream, payloads, options));
+  }
+
+  publishManyIn<C extends sql.Connection>(connection: C, stream: string, payloads: Iterable<unknown>, options: BatchOptions = {}): sql.In<C, number[]> {
+    const batch = batchOf(stream, payloads, options);
+    return sql.run(connection, sql.publishMany(batch), this.#store.schema, (answer) => offsetsOf(batch, answer));
+  }
+
+  /** Like `publishAtCommitIn`, for the events of `publishMany`. */
+  publishManyAtCommitIn<C extends sql.Connection>(connection: C, stream: string, payloads: Iterable<unknown>, options: BatchOptions = {}): sql.In<C, void> {
+    return sql.run(connection, sql.publishManyAtCommit(batchOf(stream, payloads, options)), this.#store.schema, (): void => undefined);
+  }
+
+  /** Follows a stream with `for await`. Nothing is saved unless you call `saveOffset`. */
+  subscribe<T = unknown>(stream: string, options: SubscribeOptions = {}): Subscription<T> {
+    return subscribe(() => this.#store.channel(), stream, options);
+  }
+
   /** The events after the consumer's saved offset and after `after`. If there is none, waits `wait` seconds for one. */
   async read<T = unknown>(stream: string, options: { consumer?: string; after?: number; limit?: number; wait?: number } = {}): Promise<Event<T>[]> {
     return read(this.#store.channel(), stream, options);
@@ -217,6 +244,41 @@ export class App {
 
   saveOffsetIn<C extends sql.Connection>(connection: C, stream: string, consumer: string, offset: number): sql.In<C, void> {
     return sql.run(connection, sql.saveOffset(stream, consumer, offset), this.#store.schema, (): void => undefined);
+  }
+
+  /** The offset of the newest event that was ever published, or 0. */
+  async newestOffset(stream: string): Promise<number> {
+    return this.#store.channel().ask('newest_offset', { stream });
+  }
+
+  /** The consumer's saved offset, or 0. */
+  async savedOffset(stream: string, consumer: string): Promise<number> {
+    return this.#store.channel().ask('saved_offset', { stream, consumer });
+  }
+
+  /** Moves a consumer forward or back, and returns its previous offset. Running subscriptions do not follow. */
+  async seek(stream: string, consumer: string, offset: number): Promise<number> {
+    return this.#store.channel().ask('seek', { stream, consumer, offset });
+  }
+
+  /** Deletes the events up to and including an offset, and returns their number. */
+  async trim(stream: string, offset: number): Promise<number> {
+    return this.#store.channel().ask('trim', { stream, offset });
+  }
+
+  /** Deletes the events up to the lowest saved offset, if there are consumers, and returns their number. */
+  async trimConsumed(stream: string): Promise<number> {
+    return this.#store.channel().ask('trim_consumed', { stream });
+  }
+
+  /** Deletes a consumer's saved offset, and returns whether it had one. */
+  async deleteConsumer(stream: string, consumer: string): Promise<boolean> {
+    return this.#store.channel().ask('delete_consumer', { stream, consumer });
+  }
+
+  /** Deletes a stream's events and consumers, and returns the number of events. No offset is used again. */
+  async deleteStream(stream: string): Promise<number> {
+    return this.#store.channel().ask('delete_stream', { stream });
   }
 
   /** Wakes the channel's current listeners. */

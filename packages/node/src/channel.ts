@@ -100,7 +100,7 @@ export class Channel {
     const tag = `r${++this.#requests}`;
     this.send(tag, kind, body);
     this.receivers.set(tag, receiver);
-    if (kind === 'listen') this.listenerTags.add(tag);
+    if (kind === 'listen' || kind === 'subscribe') this.listenerTags.add(tag);
     this.keepAlive(true);
     return tag;
   }

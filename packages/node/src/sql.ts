@@ -60,6 +60,30 @@ export function publish(stream: string, payload: unknown, key: string | null): O
   return { view: 'publish_event', row, call: 'publish_event($1::text, $2::text, $3::text)', parameters: Object.values(row), query };
 }
 
+/** SQLite has one writer, so the event is appended at once there. */
+export function publishAtCommit(stream: string, payload: unknown, key: string | null): Operation {
+  return { ...publish(stream, payload, key), call: 'publish_event_at_commit($1::text, $2::text, $3::text)', query: undefined };
+}
+
+/** Events of one stream. */
+export type Batch = { stream: string; payloads: unknown[]; keys: (string | null)[] | null };
+
+/** Its value is the offsets on PostgreSQL, and the last of them on SQLite. */
+export function publishMany(batch: Batch): Operation {
+  return { ...withEvents('publish_events', batch), query: ['SELECT max(event_offset) AS value FROM esker_newest_event WHERE stream = ?', batch.stream] };
+}
+
+export function publishManyAtCommit(batch: Batch): Operation {
+  return withEvents('publish_events_at_commit', batch);
+}
+
+function withEvents(name: string, { stream, payloads, keys }: Batch): Operation {
+  const row = { stream, payloads: toJson(payloads.map(toJson)), keys: keys && toJson(keys) };
+  const array = (parameter: string): string => `ARRAY(SELECT json_array_elements_text(${parameter}::text::json))`;
+  const call = `${name}($1::text, ${array('$2')}, ${keys ? array('$3') : '$3::text::text[]'})`;
+  return { view: 'publish_events', row, call, parameters: Object.values(row) };
+}
+
 export function saveOffset(stream: string, consumer: string, offset: number): Operation {
   const row = { stream, consumer, new_offset: offset };
   return { view: 'save_offset', row, call: 'save_offset($1::text, $2::text, $3::bigint)', parameters: Object.values(row) };

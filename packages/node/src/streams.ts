@@ -1,31 +1,37 @@
-// Reading streams, and listening to notifications.
+// Publishing to streams and reading them, and listening to notifications.
 import type { Channel } from './channel.js';
 import { EskerError } from './errors.js';
+import { type EncodedEvent, type Event, decodeEvent } from './events.js';
 import { finite } from './options.js';
+import type { Batch } from './sql.js';
 import type { Store } from './task.js';
-
-export interface Event<T = unknown> {
-  offset: number;
-  key: string | null;
-  createdAt: Date;
-  /** The decoded JSON, or a buffer if the payload is not JSON. */
-  payload: T;
-}
 
 export interface Listener {
   close(): void;
 }
 
+export interface BatchOptions {
+  /** One entry for each payload. */
+  keys?: Iterable<string | null | undefined>;
+}
+
+export function batchOf(stream: string, payloads: Iterable<unknown>, { keys }: BatchOptions): Batch {
+  if (typeof payloads === 'string' || typeof keys === 'string') throw new TypeError('payloads and keys must be lists, with one entry for each event');
+  const batch = { stream, payloads: [...payloads], keys: keys ? [...keys].map((key) => key ?? null) : null };
+  if (batch.keys?.some((key) => key !== null && typeof key !== 'string')) throw new TypeError('the key of an event must be a string or null');
+  return batch;
+}
+
+/** PostgreSQL answers with the text of an array, and SQLite with the stream's newest offset. The events of a batch have consecutive ones. */
+export function offsetsOf({ payloads }: Batch, answer: unknown): number[] {
+  const last = Number(/(\d+)}?$/.exec(String(answer))?.[1]);
+  return payloads.map((_, index) => last - payloads.length + index + 1);
+}
+
 export async function read<T>(channel: Channel, stream: string, options: { consumer?: string; after?: number; limit?: number; wait?: number }): Promise<Event<T>[]> {
   const { consumer, after, limit = 100, wait = 0 } = options;
-  type Stored = Omit<Event<T>, 'createdAt'> & { created_at: number; hex: string | null };
-  const events = await channel.ask<Stored[]>('read', { stream, consumer, after, limit, seconds: finite(wait) });
-  return events.map(({ offset, key, created_at, payload, hex }) => ({
-    offset,
-    key,
-    createdAt: new Date(created_at * 1000),
-    payload: hex === null ? payload : (Buffer.from(hex, 'hex') as T),
-  }));
+  const events = await channel.ask<EncodedEvent[]>('read', { stream, consumer, after, limit, seconds: finite(wait), text: true });
+  return events.map((event) => decodeEvent(event));
 }
 
 export function listen(store: Store, name: string, onWake: (error?: EskerError) => void): Promise<Listener> {

@@ -11,6 +11,7 @@ use super::{
     failures::Failure,
     managing::{Find, Listing, NewSchedule},
     options::{JobOptions, QueueSpec},
+    streams::{NewEvents, Read, Subscribe},
 };
 
 /// The version of the protocol.
@@ -242,18 +243,40 @@ pub(super) enum Request {
         payload: Json,
         key: Option<String>,
     },
-    Read {
-        stream: String,
-        consumer: Option<String>,
-        after: Option<i64>,
-        limit: i64,
-        #[serde(default)]
-        seconds: f64,
-    },
+    PublishEvents(NewEvents),
+    Read(Read),
+    Subscribe(Subscribe),
+    More {},
     SaveOffset {
         stream: String,
         consumer: String,
         offset: i64,
+    },
+    NewestOffset {
+        stream: String,
+    },
+    SavedOffset {
+        stream: String,
+        consumer: String,
+    },
+    Seek {
+        stream: String,
+        consumer: String,
+        offset: i64,
+    },
+    Trim {
+        stream: String,
+        offset: i64,
+    },
+    TrimConsumed {
+        stream: String,
+    },
+    DeleteConsumer {
+        stream: String,
+        consumer: String,
+    },
+    DeleteStream {
+        stream: String,
     },
     Notify {
         channel: String,

@@ -6,10 +6,14 @@ use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 use anyhow::Context as _;
 use esker_coord_api::internal::{Observers, fire_due_schedules, work_ready_observed};
 use esker_coord_api::{Attempt, Clock, JobPage, Queue, QueueOptions, SettingsChange, Store};
-use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt as _,
+    future::{Either, LocalBoxFuture},
+    stream::FuturesUnordered,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::{mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
@@ -23,11 +27,13 @@ use super::{
     run::Forwarder,
     setup::{declare, remove_undeclared},
     status::status,
-    streams::read,
 };
 
-/// The most requests that a program may have open.
+/// The most requests that a program may have open, apart from its subscriptions.
 const MAX_REQUESTS: usize = 10_000;
+
+/// Subscriptions have their own limit, so that a server's readers cannot crowd out its other calls.
+const MAX_SUBSCRIPTIONS: usize = 100_000;
 
 /// The time that open requests have to finish after their program has ended.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,6 +86,7 @@ impl Session<'_> {
         let (sender, mut requests) = mpsc::channel(64);
         let mut open = FuturesUnordered::new();
         let mut close_tokens = HashMap::<u64, CancellationToken>::new();
+        let mut subscriptions = HashMap::<u64, Arc<Notify>>::new();
         let mut lines = pin!(async {
             tokio::select! {
                 () = self.link.read(input, sender) => {}
@@ -97,6 +104,7 @@ impl Session<'_> {
                 }
                 Some(tag) = open.next() => {
                     close_tokens.remove(&tag);
+                    subscriptions.remove(&tag);
                     continue;
                 }
                 request = requests.recv() => match request {
@@ -115,18 +123,34 @@ impl Session<'_> {
 
             match request {
                 Ok(Request::Close {}) => close_tokens.get(&tag).map_or((), CancellationToken::cancel),
+                Ok(Request::More {}) => subscriptions.get(&tag).map_or((), |more| more.notify_one()),
                 Ok(_) if close_tokens.contains_key(&tag) => {
                     self.reply(tag, Err(anyhow::anyhow!("this request is open already")));
                 }
-                Ok(_) if close_tokens.len() == MAX_REQUESTS => {
+                Ok(Request::Subscribe(_)) if subscriptions.len() == MAX_SUBSCRIPTIONS => {
+                    self.reply(
+                        tag,
+                        Err(anyhow::anyhow!("{MAX_SUBSCRIPTIONS} subscriptions are open")),
+                    );
+                }
+                Ok(Request::Subscribe(request)) => {
+                    let closed = close_tokens.entry(tag).or_default().clone();
+                    let more = Arc::clone(subscriptions.entry(tag).or_default());
+                    open.push(Either::Left(async move {
+                        self.reply(tag, self.subscribe(tag, &request, &more, &closed).await);
+                        tag
+                    }));
+                }
+                Ok(_) if close_tokens.len() - subscriptions.len() == MAX_REQUESTS => {
                     self.reply(tag, Err(anyhow::anyhow!("{MAX_REQUESTS} requests are open")));
                 }
                 Ok(request) => {
                     let closed = close_tokens.entry(tag).or_default().clone();
-                    open.push(async move {
+                    // This future is large, and would otherwise set the size of each subscription.
+                    open.push(Either::Right(Box::pin(async move {
                         self.reply(tag, self.handle(tag, request, &closed).await);
                         tag
-                    });
+                    })));
                 }
                 Err(reason) => self.reply(tag, Err(anyhow::anyhow!(reason))),
             }
@@ -197,25 +221,32 @@ impl Session<'_> {
                     .publish_with_key(key.as_deref(), payload.get().to_owned())
                     .await?,
             ),
-            Request::Read {
-                stream,
-                consumer,
-                after,
-                limit,
-                seconds,
-            } => {
-                let stream = store.stream(&stream)?;
-                let after = match consumer {
-                    Some(consumer) => stream.get_offset(&consumer).await?.max(after.unwrap_or(0)),
-                    None => after.unwrap_or(0),
-                };
-                read(&stream, after, limit, seconds, closed).await?
-            }
+            Request::PublishEvents(events) => to_json(&events.publish(store).await?),
+            Request::Read(read) => read.answer(store, closed).await?,
+            Request::Subscribe(_) | Request::More {} => unreachable!("`take_requests` has these"),
             Request::SaveOffset {
                 stream,
                 consumer,
                 offset,
             } => to_json(&store.stream(&stream)?.save_offset(&consumer, offset).await?),
+            Request::NewestOffset { stream } => to_json(&store.stream(&stream)?.newest_offset().await?),
+            Request::SavedOffset { stream, consumer } => {
+                to_json(&store.stream(&stream)?.get_offset(&consumer).await?)
+            }
+            Request::Seek {
+                stream,
+                consumer,
+                offset,
+            } => to_json(&store.stream(&stream)?.seek(&consumer, offset).await?),
+            Request::Trim { stream, offset } => {
+                let mut trim = store.stream(&stream)?.trim_in_slices(offset).await?;
+                to_json(&trim.finish().await?)
+            }
+            Request::TrimConsumed { stream } => to_json(&store.stream(&stream)?.trim_consumed().await?),
+            Request::DeleteConsumer { stream, consumer } => {
+                to_json(&store.stream(&stream)?.delete_consumer(&consumer).await?)
+            }
+            Request::DeleteStream { stream } => to_json(&store.stream(&stream)?.delete().await?),
             Request::Notify { channel } => to_json(&store.notify(&channel, "").await?),
             Request::Listen { channel } => self.listen(tag, &channel, closed).await?,
             Request::Lock { name, ttl, seconds } => {

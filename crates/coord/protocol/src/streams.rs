@@ -1,18 +1,242 @@
-//! The requests that read streams and listen to notifications (WORK-05).
+//! The requests that publish to streams, read and follow them, and listen to notifications (WORK-05, WORK-50).
+
+use std::{iter, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_api::{Stream, StreamEvent};
-use serde::Serialize;
-use tokio::time::timeout;
+use esker_coord_api::{
+    EventReceiver, NewEvent, Store, Stream, StreamEvent,
+    internal::{EVENTS_PER_PAGE, count_missed, failed_reads, has_subscriptions, next_buffered},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    messages::{Json, json_of, to_json},
+    messages::{Json, json_of, text_of, to_json},
     options::duration,
     requests::Session,
 };
 
+/// The payload bytes after which a subscription's batch ends. Thousands of readers may ask for one at once.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// The time for which a subscription retries a failing database before it reports the error.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
+
+/// The time for which a waiting `read` keeps its subscription after its answer. The program's next `read` then
+/// finds the stream's shared reads in place.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// An event whose payload travels as a string, so that a program can read the message even if its parser
+/// refuses the payload (WORK-53).
+#[derive(Serialize)]
+pub(super) struct Event<'a> {
+    offset: i64,
+    key: Option<&'a str>,
+    created_at: i64,
+    /// The events right before this one that were trimmed unread (CS-10).
+    missed: u64,
+    payload_json: Option<String>,
+    /// The payload if it is not UTF-8.
+    hex: Option<String>,
+}
+
+impl<'a> Event<'a> {
+    /// The events of one read, before which `missed` others were trimmed.
+    pub(super) fn list(events: &'a [StreamEvent], missed: u64) -> Vec<Self> {
+        let gaps = iter::once(missed).chain(iter::repeat(0));
+        iter::zip(events, gaps)
+            .map(|(event, missed)| Self::of(event, missed))
+            .collect()
+    }
+
+    fn of(event: &'a StreamEvent, missed: u64) -> Self {
+        let payload_json = text_of(&event.payload);
+        Self {
+            offset: event.offset,
+            key: event.key.as_deref(),
+            created_at: event.created_at,
+            missed,
+            hex: payload_json.is_none().then(|| hex_of(event)),
+            payload_json,
+        }
+    }
+}
+
+/// An event whose payload is a part of the message, as `read` sends it by default.
+#[derive(Serialize)]
+struct EmbeddedEvent<'a> {
+    offset: i64,
+    key: Option<&'a str>,
+    created_at: i64,
+    missed: u64,
+    payload: Option<Json>,
+    /// The payload if it is not JSON.
+    hex: Option<String>,
+}
+
+impl<'a> EmbeddedEvent<'a> {
+    fn of((event, missed): (&'a StreamEvent, u64)) -> Self {
+        let payload = json_of(&event.payload);
+        Self {
+            offset: event.offset,
+            key: event.key.as_deref(),
+            created_at: event.created_at,
+            missed,
+            hex: payload.is_none().then(|| hex_of(event)),
+            payload,
+        }
+    }
+}
+
+fn hex_of(event: &StreamEvent) -> String {
+    const_hex::encode(event.payload.as_bytes())
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewEvents {
+    stream: String,
+    payloads: Vec<Json>,
+    keys: Option<Vec<Option<String>>>,
+}
+
+impl NewEvents {
+    /// Returns the offsets in order.
+    pub(super) async fn publish(&self, store: &Store) -> anyhow::Result<Vec<i64>> {
+        let stream = store.stream(&self.stream)?;
+        anyhow::ensure!(
+            self.keys
+                .as_ref()
+                .is_none_or(|keys| keys.len() == self.payloads.len()),
+            "a list of keys must have one entry for each payload"
+        );
+
+        let keys = self.keys.iter().flatten().map(Option::as_deref);
+        let events = iter::zip(keys.chain(iter::repeat(None)), &self.payloads)
+            .map(|(key, payload)| NewEvent::with_optional_key(key, payload.get()))
+            .collect::<Result<Vec<_>, _>>()?;
+        Ok(stream.publish_batch(events).await?)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Read {
+    stream: String,
+    consumer: Option<String>,
+    after: Option<i64>,
+    limit: i64,
+    #[serde(default)]
+    seconds: f64,
+    /// True if the payloads travel as strings.
+    #[serde(default)]
+    text: bool,
+}
+
+impl Read {
+    pub(super) async fn answer(&self, store: &Store, closed: &CancellationToken) -> anyhow::Result<Json> {
+        let stream = store.stream(&self.stream)?;
+        let after = start(&stream, self.consumer.as_deref(), self.after).await?;
+        let (events, missed) = self.events(&stream, after, closed).await?;
+
+        if self.text {
+            return Ok(to_json(&Event::list(&events, missed)));
+        }
+        let gaps = iter::once(missed).chain(iter::repeat(0));
+        let events: Vec<_> = iter::zip(&events, gaps).map(EmbeddedEvent::of).collect();
+        Ok(to_json(&events))
+    }
+
+    /// Returns the events after an offset, and the number of those missed. If there are none, it waits for one.
+    async fn events(
+        &self,
+        stream: &Stream,
+        after: i64,
+        closed: &CancellationToken,
+    ) -> anyhow::Result<(Vec<StreamEvent>, u64)> {
+        // A lone reader of a backlog needs no subscription.
+        let waits = self.seconds > 0.0;
+        if !(waits && has_subscriptions(stream)) {
+            let (events, missed) = self.read_alone(stream, after).await?;
+            if !(waits && events.is_empty()) {
+                return Ok((events, missed));
+            }
+        }
+
+        let mut receiver = stream.subscribe_after(after).await?;
+        let waiting = timeout(duration(self.seconds), receiver.recv());
+        let Some(Ok(Some(Ok(first)))) = closed.run_until_cancelled(waiting).await else {
+            return self.read_alone(stream, after).await;
+        };
+
+        let limit = usize::try_from(self.limit).unwrap_or(0);
+        let page = iter::once(first).chain(iter::from_fn(|| next_buffered(&mut receiver)));
+        let events: Vec<_> = page.take(limit).collect();
+        if events.len() == EVENTS_PER_PAGE && limit > EVENTS_PER_PAGE {
+            return self.read_alone(stream, after).await;
+        }
+
+        let missed = receiver.missed();
+        if next_buffered(&mut receiver).is_none() {
+            tokio::spawn(async move {
+                sleep(LINGER).await;
+                drop(receiver);
+            });
+        }
+        Ok((events, missed))
+    }
+
+    async fn read_alone(&self, stream: &Stream, after: i64) -> anyhow::Result<(Vec<StreamEvent>, u64)> {
+        let events = stream.read_since(after, self.limit).await?;
+        let missed = count_missed(stream, self.consumer.as_deref(), after, &events).await?;
+        Ok((events, missed))
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Subscribe {
+    stream: String,
+    consumer: Option<String>,
+    after: Option<i64>,
+}
+
+/// Returns the offset after which a reader starts: the later of the consumer's and `after`.
+async fn start(stream: &Stream, consumer: Option<&str>, after: Option<i64>) -> anyhow::Result<i64> {
+    let after = after.unwrap_or(0);
+    Ok(match consumer {
+        Some(consumer) => stream.get_offset(consumer).await?.max(after),
+        None => after,
+    })
+}
+
 impl Session<'_> {
+    /// Follows a stream. Replies with the offset after which it starts, and then with a batch of events each
+    /// time the program asks for `more`, until the request is closed.
+    pub(super) async fn subscribe(
+        &self,
+        tag: u64,
+        request: &Subscribe,
+        more: &Notify,
+        closed: &CancellationToken,
+    ) -> anyhow::Result<Json> {
+        let stream = self.store.stream(&request.stream)?;
+        let after = start(&stream, request.consumer.as_deref(), request.after).await?;
+        let mut receiver = stream.subscribe_after(after).await?;
+        self.reply(tag, Ok(to_json(&after)));
+
+        while closed.run_until_cancelled(more.notified()).await.is_some()
+            && let Some(batch) = closed.run_until_cancelled(next_batch(&mut receiver)).await
+        {
+            self.reply(tag, Ok(batch?));
+        }
+        Ok(to_json(&()))
+    }
+
     /// Listens to a channel. Replies when listening has begun, and again at each wake, until the request is
     /// closed.
     pub(super) async fn listen(
@@ -32,48 +256,36 @@ impl Session<'_> {
     }
 }
 
-/// Returns the events after an offset. If there are none, it waits up to `seconds` for one.
-pub(super) async fn read(
-    stream: &Stream,
-    after: i64,
-    limit: i64,
-    seconds: f64,
-    closed: &CancellationToken,
-) -> anyhow::Result<Json> {
-    let mut events = stream.read_since(after, limit).await?;
-    if events.is_empty() && seconds > 0.0 {
-        let mut subscription = stream.subscribe_after(after).await?;
-        closed
-            .run_until_cancelled(timeout(duration(seconds), subscription.recv()))
-            .await;
-        events = stream.read_since(after, limit).await?;
+/// Waits for an event, and adds those that were read with it.
+async fn next_batch(receiver: &mut EventReceiver) -> anyhow::Result<Json> {
+    let missed_before = receiver.missed();
+    let first = next_event(receiver).await?;
+
+    let mut bytes = first.payload.as_bytes().len();
+    let mut events = vec![first];
+    while bytes < BATCH_BYTES
+        && let Some(event) = next_buffered(receiver)
+    {
+        bytes += event.payload.as_bytes().len();
+        events.push(event);
     }
-
-    Ok(to_json(&events.iter().map(Event::of).collect::<Vec<_>>()))
+    Ok(to_json(&Event::list(&events, receiver.missed() - missed_before)))
 }
 
-#[derive(Serialize)]
-struct Event<'a> {
-    offset: i64,
-    key: Option<&'a str>,
-    created_at: i64,
-    payload: Option<Json>,
-    /// The payload if it is not JSON.
-    hex: Option<String>,
-}
+/// Waits for an event, also through a short outage of the database.
+async fn next_event(receiver: &mut EventReceiver) -> anyhow::Result<StreamEvent> {
+    let mut outage_start = Instant::now();
+    loop {
+        let error = match receiver.recv().await.context("the store was closed")? {
+            Ok(event) => return Ok(event),
+            Err(error) => error,
+        };
 
-impl<'a> Event<'a> {
-    fn of(event: &'a StreamEvent) -> Self {
-        let payload = json_of(&event.payload);
-        let hex = payload
-            .is_none()
-            .then(|| const_hex::encode(event.payload.as_bytes()));
-        Self {
-            offset: event.offset,
-            key: event.key.as_deref(),
-            created_at: event.created_at,
-            payload,
-            hex,
+        if failed_reads(receiver) == 1 {
+            outage_start = Instant::now();
+        } else if outage_start.elapsed() >= OUTAGE_LIMIT {
+            let seconds = OUTAGE_LIMIT.as_secs();
+            return Err(error).context(format!("the stream could not be read for {seconds} s"));
         }
     }
 }

@@ -2,17 +2,21 @@
 
 from ._app import App, Lock
 from ._errors import Error, Fail, Interrupted, JobFailed, JobTimeout, Retry, Snooze, StepError
+from ._events import Event
 from ._failures import Failure
 from ._job import AsyncJob, Child, Job, Joined, Winner, async_job, job
 from ._middleware import JobInfo
 from ._options import JobOptions, TaskOptions
 from ._sql import prepare_sqlite
-from ._streams import Event, Listener
+from ._streams import AsyncListener, Listener
+from ._subscriptions import AsyncSubscription, Subscription
 from ._task import JobHandle, ListedJob, Status, Task
 
 __all__ = [
     "App",
     "AsyncJob",
+    "AsyncListener",
+    "AsyncSubscription",
     "Child",
     "Error",
     "Event",
@@ -33,6 +37,7 @@ __all__ = [
     "Snooze",
     "Status",
     "StepError",
+    "Subscription",
     "Task",
     "TaskOptions",
     "Winner",

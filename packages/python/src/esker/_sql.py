@@ -91,6 +91,32 @@ def publish(stream: str, payload: Any, key: str | None) -> Operation:
     return Operation("publish_event", row, f"publish_event({TEXT}, {TEXT}, {TEXT})", (*row.values(),), query, (stream,))
 
 
+def publish_at_commit(stream: str, payload: Any, key: str | None) -> Operation:
+    """SQLite has one writer, so the event is appended at once there."""
+    row = {"stream": stream, "payload": to_json(payload), "key": key}
+    return Operation("publish_event", row, f"publish_event_at_commit({TEXT}, {TEXT}, {TEXT})", (*row.values(),))
+
+
+def publish_many(stream: str, payloads: list[Any], keys: list[str | None] | None) -> Operation:
+    """Its value is the offsets on PostgreSQL, and the last of them on SQLite."""
+    operation = _with_events("publish_events", stream, payloads, keys)
+    query = "SELECT max(event_offset) FROM esker_newest_event WHERE stream = ?"
+    return replace(operation, query=query, query_parameters=(stream,))
+
+
+def publish_many_at_commit(stream: str, payloads: list[Any], keys: list[str | None] | None) -> Operation:
+    return _with_events("publish_events_at_commit", stream, payloads, keys)
+
+
+def _with_events(function: str, stream: str, payloads: list[Any], keys: list[str | None] | None) -> Operation:
+    texts = to_json([to_json(payload) for payload in payloads])
+    row = {"stream": stream, "payloads": texts, "keys": None if keys is None else to_json(keys)}
+    array = f"ARRAY(SELECT json_array_elements_text(CAST({TEXT} AS json)))"
+    key_array = f"CAST({TEXT} AS text[])" if keys is None else array
+    call = f"{function}({TEXT}, {array}, {key_array})"
+    return Operation("publish_events", row, call, (*row.values(),))
+
+
 def save_offset(stream: str, consumer: str, offset: int) -> Operation:
     row = {"stream": stream, "consumer": consumer, "new_offset": offset}
     return Operation("save_offset", row, f"save_offset({TEXT}, {TEXT}, {NUMBER})", (*row.values(),))

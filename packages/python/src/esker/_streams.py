@@ -1,23 +1,18 @@
 """The calls of an app for streams and notifications."""
 
+import asyncio
 import contextlib
 import threading
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from typing import Any
 
 from . import _sql
 from ._channel import Body, Channel, Message, value_of
+from ._events import Event, event_of
 from ._options import Duration, plain
+from ._subscriptions import AsyncSubscription, Subscription, in_this_loop
 
-
-@dataclass(frozen=True)
-class Event:
-    offset: int
-    key: str | None
-    created_at: int
-    payload: Any
-    """The decoded JSON, or the bytes if the payload is not JSON."""
+Keys = Iterable[str | None] | None
 
 
 class Listener:
@@ -39,10 +34,34 @@ class Listener:
         self._woken.set()
 
 
+class AsyncListener:
+    def __init__(self) -> None:
+        self._woken, self._error = asyncio.Event(), list[Message]()
+
+    async def wait(self, timeout: Duration | None = None) -> bool:
+        """Returns whether there was a notification since the last call, or within the timeout."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(plain(timeout)):
+                await self._woken.wait()
+        if self._error:
+            value_of(self._error[0])
+        is_woken = self._woken.is_set()
+        self._woken.clear()
+        return is_woken
+
+    def _receive(self, message: Message) -> None:
+        if message[0] == "error":
+            self._error.append(message)
+        self._woken.set()
+
+
 class _StreamCalls:
     """A part of `App`, which has the connection."""
 
     def _channel(self) -> Channel:
+        raise NotImplementedError
+
+    def _write(self, kind: str, body: Body) -> Any:
         raise NotImplementedError
 
     def _do(self, connection: Any, kind: str, body: Body, operation: _sql.Operation | None) -> Any:
@@ -60,20 +79,67 @@ class _StreamCalls:
         body = {"stream": stream, "payload": payload, "key": key}
         return int(await self._ado(connection, "publish", body, _sql.publish(stream, payload, key)))
 
+    def publish_many(
+        self, stream: str, payloads: Iterable[Any], *, keys: Keys = None, connection: Any = None
+    ) -> list[int]:
+        """Appends events, all or none, and returns their offsets in order. `keys` has one entry for each payload."""
+        batch = _batch(stream, payloads, keys)
+        if connection is None:
+            return list(self._write("publish_events", batch))
+        return _offsets(self._do(connection, "publish_events", batch, _sql.publish_many(**batch)), batch)
+
+    async def apublish_many(
+        self, stream: str, payloads: Iterable[Any], *, keys: Keys = None, connection: Any = None
+    ) -> list[int]:
+        batch = _batch(stream, payloads, keys)
+        if connection is None:
+            return list(await asyncio.to_thread(self._write, "publish_events", batch))
+        return _offsets(await self._ado(connection, "publish_events", batch, _sql.publish_many(**batch)), batch)
+
+    def publish_at_commit(self, stream: str, payload: Any, *, key: str | None = None, connection: Any) -> None:
+        """Appends an event when the connection's transaction commits. Until then, it blocks no other publisher."""
+        body = {"stream": stream, "payload": payload, "key": key}
+        self._do(connection, "publish", body, _sql.publish_at_commit(stream, payload, key))
+
+    async def apublish_at_commit(self, stream: str, payload: Any, *, key: str | None = None, connection: Any) -> None:
+        body = {"stream": stream, "payload": payload, "key": key}
+        await self._ado(connection, "publish", body, _sql.publish_at_commit(stream, payload, key))
+
+    def publish_many_at_commit(
+        self, stream: str, payloads: Iterable[Any], *, keys: Keys = None, connection: Any
+    ) -> None:
+        """Like `publish_at_commit`, for the events of `publish_many`."""
+        batch = _batch(stream, payloads, keys)
+        self._do(connection, "publish_events", batch, _sql.publish_many_at_commit(**batch))
+
+    async def apublish_many_at_commit(
+        self, stream: str, payloads: Iterable[Any], *, keys: Keys = None, connection: Any
+    ) -> None:
+        batch = _batch(stream, payloads, keys)
+        await self._ado(connection, "publish_events", batch, _sql.publish_many_at_commit(**batch))
+
     def read(
         self, stream: str, consumer: str | None = None, *, after: int = 0, limit: int = 100, wait: Duration = 0
     ) -> list[Event]:
         """The events after the consumer's saved offset and after `after`. If there is none, waits so long for one."""
-        body = {"stream": stream, "consumer": consumer, "after": after, "limit": limit, "seconds": plain(wait)}
-        return [
-            Event(
-                each["offset"],
-                each["key"],
-                each["created_at"],
-                each["payload"] if each["hex"] is None else bytes.fromhex(each["hex"]),
-            )
-            for each in self._channel().ask("read", body)
-        ]
+        body = _reading(stream, consumer, after, limit, wait)
+        return [*map(event_of, self._channel().ask("read", body))]
+
+    async def aread(
+        self, stream: str, consumer: str | None = None, *, after: int = 0, limit: int = 100, wait: Duration = 0
+    ) -> list[Event]:
+        body = _reading(stream, consumer, after, limit, wait)
+        return [*map(event_of, await self._ask_in_loop("read", body))]
+
+    def subscribe(self, stream: str, consumer: str | None = None, *, after: int = 0) -> Subscription:
+        """Follows a stream after the consumer's saved offset and after `after`.
+
+        The saved offset is read once, when you begin to iterate. Nothing is saved unless you call `save_offset`.
+        """
+        return Subscription(self._channel, {"stream": stream, "consumer": consumer, "after": after})
+
+    def asubscribe(self, stream: str, consumer: str | None = None, *, after: int = 0) -> AsyncSubscription:
+        return AsyncSubscription(self._channel, {"stream": stream, "consumer": consumer, "after": after})
 
     def save_offset(self, stream: str, consumer: str, offset: int, *, connection: Any = None) -> None:
         body = {"stream": stream, "consumer": consumer, "offset": offset}
@@ -82,6 +148,55 @@ class _StreamCalls:
     async def asave_offset(self, stream: str, consumer: str, offset: int, *, connection: Any = None) -> None:
         body = {"stream": stream, "consumer": consumer, "offset": offset}
         await self._ado(connection, "save_offset", body, _sql.save_offset(stream, consumer, offset))
+
+    def newest_offset(self, stream: str) -> int:
+        """The offset of the newest event that was ever published, or 0."""
+        return int(self._channel().ask("newest_offset", {"stream": stream}))
+
+    async def anewest_offset(self, stream: str) -> int:
+        return await asyncio.to_thread(self.newest_offset, stream)
+
+    def saved_offset(self, stream: str, consumer: str) -> int:
+        """The consumer's saved offset, or 0."""
+        return int(self._channel().ask("saved_offset", {"stream": stream, "consumer": consumer}))
+
+    async def asaved_offset(self, stream: str, consumer: str) -> int:
+        return await asyncio.to_thread(self.saved_offset, stream, consumer)
+
+    def seek(self, stream: str, consumer: str, offset: int) -> int:
+        """Moves a consumer forward or back, and returns its previous offset. Running subscriptions do not follow."""
+        return int(self._write("seek", {"stream": stream, "consumer": consumer, "offset": offset}))
+
+    async def aseek(self, stream: str, consumer: str, offset: int) -> int:
+        return await asyncio.to_thread(self.seek, stream, consumer, offset)
+
+    def trim(self, stream: str, offset: int) -> int:
+        """Deletes the events up to and including an offset, and returns their number."""
+        return int(self._write("trim", {"stream": stream, "offset": offset}))
+
+    async def atrim(self, stream: str, offset: int) -> int:
+        return await asyncio.to_thread(self.trim, stream, offset)
+
+    def trim_consumed(self, stream: str) -> int:
+        """Deletes the events up to the lowest saved offset, if there are consumers, and returns their number."""
+        return int(self._write("trim_consumed", {"stream": stream}))
+
+    async def atrim_consumed(self, stream: str) -> int:
+        return await asyncio.to_thread(self.trim_consumed, stream)
+
+    def delete_consumer(self, stream: str, consumer: str) -> bool:
+        """Deletes a consumer's saved offset, and returns whether it had one."""
+        return bool(self._write("delete_consumer", {"stream": stream, "consumer": consumer}))
+
+    async def adelete_consumer(self, stream: str, consumer: str) -> bool:
+        return await asyncio.to_thread(self.delete_consumer, stream, consumer)
+
+    def delete_stream(self, stream: str) -> int:
+        """Deletes a stream's events and consumers, and returns the number of events. No offset is used again."""
+        return int(self._write("delete_stream", {"stream": stream}))
+
+    async def adelete_stream(self, stream: str) -> int:
+        return await asyncio.to_thread(self.delete_stream, stream)
 
     def notify(self, channel: str, *, connection: Any = None) -> None:
         """Wakes the channel's current listeners."""
@@ -100,3 +215,56 @@ class _StreamCalls:
         finally:
             request.forget()
             request.close()
+
+    @contextlib.asynccontextmanager
+    async def alisten(self, channel: str) -> AsyncIterator[AsyncListener]:
+        listener = AsyncListener()
+        opened = self._channel()
+        request = opened.open("listen", {"channel": channel}, in_this_loop(opened, listener._receive))
+        try:
+            await listener.wait()
+            yield listener
+        finally:
+            request.forget()
+            request.close()
+
+    async def _ask_in_loop(self, kind: str, body: Body) -> Any:
+        """Makes a request that has one answer, and waits without a thread."""
+        answers = asyncio.Queue[Message]()
+        channel = self._channel()
+        request = channel.open(kind, body, in_this_loop(channel, answers.put_nowait))
+        try:
+            return value_of(await answers.get())
+        except asyncio.CancelledError:
+            request.close()
+            raise
+        finally:
+            request.forget()
+
+
+def _reading(stream: str, consumer: str | None, after: int, limit: int, wait: Duration) -> Body:
+    return {
+        "stream": stream,
+        "consumer": consumer,
+        "after": after,
+        "limit": limit,
+        "seconds": plain(wait),
+        "text": True,
+    }
+
+
+def _batch(stream: str, payloads: Iterable[Any], keys: Keys) -> Body:
+    if isinstance(payloads, str | bytes | Mapping) or isinstance(keys, str):
+        raise TypeError("payloads and keys must be lists, with one entry for each event")
+    batch: Body = {"stream": stream, "payloads": list(payloads), "keys": None if keys is None else list(keys)}
+    if not all(key is None or isinstance(key, str) for key in batch["keys"] or ()):
+        raise TypeError("the key of an event must be a string or None")
+    return batch
+
+
+def _offsets(answer: list[int] | int | None, batch: Body) -> list[int]:
+    """SQLite answers with the stream's newest offset. The events of a batch have consecutive ones."""
+    if isinstance(answer, list):
+        return answer
+    end = (answer or 0) + 1
+    return list(range(end - len(batch["payloads"]), end))

@@ -1,0 +1,40 @@
+"""The events of streams, and how they arrive from the program `esker`."""
+
+import json
+from dataclasses import dataclass
+from typing import Any, NoReturn
+
+from ._channel import Body
+
+
+@dataclass(frozen=True)
+class Event:
+    offset: int
+    key: str | None
+    created_at: int
+    payload: Any
+    """The decoded JSON, or the bytes if the payload is not JSON that Python can decode."""
+    missed: int = 0
+    """The number of events right before this one that were trimmed before the reader got to them."""
+
+
+def event_of(fields: Body) -> Event:
+    """Decodes an event whose payload has travelled as a string."""
+    return Event(fields["offset"], fields["key"], fields["created_at"], _payload_of(fields), fields["missed"])
+
+
+def _refuse(constant: str) -> NoReturn:
+    raise ValueError(f"JSON has no {constant}")
+
+
+_decode = json.JSONDecoder(parse_constant=_refuse).decode
+
+
+def _payload_of(fields: Body) -> Any:
+    text = fields["payload_json"]
+    if text is None:
+        return bytes.fromhex(fields["hex"])
+    try:
+        return _decode(text)
+    except (ValueError, RecursionError):
+        return text.encode()

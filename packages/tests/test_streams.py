@@ -1,0 +1,330 @@
+"""Subscriptions, batches and the other calls for streams."""
+
+import asyncio
+import gc
+import json
+import os
+import signal
+import socket
+import sqlite3
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
+from itertools import islice
+
+import asyncpg
+import esker
+import psycopg
+import pytest
+from conftest import APPS, MAX_WAIT, PROGRAM, until
+
+REFUSALS = (esker.Error, sqlite3.IntegrityError, psycopg.errors.InvalidParameterValue)
+
+
+def offsets(events, count=None):
+    return [event.offset for event in islice(events, count)]
+
+
+def publish_bytes(world, stream, payload):
+    with world.connect() as connection:
+        if world.is_postgres:
+            connection.execute("SELECT esker.publish_event(%s, %s)", (stream, payload))
+        else:
+            connection.execute("INSERT INTO esker_publish_event (stream, payload) VALUES (?, ?)", (stream, payload))
+        connection.commit()
+
+
+@contextmanager
+def conversation(world):
+    """Yields a function that sends requests by their numbers, and one that returns the next tag and answer."""
+    ours, theirs = socket.socketpair()
+    ours.settimeout(MAX_WAIT)
+    with theirs:
+        command = [PROGRAM, "connect", "--store", world.url]
+        world.workers.append(subprocess.Popen(command, stdin=theirs, stdout=theirs, env=world.environment))
+
+    def send(numbers, kind, **body):
+        ours.sendall("".join(f"r{number} {json.dumps({kind: body})}\n" for number in numbers).encode())
+
+    def receive():
+        tag, answer = answers.readline().split(" ", 1)
+        return tag, json.loads(answer)["ok"]["value"]
+
+    with ours, ours.makefile() as answers:
+        yield send, receive
+
+
+def test_work_50_the_package_for_node(world):
+    done = world.run("node", "--test", APPS / "streams.test.mjs")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_work_50_a_subscription_starts_after_the_later_offset_and_follows(world):
+    app = world.app
+    app.publish_many("s", range(600))
+    app.save_offset("s", "c", 5)
+    for consumer, after, first in [(None, 0, 1), ("c", 4, 6), ("c", 7, 8), ("new", 0, 1)]:
+        assert next(app.subscribe("s", consumer, after=after)).offset == first
+
+    with app.subscribe("s", "c") as events:
+        assert offsets(events, 595) == list(range(6, 601))
+        with pytest.raises(TimeoutError):
+            events.receive(0.01)
+        publish_bytes(world, "s", b"[1]")
+        assert events.receive(MAX_WAIT).payload == [1]
+    assert (events.receive(), list(events), offsets(app.read("s", "c"), 1)) == (None, [], [6])
+
+    with pytest.raises(esker.Error, match="invalid"):
+        next(app.subscribe(" "))
+
+
+def test_work_50_closing_ends_a_wait_in_another_thread_and_dropping_ends_the_request(on_sqlite):
+    app = on_sqlite.app
+    app.publish("s", 1)
+    requests = app._channel().receivers
+    events = app.subscribe("s", after=1)
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(list, events)
+        until(lambda: requests)
+        events.close()
+        assert waiting.result(MAX_WAIT) == []
+
+    for _ in app.subscribe("s"):
+        assert len(requests) == 1
+        break
+    gc.collect()
+    assert not requests
+
+
+def test_work_51_asynchronous_readers_need_no_threads_and_can_be_cancelled(world):
+    app = world.app
+    app.publish("s", "first")
+    threads = threading.active_count()
+
+    async def follow():
+        async with app.asubscribe("s") as events:
+            await anext(events)
+            with pytest.raises(TimeoutError):
+                await events.receive(0.001)
+            await ready.wait()
+            return await anext(events)
+
+    async def listen():
+        async with app.alisten("news") as listener:
+            assert not await listener.wait(0)
+            await ready.wait()
+            return await listener.wait()
+
+    async def main():
+        reads = [asyncio.create_task(app.aread("s", after=1, wait=MAX_WAIT)) for _ in range(100)]
+        others = asyncio.gather(listen(), *(follow() for _ in range(100)))
+        closed = app.asubscribe("s", after=1)
+        closing = asyncio.create_task(anext(closed, "closed"))
+        await ready.wait()
+        assert threading.active_count() == threads
+
+        reads.pop().cancel()
+        closed.close()
+        assert await closing == "closed"
+        await app.apublish_many("s", ["second"])
+        await app.anotify("news")
+        is_woken, *events = await others
+        events += [event for [event] in await asyncio.gather(*reads)]
+        assert is_woken and [event.payload for event in events] == ["second"] * 199
+
+    ready = asyncio.Barrier(102)
+    asyncio.run(asyncio.wait_for(main(), MAX_WAIT))
+    assert not app._channel().receivers
+
+
+def test_work_52_a_reader_gets_one_bounded_batch_for_each_more(on_sqlite):
+    on_sqlite.app.publish_many("small", range(300))
+    on_sqlite.app.publish_many("large", ["x" * 30_000] * 9)
+    with conversation(on_sqlite) as (send, receive):
+        for number, stream, sizes in [(1, "small", [256, 44]), (2, "large", [3, 3])]:
+            send([number], "subscribe", stream=stream)
+            assert receive() == (f"r{number}", 0)
+            for size in sizes:
+                send([number], "more")
+                assert len(receive()[1]) == size
+
+        # Unasked batches would come before this answer.
+        send([3], "publish", stream="small", payload=1)
+        assert receive() == ("r3", 301)
+        send([2], "close")
+        assert receive() == ("r2", None)
+
+
+def test_work_52_subscriptions_do_not_count_as_open_requests(on_sqlite):
+    readers = range(1, 10_002)
+    with conversation(on_sqlite) as (send, receive):
+        send(readers, "subscribe", stream="s")
+        assert {receive()[1] for _ in readers} == {0}
+        send([0], "publish", stream="s", payload=1)
+        assert receive() == ("r0", 1)
+
+
+def test_work_53_a_payload_that_cannot_be_decoded_arrives_as_bytes_and_hides_no_other(world):
+    world.app.publish("s", "before")
+    payloads = [b"[" * 100_000 + b"]" * 100_000, b"9" * 5000, b"NaN", b"\xff", b"", b"no JSON\n"]
+    for payload in payloads:
+        publish_bytes(world, "s", payload)
+    world.app.publish("s", None)
+
+    expected = ["before", *payloads, None]
+    assert [event.payload for event in world.app.read("s")] == expected
+    assert [event.payload for event in islice(world.app.subscribe("s"), 8)] == expected
+
+
+def test_work_54_a_reader_continues_without_a_gap_after_its_process_has_ended(on_sqlite):
+    app = on_sqlite.app
+    app.publish_many("s", [1, 2])
+    events = app.subscribe("s", "c")
+    assert offsets(events, 2) == [1, 2]
+
+    for end, offset in [(lambda: os.kill(app._channel()._process.pid, signal.SIGKILL), 3), (app.close, 4)]:
+        end()
+        with pytest.raises(esker.Error, match="has ended"):
+            next(events)
+        app.publish("s", 1)
+        assert next(events).offset == offset
+
+
+def test_work_54_a_subscription_survives_an_outage_of_the_database(on_postgres):
+    app = on_postgres.app
+    app.publish("s", 1)
+    events = app.subscribe("s")
+    assert next(events).offset == 1
+
+    name = on_postgres.url.rpartition("/")[2]
+    with (
+        psycopg.connect(os.environ["ESKER_TEST_POSTGRES"], autocommit=True) as admin,
+        on_postgres.connect() as connection,
+    ):
+        admin.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
+        others = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE datname = %s AND pid <> %s"
+        admin.execute(others, (name, connection.info.backend_pid))
+        app.publish("s", 2, connection=connection)
+        connection.commit()
+        with pytest.raises(esker.Error):
+            app.read("s")
+        with pytest.raises(TimeoutError):
+            events.receive(0.1)
+        admin.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS true")
+    assert events.receive(MAX_WAIT).offset == 2
+
+
+def test_cs_10_the_first_event_after_a_gap_counts_the_trimmed_ones(world):
+    app = world.app
+    app.publish_many("s", range(6))
+    app.save_offset("s", "c", 1)
+    app.trim("s", 4)
+    for start, missed in [({"consumer": "c"}, 3), ({"after": 3}, 1), ({"after": 4}, 0), ({}, 0)]:
+        subscription = app.subscribe("s", **start)
+        for events in [islice(subscription, 2), app.read("s", **start)]:
+            assert [(event.offset, event.missed) for event in events] == [(5, missed), (6, 0)]
+        assert [event.missed for event in app.read("s", **start, wait=1)] == [missed, 0]
+
+
+def test_work_05_a_waiting_read_keeps_its_limit_beside_other_readers(on_sqlite):
+    app = on_sqlite.app
+    app.publish_many("s", range(600))
+    with app.subscribe("s") as other:
+        next(other)
+        for limit in [0, 1, 256, 257, 600]:
+            assert offsets(app.read("s", limit=limit, wait=1)) == list(range(1, limit + 1))
+
+
+@pytest.mark.parametrize("way", ["protocol", "sql", "at commit"])
+def test_cs_24_a_batch_is_published_whole_and_in_order_or_not_at_all(world, way):
+    app = world.app
+    app.publish("s", 0)
+    payloads, keys = [{"a": "é\0\\"}, None, "text", 10**30], ["k", None, "\x01", "k"]
+
+    with nullcontext() if way == "protocol" else world.connect() as connection:
+        publish = app.publish_many_at_commit if way == "at commit" else app.publish_many
+
+        def in_transaction(stream, payloads, keys=None):
+            with connection.transaction() if world.is_postgres and connection else connection or nullcontext():
+                return publish(stream, payloads, keys=keys, connection=connection)
+
+        for arguments, error in [
+            (("s", [1, 2], ["k"]), "one entry for each"),
+            (("s", [1], []), "one entry for each"),
+            (("s", [1, 2], ["k", ""]), "must not be empty"),
+            ((" ", []), "blank"),
+        ]:
+            with pytest.raises(REFUSALS, match=error):
+                in_transaction(*arguments)
+        for arguments in [("s", "text"), ("s", {"a": 1}), ("s", [1], [7])]:
+            with pytest.raises(TypeError):
+                in_transaction(*arguments)
+
+        results = [in_transaction("s", payloads, keys), in_transaction("s", iter([5])), in_transaction("none", [])]
+        assert results == ([None] * 3 if way == "at commit" else [[2, 3, 4, 5], [6], []])
+
+    assert [(event.payload, event.key) for event in app.read("s", after=1)] == [*zip(payloads, keys), (5, None)]
+    assert [stream["name"] for stream in json.loads(world.esker("stream", "list", "--json"))] == ["s"]
+
+
+def test_work_55_events_of_a_transaction_commit_with_it_and_wake_readers(world):
+    app = world.app
+    app.publish("s", 0)
+    events = app.subscribe("s", after=1)
+    with world.connect() as connection:
+        for end in [connection.rollback, connection.commit]:
+            app.publish_at_commit("s", 1, key="k", connection=connection)
+            app.publish_many_at_commit("s", [2, 3], connection=connection)
+            with pytest.raises(TimeoutError):
+                events.receive(0.05)
+            end()
+    assert [(event.offset, event.payload) for event in islice(events, 3)] == [(2, 1), (3, 2), (4, 3)]
+
+
+def test_work_55_publishing_at_commit_cannot_deadlock_with_a_row_of_the_app(on_postgres):
+    app = on_postgres.app
+    app.migrate()
+    on_postgres.sql("CREATE TABLE stock AS SELECT 0 AS sold")
+    sell = "UPDATE stock SET sold = sold + 1"
+
+    async def main():
+        one, other = [await asyncpg.connect(on_postgres.url) for _ in range(2)]
+        async with one.transaction():
+            await app.apublish_at_commit("s", "one", connection=one)
+            async with other.transaction():
+                await other.execute(sell)
+                selling = asyncio.create_task(one.execute(sell))
+                await app.apublish_many_at_commit("s", ["other"], keys=["k"], connection=other)
+            await selling
+        assert await app.apublish_many("s", ["last"], connection=one) == [3]
+        await asyncio.gather(one.close(), other.close())
+
+    asyncio.run(asyncio.wait_for(main(), MAX_WAIT))
+    assert [event.payload for event in app.read("s")] == ["other", "one", "last"]
+
+
+def test_work_56_offsets_can_be_read_and_moved_and_events_deleted(world):
+    app = world.app
+    assert (app.newest_offset("s"), app.saved_offset("s", "a")) == (0, 0)
+    app.publish_many("s", range(9))
+    assert (app.trim_consumed("s"), app.seek("s", "a", 8), app.seek("s", "a", 5), app.seek("s", "b", 2)) == (0, 0, 8, 0)
+    with pytest.raises(esker.Error, match="past the end"):
+        app.seek("s", "a", 10)
+
+    assert (app.saved_offset("s", "a"), app.trim("s", 1), app.trim_consumed("s")) == (5, 1, 1)
+    assert (app.delete_consumer("s", "b"), app.delete_consumer("s", "b"), app.trim_consumed("s")) == (True, False, 3)
+    assert (app.newest_offset("s"), app.delete_stream("s"), app.read("s"), app.publish("s", 1)) == (9, 4, [], 10)
+
+    async def main():
+        return [
+            await app.anewest_offset("s"),
+            await app.aseek("s", "a", 10),
+            await app.asaved_offset("s", "a"),
+            await app.atrim("s", 9),
+            await app.atrim_consumed("s"),
+            await app.adelete_consumer("s", "a"),
+            await app.adelete_stream("s"),
+        ]
+
+    assert asyncio.run(main()) == [10, 0, 10, 0, 1, True, 0]
