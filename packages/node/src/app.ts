@@ -2,6 +2,7 @@
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { type Channel, Helper } from './channel.js';
+import { type Batch, type ConsumerOptions, defineConsumer } from './consumer.js';
 import { EskerError } from './errors.js';
 import type { Event } from './events.js';
 import { findProgram } from './find-program.js';
@@ -55,6 +56,7 @@ export type StartOptions = Omit<WorkOptions, 'processes'>;
 
 const PROTOCOL = 1;
 const DEFAULT_CAPACITY = 100;
+const OUTBOX_PREFIX = '__alkstore_outbox:';
 
 /** Methods that end in `In` run SQL in a connection's transaction. The others use a process of the program `esker`. */
 export class App {
@@ -105,6 +107,24 @@ export class App {
   workflow<P, R>(name: string, run: ((payload: P, job: WorkflowJob) => R) & WithJsonPayload<P>, options: TaskOptions = {}): Task<P, Jsonified<Awaited<R>>> {
     const handler = run as unknown as Definition['handler'];
     return this.#define(name, handler, { ...options, attemptsPerStep: options.attemptsPerStep ?? true }, { workflow: true });
+  }
+
+  /** Like `task`, for the deliveries of an outbox, which Rust and SQL can enqueue too. By default, each has 5 attempts of 60 seconds. */
+  outbox<P, R>(name: string, deliver: (payload: P, job: Job) => R | Promise<R>, options: TaskOptions = {}): Task<P, R> {
+    const { maxAttempts = 5, visibilityTimeout = 60 } = options;
+    return this.#define(OUTBOX_PREFIX + name, deliver, { ...options, maxAttempts, visibilityTimeout });
+  }
+
+  /**
+   * Defines a consumer, whose handler gets the events of a stream in batches, in order, and saves each batch.
+   * Of all workers with this consumer, one is active. After an error, the batch's events are retried one at a time, until the failing one
+   * succeeds or an operator skips it. Middleware and error hooks apply as to a task with the name `NAME@STREAM`.
+   */
+  consumer<T = unknown>(stream: string, name: string, handle: (batch: Batch<T>) => unknown, options: ConsumerOptions = {}): void {
+    const definition = defineConsumer(this.#store, stream, name, handle, options);
+    const taskName = definition.spec.name as string;
+    this.#taskNames.take(taskName);
+    this.#tasks.set(taskName, definition);
   }
 
   /**

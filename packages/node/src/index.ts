@@ -1,4 +1,5 @@
 export { App, type Lock, type StartOptions, TestJobs, type WorkOptions } from './app.js';
+export type { Batch, ConsumerOptions } from './consumer.js';
 export { EskerError, Fail, Interrupted, JobFailed, Retry, Snooze, StepError } from './errors.js';
 export type { Event } from './events.js';
 export { type Child, Job, type Joined, type Winner } from './job.js';

@@ -31,6 +31,8 @@ export interface Failure {
   readonly error: unknown;
   /** The job's payload. It may be private, so it is not enumerable. */
   readonly payload?: unknown;
+  /** The name of the consumer, if a batch has failed. `jobId` is then the offset of its first event, `queue` is `NAME@STREAM`, and `maxAttempts` is 0. */
+  readonly consumer?: string;
 }
 
 /** Wraps each run. `next` runs the task, and returns its result or throws its error. It throws `Interrupted` if the job is suspended. */
@@ -60,7 +62,7 @@ export class Observers {
   /** Logs a failure, and waits for all hooks. */
   async report(level: keyof Logger, what: string, failure: Failure): Promise<void> {
     const { error, ...fields } = failure;
-    const job = `job ${failure.jobId} of ${failure.queue}`;
+    const job = failure.consumer === undefined ? `job ${failure.jobId} of ${failure.queue}` : `the consumer ${failure.queue}`;
     this.log(level, `${job} ${what}`, error, fields);
     for (const hook of this.hooks) {
       try {

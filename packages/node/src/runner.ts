@@ -43,6 +43,9 @@ type Report = {
   payload_json?: string | null;
 };
 
+/** The payload of that message for a consumer. */
+type FailedBatch = { consumer: string; first_offset: number; last_offset: number };
+
 /** Limits the errors that wait for Esker's report, in case some never get one. */
 const MAX_KEPT_ERRORS = 10_000;
 
@@ -74,8 +77,11 @@ export class Runner implements Acceptor {
     const error = cause === 'handler' && kept ? kept.error : errorOf(report);
     this.#errors.delete(report.run);
     const dead = report.state === 'dead';
-    const what = `has failed in attempt ${attempt} of ${maxAttempts}${dead ? ', and is dead' : ''}`;
-    const failure = withPayload({ jobId, queue, attempt, maxAttempts, dead, cause, error }, decodePayload(report.payload_json));
+    const payload = decodePayload(report.payload_json);
+    // Only a consumer has no limit of attempts.
+    const batch = maxAttempts === 0 ? (payload as FailedBatch) : undefined;
+    const what = batch ? describeBatch(batch, attempt) : `has failed in attempt ${attempt} of ${maxAttempts}${dead ? ', and is dead' : ''}`;
+    const failure = withPayload({ jobId, queue, attempt, maxAttempts, dead, cause, error, ...(batch && { consumer: batch.consumer }) }, payload);
     void this.report(dead ? 'error' : 'warn', what, failure, report.trace_context, kept?.scope).then(() => channel.send(tag, 'done'));
   }
 
@@ -106,6 +112,10 @@ export class Runner implements Acceptor {
   async finish(): Promise<void> {
     await Promise.all(this.#unfinished);
   }
+}
+
+function describeBatch({ first_offset: first, last_offset: last }: FailedBatch, attempt: number): string {
+  return `has failed at ${first === last ? `event ${first}` : `events ${first} to ${last}`}, in attempt ${attempt}`;
 }
 
 function errorOf({ error, stack }: Report): EskerError {

@@ -89,6 +89,11 @@ export function saveOffset(stream: string, consumer: string, offset: number): Op
   return { view: 'save_offset', row, call: 'save_offset($1::text, $2::text, $3::bigint)', parameters: Object.values(row) };
 }
 
+/** `row` has the stream, the consumer, and the old and new offset, in that order. */
+export function advanceOffset(row: Fields): Operation {
+  return { view: 'advance_offset', row, call: 'advance_offset($1::text, $2::text, $3::bigint, $4::bigint)', parameters: Object.values(row) };
+}
+
 export function notify(channel: string): Operation {
   return { view: 'notify_listeners', row: { channel }, call: 'notify_listeners($1::text)', parameters: [channel] };
 }

@@ -678,3 +678,95 @@ async fn ci_17_the_overview_has_charts_and_puts_queues_that_need_attention_first
         );
     }
 }
+
+#[tokio::test]
+async fn ci_24_a_failing_event_is_shown_with_its_error_and_skipped_after_a_question() {
+    let (store, _, mut browser) = open("mails").await;
+    let stream = store.stream(ODD).unwrap();
+    stream.publish_batch(["fine", "<b>poison", "fine"]).await.unwrap();
+    let worker = Worker::new(&store).consumer(ODD, "<b>billing", async |batch| {
+        if batch.events().iter().any(|event| event.offset == 2) {
+            return Err(JobError::retry("<b>no such user"));
+        }
+        Ok(batch.save().await?)
+    });
+    worker.run_ready().await.unwrap();
+
+    let page = ODD_QUERY.replace("queue", "stream");
+    let question = format!("{page}&consumer=%3Cb%3Ebilling&skip=2");
+    for query in ["", &page] {
+        let link = question.replace('&', "&amp;");
+        browser
+            .sees(query, &["at event 2.", "no such user", "poison", &link])
+            .await;
+    }
+    browser
+        .sees(&question, &["Skip event 2 of", "poison", "cannot be undone"])
+        .await;
+    assert_eq!(stream.get_offset("<b>billing").await.unwrap(), 1);
+
+    let form = |offset| {
+        format!(
+            "action=skip&name={}&consumer=%3Cb%3Ebilling&offset={offset}",
+            &ODD_QUERY[7..]
+        )
+    };
+    for (offset, status) in [(3, 409), (2, 303), (2, 409)] {
+        assert_eq!(browser.presses(&form(offset)).await, status);
+    }
+    assert_eq!(stream.get_offset("<b>billing").await.unwrap(), 2);
+    assert!(!browser.sees("", &[]).await.contains("no such user"));
+    assert_eq!(browser.send("?stream=unknown", None, &[]).await.0, 404);
+}
+
+#[tokio::test]
+async fn ci_22_pages_and_metrics_stay_bounded_beside_many_streams_consumers_and_locks() {
+    let (store, _, mut browser) = open("mails").await;
+    for number in 0..101 {
+        let stream = store.stream(&format!("user-{number:03}")).unwrap();
+        stream.publish("hello").await.unwrap();
+        store
+            .stream("user-000")
+            .unwrap()
+            .save_offset(&format!("tab-{number:03}"), 0)
+            .await
+            .unwrap();
+        store
+            .try_lock(&format!("cart-{number:03}"), "ann", 90)
+            .await
+            .unwrap();
+    }
+
+    let shown = [
+        "user-099<",
+        "?streams=user-100",
+        "tab-004",
+        "All 101 consumers",
+        "cart-099",
+        "101 locks",
+    ];
+    let overview = browser.sees("", &shown).await;
+    assert!(
+        ["user-100<", "tab-005", "cart-100"]
+            .iter()
+            .all(|hidden| !overview.contains(hidden))
+    );
+    let last_streams = browser
+        .sees("?streams=user-001", &["user-001<", "user-100<"])
+        .await;
+    assert!(!last_streams.contains("Next streams"));
+
+    let consumers = browser
+        .sees("?stream=user-000", &["tab-099", "after=tab-099"])
+        .await;
+    assert!(!consumers.contains("tab-100"));
+    let last_consumers = browser.sees("?stream=user-000&after=tab-000", &["tab-100"]).await;
+    assert!(!last_consumers.contains("Next consumers"));
+
+    browser.app = Router::new().nest("/jobs", esker_dashboard::metrics(store));
+    let first = r#"{stream="user-000",consumer="tab-000"}"#;
+    let lines = [("lag_events", 1), ("lag_seconds", 0), ("failed_attempts", 0)]
+        .map(|(metric, value)| format!("esker_consumer_{metric}{first} {value}\n"));
+    let metrics = browser.sees("", &lines.each_ref().map(String::as_str)).await;
+    assert_eq!(metrics.matches("esker_consumer_lag_events{").count(), 100);
+}

@@ -7,7 +7,7 @@
 
 use std::{env, error::Error};
 
-use esker_coord::{Store, Transaction, open};
+use esker_coord::{BatchContext, JobError, Store, Transaction, Worker, open};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -40,12 +40,11 @@ async fn main() -> Result<()> {
         sales.publish(amount.to_string()).await?;
     }
 
-    // The first attempt fails after its work. The work and the offset are both undone.
-    let died = project(&store, true).await;
-    println!("undone: {}", died.expect_err("it dies"));
-    while let Some(applied) = project(&store, false).await? {
-        println!("applied {applied} events");
-    }
+    // `run_ready` returns when no event is left. A service would call `run`.
+    Worker::new(&store)
+        .consumer(STREAM, CONSUMER, project)
+        .run_ready()
+        .await?;
 
     let total = total(&store).await?;
     println!("the total is {total}");
@@ -54,28 +53,24 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Processes the next events and returns their number, or `None` if there are none. A program that runs for ever
-/// would then wait for [`Stream::listen`](esker_coord::Stream::listen).
-async fn project(store: &Store, dies: bool) -> Result<Option<usize>> {
-    store
-        .with_transaction(async |tx| {
-            // Another process with the same consumer waits here, then continues after this one's events.
-            let events = tx.read_from_consumer(STREAM, CONSUMER, 4).await?;
-            let Some(last) = events.last() else {
-                return Ok(None);
-            };
-            let mut sum = 0;
-            for event in &events {
-                sum += event.payload_as::<i64>()?;
-            }
-            run(tx, &format!("UPDATE example_total SET amount = amount + {sum}")).await?;
-            if dies {
-                return Err("the process dies here".into());
-            }
-            tx.save_offset(STREAM, CONSUMER, last.offset).await?;
-            Ok(Some(events.len()))
-        })
-        .await
+/// Adds a batch of sales to the total. If anything fails, the sum and the offset are both undone.
+async fn project(batch: BatchContext) -> std::result::Result<(), JobError> {
+    let mut sum = 0;
+    for event in batch.events() {
+        sum += event.payload_as::<i64>()?;
+    }
+
+    let mut tx = batch.store().begin().await?;
+    run(
+        &mut tx,
+        &format!("UPDATE example_total SET amount = amount + {sum}"),
+    )
+    .await?;
+    batch.save_in(&mut tx).await?;
+    tx.commit().await?;
+
+    println!("applied {} events", batch.events().len());
+    Ok(())
 }
 
 /// Runs a statement in the caller's transaction, on any engine.

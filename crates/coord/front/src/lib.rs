@@ -40,8 +40,8 @@
 //! |---|---|
 //! | Do something once, on any free worker, and retry it after a failure | a [`Task`] and a [`Worker`], or a plain [`Queue`] |
 //! | Do something in steps that survive crashes, and can wait for days | [`Worker::workflow`] |
-//! | Call another system if and only if a transaction commits | an [`Outbox`] |
-//! | Let several parts of an application follow the same events, each at its own pace | a [`Stream`] |
+//! | Call another system if and only if a transaction commits | an [`Outbox`] and [`Worker::outbox`] |
+//! | Let several parts of an application follow the same events, each at its own pace | a [`Stream`] and [`Worker::consumer`] |
 //! | Run a job at fixed intervals or times of day, once across all processes | [`Worker::schedule`] |
 //! | Let only one process do something at a time | a [`Lock`] |
 //! | Signal other processes to re-read, when a lost message is harmless | [`Store::notify`] and [`Store::listen`] |
@@ -345,7 +345,8 @@
 //!
 //! # Streams
 //!
-//! A stream keeps events in order. Each consumer reads all of them, and saves its own offset.
+//! A stream keeps events in order. Each consumer reads all of them, and saves its own offset. [`Worker::consumer`]
+//! runs one with retries, on one replica at a time. A subscription only follows the stream, and
 //! [`EventReceiver::into_stream`] turns a subscription into a `futures` stream.
 //!
 //! ```

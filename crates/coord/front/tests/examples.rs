@@ -27,9 +27,7 @@ fn expected(example: &str) -> &'static str {
             "attempt 1: the hook answers 503\nattempt 2: the hook answers 204\ndelivered 1, tried again 1\n"
         }
         "schedule" => "runner one has ended\nthe boundary at ",
-        _ => {
-            "undone: the process dies here\napplied 4 events\napplied 4 events\napplied 2 events\nthe total is 55\n"
-        }
+        _ => "applied 10 events\nthe total is 55\n",
     }
 }
 

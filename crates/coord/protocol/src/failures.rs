@@ -6,7 +6,7 @@ use std::{
 };
 
 use esker_coord_api::{
-    Attempt, FailureCause, JobFailure, Name, Payload,
+    Attempt, ConsumerFailure, FailureCause, JobFailure, Name, Payload,
     internal::{FailureObserver, Remote},
 };
 use serde::Serialize;
@@ -170,6 +170,51 @@ impl FailureObserver for WorkerObserver {
         let _stopped = self.0.send(Report {
             failure,
             origin: None,
+            is_delivered: false,
+        });
+    }
+}
+
+/// The run of a consumer's batch that has failed (WORK-61).
+pub(super) struct FailedBatch {
+    pub(super) cause: Cause,
+    pub(super) stack: Option<String>,
+    /// The process that has the handler's exception, and the number of the run there.
+    pub(super) origin: Option<(Arc<Link>, u64)>,
+}
+
+impl FailedBatch {
+    /// Reports it like a job of the queue `name`. If the program takes no reports, it is only logged.
+    pub(super) fn report(self, name: &str, failure: ConsumerFailure, reports: Option<&ReportSender>) {
+        let batch = serde_json::json!({
+            "stream": failure.stream,
+            "consumer": failure.consumer,
+            "first_offset": failure.first_offset,
+            "last_offset": failure.last_offset,
+        });
+        let Some(reports) = reports else {
+            tracing::warn!(%batch, attempt = failure.attempt, error = failure.error, "a consumer has failed");
+            return;
+        };
+
+        let failure = Failure {
+            id: failure.first_offset,
+            queue: name.to_owned(),
+            attempt: failure.attempt,
+            max_attempts: 0,
+            state: "retrying",
+            cause: self.cause,
+            error: failure.error,
+            stack: self.stack,
+            trace_context: None,
+            run: self.origin.as_ref().map(|(_, run)| RunChannel::tag(*run)),
+            payload_json: Some(batch.to_string()),
+        };
+
+        // If the receiver is gone, the report is dropped, which logs it.
+        let _stopped = reports.send(Report {
+            failure,
+            origin: self.origin.map(|(link, _)| link.keep_in_use()),
             is_delivered: false,
         });
     }

@@ -1,5 +1,6 @@
 //! Limits a worker to some of its program's queues (WORK-12).
 
+use esker_coord_api::Outbox;
 use esker_support::text::printable;
 
 use super::options::QueueSpec;
@@ -15,7 +16,8 @@ pub struct QueueFilter<'a> {
 impl QueueFilter<'_> {
     /// Returns the queues that pass. An unknown name is an error, because a typo would leave jobs to the wrong workers.
     pub(super) fn select<'s>(&self, declared: &'s [QueueSpec]) -> anyhow::Result<Vec<&'s QueueSpec>> {
-        let names: Vec<&str> = declared.iter().map(|spec| spec.name.as_str()).collect();
+        let names: Vec<&str> = declared.iter().map(short_name).collect();
+        let is_among = |given: &[String], spec: &QueueSpec| given.iter().any(|name| name == short_name(spec));
         for name in self.only.iter().chain(self.except) {
             anyhow::ensure!(
                 names.contains(&name.as_str()),
@@ -26,10 +28,15 @@ impl QueueFilter<'_> {
         }
         let selected: Vec<_> = declared
             .iter()
-            .filter(|spec| self.only.is_empty() || self.only.contains(&spec.name))
-            .filter(|spec| !self.except.contains(&spec.name))
+            .filter(|spec| self.only.is_empty() || is_among(self.only, spec))
+            .filter(|spec| !is_among(self.except, spec))
             .collect();
         anyhow::ensure!(!selected.is_empty(), "--exclude-queue leaves no queue to work on");
         Ok(selected)
     }
+}
+
+/// The name of a queue in the app's code. For an outbox, that lacks the reserved prefix.
+pub(super) fn short_name(spec: &QueueSpec) -> &str {
+    Outbox::of_queue_name(&spec.name).unwrap_or(&spec.name)
 }

@@ -9,6 +9,7 @@
     expect(dead_code, reason = "most of it serves `esker worker`, which needs Unix")
 )]
 
+mod consumers;
 mod enqueue;
 mod failures;
 #[cfg(unix)]

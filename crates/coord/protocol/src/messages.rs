@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
+    consumers::AdvanceOffset,
     enqueue::{Batch, SingleJob},
     failures::Failure,
     managing::{Find, Listing, NewSchedule},
@@ -290,6 +291,7 @@ pub(super) enum Request {
         seconds: Option<f64>,
     },
     Close {},
+    AdvanceOffset(AdvanceOffset),
     Retire {},
     RemoveUndeclared {
         app: Option<String>,

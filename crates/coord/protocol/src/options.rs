@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use esker_coord_api::{
-    Error, NewJob, Queue, QueueOptions, Repeat, SettingsChange, Start, Store, internal::QueueDeclaration,
+    Error, NewJob, Queue, QueueOptions, Repeat, SettingsChange, Start, Store,
+    internal::{QueueDeclaration, queue_or_outbox},
 };
 use serde::Deserialize;
 
-use super::messages::Json;
+use super::{consumers::ConsumerSpec, messages::Json};
 
 /// Rounds up, as the SQL interface does.
 #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
@@ -55,7 +56,7 @@ impl JobOptions {
             backoff_base_s: self.backoff_base_s.map_or(usual.backoff_base_s, ceil_seconds),
             dead_letter_retention_s: self.dead_letter_retention_s.map(ceil_seconds),
         };
-        store.queue(name, options)
+        queue_or_outbox(store, name, options)
     }
 
     pub(super) fn job(&self, payload: &Json) -> anyhow::Result<NewJob> {
@@ -112,7 +113,7 @@ impl JobOptions {
     }
 }
 
-/// A queue whose jobs the program handles.
+/// A queue whose jobs the program handles, or a consumer whose batches it handles.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(clippy::struct_excessive_bools, reason = "they are fields of the protocol")]
@@ -138,6 +139,7 @@ pub(super) struct QueueSpec {
     schedule: Option<Schedule>,
     #[serde(default)]
     schedules: Vec<Schedule>,
+    pub(super) consumer: Option<ConsumerSpec>,
 }
 
 #[derive(Deserialize)]
@@ -184,8 +186,7 @@ impl QueueSpec {
         change = self
             .keep_dead
             .map_or(change, |seconds| change.keep_dead_for(ceil_seconds(seconds)));
-        let mut declaration =
-            QueueDeclaration::new(store.queue(&self.name, QueueOptions::default())?, change);
+        let mut declaration = QueueDeclaration::new(store.inspected_queue(&self.name)?, change);
         for schedule in self.schedule.iter().chain(&self.schedules) {
             let mut job = schedule.options.job(&schedule.payload)?;
             if schedule.latest_only {
@@ -208,6 +209,11 @@ impl QueueSpec {
             (false, true) => QueueKind::Blocking,
             (false, false) => QueueKind::Shared,
         }
+    }
+
+    /// True for a blocking consumer.
+    pub(super) fn has_own_process(&self) -> bool {
+        self.consumer.is_some() && self.kind() == QueueKind::Blocking
     }
 
     pub(super) fn has_schedule(&self) -> bool {

@@ -10,13 +10,18 @@ use std::{
 use esker_coord_api::internal::{Execution, ExecutorId, Executors};
 use tokio::{sync::Notify, time::timeout};
 
-use super::{link::Link, options::QueueKind};
+use super::{
+    link::Link,
+    options::{QueueKind, QueueSpec},
+};
 
 /// The longest time for which a new worker's first process waits for the others.
 const START_TOGETHER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct ProcessPool {
     pub(super) kind: QueueKind,
+    /// The name of the blocking consumer that has this pool to itself.
+    pub(super) owner: Option<String>,
     pub(super) processes: usize,
     /// The number of jobs that each process takes at a time.
     capacity: usize,
@@ -32,12 +37,29 @@ impl ProcessPool {
     pub(super) fn new(kind: QueueKind, processes: usize, capacity: usize, execution: Execution) -> Self {
         Self {
             kind,
+            owner: None,
             processes,
             capacity: capacity.min(usize::from(u16::MAX) / processes),
             executors: execution.executors(),
             execution: Cell::new(execution),
             started: RefCell::default(),
             has_started: Notify::new(),
+        }
+    }
+
+    /// Returns a pool with one process for a blocking consumer, so that it never waits for a job (WORK-60).
+    pub(super) fn of_consumer(spec: &QueueSpec) -> Self {
+        Self {
+            owner: Some(spec.name.clone()),
+            ..Self::new(QueueKind::Blocking, 1, 1, Execution::default())
+        }
+    }
+
+    /// True if this pool runs the jobs or batches of `spec`.
+    pub(super) fn serves(&self, spec: &QueueSpec) -> bool {
+        match &self.owner {
+            Some(owner) => *owner == spec.name,
+            None => self.kind == spec.kind() && !spec.has_own_process(),
         }
     }
 

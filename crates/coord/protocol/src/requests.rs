@@ -4,8 +4,10 @@
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use esker_coord_api::internal::{Observers, fire_due_schedules, work_ready_observed};
-use esker_coord_api::{Attempt, Clock, JobPage, Queue, QueueOptions, SettingsChange, Store};
+use esker_coord_api::internal::{
+    Observers, fire_due_schedules, inspect_without_streams, work_ready_observed,
+};
+use esker_coord_api::{Attempt, Clock, JobPage, Queue, SettingsChange, Store};
 use futures_util::{
     StreamExt as _,
     future::{Either, LocalBoxFuture},
@@ -19,7 +21,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    failures::WorkerObserver,
+    consumers::{BatchForwarder, consumers_of},
+    failures::{Report, WorkerObserver},
     link::{Link, OnHang, Parsed},
     managing::{NewSchedule, warn_without_scheduler},
     messages::{Hello, Json, Outgoing, Request, to_json},
@@ -171,7 +174,7 @@ impl Session<'_> {
     }
 
     fn queue(&self, name: &str) -> Result<Queue, esker_coord_api::Error> {
-        self.store.queue(name, QueueOptions::default())
+        self.store.inspected_queue(name)
     }
 
     async fn handle(&self, tag: u64, request: Request, closed: &CancellationToken) -> anyhow::Result<Json> {
@@ -252,6 +255,7 @@ impl Session<'_> {
             Request::Lock { name, ttl, seconds } => {
                 self.hold_lock(tag, &name, duration(ttl), seconds, closed).await?
             }
+            Request::AdvanceOffset(advance) => to_json(&advance.save(store).await?),
             Request::RemoveUndeclared { app, queues } => {
                 to_json(&remove_undeclared(store, app.as_deref(), &queues).await?)
             }
@@ -292,7 +296,7 @@ impl Session<'_> {
     /// Empties a queue, and returns the number of its jobs. Schedules go first, so that they add no more.
     async fn clear(&self, queue: &str, with_schedules: bool) -> anyhow::Result<u64> {
         if with_schedules {
-            for schedule in self.store.inspect().await?.schedules {
+            for schedule in inspect_without_streams(self.store).await?.schedules {
                 if schedule.queue == queue {
                     self.store.unschedule(&schedule.name).await?;
                 }
@@ -331,8 +335,8 @@ impl Session<'_> {
         Ok(to_json(&(!is_lost && lock.release().await?)))
     }
 
-    /// Fires the schedules that are due, and sends the program one job at a time until none is ready. Returns
-    /// the number of runs.
+    /// Fires the schedules that are due, and sends the program one job or batch at a time until none is ready.
+    /// Returns the number of runs.
     async fn run_ready(
         &self,
         app: Option<&str>,
@@ -351,6 +355,9 @@ impl Session<'_> {
             metrics: None,
         };
 
+        let mut consumers = consumers_of(self.store, specs)?;
+        let this_program = async || Arc::clone(self.link);
+
         let mut runs = 0;
         fire_due_schedules(self.store).await?;
         loop {
@@ -358,13 +365,31 @@ impl Session<'_> {
             for (spec, queue) in &queues {
                 let handler = async |job: &Attempt| forwarder.forward(spec, job, self.link).await;
                 runs += work_ready_observed(queue, &observers, handler).await?.claimed;
-                while let Ok(report) = reports.try_recv() {
-                    report.deliver(async { Some(Arc::clone(self.link)) }).await;
+                self.deliver_all(&mut reports).await;
+            }
+
+            for (spec, consumer) in std::mem::take(&mut consumers) {
+                let never_stopped = CancellationToken::new();
+                let batches =
+                    BatchForwarder::new(spec, this_program, forwarder.reports, OnHang::Wait, never_stopped);
+                let ready = consumer.run_ready(&batches).await?;
+                runs += ready.batches;
+                self.deliver_all(&mut reports).await;
+
+                if !ready.is_stuck {
+                    consumers.push((spec, consumer));
                 }
             }
+
             if runs == before {
                 return Ok(to_json(&runs));
             }
+        }
+    }
+
+    async fn deliver_all(&self, reports: &mut mpsc::UnboundedReceiver<Report>) {
+        while let Ok(report) = reports.try_recv() {
+            report.deliver(async { Some(Arc::clone(self.link)) }).await;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use esker_coord_api::{
-    Queue, QueueOptions, Store,
+    Queue, Store,
     internal::{Declarations, QueueDeclaration},
 };
 use esker_support::text::printable;
@@ -20,12 +20,12 @@ pub(super) async fn declare<'s>(
     let stored = Declarations::read(store, app).await?;
 
     let mut queues = Vec::new();
-    for (spec, declared) in specs.iter().zip(&in_code) {
+    for (spec, declared) in queue_specs(specs).zip(&in_code) {
         stored
             .declare(declared)
             .await
             .with_context(|| cannot_set_up(spec))?;
-        queues.push((spec, store.queue(&spec.name, QueueOptions::default())?));
+        queues.push((spec, store.inspected_queue(&spec.name)?));
     }
 
     let advice = if app.is_some() {
@@ -58,7 +58,12 @@ pub(super) async fn remove_undeclared(
 
 fn declarations(store: &Store, specs: &[QueueSpec]) -> anyhow::Result<Vec<QueueDeclaration>> {
     let declaration = |spec: &QueueSpec| spec.declaration(store).with_context(|| cannot_set_up(spec));
-    specs.iter().map(declaration).collect()
+    queue_specs(specs).map(declaration).collect()
+}
+
+/// A consumer has no stored settings or schedules.
+fn queue_specs(specs: &[QueueSpec]) -> impl Iterator<Item = &QueueSpec> {
+    specs.iter().filter(|spec| spec.consumer.is_none())
 }
 
 fn cannot_set_up(spec: &QueueSpec) -> String {

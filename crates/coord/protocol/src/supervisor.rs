@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use esker_coord_api::internal::{DispatcherGroup, Execution, Observers, Placement, Remote, dispatch};
+use esker_coord_api::internal::{
+    Consumer, ConsumerStop, DispatcherGroup, Execution, Observers, Placement, Remote, dispatch,
+};
 use esker_coord_api::{Attempt, JobError, Queue, Store, WorkOptions};
 use esker_dashboard::internal::Metrics;
 use esker_support::text::printable;
@@ -15,8 +17,9 @@ use tokio::{sync::mpsc, task::coop::unconstrained, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    consumers::{BatchForwarder, consumers_of},
     failures::{Report, ReportSender, WorkerObserver},
-    filter::QueueFilter,
+    filter::{QueueFilter, short_name},
     link::{Link, OnHang},
     messages::Hello,
     options::{QueueKind, QueueSpec, duration},
@@ -89,12 +92,19 @@ impl Supervisor<'_> {
         let has_worked = CancellationToken::new();
         let working = async {
             let _has_worked = has_worked.drop_guard_ref();
+            let consumers = consumers_of(self.store, specs.iter().copied())?;
             let mut queues = declare(self.store, hello.app.as_deref(), &hello.queues).await?;
             queues.retain(|(spec, _)| specs.iter().any(|selected| selected.name == spec.name));
             if let Some(parent) = parent {
                 parent.welcome(&hello);
             }
-            self.work_on(&hello, &queues, &pools, report).await
+
+            let names: Vec<_> = specs
+                .iter()
+                .map(|spec| format!("`{}`", printable(short_name(spec))))
+                .collect();
+            eprintln!("working on {}", names.join(", "));
+            self.work_on(&hello, &queues, &consumers, &pools, report).await
         };
         let reporting = async {
             let _shutdown = shutdown.drop_guard_ref();
@@ -108,7 +118,7 @@ impl Supervisor<'_> {
         kept.into_iter().chain([worked]).collect()
     }
 
-    /// Returns a pool for each kind of queue that is served.
+    /// Returns a pool for each kind of queue that is served, and one for each blocking consumer.
     fn pools_for(&self, hello: &Hello, specs: &[&QueueSpec]) -> anyhow::Result<Vec<ProcessPool>> {
         if let Some(spec) = specs
             .iter()
@@ -130,10 +140,15 @@ impl Supervisor<'_> {
             ),
         ];
 
+        let own_pools = specs.iter().filter(|spec| spec.has_own_process());
         let group = Arc::<DispatcherGroup>::default();
         Ok(kinds
             .into_iter()
-            .filter(|(kind, ..)| specs.iter().any(|spec| spec.kind() == *kind))
+            .filter(|(kind, ..)| {
+                specs
+                    .iter()
+                    .any(|spec| spec.kind() == *kind && !spec.has_own_process())
+            })
             .map(|(kind, processes, capacity)| {
                 let placement = match capacity {
                     _ if self.is_in_parent() => Placement::ParentProcess,
@@ -148,6 +163,7 @@ impl Supervisor<'_> {
                     execution,
                 )
             })
+            .chain(own_pools.map(|spec| ProcessPool::of_consumer(spec)))
             .collect())
     }
 
@@ -155,18 +171,18 @@ impl Supervisor<'_> {
         &self,
         hello: &Hello,
         queues: &[(&QueueSpec, Queue)],
+        consumers: &[(&QueueSpec, Consumer)],
         pools: &[ProcessPool],
         reports: ReportSender,
     ) -> anyhow::Result<()> {
-        let names: Vec<_> = queues
-            .iter()
-            .map(|(spec, _)| format!("`{}`", printable(&spec.name)))
-            .collect();
-        eprintln!("working on {}", names.join(", "));
-
+        let reports = hello.failures.then_some(&reports);
         let workers = pools
             .iter()
-            .map(|pool| self.dispatch(pool, queues, hello.failures.then_some(&reports)));
+            .filter(|pool| queues.iter().any(|(spec, _)| pool.serves(spec)))
+            .map(|pool| self.dispatch(pool, queues, reports));
+        let consuming = consumers
+            .iter()
+            .map(|(spec, consumer)| self.consume(spec, consumer, pools, reports));
         let scheduling = async {
             if self.run_schedules || hello.queues.iter().any(QueueSpec::has_schedule) {
                 self.store.run_schedules(self.stop.clone()).await?;
@@ -181,8 +197,36 @@ impl Supervisor<'_> {
             Ok(())
         };
 
-        tokio::try_join!(announcing, try_join_all(workers), scheduling)?;
+        tokio::try_join!(
+            announcing,
+            try_join_all(workers),
+            try_join_all(consuming),
+            scheduling
+        )?;
         Ok(())
+    }
+
+    /// Runs a consumer in a process of its pool. A batch takes none of the jobs' slots (WORK-60).
+    async fn consume(
+        &self,
+        spec: &QueueSpec,
+        consumer: &Consumer,
+        pools: &[ProcessPool],
+        reports: Option<&ReportSender>,
+    ) -> esker_coord_api::Result<()> {
+        let pool = pools
+            .iter()
+            .find(|pool| pool.serves(spec))
+            .expect("each has a pool");
+        let any_process = async || pool.any_process().await;
+        let batches = BatchForwarder::new(spec, any_process, reports, self.on_hang(pool), self.stop.clone());
+
+        let until = ConsumerStop {
+            stop: self.stop.clone(),
+            grace: self.grace,
+            grace_expired: CancellationToken::new(),
+        };
+        consumer.run(&batches, &until).await
     }
 
     /// Runs the jobs of one kind of queue in the slots of its pool (WORK-11).
@@ -192,20 +236,15 @@ impl Supervisor<'_> {
         queues: &[(&QueueSpec, Queue)],
         reports: Option<&ReportSender>,
     ) -> esker_coord_api::Result<()> {
-        let queues = queues.iter().filter(|(spec, _)| spec.kind() == pool.kind);
+        let queues = queues.iter().filter(|(spec, _)| pool.serves(spec));
         let specs: HashMap<&str, _> = queues
             .clone()
             .map(|(spec, _)| (spec.name.as_str(), *spec))
             .collect();
-        let on_hang = if self.is_in_parent() || pool.kind == QueueKind::Threaded {
-            OnHang::Wait
-        } else {
-            OnHang::Kill
-        };
         let forwarder = Forwarder {
             store: self.store,
             reports,
-            on_hang,
+            on_hang: self.on_hang(pool),
         };
 
         let handler = async |job: &Attempt| {
@@ -320,6 +359,14 @@ impl Supervisor<'_> {
             biased;
             (link, ..) = select_all(pools.iter().map(|pool| Box::pin(pool.any_process()))) => Some(link),
             () = self.stop.cancelled() => None,
+        }
+    }
+
+    fn on_hang(&self, pool: &ProcessPool) -> OnHang {
+        if self.is_in_parent() || pool.kind == QueueKind::Threaded {
+            OnHang::Wait
+        } else {
+            OnHang::Kill
         }
     }
 

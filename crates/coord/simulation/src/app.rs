@@ -4,6 +4,7 @@
 
 mod chores;
 mod orders;
+pub(crate) mod projection;
 
 use std::{future::poll_fn, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
@@ -55,6 +56,7 @@ pub(crate) struct App {
     pub(crate) uses_lock: bool,
     /// The setting `concurrency` of the queue of chores.
     pub(crate) chore_limit: Option<usize>,
+    pub(crate) has_consumer: bool,
     pub(crate) pace: Pace,
     pub(crate) history: History,
 }
@@ -100,6 +102,11 @@ impl App {
         if self.pace == Pace::Simulated {
             // It never fires, but the worker has to store it at its start. Its runner's lock lasts too long for real time.
             worker = worker.schedule("yearly", "@yearly", Tick);
+        }
+
+        if self.has_consumer {
+            worker = self.add_consumer(worker);
+            tokio::spawn(Arc::clone(self).operate());
         }
 
         self.record(Event::HookAdded);

@@ -2,6 +2,7 @@
 
 mod claims;
 mod endings;
+mod projection;
 mod workflows;
 
 use std::{
@@ -77,6 +78,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         claims::check_outcomes(&entries),
         workflows::check_steps(&entries),
         workflows::check_reports(&entries),
+        projection::check_effects(&entries),
+        projection::check_one_replica(&entries),
         check_limits(&entries),
         endings::check_starts(&entries),
         endings::check_last_attempts(&entries),

@@ -10,8 +10,8 @@ mod transaction;
 use std::{future::poll_fn, sync::Arc, task::Waker, time::Duration};
 
 use esker_coord_api::{
-    BoxFuture, CancellationToken, Channel, Claim, Claimed, Error, Job, Outcome, Result, StepCall, Store,
-    WakeReceiver, internal::ClaimEnd, sleep,
+    BoxFuture, CancellationToken, Channel, Claim, Claimed, Error, Job, NewEvent, Outcome, Result, StepCall,
+    Store, WakeReceiver, internal::ClaimEnd, sleep,
 };
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -50,13 +50,15 @@ pub(crate) enum Delivery {
     Late(Duration),
 }
 
-/// A change of a claimed job that the store has made, whether or not the caller learns of it.
+/// A change of a claimed job or of a consumer that the store has made, whether or not the caller learns of it.
 pub(crate) enum Effect<'a> {
     Claimed(&'a Claimed),
     Renewed(&'a Claim),
     Acked(&'a Claim),
     Ended(&'a Claim, &'a ClaimEnd),
     Step(&'a StepCall),
+    /// A transaction has saved this offset of a consumer, and has published these events at its commit.
+    OffsetSaved(i64, &'a [NewEvent]),
     /// The job as a failure has left it. Unlike the others, this is observed when the caller gets its answer.
     FailureHeard(&'a Job),
 }

@@ -7,7 +7,7 @@ use esker_db_api::internal::Instant;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::{
-    app::{Limit, Release, Work},
+    app::{Limit, Release, Work, projection::ProjectionEvent},
     clock::Pace,
     faults::Delivery,
 };
@@ -111,6 +111,8 @@ pub(crate) enum Event {
     /// A failed attempt that is retried, or a note.
     NoteSaved(i64, String),
 
+    Projection(ProjectionEvent),
+
     // What the app does.
     /// Its worker has an error hook.
     HookAdded,
@@ -205,7 +207,11 @@ impl History {
         match event {
             Event::Crashed | Event::Exited(_) => drop(log.ended.insert(process)),
             // tokio drops the tasks of a runtime in no fixed order.
-            Event::RunEnded(_) if log.ended.contains(&process) => return,
+            Event::RunEnded(_) | Event::Projection(ProjectionEvent::BatchEnded)
+                if log.ended.contains(&process) =>
+            {
+                return;
+            }
             _ => {}
         }
 

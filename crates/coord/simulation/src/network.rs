@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::{
+    app::projection::ProjectionEvent,
     clock::Pace,
     faults::{Delivery, Effect, Faults, FaultyEngine, Plan},
     history::{ClaimId, ClaimOutcome, Event, History, ProcessId},
@@ -215,6 +216,10 @@ impl Faults for Connection {
             ),
             Effect::Ended(claim, _) => Event::ClaimEnded(claim.into(), ClaimOutcome::GivenBack),
             Effect::FailureHeard(job) => Event::FailureHeard(job.into()),
+            Effect::OffsetSaved(offset, effects) => {
+                let handled = effects.iter().map(|effect| effect.payload().decode().unwrap());
+                Event::Projection(ProjectionEvent::Committed(offset, handled.collect()))
+            }
             Effect::Step(call) => match &call.action {
                 StepAction::Sleep(claim) => Event::ClaimEnded(claim.into(), ClaimOutcome::GivenBack),
                 StepAction::Save(_, value) => describe_save(call, value),

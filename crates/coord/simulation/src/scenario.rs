@@ -3,6 +3,8 @@
 //! For a minute, a client enqueues jobs while workers are stopped, frozen, killed, cut off and redeployed. Then
 //! the faults end, and the workers that are left must finish all jobs.
 
+mod projection;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use esker_coord_api::{
@@ -38,6 +40,7 @@ type Host = usize;
 #[derive(Clone, Copy)]
 enum Action {
     Enqueue,
+    Publish,
     Signal(&'static str, i64),
     Cancel(&'static str, i64),
     Redrive,
@@ -76,6 +79,7 @@ struct Scenario<'a> {
     hosts: Vec<Option<Process>>,
     last_process: ProcessId,
     release: Release,
+    has_consumer: bool,
     chore_limit: Option<usize>,
     uses_lock: bool,
 }
@@ -93,6 +97,8 @@ pub(crate) fn run(seed: u64, cluster: Cluster, pace: Pace, connect: &dyn Fn() ->
         hosts: (0..rng.usize(1..=3)).map(|_| None).collect(),
         last_process: CLIENT,
         release: Release::Old,
+        // In real time, the records of two commits could change places.
+        has_consumer: seed % 3 == 1 && pace == Pace::Simulated,
         chore_limit: rng.choice([None, None, Some(2)]).unwrap(),
         uses_lock: rng.u8(..3) == 0,
         rng,
@@ -134,6 +140,9 @@ impl Scenario<'_> {
         for _ in 0..self.rng.u8(4..=10) {
             self.plan(ARRIVALS_MS, Action::Enqueue);
         }
+        for _ in 0..u8::from(self.has_consumer) * 10 {
+            self.plan(FAULTS_MS, Action::Publish);
+        }
         if self.rng.u8(..4) > 0 {
             self.plan(ARRIVALS_MS, Action::Deploy(Release::New));
         }
@@ -167,6 +176,7 @@ impl Scenario<'_> {
     fn act(&mut self, action: Action) {
         match action {
             Action::Enqueue => self.enqueue(),
+            Action::Publish => self.publish(),
             Action::Signal(queue, job) => {
                 let queue = self.queue(queue);
                 self.cluster
@@ -333,6 +343,7 @@ impl Scenario<'_> {
             is_inline,
             uses_lock: self.uses_lock,
             chore_limit: self.chore_limit,
+            has_consumer: self.has_consumer,
             pace: self.pace,
             history: self.history.clone(),
         });
@@ -370,6 +381,10 @@ impl Scenario<'_> {
             self.release = Release::New;
             self.stop(0);
             self.start(0, false);
+        }
+
+        if self.has_consumer {
+            self.settle_projection(deadline);
         }
 
         let calm_since = i64::try_from(since_epoch().as_secs()).unwrap();

@@ -262,6 +262,71 @@ fn cs_09_a_consumer_is_moved_and_the_effect_is_told() {
 }
 
 #[test]
+fn cs_16_an_event_is_skipped_only_if_it_is_the_next() {
+    let folder = Folder::new();
+    folder.pipe(&["stream", "publish", "orders", "--lines"], b"1\n2\n");
+    folder.ok(&["stream", "seek", "orders", "billing", "--new", "--after", "1"]);
+    let skip = |consumer, offset| folder.run(&["stream", "skip", "orders", consumer, offset]);
+
+    for (refused, reason) in [
+        (skip("billing", "1"), "next event is 2"),
+        (skip("biling", "1"), "did you mean `billing`?"),
+    ] {
+        assert!(
+            refused.code == Some(1) && refused.stderr.contains(reason),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(skip("billing", "2").stdout, "billing skips the event 2\n");
+    assert!(skip("billing", "2").stderr.contains("has saved all events"));
+}
+
+#[test]
+fn cs_17_consumed_events_consumers_and_streams_are_deleted() {
+    let folder = Folder::new();
+    for stream in ["a", "b", "relay.settings"] {
+        folder.pipe(&["stream", "publish", stream, "--lines"], b"1\n2\n3\n");
+    }
+    let trim = || folder.run(&["stream", "trim", "a", "--consumed"]);
+    let without_consumers = trim();
+    assert!(without_consumers.stdout == "deleted 0\n" && without_consumers.stderr.contains("no consumers"));
+
+    for (consumer, offset) in [("old", "1"), ("new", "2")] {
+        folder.ok(&["stream", "seek", "a", consumer, "--new", "--after", offset]);
+    }
+    assert_eq!(trim().stdout, "deleted 1\n");
+    folder.ok(&["stream", "delete-consumer", "a", "old"]);
+    assert_eq!(trim().stdout, "deleted 1\n");
+
+    let page = folder.json(&["stream", "list", "--after", "a", "--limit", "1"]);
+    assert_eq!(
+        (page.as_array().unwrap().len(), &page[0]["name"]),
+        (1, &"b".into())
+    );
+    assert_eq!(
+        folder.ok(&["stream", "delete", "a"]),
+        "deleted the stream a; events: 1\n"
+    );
+    assert_eq!(folder.json(&["stream", "list"])[0]["name"], "b");
+
+    for (args, code) in [
+        (&["delete", "a"][..], 1),
+        (&["delete-consumer", "b", "old"], 1),
+        (&["delete", "relay.settings"], 2),
+        (&["trim", "relay.settings", "--consumed"], 2),
+        (&["trim", "b"], 2),
+        (&["trim", "b", "1", "--consumed"], 2),
+    ] {
+        assert_eq!(
+            folder.run(&[&["stream"], args].concat()).code,
+            Some(code),
+            "{args:?}"
+        );
+    }
+    assert_eq!(folder.ok(&["stream", "publish", "a", "again"]), "4\n");
+}
+
+#[test]
 fn tail_ends_when_its_reader_closes_the_pipe() {
     let folder = Folder::new();
     folder.ok(&["stream", "publish", "s", "1"]);

@@ -209,6 +209,15 @@ async fn describe(store: &Store) -> String {
             parts.push(format!("{details:?} {:?}", tenants.steps(id).await.unwrap()));
         }
     }
+    parts.push(
+        store
+            .stream("deleted")
+            .unwrap()
+            .newest_offset()
+            .await
+            .unwrap()
+            .to_string(),
+    );
     for after in [0, 2490] {
         parts.push(format!(
             "{:?}",
@@ -279,6 +288,9 @@ async fn fill(store: &Store) {
         .unwrap();
     orders.publish_with_key(Some("a\0key"), "last").await.unwrap();
     orders.trim_to(7).await.unwrap();
+    let deleted = store.stream("deleted").unwrap();
+    deleted.publish("gone").await.unwrap();
+    deleted.delete().await.unwrap();
     orders.save_offset(&"long".repeat(200), 9).await.unwrap();
     store
         .schedule("nightly", "0 3 * * *", "mails", "x")

@@ -1,6 +1,7 @@
 """Background jobs, workflows, streams and locks in your SQLite or PostgreSQL database."""
 
 from ._app import App, Lock
+from ._consumers import Batch
 from ._errors import Error, Fail, Interrupted, JobFailed, JobTimeout, Retry, Snooze, StepError
 from ._events import Event
 from ._failures import Failure
@@ -17,6 +18,7 @@ __all__ = [
     "AsyncJob",
     "AsyncListener",
     "AsyncSubscription",
+    "Batch",
     "Child",
     "Error",
     "Event",

@@ -12,6 +12,7 @@ from typing import Any, NoReturn, ParamSpec, TypeVar, Unpack, overload
 
 from . import _program, _sql, _url, _worker
 from ._channel import Body, Channel, Connection, Message, Request
+from ._consumers import Batch, Consumer, ConsumerOptions
 from ._errors import Error
 from ._failures import Failure
 from ._middleware import JobInfo, Middleware, as_middleware
@@ -24,8 +25,12 @@ from ._write_lock import WriteLock
 P = ParamSpec("P")
 R = TypeVar("R")
 M = TypeVar("M", bound=Callable[[JobInfo], object])
+C = TypeVar("C", bound=Callable[[Batch], object])
 H = TypeVar("H", bound=Callable[[Failure], object])
 F = TypeVar("F", bound=Callable[[], object])
+
+OUTBOX_PREFIX = "__alkstore_outbox:"
+OUTBOX_OPTIONS: TaskOptions = {"max_attempts": 5, "visibility_timeout_s": 60}
 
 _apps: "weakref.WeakSet[App]" = weakref.WeakSet()
 
@@ -112,6 +117,30 @@ class App(_StreamCalls):
         `except Exception`, and releases its locks. It does run `finally`, up to the first call to Esker.
         """
         return self._register(function, options, is_workflow=True)
+
+    def outbox(self, name: str, /, **options: Unpack[TaskOptions]) -> Callable[[Callable[P, R]], Task[P, R]]:
+        """Like `task`, for the deliveries of an outbox, which Rust and SQL can enqueue too.
+
+        By default, a delivery has 5 attempts, and a visibility timeout of 60 seconds.
+        """
+        if not isinstance(name, str):
+            raise TypeError('an outbox needs a name, as in `@app.outbox("webhooks")`')
+        return self.task(**{**OUTBOX_OPTIONS, **options, "name": OUTBOX_PREFIX + name})
+
+    def consumer(self, stream: str, name: str, **options: Unpack[ConsumerOptions]) -> Callable[[C], C]:
+        """A decorator for a function that gets the events of a stream as a `Batch`, in order, and saves each batch.
+
+        Of all workers with this consumer, one is active. After an exception, the batch's events are retried one at a
+        time, until the failing one succeeds or an operator skips it. Middleware and error hooks apply as to a task.
+        """
+
+        def register(function: C) -> C:
+            consumer = Consumer(self, function, stream, name, options)
+            if self._tasks.setdefault(consumer.name, consumer) is not consumer:
+                raise ValueError(f"the consumer {name!r} of the stream {stream!r} has two functions")
+            return function
+
+        return register
 
     def middleware(self, function: M, /) -> M:
         """A decorator for a function that surrounds each run. The first one registered is the outermost.

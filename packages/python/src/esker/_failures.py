@@ -31,6 +31,9 @@ class Failure:
     stack: str | None
     """Where the handler was at its timeout."""
     trace_context: str | None
+    consumer: str | None = None
+    """The name of the consumer, if a batch has failed. `job_id` is then the offset of its first event, `queue` is
+    `NAME@STREAM`, and `max_attempts` is 0."""
     if TYPE_CHECKING:
         payload: Any = None
         """The job's arguments by name, as JSON. They may be private, so `repr` and `asdict` leave them out."""
@@ -47,6 +50,7 @@ def failure_of(report: Body, error: BaseException | None) -> Failure:
         error = (JobTimeout if report["cause"] == "timeout" else JobFailed)(report["error"])
         if report["stack"]:
             error.add_note(f"The task was at:\n{report['stack']}")
+    payload = payload_of(report) if "payload_json" in report else report.get("payload")
     return Failure(
         job_id=report["id"],
         queue=report["queue"],
@@ -58,7 +62,8 @@ def failure_of(report: Body, error: BaseException | None) -> Failure:
         message=report["error"],
         stack=report["stack"],
         trace_context=report["trace_context"],
-        payload=payload_of(report) if "payload_json" in report else report.get("payload"),
+        consumer=payload["consumer"] if report["max_attempts"] == 0 else None,
+        payload=payload,
     )
 
 
@@ -77,6 +82,9 @@ def announce(
 
 
 def _log(failure: Failure) -> None:
+    if failure.consumer is not None:
+        _log_batch(failure)
+        return
     outcome = "was suspended in" if failure.cause == "suspended" else "has failed in"
     log.log(
         logging.ERROR if failure.dead else logging.WARNING,
@@ -88,4 +96,16 @@ def _log(failure: Failure) -> None:
         failure.max_attempts,
         exc_info=failure.error,
         extra={"esker_job_id": failure.job_id, "esker_queue": failure.queue, "esker_cause": failure.cause},
+    )
+
+
+def _log_batch(failure: Failure) -> None:
+    first, last = failure.payload["first_offset"], failure.payload["last_offset"]
+    log.warning(
+        "the consumer %s has failed at %s, in attempt %s",
+        failure.queue,
+        f"event {first}" if first == last else f"events {first} to {last}",
+        failure.attempt,
+        exc_info=failure.error,
+        extra={"esker_queue": failure.queue, "esker_cause": failure.cause},
     )

@@ -122,6 +122,11 @@ def save_offset(stream: str, consumer: str, offset: int) -> Operation:
     return Operation("save_offset", row, f"save_offset({TEXT}, {TEXT}, {NUMBER})", (*row.values(),))
 
 
+def advance_offset(row: dict[str, Any]) -> Operation:
+    """`row` has the stream, the consumer, and the old and new offset, in that order."""
+    return Operation("advance_offset", row, f"advance_offset({TEXT}, {TEXT}, {NUMBER}, {NUMBER})", (*row.values(),))
+
+
 def notify(channel: str) -> Operation:
     return Operation("notify_listeners", {"channel": channel}, f"notify_listeners({TEXT})", (channel,))
 

@@ -38,6 +38,8 @@ class Jobs:
     def run_ready(self) -> int:
         """Fires the schedules that are due, and runs jobs until none is ready. Returns the number of runs.
 
+        Consumers get all their events, or stop at the one that fails. Each batch counts as a run.
+
         Like a worker's process, each call begins with the app's start hooks, and ends with its stop hooks.
         """
         answers: list[Message] = []

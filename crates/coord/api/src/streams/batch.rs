@@ -21,8 +21,7 @@ impl EventBatch {
         &self.events
     }
 
-    /// The consumer's offset before this batch. With the offset of the last event, it is the argument of
-    /// `advance_offset`.
+    /// The consumer's offset before this batch. At 0, the consumer is new or was rewound, so clear its projection.
     pub fn saved_offset(&self) -> i64 {
         self.saved_offset
     }

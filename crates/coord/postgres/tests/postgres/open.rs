@@ -148,8 +148,10 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
     let expected = [
         "cancelled_claims".to_owned(),
         "changed_keys autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
+        "consumer_failures".to_owned(),
         format!("consumers {often}=50"),
         "dead_jobs".to_owned(),
+        "deleted_streams".to_owned(),
         "done_jobs".to_owned(),
         "history".to_owned(),
         "idempotency_keys".to_owned(),

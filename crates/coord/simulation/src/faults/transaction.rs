@@ -13,6 +13,8 @@ pub(super) struct FaultyTransaction {
     inner: Box<dyn EngineTransaction>,
     layer: Layer,
     acked: Vec<Claim>,
+    saved_offset: Option<i64>,
+    published: Vec<NewEvent>,
 }
 
 impl FaultyTransaction {
@@ -21,6 +23,8 @@ impl FaultyTransaction {
             inner,
             layer,
             acked: Vec::new(),
+            saved_offset: None,
+            published: Vec::new(),
         })
     }
 }
@@ -38,14 +42,33 @@ impl EngineEffects for FaultyTransaction {
     forward! {
         enqueue(queue: Name, jobs: Vec<CheckedJob>) -> Vec<i64>;
         publish(stream: Name, events: Vec<NewEvent>) -> Vec<i64>;
-        publish_at_commit(stream: Name, events: Vec<NewEvent>) -> ();
         notify(channel: Name, payload: Payload) -> ();
-        save_offset(stream: Name, consumer: LocalName, offset: i64, from: RangeInclusive<i64>) -> SavedOffset;
         get_offset(stream: Name, consumer: LocalName) -> i64;
         get_job(queue: Name, id: i64) -> Option<Job>;
         read(stream: Name, from: ReadFrom, limit: usize) -> Vec<StreamEvent>;
         step(call: StepCall) -> StepReply;
         enqueue_full(queue: Name, jobs: Vec<FullJob>) -> Vec<i64>;
+    }
+
+    fn publish_at_commit(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<()>> {
+        self.published.extend_from_slice(&events);
+        self.inner.publish_at_commit(stream, events)
+    }
+
+    fn save_offset(
+        &mut self,
+        stream: Name,
+        consumer: LocalName,
+        offset: i64,
+        from: RangeInclusive<i64>,
+    ) -> BoxFuture<'_, Result<SavedOffset>> {
+        Box::pin(async move {
+            let saved = self.inner.save_offset(stream, consumer, offset, from).await?;
+            if let SavedOffset::Now(offset) = saved {
+                self.saved_offset = Some(offset);
+            }
+            Ok(saved)
+        })
     }
 
     fn ack(&mut self, queue: Name, claims: Vec<Claim>) -> BoxFuture<'_, Result<Vec<bool>>> {
@@ -71,12 +94,21 @@ impl EngineTransaction for FaultyTransaction {
     }
 
     fn commit(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
-        let Self { inner, layer, acked } = *self;
+        let Self {
+            inner,
+            layer,
+            acked,
+            saved_offset,
+            published,
+        } = *self;
         let faults = Arc::clone(&layer.0);
         let commit = async move {
             inner.commit().await?;
             for claim in &acked {
                 faults.observe(Effect::Acked(claim));
+            }
+            if let Some(offset) = saved_offset {
+                faults.observe(Effect::OffsetSaved(offset, &published));
             }
             Ok(())
         };

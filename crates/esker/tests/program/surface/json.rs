@@ -65,6 +65,11 @@ stream read orders
 stream list
 stream offsets orders
 stream trim orders 1
+stream publish orders two
+stream skip orders billing 2
+stream delete-consumer orders billing
+stream publish doomed one
+stream delete doomed
 lock list
 lock release report
 schedule add nightly @every_1d reports go

@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use super::{BatchHandler, Consumer};
 use crate::{
-    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, SavedOffset, StreamEvent, backoff, log_targets,
-    streams::engine::{StoredConsumer, StoredFailure},
+    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, SavedOffset, backoff, log_targets,
+    streams::{
+        engine::{StoredConsumer, StoredFailure},
+        receiver::count_missed,
+    },
     worker::error::FailureAction,
 };
 
@@ -114,39 +117,17 @@ impl<'a> Progress<'a> {
             self.store_failure(None).await;
         }
 
-        let Some(first) = events.first() else {
+        if events.is_empty() {
             return Ok(None);
-        };
+        }
         Ok(Some(EventBatch {
             stream: stream.clone(),
             consumer: name.clone(),
             saved_offset: self.offset,
-            missed: self.count_missed(first).await?,
+            missed: count_missed(stream, Some(name.as_str()), self.offset, &events).await?,
             attempt: self.failures + 1,
             events,
         }))
-    }
-
-    /// Counts the offsets before a batch that were trimmed, by the rule of subscriptions (CS-10).
-    async fn count_missed(&self, first: &StreamEvent) -> Result<u64> {
-        let Consumer { stream, name, .. } = self.consumer;
-        if self.offset == 0 || first.offset - 1 == self.offset {
-            return Ok(0);
-        }
-        let oldest = stream.read_since(0, 1).await?;
-        if oldest.first().is_some_and(|oldest| oldest.offset <= self.offset) {
-            return Ok(0);
-        }
-
-        let missed = first.offset.abs_diff(self.offset) - 1;
-        tracing::warn!(
-            target: log_targets::STREAM,
-            stream = stream.name(),
-            consumer = %name,
-            missed,
-            "events were trimmed before they were read"
-        );
-        Ok(missed)
     }
 
     /// Lets the handler work on a batch, and reports its failure.

@@ -1,0 +1,300 @@
+//! Passes a consumer's batches to a program (WORK-60).
+//!
+//! A batch travels as a job, so a package runs it with the middleware, timeouts and error hooks of its tasks. The
+//! lock, the retries and the narrowing belong to the runtime's `Consumer`.
+
+use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use esker_coord_api::{
+    ConsumerFailure, ConsumerOptions, EventBatch, JobError, Store,
+    internal::{BatchHandler, Consumer, advance_offset},
+    last_error::TIMED_OUT,
+};
+use esker_support::text::printable;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::mpsc, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    failures::{Cause, FailedBatch, ReportSender},
+    link::{Link, OnHang, Parsed, RunChannel},
+    messages::{CancelReason, Outgoing, RunMessage, to_json},
+    options::{QueueSpec, ceil_seconds, duration},
+    streams::Event,
+};
+
+/// The time in which a program can say where a handler was at its timeout.
+const STACK_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Inbox = mpsc::UnboundedReceiver<Parsed<RunMessage>>;
+
+/// The field of a [`QueueSpec`] that makes it a consumer.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ConsumerSpec {
+    stream: String,
+    name: String,
+    batch_size: Option<usize>,
+    ttl: Option<f64>,
+}
+
+/// Returns the consumers among a program's queues.
+pub(super) fn consumers_of<'s>(
+    store: &Store,
+    specs: impl IntoIterator<Item = &'s QueueSpec>,
+) -> anyhow::Result<Vec<(&'s QueueSpec, Consumer)>> {
+    let mut consumers = Vec::new();
+    for spec in specs {
+        let Some(consumer) = &spec.consumer else { continue };
+
+        let mut options = ConsumerOptions::default();
+        options = consumer
+            .batch_size
+            .map_or(options, |size| options.batch_size(size));
+        options = consumer.ttl.map_or(options, |ttl| options.ttl(duration(ttl)));
+        options = spec
+            .timeout
+            .map_or(options, |seconds| options.timeout(duration(seconds)));
+
+        let consumer = Consumer::new(store, &consumer.stream, &consumer.name, options)
+            .with_context(|| format!("cannot set up the consumer `{}`", printable(&spec.name)))?;
+        consumers.push((spec, consumer));
+    }
+    Ok(consumers)
+}
+
+/// The request that saves a batch outside of the app's transactions.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AdvanceOffset {
+    stream: String,
+    consumer: String,
+    old_offset: i64,
+    new_offset: i64,
+}
+
+impl AdvanceOffset {
+    pub(super) async fn save(&self, store: &Store) -> esker_coord_api::Result<()> {
+        let stream = store.stream(&self.stream)?;
+        advance_offset(&stream, &self.consumer, self.old_offset, self.new_offset).await
+    }
+}
+
+/// The payload of a batch's job.
+#[derive(Serialize)]
+struct BatchPayload<'a> {
+    saved_offset: i64,
+    events: Vec<Event<'a>>,
+}
+
+/// Gives the batches of one consumer to the program that `next_program` returns.
+pub(super) struct BatchForwarder<'a, F> {
+    spec: &'a QueueSpec,
+    next_program: F,
+    reports: Option<&'a ReportSender>,
+    on_hang: OnHang,
+    stop: CancellationToken,
+    /// The messages of a cancelled run. They end when the program has ended it.
+    cancelled_run: Cell<Option<Inbox>>,
+    /// What the report of the last run needs, if that has failed.
+    last_run: Cell<Option<FailedBatch>>,
+}
+
+impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
+    pub(super) fn new(
+        spec: &'a QueueSpec,
+        next_program: F,
+        reports: Option<&'a ReportSender>,
+        on_hang: OnHang,
+        stop: CancellationToken,
+    ) -> Self {
+        Self {
+            spec,
+            next_program,
+            reports,
+            on_hang,
+            stop,
+            cancelled_run: Cell::new(None),
+            last_run: Cell::new(None),
+        }
+    }
+
+    /// Waits until the program has ended the last run, so that two batches never overlap in a worker.
+    async fn wait_for_cancelled_run(&self) {
+        let mut kept = KeepInbox(&self.cancelled_run, self.cancelled_run.take());
+        while let Some(inbox) = &mut kept.1
+            && inbox.recv().await.is_some()
+        {}
+    }
+
+    fn begin_run(&self, program: &Arc<Link>, batch: &EventBatch) -> BatchRun<'_> {
+        let (channel, inbox) = program.open(program.keep_in_use(), self.on_hang);
+        let first = &batch.events()[0];
+        channel.send(&Outgoing::Job {
+            id: first.offset,
+            queue: &self.spec.name,
+            token: "0".to_owned(),
+            attempt: batch.attempt(),
+            max_attempts: 0,
+            created_at: first.created_at,
+            boundary: None,
+            trace_context: None,
+            payload: to_json(&BatchPayload {
+                saved_offset: batch.saved_offset(),
+                events: Event::list(batch.events(), batch.missed()),
+            }),
+        });
+
+        BatchRun {
+            channel,
+            inbox: KeepInbox(&self.cancelled_run, Some(inbox)),
+            stack: None,
+        }
+    }
+}
+
+impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
+    async fn handle(&self, batch: EventBatch) -> Result<(), JobError> {
+        self.last_run.set(None);
+        let ready = async {
+            self.wait_for_cancelled_run().await;
+            (self.next_program)().await
+        };
+        let program = self
+            .stop
+            .run_until_cancelled(ready)
+            .await
+            .ok_or_else(JobError::release)?;
+
+        let mut run = self.begin_run(&program, &batch);
+        let limit = self.spec.timeout.map_or(Duration::MAX, duration);
+        let (cause, error) = match timeout(limit, run.end(&self.stop)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(failure)) => failure,
+            Err(_) => {
+                run.channel.cancel(|| CancelReason::Timeout);
+                let _goes_on = timeout(STACK_TIMEOUT, run.end(&CancellationToken::new())).await;
+                (Cause::Timeout, JobError::retry(TIMED_OUT))
+            }
+        };
+
+        self.last_run.set(Some(FailedBatch {
+            cause,
+            stack: run.stack.take(),
+            origin: Some((program, run.channel.run)),
+        }));
+        Err(error)
+    }
+
+    fn report(&self, failure: ConsumerFailure) {
+        let run = self.last_run.take().unwrap_or(FailedBatch {
+            cause: Cause::Esker,
+            stack: None,
+            origin: None,
+        });
+        run.report(&self.spec.name, failure, self.reports);
+    }
+}
+
+/// Puts a run's messages back when it is dropped, so that the next batch can wait for their end.
+struct KeepInbox<'a>(&'a Cell<Option<Inbox>>, Option<Inbox>);
+
+impl Drop for KeepInbox<'_> {
+    fn drop(&mut self) {
+        self.0.set(self.1.take());
+    }
+}
+
+/// One batch in a program. Dropping this cancels the run, unless it has ended.
+struct BatchRun<'a> {
+    channel: RunChannel,
+    inbox: KeepInbox<'a>,
+    /// Where the handler was at its timeout.
+    stack: Option<String>,
+}
+
+impl BatchRun<'_> {
+    /// Waits for the message that ends the run, and tells the program of a stop meanwhile.
+    async fn end(&mut self, stop: &CancellationToken) -> Result<(), (Cause, JobError)> {
+        let Self {
+            channel,
+            inbox,
+            stack,
+        } = self;
+        let inbox = inbox.1.as_mut().expect("it is taken only at the drop");
+
+        let reading = async {
+            loop {
+                let error = match inbox.recv().await {
+                    Some(Ok(RunMessage::Done { .. })) => return Ok(()),
+                    Some(Ok(RunMessage::Stuck { stack: found })) => {
+                        *stack = Some(found);
+                        continue;
+                    }
+                    Some(Ok(
+                        RunMessage::Idle { .. }
+                        | RunMessage::ResultWaitBegan { .. }
+                        | RunMessage::ResultWaitEnded { .. },
+                    )) => continue,
+                    Some(Ok(message)) => error_of(message),
+                    Some(Err(reason)) => (Cause::Esker, JobError::retry(reason)),
+                    None => lost_process(&channel.link),
+                };
+                return Err(error);
+            }
+        };
+        let announcing = async {
+            stop.cancelled().await;
+            channel.send(&Outgoing::Stopping {});
+            pending().await
+        };
+
+        tokio::select! {
+            biased;
+            result = reading => result,
+            result = announcing => result,
+        }
+    }
+}
+
+impl Drop for BatchRun<'_> {
+    fn drop(&mut self) {
+        self.channel.cancel(|| CancelReason::Ended);
+    }
+}
+
+/// A consumer never gives up, so each kind of failure is a retry.
+fn error_of(message: RunMessage) -> (Cause, JobError) {
+    let error = match message {
+        RunMessage::Retry {
+            error,
+            delay: Some(delay),
+            ..
+        } => JobError::retry_after(error, ceil_seconds(delay)),
+        RunMessage::Retry { error, .. }
+        | RunMessage::Fail { error, .. }
+        | RunMessage::Decline { error, .. } => JobError::retry(error),
+        RunMessage::Snooze { delay } => JobError::snooze(ceil_seconds(delay)),
+        RunMessage::Release {} => JobError::release(),
+        _ => {
+            let error =
+                "a consumer cannot use the calls of a job, such as steps; enqueue a job for that work";
+            return (Cause::Esker, JobError::retry(error));
+        }
+    };
+    (Cause::Handler, error)
+}
+
+fn lost_process(link: &Link) -> (Cause, JobError) {
+    // Esker has killed the process because another run was stuck, so this is no failure of the consumer.
+    if link.is_stuck.is_cancelled() {
+        return (Cause::Esker, JobError::release());
+    }
+
+    let how = link.ending().unwrap_or_default();
+    (
+        Cause::Crash,
+        JobError::retry(format!("the worker's process ended: {how}")),
+    )
+}

@@ -1,0 +1,174 @@
+"""Consumers and outboxes in real workers."""
+
+import json
+import os
+import signal
+import sys
+
+import esker
+import pytest
+from conftest import APPS, MAX_WAIT, PROGRAM, until
+from esker.testing import Jobs
+
+BLOCKING = "blocking@events"
+
+
+def work(world, language, queues=BLOCKING, **variables):
+    world.app.migrate()
+    world.sql("CREATE TABLE IF NOT EXISTS projected (event INTEGER, missed INTEGER, is_bytes INTEGER)")
+    script = [sys.executable, APPS / "consumers.py"] if language == "python" else ["node", APPS / "consumers.mjs"]
+    return world.start(*script, QUEUES=queues, **variables)
+
+
+def entries(world, name, count):
+    until(lambda: len(world.read(name)) >= count)
+    return [json.loads(line) for line in world.read(name)][:count]
+
+
+def wait_for_offset(world, offset, consumer="blocking"):
+    until(lambda: world.app.saved_offset("events", consumer) == offset)
+
+
+def projected(world):
+    return [event for (event,) in world.sql("SELECT event FROM projected ORDER BY event")]
+
+
+def test_work_60_batches_arrive_in_order_with_missed_and_unreadable_events(world, language):
+    world.app.publish_many("events", range(4))
+    for payload in ["{", "[" * 100_000]:
+        world.esker("stream", "publish", "events", payload)
+    world.app.save_offset("events", "blocking", 1)
+    world.app.trim("events", 2)
+
+    work(world, language)
+    wait_for_offset(world, 6)
+    assert entries(world, "batches", 2) == [["worker", [3, 4, 5]], ["worker", [6]]]
+    assert world.sql("SELECT * FROM projected ORDER BY event") == [(3, 1, 0), (4, 0, 0), (5, 0, 1), (6, 0, 1)]
+    assert entries(world, "runs", 2) == [BLOCKING] * 2
+
+
+def test_work_60_a_consumer_does_not_wait_for_the_slots_of_jobs(on_sqlite, language):
+    consumers = ["blocking", "shared"] + ["threaded"] * (language == "python")
+    work(on_sqlite, language, " ".join(["occupies", *(f"{consumer}@events" for consumer in consumers)]))
+    on_sqlite.enqueue("occupies")
+    assert entries(on_sqlite, "jobs", 1) == ["occupies"]
+
+    on_sqlite.app.publish("events", "first")
+    for consumer in consumers:
+        wait_for_offset(on_sqlite, 1, consumer)
+
+
+def test_work_60_a_consumer_runs_in_the_process_of_a_node_server(on_sqlite):
+    on_sqlite.app.publish("events", "first")
+    work(on_sqlite, "node", "shared@events", IN_PROCESS="1")
+    wait_for_offset(on_sqlite, 1, "shared")
+
+
+def test_work_62_the_save_of_a_paused_replica_is_refused(world, language):
+    world.app.publish_many("events", ["waits", "second"])
+    work(world, language, NAME="paused")
+    entries(world, "batches", 1)
+
+    # Its handler does not hear that the lock is lost.
+    [supervisor] = [id for id, command in world.processes().items() if command[:2] == [PROGRAM, "worker"]]
+    os.kill(supervisor, signal.SIGSTOP)
+    world.touch("active-goes-on")
+    work(world, language, NAME="active")
+    wait_for_offset(world, 2)
+
+    world.touch("paused-goes-on")
+    assert entries(world, "ends", 2) == ["active", "paused"]
+    assert projected(world) == [1, 2]
+
+
+def test_work_62_a_batch_does_not_undo_a_seek_and_a_stop_hands_over(world, language):
+    world.app.publish("events", "first")
+    first = work(world, language, NAME="first")
+    wait_for_offset(world, 1)
+    world.app.publish("events", "waits")
+    entries(world, "batches", 2)
+
+    world.sql("DELETE FROM projected")
+    world.app.seek("events", "blocking", 0)
+    world.touch("first-goes-on")
+    wait_for_offset(world, 2)
+    assert projected(world) == [1, 2]
+    assert world.read("failures") == []
+
+    work(world, language, NAME="second")
+    first.terminate()
+    assert first.wait(MAX_WAIT) == 0
+    world.app.publish("events", "last")
+    assert entries(world, "batches", 4)[2:] == [["first", [1, 2]], ["second", [3]]]
+
+
+@pytest.mark.parametrize(
+    ("consumer", "payload", "cause", "error"),
+    [
+        ("blocking", "fails", "handler", "on purpose"),
+        ("blocking", "crashes", "crash", "the worker's process ended"),
+        ("blocking", "hangs", "timeout", "timed out"),
+        ("shared", "hangs", "timeout", "timed out"),
+    ],
+)
+def test_work_61_a_failure_reaches_the_hooks_and_doctor_and_is_skipped(
+    on_sqlite, language, consumer, payload, cause, error
+):
+    world, queue = on_sqlite, f"{consumer}@events"
+    world.app.publish_many("events", ["first", payload, "last"])
+    work(world, language, queue, TIMEOUT="2" if cause == "timeout" else "600")
+
+    # On a busy machine, the first event can time out too.
+    def failures_at(offset):
+        return [failure for failure in map(json.loads, world.read("failures")) if failure[2] == offset]
+
+    until(lambda: failures_at(2))
+    for offset in (1, 2):
+        assert failures_at(offset)[0] == [consumer, queue, offset, 1, cause, cause == "handler"]
+    log = "\n".join(world.read("stderr"))
+    assert f"the consumer {queue} has failed at events 1 to 3, in attempt 1" in log
+    doctor = world.run(PROGRAM, "--store", world.url, "doctor").stdout
+    assert "fails at event 2" in doctor and "skip STREAM CONSUMER 2" in doctor
+    assert error in doctor
+
+    world.esker("stream", "skip", "events", consumer, 2)
+    wait_for_offset(world, 3, consumer)
+    assert projected(world) == ([1, 3] if consumer == "blocking" else [])
+
+
+def test_co_03_a_worker_delivers_an_outbox_in_order(world, language):
+    world.app.migrate()
+    deliver = world.app.outbox("webhooks")(lambda name: None)
+    with world.connect() as connection:
+        deliver.using(connection, serial_key="a").enqueue("a1")
+        deliver.using(connection, serial_key="a").enqueue_many([{"name": "a2"}])
+        connection.commit()
+    deliver.using(serial_key="a").enqueue("a3")
+
+    work(world, language, "webhooks")
+    assert entries(world, "jobs", 4) == [["a1", 5], ["a1", 5], ["a2", 5], ["a3", 5]]
+    if world.is_postgres:
+        world.sql("""SELECT esker.enqueue_delivery('webhooks', '{"name":"sql"}')""")
+    else:
+        world.sql("""INSERT INTO esker_enqueue_delivery (outbox, payload) VALUES ('webhooks', '{"name":"sql"}')""")
+    assert entries(world, "jobs", 5)[4] == ["sql", 5]
+
+
+def test_work_60_a_test_runs_a_consumer_and_learns_what_it_does_wrong(on_sqlite):
+    app, errors = on_sqlite.app, []
+    app.on_error(lambda failure: errors.append((failure.consumer, failure.message)))
+    app.consumer("events", "forgets")(lambda batch: None)
+    app.consumer("events", "steps")(lambda batch: esker.job().step("charge", lambda: 1))
+    app.consumer("events", "saves")(lambda batch: batch.save())
+
+    with pytest.raises(ValueError, match="two functions"):
+        app.consumer("events", "saves")(print)
+    with pytest.raises(TypeError, match="no option 'max_attempts'"):
+        app.consumer("events", "other", max_attempts=3)(print)
+
+    with Jobs(app) as jobs:
+        app.publish("events", "first")
+        assert jobs.run_ready() == 3
+        assert app.saved_offset("events", "saves") == 1
+    assert [consumer for consumer, _ in errors] == ["forgets", "steps"]
+    assert "its batch is not saved" in errors[0][1] and "cannot use the calls of a job" in errors[1][1]
