@@ -751,6 +751,37 @@ BEGIN
     INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_stream:' || NEW.stream);
 END;
 
+CREATE VIEW esker_publish_events (stream, payloads, keys, created_at) AS SELECT NULL, NULL, NULL, NULL WHERE false;
+CREATE TRIGGER esker_publish_events_insert INSTEAD OF INSERT ON esker_publish_events
+BEGIN
+    INSERT INTO esker_check_name (name) VALUES (NEW.stream);
+    SELECT RAISE(ABORT, 'payloads must be a JSON array of strings, objects or arrays')
+        WHERE json_type(NEW.payloads) IS NOT 'array'
+            OR EXISTS (SELECT 1 FROM json_each(NEW.payloads) WHERE type NOT IN ('text', 'object', 'array'));
+    SELECT RAISE(ABORT, 'a list of keys must have one entry for each payload')
+        WHERE json_type(NEW.keys) <> 'array' OR json_array_length(NEW.keys) <> json_array_length(NEW.payloads);
+    -- Older versions of SQLite would cut the string there.
+    SELECT RAISE(ABORT, 'the strings in payloads and keys must not contain NUL')
+        WHERE instr(replace(NEW.payloads || ifnull(NEW.keys, ''), '\\', ''), '\u0000');
+    SELECT RAISE(ABORT, 'the key of an event must be text, and it must not be empty') FROM json_each(NEW.keys)
+        WHERE type NOT IN ('text', 'null') OR value = '';
+    SELECT RAISE(IGNORE) WHERE json_array_length(NEW.payloads) = 0;
+
+    INSERT INTO esker_streams (name)
+        SELECT NEW.stream WHERE NOT EXISTS (SELECT 1 FROM esker_streams WHERE name = NEW.stream);
+    SELECT RAISE(ABORT, 'no more offsets of the stream, or streams, can be numbered') FROM esker_streams
+        WHERE name = NEW.stream AND ((last_offset + json_array_length(NEW.payloads)) >> 40 > 0 OR id >> 23 > 0);
+    -- A join of the two arrays would take quadratic time.
+    INSERT INTO esker_stream_events (stream_and_offset, created_at, key, payload)
+        SELECT (SELECT id << 40 | last_offset FROM esker_streams WHERE name = NEW.stream) + position + 1,
+            ifnull(NEW.created_at, CAST(strftime('%s', 'now') AS INTEGER)), max(event_key), CAST(max(payload) AS BLOB)
+        FROM (SELECT key AS position, value AS payload, NULL AS event_key FROM json_each(NEW.payloads)
+            UNION ALL SELECT key, NULL, value FROM json_each(NEW.keys))
+        GROUP BY position;
+    UPDATE esker_streams SET last_offset = last_offset + json_array_length(NEW.payloads) WHERE name = NEW.stream;
+    INSERT INTO esker_wakes (origin, channel) VALUES (0, '__alkstore_stream:' || NEW.stream);
+END;
+
 CREATE VIEW esker_rejoin_tenant (id) AS SELECT NULL WHERE false;
 CREATE TRIGGER esker_rejoin_tenant_insert INSTEAD OF INSERT ON esker_rejoin_tenant
 WHEN (SELECT tenant IS NOT NULL FROM esker_job_keys WHERE job_id = NEW.id)
