@@ -96,15 +96,15 @@ async fn follow(stream: Stream) -> Result<i64, i64> {
 
 /// Returns an event's offset and whether it is the last, or `None` after an error or a cancellation.
 async fn receive(receiver: &mut EventReceiver) -> Option<(i64, bool)> {
-    let received = match select(pin!(receiver.recv()), pin!(sleep(up_to(1000)))).await {
-        Either::Left((received, _)) => received,
+    let answer = match select(pin!(receiver.recv()), pin!(sleep(up_to(1000)))).await {
+        Either::Left((answer, _)) => answer,
         Either::Right(_) if happens(0.5) => return None,
-        Either::Right((_, frozen)) => {
+        Either::Right(((), frozen)) => {
             sleep(up_to(3000)).await;
             frozen.await
         }
     };
-    let event = received?.ok()?;
+    let event = answer?.ok()?;
     Some((event.offset, event.payload.as_bytes() == END))
 }
 

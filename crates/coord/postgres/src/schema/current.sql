@@ -434,6 +434,7 @@ CREATE FUNCTION esker.check_key(key text) RETURNS void;
 CREATE FUNCTION esker.check_name(kind text, name text) RETURNS void;
 CREATE FUNCTION esker.check_payload(payload bytea) RETURNS void;
 CREATE FUNCTION esker.check_positive(option text, value bigint) RETURNS void;
+CREATE FUNCTION esker.checked_keys(stream text, payloads bytea[], keys text[]) RETURNS text[];
 CREATE FUNCTION esker.checked_options(options jsonb, OUT priority bigint, OUT delay bigint,
     OUT run_at bigint, OUT expires_after bigint, OUT max_attempts bigint, OUT visibility_timeout_s bigint,
     OUT backoff_base_s bigint, OUT dead_letter_retention_s bigint, OUT unique_key text, OUT on_repeat text,
@@ -610,6 +611,7 @@ CREATE FUNCTION esker.job_status(id bigint) RETURNS TABLE(queue text, state text
     attempts bigint, created_at bigint, ended_at bigint, last_error text, result text);
 CREATE FUNCTION esker.jobs_with_steps(ids bigint[]) RETURNS bigint[];
 CREATE FUNCTION esker.keep_journal(queue_name text, keep boolean) RETURNS void;
+CREATE FUNCTION esker.keep_stream_flag_down() RETURNS boolean;
 CREATE FUNCTION esker.keeps_done(options text) RETURNS boolean;
 CREATE FUNCTION esker.key_locks(queue_names text[], job_queues integer[], keys text[]) RETURNS SETOF bigint;
 CREATE FUNCTION esker.lag_after(stream_name text, after_offset bigint) RETURNS bigint;
@@ -619,12 +621,15 @@ CREATE FUNCTION esker.leave_gate(queue_name text) RETURNS void;
 CREATE FUNCTION esker.leave_key(job esker.jobs) RETURNS void;
 CREATE FUNCTION esker.live_job(job bigint) RETURNS SETOF esker.jobs;
 CREATE FUNCTION esker.lock_consumer(stream_name text, escaped_consumer text) RETURNS void;
+CREATE FUNCTION esker.lock_counters(stream_names text[]) RETURNS void;
 CREATE FUNCTION esker.lock_few_keys(numbers bigint[], flag bigint, waits boolean) RETURNS boolean;
+CREATE FUNCTION esker.lock_few_streams(mode text, stream_names text[]) RETURNS bigint[];
 CREATE FUNCTION esker.lock_key_rows(numbers bigint[]) RETURNS void;
 CREATE FUNCTION esker.lock_keys(queue_names text[], job_queues integer[], keys text[],
     waits boolean) RETURNS boolean;
 CREATE FUNCTION esker.lock_many_keys(numbers bigint[], flag bigint, waits boolean) RETURNS boolean;
 CREATE FUNCTION esker.lock_offset(stream_name text, escaped_consumer text, consumer_key text) RETURNS bigint;
+CREATE FUNCTION esker.lock_streams(mode text, stream_names text[]) RETURNS bigint[];
 CREATE FUNCTION esker.mark_begun(ids bigint[]) RETURNS void;
 CREATE FUNCTION esker.mark_job_ids() RETURNS bigint;
 CREATE FUNCTION esker.max_bounds() RETURNS integer;
@@ -672,11 +677,20 @@ CREATE FUNCTION esker.publish_event_at_commit(stream text, payload text, key tex
     given_now bigint DEFAULT NULL::bigint) RETURNS void;
 CREATE FUNCTION esker.publish_events(given_now bigint, stream_name text, keys text[],
     payloads bytea[]) RETURNS bigint[];
+CREATE FUNCTION esker.publish_events(stream text, payloads bytea[], keys text[] DEFAULT NULL::text[],
+    given_now bigint DEFAULT NULL::bigint) RETURNS bigint[];
+CREATE FUNCTION esker.publish_events(stream text, payloads text[], keys text[] DEFAULT NULL::text[],
+    given_now bigint DEFAULT NULL::bigint) RETURNS bigint[];
 CREATE FUNCTION esker.publish_events_at_commit(given_now bigint, stream_name text, keys text[],
     payloads bytea[]) RETURNS void;
+CREATE FUNCTION esker.publish_events_at_commit(stream text, payloads bytea[],
+    keys text[] DEFAULT NULL::text[], given_now bigint DEFAULT NULL::bigint) RETURNS void;
+CREATE FUNCTION esker.publish_events_at_commit(stream text, payloads text[],
+    keys text[] DEFAULT NULL::text[], given_now bigint DEFAULT NULL::bigint) RETURNS void;
 CREATE FUNCTION esker.purge_slice(due_at bigint, queue_name text, ids bigint[]) RETURNS bigint;
 CREATE FUNCTION esker.queue_channel(queue text) RETURNS text;
 CREATE FUNCTION esker.queue_of(job bigint) RETURNS text;
+CREATE FUNCTION esker.raise_stream_flag() RETURNS void;
 CREATE FUNCTION esker.read_dead_jobs(queue_name text, after_id bigint, max_jobs bigint,
     max_bytes bigint) RETURNS SETOF esker.dead_jobs;
 CREATE FUNCTION esker.read_events(stream_name text, after_offset bigint, consumer_key text,
@@ -759,6 +773,8 @@ CREATE FUNCTION esker.step(given_now bigint, verb text, queue_name text, job big
 CREATE FUNCTION esker.step_value(name text, value text) RETURNS text;
 CREATE FUNCTION esker.store_signal(now_s bigint, job bigint, step_name text, signal bytea,
     is_correction boolean) RETURNS boolean;
+CREATE FUNCTION esker.stream_flag() RETURNS bigint;
+CREATE FUNCTION esker.stream_gate() RETURNS bigint;
 CREATE FUNCTION esker.sweep(given_now bigint, queue_name text) RETURNS bigint;
 CREATE FUNCTION esker.sweep_idempotency_keys(now_s bigint, queue_name text, most bigint) RETURNS bigint;
 CREATE FUNCTION esker.sweep_slice(given_now bigint, queue_name text, ids bigint[]) RETURNS bigint;
@@ -769,7 +785,9 @@ CREATE FUNCTION esker.take_key(now_s bigint, queue_name text, key text, repeat t
 CREATE FUNCTION esker.tell_parent(job bigint, state text) RETURNS void;
 CREATE FUNCTION esker.tenant(options text) RETURNS text;
 CREATE FUNCTION esker.tenant_limit(options text) RETURNS bigint;
+CREATE FUNCTION esker.text_payloads(payloads text[]) RETURNS bytea[];
 CREATE FUNCTION esker.timeline() RETURNS integer;
+CREATE FUNCTION esker.try_counters(stream_names text[], timeout text) RETURNS boolean;
 CREATE FUNCTION esker.try_enqueue_once(given_now bigint, queue_names text[], job_queues integer[],
     delays bigint[], run_ats bigint[], priorities bigint[], expiries bigint[], attempts_allowed bigint[],
     visibilities bigint[], backoffs bigint[], retentions bigint[], boundaries bigint[], payloads bytea[],
@@ -781,6 +799,7 @@ CREATE FUNCTION esker.try_lock(given_now bigint, lock_name text, new_owner text,
     ttl bigint) RETURNS TABLE(held_fence bigint, held_until bigint, wait_ms bigint);
 CREATE FUNCTION esker.unescaped_json(stored text) RETURNS json;
 CREATE FUNCTION esker.wait_at_gate(queue_name text) RETURNS boolean;
+CREATE FUNCTION esker.wait_for_counter(stream_name text) RETURNS void;
 CREATE FUNCTION esker.wait_ms(until_s bigint, now_exact double precision) RETURNS bigint;
 CREATE FUNCTION esker.wait_until_unlocked(number bigint) RETURNS void;
 CREATE FUNCTION esker.waits_for_standby() RETURNS boolean;
