@@ -47,9 +47,9 @@ pub fn simulate_readers(seed: u64) {
 
     let client = Store::new(engine.open_again());
     for _ in 0..BATCHES {
-        cluster.run_until(Instant::now() + up_to(500));
         let stream = client.stream(STREAM).unwrap();
         cluster.call(publish_and_trim(stream));
+        cluster.run_until(Instant::now() + up_to(500));
     }
     let stream = client.stream(STREAM).unwrap();
     let newest = cluster.call(async move { stream.publish(END.to_vec()).await.unwrap() });
