@@ -122,7 +122,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 13_260_073_560_516_837_440),
+            (18, 1_094_490_912_516_500_697),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

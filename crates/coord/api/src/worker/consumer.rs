@@ -193,14 +193,14 @@ impl Consumer {
         };
         let mut waiting = Waiting::new(self.stream.engine.clone(), wakes?);
 
-        let mut step = Step::Continue;
+        let mut last_step = Step::Continue;
         loop {
-            let next = wait_for_batch(progress, step, &mut waiting);
+            let next = wait_for_batch(progress, last_step, &mut waiting);
             let Some(batch) = stop.run_until_cancelled(next).await else {
                 return Ok(());
             };
 
-            step = progress.handle(batch?, handler).await?;
+            last_step = progress.handle(batch?, handler).await?;
             backoff.reset();
         }
     }

@@ -380,12 +380,6 @@ BEGIN
     END IF;
 END $$;
 
--- Keeps a consumer to this transaction until its end (CS-06).
-CREATE OR REPLACE FUNCTION {schema}.lock_consumer(stream_name text, escaped_consumer text) RETURNS void
-LANGUAGE sql VOLATILE
-AS $$ SELECT pg_advisory_xact_lock(hashtextextended(
-    btrim('{schema}', '"') || E'\n' || stream_name || E'\n' || escaped_consumer, 0)) $$;
-
 -- Returns a consumer's saved offset, or 0, and keeps the consumer to this transaction.
 CREATE OR REPLACE FUNCTION {schema}.lock_offset(stream_name text, escaped_consumer text, consumer_key text) RETURNS bigint
 LANGUAGE plpgsql VOLATILE

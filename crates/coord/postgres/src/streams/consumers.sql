@@ -1,4 +1,36 @@
--- Consumers: the save of a batch, their lag, and their deletion.
+-- Consumers: their locks, the save of a batch, their lag, and their deletion.
+
+-- Keeps a consumer to this transaction until its end (CS-06). Like unique keys, only its first 64 consumers get advisory
+-- locks (CS-25). `queues/key_locks.sql` explains how the others are locked.
+CREATE OR REPLACE FUNCTION {schema}.lock_consumer(stream_name text, escaped_consumer text) RETURNS void
+LANGUAGE plpgsql VOLATILE
+AS $$
+DECLARE
+    number bigint := hashtextextended(btrim('{schema}', '"') || E'\n' || stream_name || E'\n' || escaped_consumer, 0);
+    flag bigint := hashtextextended('{schema}.consumers', 1);
+    own_locks bigint[] := coalesce(nullif(current_setting('esker.locked_consumers', true), ''), '{}');
+    has_room boolean := cardinality(own_locks) < 64;
+    has_lock boolean := false;
+BEGIN
+    IF number = ANY (own_locks) THEN
+        RETURN;
+    END IF;
+
+    -- Such a transaction cannot take row locks. It cannot save an offset either.
+    IF current_setting('transaction_read_only') = 'on' THEN
+        PERFORM pg_advisory_xact_lock(number) WHERE has_room;
+        has_lock := true;
+    ELSIF has_room THEN
+        has_lock := {schema}.lock_few_keys(ARRAY[number], flag, true);
+    END IF;
+    IF NOT has_lock THEN
+        PERFORM {schema}.lock_many_keys(ARRAY[number], flag, true);
+    END IF;
+
+    IF has_room THEN
+        PERFORM set_config('esker.locked_consumers', (own_locks || number)::text, true);
+    END IF;
+END $$;
 
 -- Moves a consumer forward, and raises an error unless it is at the old offset (CS-12).
 CREATE OR REPLACE FUNCTION {schema}.advance_offset(stream text, consumer text, old_offset bigint, new_offset bigint)

@@ -20,8 +20,7 @@ use crate::{
     workflows::steps::StepStatement,
 };
 
-/// Locks a name until the transaction ends. Names with the same hash wait for each other, which is harmless.
-const LOCK: &str = "SELECT pg_advisory_xact_lock(hashtextextended($1, 0))";
+const LOCK_CONSUMER: &str = "SELECT {schema}.lock_consumer($1, $2)";
 
 /// Coordination's side effects in a transaction of the database handle. Dropping it rolls back.
 ///
@@ -83,8 +82,8 @@ impl PostgresTransaction {
     /// consumer's work waits, and continues after the offset that this one saves (CS-06).
     async fn lock_offset(&mut self, stream: &Name, consumer: &LocalName) -> Result<(), Error> {
         let consumer = escape(consumer.as_str());
-        let name = format!("{}\n{stream}\n{consumer}", self.held.schema());
-        self.held.query(LOCK, &[(&name, Type::TEXT)]).await?;
+        let parameters = [(&stream.as_str() as _, Type::TEXT), (&consumer as _, Type::TEXT)];
+        self.held.query(LOCK_CONSUMER, &parameters).await?;
         Ok(())
     }
 

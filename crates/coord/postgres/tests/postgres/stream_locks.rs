@@ -142,3 +142,33 @@ async fn cs_23_publishers_of_held_streams_wait_in_order_and_delay_no_others() {
         assert_eq!(offset.unwrap(), 3);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cs_25_a_transaction_holds_exactly_its_consumers_with_few_advisory_locks() {
+    let database = Database::with_tables();
+    let read = |first: i32, last: i32| {
+        format!("SELECT esker.get_offset(n::text, 'c') FROM generate_series({first}, {last}) n;")
+    };
+    let other = database.client().await;
+    let is_free = async |number: i32| {
+        let attempt = format!("SET lock_timeout = '100ms'; {}", read(number, number));
+        other.batch_execute(&attempt).await.is_ok()
+    };
+
+    for (last, locks) in [(64, 64), (65, 65), (300, 65)] {
+        let holder = begin(&database, &read(1, last).repeat(2)).await;
+        assert_eq!(count(&holder, OWN_LOCKS).await, locks);
+        assert!(!is_free(1).await && !is_free(last).await && is_free(last + 1).await);
+
+        let reader = begin(
+            &database,
+            &format!("SET TRANSACTION READ ONLY; {}", read(1001, 1100)),
+        )
+        .await;
+        assert_eq!(count(&reader, OWN_LOCKS).await, 64);
+        for transaction in [reader, holder] {
+            transaction.batch_execute("COMMIT").await.unwrap();
+        }
+    }
+}
