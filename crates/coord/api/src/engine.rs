@@ -39,6 +39,7 @@ pub(crate) fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
 /// - A worker makes one call for each of its queues, and they take turns whatever their priorities are (CQ-20).
 /// - If the answer to a claim is lost, its jobs wait for their visibility timeout, and lose an attempt (CQ-03).
 /// - Crashes of processes are not stored (CJ-21), and a clock that is set back is not noticed (CX-14).
+/// - The waiters for a lock poll, and get it in no particular order (CL-05).
 /// - Bulk operations are one transaction each (CX-16), and the store cannot be copied (CX-15).
 pub trait Engine: Any + Send + Sync {
     /// The engine's name, as in URLs: `sqlite`, `postgres` or `memory`.
@@ -167,7 +168,7 @@ pub trait Engine: Any + Send + Sync {
 
     /// Releases a lock, if it is still held under this fence (CL-01). The store remembers the fence.
     ///
-    /// Only the scheduler's lock wakes a [channel](crate::wakes::channels::released). Those who wait for others poll.
+    /// The release of the scheduler's lock wakes a [channel](crate::wakes::channels::released).
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>>;
 
     /// Adds or changes a schedule (CD-01, CD-03), and returns its next boundary. Wakes

@@ -53,7 +53,10 @@ pub use error::{Error, Result, with_sources};
 pub use esker_db_api::{
     BoxFuture, Channel, Clock, Closed, Outcome, RECONNECTED, Wake, WakeHub, WakeReceiver, sleep,
 };
-pub use locks::lock::Lock;
+pub use locks::{
+    guard::{LockGuard, LockLost},
+    lock::Lock,
+};
 pub use name::{LocalName, Name};
 pub use payload::Payload;
 pub use queues::{
@@ -128,6 +131,13 @@ pub mod internal {
             tables::{Cell, ColumnType, ObjectKind, PAGE_BYTES, PAGE_ROWS, Row, Table, Tables},
         },
         engine::full::FullEngine,
+        locks::{
+            engine::{
+                LockEngine, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S,
+                lock_channel,
+            },
+            guard::{GuardRequest, leave_to_expire},
+        },
         queues::{
             claim_end::{ClaimEnd, Crash},
             engine::QueueEngine,

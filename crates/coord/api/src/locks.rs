@@ -1,4 +1,13 @@
-//! Locks, which expire and have fences (CL-*). `lease.rs` renews them, and the claims of jobs too.
+//! Locks, which expire and have fences (CL-*).
+//!
+//! - `lock.rs` is the plain lock, and `guard.rs` the one that renews and releases itself.
+//! - `lease.rs` renews them, and the claims of jobs too.
+//! - `waiter.rs` waits in a lock's line, which the calls of `engine.rs` store.
+//! - `cleanup.rs` releases locks and leaves lines in the background.
 
+pub(crate) mod cleanup;
+pub(crate) mod engine;
+pub(crate) mod guard;
 pub(crate) mod lease;
 pub(crate) mod lock;
+pub(crate) mod waiter;

@@ -1,25 +1,18 @@
 //! The store, from which an application gets everything else.
 
-use std::{any::Any, pin::pin, sync::Arc, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
-use esker_db_api::{internal::Instant, sleep};
-use futures_util::future::select;
+use esker_db_api::internal::Instant;
 
 use crate::{
     Effects, Engine, Error, ForeignTransaction, Inspection, LocalName, Lock, LockAttempt, Name, NewJob,
-    NextTime, Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver,
+    Outbox, Payload, Queue, QueueOptions, Result, Schedule, Stream, Transaction, WakeReceiver,
     engine::{fallback::Fallback, full::FullEngine},
-    locks::lock::unique_owner,
+    locks::{cleanup::Cleanups, lock::unique_owner, waiter::Waiter},
     queues::options::{ceil_seconds, positive},
     transactions::effects::Within,
-    wakes::channels,
+    wakes::{channels, wait::LAST_CALLS_TIMEOUT},
 };
-
-/// The longest time between two attempts to take a lock that another owner holds. A release wakes nobody.
-const LOCK_PAUSE: Duration = Duration::from_secs(1);
-
-/// The time between two attempts to take a lock that is about to expire.
-const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A coordination store. Clones share the same store, and code that uses it is independent of the engine (CX-01).
 ///
@@ -27,14 +20,18 @@ const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
 /// [`InvalidName`](crate::Error::InvalidName), [`ReservedName`](crate::Error::ReservedName) or
 /// [`InvalidOption`](crate::Error::InvalidOption).
 #[derive(Clone)]
-pub struct Store(pub(crate) Arc<dyn FullEngine>);
+pub struct Store(pub(crate) Arc<dyn FullEngine>, pub(crate) Cleanups);
 
 impl Store {
     /// Creates a store backed by `engine`.
     pub fn new(engine: impl Engine) -> Self {
         let engine = Arc::new(engine);
         let full = Arc::clone(&engine).into_full();
-        Self(full.unwrap_or_else(|| Arc::new(Fallback(engine))))
+        Self::on(full.unwrap_or_else(|| Arc::new(Fallback(engine))))
+    }
+
+    pub(crate) fn on(engine: Arc<dyn FullEngine>) -> Self {
+        Self(engine, Cleanups::default())
     }
 
     /// The engine's name: `sqlite`, `postgres` or `memory`.
@@ -136,12 +133,18 @@ impl Store {
     }
 
     /// Acquires a lock, and waits while it is held (CL-04). Each call is a new owner, so two tasks of one
-    /// process exclude each other too.
+    /// process exclude each other too. Prefer [`hold_lock`](Self::hold_lock), which also renews and releases the lock.
     ///
     /// The lock expires after `ttl`, unless you [keep it alive](Lock::keep_alive), which needs a `ttl` of two
     /// seconds or more. The store counts whole seconds: `ttl` is rounded up, and the current second counts.
     pub async fn acquire_lock(&self, name: &str, ttl: Duration) -> Result<Lock> {
-        self.wait_for_lock(name, &unique_owner(), ceil_seconds(ttl)).await
+        let (name, owner, ttl) = (
+            Name::new(name)?,
+            LocalName::new(&unique_owner())?,
+            ceil_seconds(ttl),
+        );
+        positive("ttl", ttl)?;
+        Waiter::new(self, name, owner, ttl, true).wait().await
     }
 
     /// Like [`acquire_lock`](Self::acquire_lock), but returns `None` at once if the lock is held.
@@ -155,11 +158,6 @@ impl Store {
     /// If `owner` already holds the lock, the call succeeds but does not reset the ttl (CL-02). Callers that
     /// share an owner therefore share the lock. [`try_acquire_lock`](Self::try_acquire_lock) avoids that.
     pub async fn try_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<Lock>> {
-        Ok(self.lock_or_expiry(name, owner, ttl).await?.ok())
-    }
-
-    /// Takes a lock, or returns the time at which another owner loses it.
-    async fn lock_or_expiry(&self, name: &str, owner: &str, ttl: i64) -> Result<Result<Lock, NextTime>> {
         let name = Name::new(name)?;
         let owner = LocalName::new(owner)?;
         positive("ttl", ttl)?;
@@ -167,25 +165,18 @@ impl Store {
         let asked = Instant::now();
         Ok(match self.0.try_lock(name.clone(), owner, ttl).await? {
             LockAttempt::Held { fence, until } => {
-                Ok(Lock::new(self.0.clone(), name, fence, ttl, asked, until.wait))
+                Some(Lock::new(self.0.clone(), name, fence, ttl, asked, until.wait))
             }
-            LockAttempt::HeldByOther(expiry) => Err(expiry),
+            LockAttempt::HeldByOther(_) => None,
         })
     }
 
-    /// Like [`try_lock`](Self::try_lock), but waits while another owner holds the lock. The wait ends as soon as
-    /// the lock expires, or at most a second after it is released (CL-01).
+    /// Like [`try_lock`](Self::try_lock), but waits while another owner holds the lock. Waiters get it in the order
+    /// of their arrival, as soon as it expires or is released (CL-05).
     pub async fn wait_for_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Lock> {
-        loop {
-            match self.lock_or_expiry(name, owner, ttl).await? {
-                Ok(lock) => return Ok(lock),
-                Err(expiry) if expiry.wait.is_zero() => sleep(EXPIRY_PAUSE).await,
-                Err(expiry) => {
-                    // The holder may release the lock before it expires, so the wait has a limit.
-                    select(self.0.sleep_until(expiry), pin!(sleep(LOCK_PAUSE))).await;
-                }
-            }
-        }
+        let (name, owner) = (Name::new(name)?, LocalName::new(owner)?);
+        positive("ttl", ttl)?;
+        Waiter::new(self, name, owner, ttl, false).wait().await
     }
 
     /// Creates or updates the named schedule (CD-01, CD-03). At each boundary (due time), it enqueues `job` with
@@ -224,7 +215,10 @@ impl Store {
 
     /// Closes the store and all its clones. Work that was already submitted completes, receivers end, and later
     /// calls return [`Error::Closed`].
+    ///
+    /// It first waits up to five seconds for locks that are being released in the background (CL-09).
     pub async fn close(&self) {
+        self.1.wait(None, LAST_CALLS_TIMEOUT).await;
         self.0.close().await;
     }
 }

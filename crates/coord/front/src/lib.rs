@@ -43,7 +43,7 @@
 //! | Call another system if and only if a transaction commits | an [`Outbox`] and [`Worker::outbox`] |
 //! | Let several parts of an application follow the same events, each at its own pace | a [`Stream`] and [`Worker::consumer`] |
 //! | Run a job at fixed intervals or times of day, once across all processes | [`Worker::schedule`] |
-//! | Let only one process do something at a time | a [`Lock`] |
+//! | Let only one process do something at a time | a [`LockGuard`] |
 //! | Signal other processes to re-read, when a lost message is harmless | [`Store::notify`] and [`Store::listen`] |
 //!
 //! # Guarantees
@@ -368,9 +368,9 @@
 //!
 //! # Locks
 //!
-//! A lock expires automatically, so it is freed if its owner dies. For longer work, run [`Lock::keep_alive`]
-//! concurrently, and stop the work when it returns. Store the lock's [fence](Lock::fence) with your
-//! writes. This fencing token increases with each new owner, so you can reject a late write from a previous owner.
+//! A [`LockGuard`] renews its lock, and releases it when it is dropped. If its process dies, the lock expires. Stop the
+//! work when the lock is [lost](LockGuard::lost), and store its [fence](LockGuard::fence) with your writes. This
+//! fencing token increases with each new holder, so you can reject a late write from a previous one.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -378,13 +378,10 @@
 //! # let folder = tempfile::tempdir()?;
 //! # let store = esker_coord::open(&folder.path().join("app.db").display().to_string()).await?;
 //! # async fn write_report(fence: i64) -> i64 { fence }
-//! let lock = store.acquire_lock("report", std::time::Duration::from_secs(30)).await?;
+//! let lock = store.hold_lock("report", std::time::Duration::from_secs(30)).await?;
 //! tokio::select! {
 //!     written = write_report(lock.fence()) => assert_eq!(written, 1),
-//!     lost = lock.keep_alive() => {
-//!         lost?; // The database has failed for too long.
-//!         return Err("the lock was lost".into());
-//!     }
+//!     lost = lock.lost() => return Err(lost.into()),
 //! }
 //! lock.release().await?;
 //! # store.close().await;
@@ -455,6 +452,8 @@ pub use esker_coord_api::{
     BulkOperation, Child, Controls, Enqueued, FailureCause, JobContext, JobFailure, JobPage, Joined, Next,
     Phase, QueueSettings, Rate, SettingsChange, Step, StepError, StepOptions, Worker, WorkflowContext,
 };
+#[doc(inline)]
+pub use esker_coord_api::{LockGuard, LockLost};
 pub use location::Location;
 pub use open::{adopt, open, open_existing};
 

@@ -377,11 +377,7 @@ impl Engine for MemoryEngine {
     }
 
     fn release_lock(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
-        self.write(|state, now, wakes| {
-            let released = state.locks.release(&name, fence, now);
-            wakes.extend(channels::released(&name).filter(|_| released));
-            released
-        })
+        self.write(|state, now, wakes| state.locks.release(&name, fence, now, wakes))
     }
 
     fn unschedule(&self, name: Name) -> BoxFuture<'_, Result<bool>> {

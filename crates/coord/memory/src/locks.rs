@@ -1,8 +1,10 @@
 //! Locks and their fences. The last fence of each name is never forgotten.
 
+mod line;
+
 use std::collections::BTreeMap;
 
-use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, internal::cut_lease};
+use esker_coord_api::{Channel, LocalName, LockAttempt, Name, NextTime, channels, internal::cut_lease};
 
 /// The locks by name.
 #[derive(Clone, Default)]
@@ -13,6 +15,8 @@ struct Row {
     /// The last fence of this name.
     fence: i64,
     holder: Option<Holder>,
+    /// The waiters, in the order of their tickets.
+    line: Vec<line::Waiter>,
 }
 
 /// The owner of a lock, which may have expired.
@@ -72,10 +76,12 @@ impl Locks {
         }
     }
 
-    pub(crate) fn release(&mut self, name: &Name, fence: i64, now: i64) -> bool {
+    pub(crate) fn release(&mut self, name: &Name, fence: i64, now: i64, wakes: &mut Vec<Channel>) -> bool {
         let held = self.is_held(name, fence, now);
         if held && let Some(row) = self.0.get_mut(name) {
             row.holder = None;
+            wakes.extend(channels::released(name));
+            row.wake_line(name, now, wakes);
         }
         held
     }

@@ -1,6 +1,8 @@
 //! Locks, which expire and have fencing tokens (CL-*).
 
-use esker_coord_api::{LocalName, LockAttempt, Name, channels};
+mod line;
+
+use esker_coord_api::{LocalName, LockAttempt, Name, channels, internal::lock_channel};
 use esker_db_postgres::{Database, Error as DatabaseError};
 use tokio_postgres::types::Type;
 
@@ -55,8 +57,7 @@ pub(crate) async fn renew(database: &Database, name: &Name, fence: i64, ttl: i64
     Ok(!rows.is_empty())
 }
 
-const RELEASE: &str = "UPDATE {schema}.locks SET owner = NULL \
-    WHERE name = $2 AND fence = $3 AND owner IS NOT NULL AND expires_at > {schema}.clock($1) RETURNING 1";
+const RELEASE: &str = "SELECT {schema}.release_lock($1, $2, $3)";
 
 /// Releases a lock. Its row stays, so that the next holder gets a greater fence.
 pub(crate) async fn release(database: &Database, name: &Name, fence: i64) -> Result<bool, Error> {
@@ -71,7 +72,14 @@ pub(crate) async fn release(database: &Database, name: &Name, fence: i64) -> Res
         )
         .await?;
 
-    let released = !rows.is_empty();
-    database.wake(channels::released(name).filter(|_| released));
-    Ok(released)
+    let has_waiters: Option<bool> = rows.first().ok_or(DatabaseError::Lost)?.get(0);
+    let Some(has_waiters) = has_waiters else {
+        return Ok(false);
+    };
+
+    let line = has_waiters.then(|| lock_channel(name));
+    for channel in channels::released(name).into_iter().chain(line) {
+        database.wake([channel]);
+    }
+    Ok(true)
 }

@@ -18,7 +18,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("schema/upgrades/17_to_18_key_locks.sql"),
         include_str!("schema/upgrades/17_to_18_idempotency.sql"),
         include_str!("schema/upgrades/17_to_18_stamps.sql"),
-        include_str!("schema/upgrades/18_to_19_consumers.sql")
+        include_str!("schema/upgrades/18_to_19_consumers.sql"),
+        include_str!("schema/upgrades/18_to_19_locks.sql")
     ),
     upgrades: &[
         include_str!("schema/upgrades/1_to_2.sql"),
@@ -46,7 +47,8 @@ pub const SCHEMA: Schema = Schema {
         ),
         concat!(
             include_str!("schema/upgrades/18_to_19.sql"),
-            include_str!("schema/upgrades/18_to_19_consumers.sql")
+            include_str!("schema/upgrades/18_to_19_consumers.sql"),
+            include_str!("schema/upgrades/18_to_19_locks.sql")
         ),
     ],
     functions: concat!(
@@ -66,6 +68,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/bulk.sql"),
         include_str!("queues/journal.sql"),
         include_str!("queues/settings.sql"),
+        include_str!("locks/line.sql"),
         include_str!("workflows/steps.sql"),
         include_str!("worker/workers.sql"),
         include_str!("worker/maintenance.sql"),
@@ -95,6 +98,11 @@ pub const SCHEMA: Schema = Schema {
             name: "jobs_expired_claims",
             on: "jobs (id, queue) WHERE state = 'expired_claim'",
         },
+        // The row of every name stays, and an inspection lists only the held locks.
+        DeferredIndex {
+            name: "locks_held",
+            on: "locks (expires_at) WHERE owner IS NOT NULL",
+        },
     ],
     unrecorded: Some(UNRECORDED),
 };
@@ -122,7 +130,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 1_094_490_912_516_500_697),
+            (18, 17_166_648_107_341_433_068),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

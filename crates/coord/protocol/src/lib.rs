@@ -15,6 +15,7 @@ mod failures;
 #[cfg(unix)]
 mod filter;
 mod link;
+mod locks;
 mod managing;
 mod messages;
 mod options;

@@ -306,35 +306,6 @@ impl Session<'_> {
         clear(&self.queue(queue)?).await
     }
 
-    /// Acquires a lock, replies with its fence, and renews it until the request is closed. The last reply
-    /// says whether the lock was held throughout, or is `null` if it was not acquired.
-    async fn hold_lock(
-        &self,
-        tag: u64,
-        name: &str,
-        ttl: Duration,
-        seconds: Option<f64>,
-        closed: &CancellationToken,
-    ) -> anyhow::Result<Json> {
-        let mut lock = self.store.try_acquire_lock(name, ttl).await?;
-        if lock.is_none() && seconds.is_none_or(|seconds| seconds > 0.0) {
-            let waiting = timeout(
-                seconds.map_or(Duration::MAX, duration),
-                self.store.acquire_lock(name, ttl),
-            );
-            lock = closed
-                .run_until_cancelled(waiting)
-                .await
-                .and_then(Result::ok)
-                .transpose()?;
-        }
-        let Some(lock) = lock else { return Ok(to_json(&())) };
-
-        self.reply(tag, Ok(to_json(&lock.fence())));
-        let is_lost = closed.run_until_cancelled(lock.keep_alive()).await.is_some();
-        Ok(to_json(&(!is_lost && lock.release().await?)))
-    }
-
     /// Fires the schedules that are due, and sends the program one job or batch at a time until none is ready.
     /// Returns the number of runs.
     async fn run_ready(

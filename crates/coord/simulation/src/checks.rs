@@ -2,6 +2,7 @@
 
 mod claims;
 mod endings;
+mod lock_guards;
 mod projection;
 mod workflows;
 
@@ -84,6 +85,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         endings::check_starts(&entries),
         endings::check_last_attempts(&entries),
         check_fences(&entries),
+        lock_guards::check_exclusion(&entries),
+        lock_guards::check_waits(&entries),
         check_schedule(&entries, history.pace),
     ];
     // A busy machine could make any real process late.

@@ -10,6 +10,7 @@ use crate::{
     app::{Limit, Release, Work, projection::ProjectionEvent},
     clock::Pace,
     faults::Delivery,
+    lock_guards::GuardEvent,
 };
 
 /// Workers count from 1.
@@ -129,6 +130,8 @@ pub(crate) enum Event {
     LockAcquired(i64),
     /// The holder of this fence does guarded work.
     LockUsed(i64),
+    /// What happens to the request for a lock guard with this number.
+    Guard(usize, GuardEvent),
 }
 
 impl Event {

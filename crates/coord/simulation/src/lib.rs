@@ -9,6 +9,7 @@
 //! - `app.rs` is the code of each process, and `cluster.rs` runs those processes by the time of `clock.rs`.
 //! - `faults.rs` is the layer around an engine. `network.rs` draws its faults, and a test's [`Script`] orders them.
 //! - `history.rs` records what has happened, and `checks.rs` holds that to the contract.
+//! - `lock_guards.rs` is a scenario of its own, in which many tasks compete for one lock.
 //! - `sharing.rs` is a second scenario, without faults: how workers share steady traffic.
 //! - `following.rs` is the scenario of readers that share the reads of a stream.
 
@@ -22,6 +23,7 @@ mod cluster;
 mod faults;
 mod following;
 mod history;
+mod lock_guards;
 mod network;
 mod scenario;
 mod sharing;
@@ -40,6 +42,7 @@ pub use faults::{
 };
 pub use following::simulate_readers;
 pub use history::History;
+pub use lock_guards::simulate_lock_guards;
 pub use sharing::{Costs, Traffic};
 
 /// Runs the history of a seed over the memory engine, in simulated time.

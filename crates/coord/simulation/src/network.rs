@@ -157,6 +157,14 @@ impl Connection {
 impl Faults for Connection {
     fn plan(&self, call: &'static str) -> Plan {
         let network = &self.network;
+        // The end of a process drops its tasks, but what they send then must not arrive.
+        if network.history.has_ended(self.process) {
+            return Plan {
+                delivery: Delivery::Failed(Outcome::Aborted),
+                ..Plan::default()
+            };
+        }
+
         let mut plan = Plan {
             request_delay: network.draw_latency(),
             answer_delay: network.draw_latency(),

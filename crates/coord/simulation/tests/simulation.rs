@@ -10,7 +10,7 @@ use std::{
 use esker_coord_api::Store;
 use esker_coord_postgres::PostgresEngine;
 use esker_coord_simulation::{
-    History, Traffic, Violation, check, run_in_real_time, simulate, simulate_readers,
+    History, Traffic, Violation, check, run_in_real_time, simulate, simulate_lock_guards, simulate_readers,
 };
 use esker_coord_sqlite::SqliteEngine;
 use esker_testing::{histories::seeds, postgres::Database};
@@ -87,6 +87,15 @@ fn cx_19_a_seed_always_gives_the_same_history() {
         assert_eq!((difference, first.len()), (None, second.len()), "seed {seed}");
     }
     assert_ne!(first[0], first[1]);
+}
+
+#[test]
+fn cl_12_simulated_lock_guards_exclude_each_other_and_every_living_waiter_gets_its_lock() {
+    let cores = thread::available_parallelism().unwrap().get();
+    assert_kept(seeds(0..30), cores, simulate_lock_guards);
+
+    let text = || simulate_lock_guards(1).to_string();
+    assert!(text() == text(), "a seed gives two histories");
 }
 
 /// Ten jobs a second, as on PostgreSQL.

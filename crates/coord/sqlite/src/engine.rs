@@ -10,7 +10,7 @@ use esker_coord_api::{
 };
 use esker_db_sqlite::{
     Database, HeldTransaction, Options, Savepoint, Snapshot, check_duration,
-    internal::{SeenWake, write_alone},
+    internal::{SeenWake, write_alone, write_unflushed},
 };
 
 use crate::{
@@ -145,6 +145,16 @@ impl SqliteEngine {
     {
         let clock = self.clock.clone();
         Box::pin(async move { Ok(write_alone(&self.database, move |tx| work(tx, clock.now())).await?) })
+    }
+
+    /// Like [`write_at`](Self::write_at), for a write that a power cut may undo.
+    pub(crate) fn write_unflushed_at<T, F>(&self, work: F) -> BoxFuture<'_, Result<T>>
+    where
+        F: FnOnce(&mut Savepoint<'_>, i64) -> Result<T, Error> + Send + 'static,
+        T: Send + 'static,
+    {
+        let clock = self.clock.clone();
+        Box::pin(async move { Ok(write_unflushed(&self.database, move |tx| work(tx, clock.now())).await?) })
     }
 
     /// Runs `work` on a snapshot, and passes it the time. This takes no write lock.

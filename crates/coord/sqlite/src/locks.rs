@@ -2,6 +2,8 @@
 //!
 //! A release only clears the owner. The row stays, so that the next holder gets a greater fence.
 
+pub(crate) mod line;
+
 use esker_coord_api::{LocalName, LockAttempt, Name, NextTime, channels, internal::cut_lease};
 use rusqlite::{Connection, OptionalExtension, params};
 
@@ -104,11 +106,15 @@ pub(crate) fn release(tx: &mut Savepoint<'_>, name: &Name, fence: i64, now: i64)
         .connection()
         .prepare_cached(RELEASE)?
         .execute(params![name.as_str(), fence, now])?;
+    if released == 0 {
+        return Ok(false);
+    }
 
-    if let Some(channel) = channels::released(name).filter(|_| released > 0) {
+    if let Some(channel) = channels::released(name) {
         tx.wake(&channel);
     }
-    Ok(released > 0)
+    line::wake(tx, name, now)?;
+    Ok(true)
 }
 
 /// Returns `true` if the lock is held with this fence.

@@ -24,6 +24,7 @@ macro_rules! to_version_16 {
     () => {
         concat!(
             include_str!("schema/upgrades/15_to_16_consumers.sql"),
+            include_str!("schema/upgrades/15_to_16_locks.sql"),
             include_str!("schema/upgrades/15_to_16_publish_events.sql")
         )
     };

@@ -12,9 +12,9 @@ use esker_coord_api::{
     internal::{
         Activity, ActivityByQueue, AdminEngine, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
         Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount,
-        JobDetails, JobExtras, JobList, JobScan, KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine,
-        SettingsEdit, SliceEngine, StepReset, StoredConsumer, StoredFailure, StreamEngine, Tables,
-        WakeEngine, WorkerEngine, WorkflowEngine,
+        JobDetails, JobExtras, JobList, JobScan, KeyKind, LockEngine, LockReply, LockRequest, Owners,
+        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, StoredConsumer,
+        StoredFailure, StreamEngine, Tables, WakeEngine, WorkerEngine, WorkflowEngine,
     },
 };
 use tokio::sync::{Mutex, RwLock, Semaphore};
@@ -355,6 +355,14 @@ impl<E: Engine + FullEngine> QueueEngine for Joining<E> {
         run_now(queue: Name, id: i64) -> bool;
         delete_dead(queue: Name, id: i64) -> bool;
         forget_idempotency_keys(queue: Name) -> ();
+    }
+}
+
+impl<E: Engine + FullEngine> LockEngine for Joining<E> {
+    forward! { engine:
+        request_lock(request: LockRequest) -> LockReply;
+        cancel_lock_request(name: Name, waiter: i64, holder: Option<LocalName>) -> ();
+        release_lock_unflushed(name: Name, fence: i64) -> bool;
     }
 }
 

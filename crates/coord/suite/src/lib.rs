@@ -64,6 +64,7 @@ pub mod joining;
 pub mod journals;
 pub mod keys;
 pub mod killing;
+pub mod lock_lines;
 pub mod locks;
 pub mod maintenance;
 pub mod model;
@@ -487,6 +488,15 @@ macro_rules! all_rules {
                 cj_15_changes_commit_with_their_transaction,
                 cj_15_the_result_of_a_job_is_awaited_from_any_handle,
                 cj_15_a_queue_without_a_journal_writes_none,
+            ],
+            lock_lines: [
+                cl_05_a_free_lock_is_reserved_for_the_first_waiter_but_not_against_try_lock,
+                cl_05_a_release_wakes_the_line,
+                cl_05_guards_of_two_handles_take_turns,
+                cl_06_overtaken_waiters_are_absent_until_they_ask_again,
+                cl_07_a_cancelled_request_leaves_the_line_and_frees_only_its_own_lock,
+                cl_11_an_entry_expires_unless_its_waiter_asks_again,
+                cx_14_a_waiter_cuts_a_lock_from_the_future,
             ],
             locks: [
                 cl_01_one_owner_holds_it_until_it_is_given_back,

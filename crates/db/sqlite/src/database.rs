@@ -21,7 +21,7 @@ use crate::{
     requests::Request,
     shared::Shared,
     space, wakes, watcher,
-    write::{new_write, write},
+    write::{CommitMode, new_write, write},
 };
 
 /// The time budget of a read that looks at one row.
@@ -315,7 +315,20 @@ where
     T: Send + 'static,
     E: From<Error> + Send + 'static,
 {
-    let (write, answer) = new_write(work, true);
+    let (write, answer) = new_write(work, CommitMode::Alone);
+    database.handle.submit(Request::Write(write)).await?;
+    answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
+}
+
+/// Like [`Database::write`], but causes no flush unless it wakes a channel. A power cut can undo it until the next
+/// flush or checkpoint.
+pub async fn write_unflushed<T, E, F>(database: &Database, work: F) -> Result<T, E>
+where
+    F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
+    T: Send + 'static,
+    E: From<Error> + Send + 'static,
+{
+    let (write, answer) = new_write(work, CommitMode::Unflushed);
     database.handle.submit(Request::Write(write)).await?;
     answer.await.unwrap_or_else(|_| Err(Error::Lost.into()))
 }

@@ -121,7 +121,7 @@ pub use stats::Stats;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        database::{ensure_log_present, is_writer_blocked, try_read, write_alone},
+        database::{ensure_log_present, is_writer_blocked, try_read, write_alone, write_unflushed},
         files::{store_files, with_suffix},
         history::{SCHEMA as HISTORY, jump, note_path, store_id},
         read_only::{is_backup, open_for_reading, open_sparing_backup},

@@ -17,6 +17,8 @@ pub(crate) trait Write: Send {
     fn run(&mut self, savepoint: &mut Savepoint<'_>) -> bool;
     /// Returns `true` if the write needs a transaction of its own, because it runs without a savepoint.
     fn is_alone(&self) -> bool;
+    /// Returns `false` if the caller accepts that a power cut undoes the write.
+    fn needs_flush(&self) -> bool;
     /// Replaces a success by this error. An error stays, because that write was undone already.
     fn fail(&mut self, error: &Error);
     /// Returns `true` if the result says that the disk is full. This works only if the closure's error type
@@ -26,10 +28,20 @@ pub(crate) trait Write: Send {
     fn answer(self: Box<Self>);
 }
 
+/// How a write is committed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CommitMode {
+    Grouped,
+    /// See [`Write::is_alone`].
+    Alone,
+    /// See [`Write::needs_flush`].
+    Unflushed,
+}
+
 /// One allocation holds the closure and its result.
 struct Closure<T, E, F> {
     work: Option<F>,
-    is_alone: bool,
+    mode: CommitMode,
     result: Option<Result<T, E>>,
     caller: oneshot::Sender<Result<T, E>>,
 }
@@ -41,11 +53,14 @@ where
     T: Send + 'static,
     E: From<Error> + Send + 'static,
 {
-    new_write(work, false)
+    new_write(work, CommitMode::Grouped)
 }
 
-/// Like [`write()`], with the choice of [`Write::is_alone`].
-pub(crate) fn new_write<T, E, F>(work: F, is_alone: bool) -> (Box<dyn Write>, oneshot::Receiver<Result<T, E>>)
+/// Like [`write()`], in any mode.
+pub(crate) fn new_write<T, E, F>(
+    work: F,
+    mode: CommitMode,
+) -> (Box<dyn Write>, oneshot::Receiver<Result<T, E>>)
 where
     F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send + 'static,
     T: Send + 'static,
@@ -55,7 +70,7 @@ where
     (
         Box::new(Closure {
             work: Some(work),
-            is_alone,
+            mode,
             result: None,
             caller,
         }),
@@ -74,7 +89,7 @@ where
             return false;
         };
 
-        let is_alone = self.is_alone;
+        let is_alone = self.is_alone();
         let run = || {
             if is_alone {
                 work(savepoint)
@@ -90,7 +105,11 @@ where
     }
 
     fn is_alone(&self) -> bool {
-        self.is_alone
+        self.mode == CommitMode::Alone
+    }
+
+    fn needs_flush(&self) -> bool {
+        self.mode != CommitMode::Unflushed
     }
 
     fn fail(&mut self, error: &Error) {

@@ -14,7 +14,7 @@
 //! - Wakes and after-commit hooks run in commit order, and only for writes that were committed. They do not
 //!   wait for the flush.
 //! - A caller is told that its write has committed only once the commit is as durable as
-//!   [`Options::synchronous`](crate::Options::synchronous) asks.
+//!   [`Options::synchronous`](crate::Options::synchronous) asks, unless it has waived the flush.
 
 use std::{
     collections::VecDeque,
@@ -69,7 +69,7 @@ pub(crate) struct Writer {
     flusher: Option<Flusher>,
     /// SQLite's counter of other connections' commits.
     data_version: i64,
-    /// The data version and SQLite's counter of changed rows at the last commit.
+    /// The data version and SQLite's counter of changed rows at the last commit that needed a flush.
     last_commit: Option<(i64, u64)>,
     log_mark: LogMark,
     history: History,
@@ -218,7 +218,10 @@ impl Writer {
                     next = self.next_write();
                 }
             }
-            self.commit(&after)
+
+            // Wakes count as the store's progress (DB-23), so they are always flushed.
+            let needs_flush = after.wakes.len() > 0 || done.iter().any(|write| write.needs_flush());
+            self.commit(&after, needs_flush)
         });
 
         if after.found_damage || result.as_ref().is_err_and(Error::is_damage) {
@@ -340,7 +343,7 @@ impl Writer {
     }
 
     /// Commits, or rolls everything back if that fails.
-    fn commit(&mut self, after: &AfterCommit) -> Result<(), Error> {
+    fn commit(&mut self, after: &AfterCommit, needs_flush: bool) -> Result<(), Error> {
         let conn = &self.db.conn;
         let committed = self.shared.check_files().and_then(|database_size| {
             let wake = after.wakes.write(conn, self.shared.origin)?;
@@ -360,7 +363,8 @@ impl Writer {
             // A transaction that wrote nothing still needs a flush if it may have read another process's
             // unflushed commit (DB-31).
             let state = (self.data_version, conn.total_changes());
-            if self.last_commit.replace(state) != Some(state) || self.db.logged.load(Relaxed) {
+            if needs_flush && (self.last_commit.replace(state) != Some(state) || self.db.logged.load(Relaxed))
+            {
                 self.shared.flushes.take_ticket();
             }
             self.shared.wakes.commit(wake);
@@ -459,7 +463,7 @@ impl Writer {
                     }
                 }
                 Popped::Item(HeldCall::Commit(caller)) => {
-                    match self.commit(&after) {
+                    match self.commit(&after, true) {
                         Ok(()) => {
                             self.note_disk_full(false);
                             after.run(&self.shared.hub);

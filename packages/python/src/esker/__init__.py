@@ -1,11 +1,12 @@
 """Background jobs, workflows, streams and locks in your SQLite or PostgreSQL database."""
 
-from ._app import App, Lock
+from ._app import App
 from ._consumers import Batch
 from ._errors import Error, Fail, Interrupted, JobFailed, JobTimeout, Retry, Snooze, StepError
 from ._events import Event
 from ._failures import Failure
 from ._job import AsyncJob, Child, Job, Joined, Winner, async_job, job
+from ._locks import Lock
 from ._middleware import JobInfo
 from ._options import JobOptions, TaskOptions
 from ._sql import prepare_sqlite

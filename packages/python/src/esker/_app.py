@@ -3,20 +3,19 @@
 import asyncio
 import contextlib
 import os
-import queue
 import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, NoReturn, ParamSpec, TypeVar, Unpack, overload
 
-from . import _program, _sql, _url, _worker
-from ._channel import Body, Channel, Connection, Message, Request
+from . import _locks, _program, _sql, _url, _worker
+from ._channel import Body, Channel, Connection
 from ._consumers import Batch, Consumer, ConsumerOptions
-from ._errors import Error
 from ._failures import Failure
+from ._locks import Lock
 from ._middleware import JobInfo, Middleware, as_middleware
-from ._options import Duration, JobOptions, TaskOptions, plain, refuse_constant_key, seconds
+from ._options import Duration, JobOptions, TaskOptions, refuse_constant_key, seconds
 from ._run import current, refuse_if_interrupted
 from ._streams import _StreamCalls
 from ._task import Task
@@ -33,17 +32,6 @@ OUTBOX_PREFIX = "__alkstore_outbox:"
 OUTBOX_OPTIONS: TaskOptions = {"max_attempts": 5, "visibility_timeout_s": 60}
 
 _apps: "weakref.WeakSet[App]" = weakref.WeakSet()
-
-
-class Lock:
-    """A lock that Esker renews. Pass `fence` to what the lock guards, so that it can refuse an earlier holder."""
-
-    def __init__(self, request: Request, fence: int) -> None:
-        self._request, self.fence = request, fence
-
-    @property
-    def is_held(self) -> bool:
-        return self._request.answers.empty()
 
 
 class App(_StreamCalls):
@@ -214,55 +202,15 @@ class App(_StreamCalls):
     def lock(self, name: str, *, ttl: Duration = 30, timeout: Duration | None = None) -> Iterator[Lock]:
         """Holds a lock across all processes. Raises `TimeoutError` if it stays taken, and `Error` at the end if it was lost."""
         self._before_write()
-        with self._locking(name, ttl, timeout) as request:
-            yield _acquired(name, request)
-            request.close()
-            _require_held(name, request)
+        with _locks.hold(self._channel(), self._write_lock, name, ttl, timeout) as lock:
+            yield lock
 
     @contextlib.asynccontextmanager
     async def alock(self, name: str, *, ttl: Duration = 30, timeout: Duration | None = None) -> AsyncIterator[Lock]:
         """Like `lock`, but waits without blocking the event loop."""
         await asyncio.to_thread(self._before_write)
-        loop = asyncio.get_running_loop()
-        answered = asyncio.Semaphore(0)
-
-        def wake() -> None:
-            # The loop may be closed.
-            with contextlib.suppress(RuntimeError):
-                loop.call_soon_threadsafe(answered.release)
-
-        with self._locking(name, ttl, timeout, wake) as request:
-            await answered.acquire()
-            yield _acquired(name, request)
-            request.close()
-            await answered.acquire()
-            _require_held(name, request)
-
-    @contextlib.contextmanager
-    def _locking(
-        self, name: str, ttl: Duration, timeout: Duration | None, wake: Callable[[], None] = lambda: None
-    ) -> Iterator[Request]:
-        answers: queue.SimpleQueue[Message] = queue.SimpleQueue()
-
-        def receive(answer: Message) -> None:
-            answers.put(answer)
-            wake()
-
-        request = self._channel().open("lock", {"name": name, "ttl": plain(ttl), "seconds": plain(timeout)}, receive)
-        request.answers = answers
-        run = current.get(None)
-        locks = run.locks if run and run.is_workflow else set()
-        locks.add(request)
-        try:
-            yield request
-        except BaseException:
-            request.close()
-            raise
-        finally:
-            # The end of an interrupted workflow waits for the answer.
-            if not (run and run.interruption and request in run.locks):
-                locks.discard(request)
-                request.forget()
+        async with _locks.ahold(self._channel(), self._write_lock, name, ttl, timeout) as lock:
+            yield lock
 
     def _register(self, function: Callable[..., Any] | None, options: TaskOptions, *, is_workflow: bool) -> Any:
         refuse_constant_key(options, "pass the key to `using` for each job")
@@ -319,17 +267,6 @@ class App(_StreamCalls):
             refuse_if_interrupted()
             return await _sql.arun(connection, operation, self._schema)
         return await asyncio.to_thread(self._do, None, kind, body, operation)
-
-
-def _acquired(name: str, request: Request) -> Lock:
-    if (fence := request.next()) is None:
-        raise TimeoutError(f"the lock {name!r} is taken")
-    return Lock(request, fence)
-
-
-def _require_held(name: str, request: Request) -> None:
-    if not request.next():
-        raise Error(f"the lock {name!r} was lost")
 
 
 def _after_fork() -> None:

@@ -45,6 +45,12 @@ class WriteLock:
         self._shm: int | None = None
         """The descriptor of `-shm`. That file stays the same for as long as `_channel` has the store open."""
 
+    def is_held_here(self) -> bool:
+        """Returns whether this process holds the lock. The store must be open."""
+        if self._path and self._shm is None:
+            self._shm = _descriptor(f"{self._path}-shm")
+        return _is_held_here(self._shm, WAL_WRITE_BYTE)
+
     def require_free(self, channel: object) -> None:
         """Raises `Error` if this process holds the lock and does not release it."""
         if not self._path:

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{full::FullEngine, lacking};
 use crate::{
     BoxFuture, Channel, CheckedSchedule, Child, Claim, Clock, DeadPage, Engine, Error, Inspection, JobPage,
-    LocalName, Name, NextTime, Outcome, QueueSettings, Result, Step, StreamInspection,
+    LocalName, LockAttempt, Name, NextTime, Outcome, QueueSettings, Result, Step, StreamInspection,
     admin::{
         details::{
             Activity, ActivityByQueue, FoundJobs, JobCount, JobDetails, JobFacts, JobList, JobScan,
@@ -17,6 +17,7 @@ use crate::{
         slices::engine::SliceEngine,
         tables::Tables,
     },
+    locks::engine::{LockEngine, LockReply, LockRequest},
     queues::{
         claim_end::{ClaimEnd, Crash},
         engine::QueueEngine,
@@ -218,6 +219,34 @@ impl QueueEngine for Fallback {
     fn forget_idempotency_keys(&self, queue: Name) -> BoxFuture<'_, Result<()>> {
         let _ = queue;
         Box::pin(async { Ok(()) })
+    }
+}
+
+impl LockEngine for Fallback {
+    fn request_lock(&self, request: LockRequest) -> BoxFuture<'_, Result<LockReply>> {
+        let attempt = self.0.try_lock(request.name, request.owner, request.ttl);
+        Box::pin(async { Ok(attempt.await?.into()) })
+    }
+
+    fn cancel_lock_request(
+        &self,
+        name: Name,
+        _waiter: i64,
+        holder: Option<LocalName>,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // The owner of a held lock gets it again, with the same fence.
+            if let Some(holder) = holder
+                && let LockAttempt::Held { fence, .. } = self.0.try_lock(name.clone(), holder, 1).await?
+            {
+                self.0.release_lock(name, fence).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
+        self.0.release_lock(name, fence)
     }
 }
 

@@ -8,6 +8,7 @@ use crate::{
         details::{ACTIVITY_MINUTES, Activity},
         engine::AdminEngine,
     },
+    locks::engine::LockEngine,
     queues::engine::QueueEngine,
     schedules::engine::ScheduleEngine,
     streams::engine::StreamEngine,
@@ -18,12 +19,12 @@ use crate::{
 
 /// An engine with all internal calls. They have no defaults, so an engine that lacks one does not compile.
 ///
-/// Locks have only released calls. An application's own [`Engine`] gets the internal ones from
-/// `fallback.rs`.
+/// An application's own [`Engine`] gets them from `fallback.rs`.
 pub trait FullEngine:
     WakeEngine
     + StreamEngine
     + QueueEngine
+    + LockEngine
     + ScheduleEngine
     + WorkerEngine
     + WorkflowEngine

@@ -93,6 +93,15 @@ impl Lease {
         }
     }
 
+    /// Postpones the first renewal until an interval of the current term has passed.
+    pub(crate) fn renewed_when_due(self) -> Self {
+        let left_then = self.window.saturating_sub(self.interval);
+        Self {
+            first_renewal: self.term().expiry.checked_sub(left_then),
+            ..self
+        }
+    }
+
     /// Renews at once when `renewal_triggers` changes.
     pub(crate) fn renewed_early_by(self, renewal_triggers: Option<ChangeReceiver>) -> Self {
         Self {
@@ -121,6 +130,11 @@ impl Lease {
     /// Returns `true` if the lease has ended.
     pub(crate) fn has_ended(&self) -> bool {
         Instant::now() >= self.term().end
+    }
+
+    /// Returns `true` if another may have the lock or the job by now.
+    pub(crate) fn has_expired(&self) -> bool {
+        Instant::now() >= self.term().expiry
     }
 
     /// Returns `true` while the store may still accept a write, even if the holder has had to stop its work.
@@ -154,7 +168,7 @@ impl Lease {
         let mut renewing = pin!(self.renew_regularly(renew, failed));
         poll_fn(|cx| match renewing.as_mut().poll(cx) {
             // After a suspension, the caller's own work may be woken before any timer of the lease.
-            Poll::Pending if Instant::now() >= self.term().expiry => Poll::Ready(Ok(())),
+            Poll::Pending if self.has_expired() => Poll::Ready(Ok(())),
             polled => polled,
         })
         .await

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// A lock that its owner holds until it expires or is released with [`release`](Self::release). Dropping this value
-/// does not release the lock.
+/// does not release the lock. A [`LockGuard`](crate::LockGuard) does that, and renews itself.
 pub struct Lock {
     engine: Arc<dyn FullEngine>,
     pub(crate) name: Name,
@@ -88,9 +88,16 @@ impl Lock {
     /// the ttl remains before the lock expires: see [`margin`](Self::margin).
     pub async fn keep(&self, ttl: i64) -> Result<()> {
         renewable("ttl", ttl)?;
+        self.keep_lease(&self.lease(ttl), ttl).await
+    }
 
+    /// Returns the lease with which [`keep_lease`](Self::keep_lease) renews the lock for `ttl`.
+    pub(super) fn lease(&self, ttl: i64) -> Lease {
         let third = Self::margin(ttl);
-        let expires = *self.expires.lock().unwrap_or_else(PoisonError::into_inner);
+        Lease::new(self.expires(), shortest(seconds(ttl)), third, third)
+    }
+
+    pub(super) async fn keep_lease(&self, lease: &Lease, ttl: i64) -> Result<()> {
         let failed = |error: &Error| {
             tracing::warn!(
                 target: log_targets::LOCK,
@@ -99,9 +106,16 @@ impl Lock {
                 "could not renew a lock; retrying"
             );
         };
-
-        let lease = Lease::new(expires, shortest(seconds(ttl)), third, third);
         lease.keep(|| self.renew(ttl), failed).await
+    }
+
+    /// Returns `true` if a third of the ttl may have passed.
+    pub(super) fn is_renewal_due(&self) -> bool {
+        self.expires() - Instant::now() <= (Self::margin(self.ttl) * 2).min(LONGEST_SLEEP / 2)
+    }
+
+    fn expires(&self) -> Instant {
+        *self.expires.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Like [`keep`](Self::keep), with the ttl for which the lock was acquired (CL-04).

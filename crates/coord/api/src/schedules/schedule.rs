@@ -73,7 +73,7 @@ impl Queue {
             job,
         };
         let next = self.engine.schedule_full(schedule, extras).await?;
-        Ok(Schedule::new(Store(self.engine.clone()), name, next))
+        Ok(Schedule::new(Store::on(self.engine.clone()), name, next))
     }
 }
 

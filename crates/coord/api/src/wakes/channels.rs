@@ -40,7 +40,7 @@ pub fn schedules() -> Channel {
     Channel::new(format!("{RESERVED}schedules"))
 }
 
-/// The channel that wakes when this lock is released. Only the lock of the schedules' leader has one (CD-02).
+/// The channel that every release of this lock wakes. Only the lock of the schedules' leader has one (CD-02).
 pub fn released(lock: &Name) -> Option<Channel> {
     (*lock == Name::scheduler()).then(schedules)
 }

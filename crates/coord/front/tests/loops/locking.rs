@@ -113,7 +113,7 @@ fn cl_04_two_calls_in_one_process_never_share_a_lock() {
         assert!(try_acquire(&world).await.is_none());
 
         let expiring = async {
-            world.script.called("try_lock", 3).await;
+            world.script.called("request_lock", 2).await;
             world.clock.advance(60);
         };
         let (second, ()) = tokio::join!(world.store.acquire_lock("l", MINUTE), expiring);

@@ -5,6 +5,7 @@
 
 mod endings;
 mod heartbeats;
+mod lock_guards;
 mod locking;
 mod lost_claims;
 mod own_engine;

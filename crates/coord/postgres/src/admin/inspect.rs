@@ -24,9 +24,7 @@ pub(crate) const STREAMS: &str = "SELECT s.*, coalesce(c.long_name, c.consumer),
         ORDER BY s.name LIMIT $2) s \
     LEFT JOIN {schema}.consumers c ON c.stream = s.name ORDER BY s.name";
 
-const LOCKS: &str = "SELECT l.name, l.owner, l.fence, l.expires_at - c.now_s FROM {schema}.locks l, \
-    (SELECT {schema}.clock($1) AS now_s OFFSET 0) c \
-    WHERE l.owner IS NOT NULL AND l.expires_at > c.now_s ORDER BY l.name";
+const LOCKS: &str = "SELECT * FROM {schema}.held_locks($1) ORDER BY name COLLATE \"C\"";
 
 const SCHEDULES: &str = "SELECT name, spec, queue, next_at FROM {schema}.schedules ORDER BY name";
 

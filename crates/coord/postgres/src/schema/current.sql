@@ -280,6 +280,17 @@ CREATE TRIGGER late_events_follow AFTER INSERT ON esker.late_events
     FOR EACH ROW EXECUTE FUNCTION esker.follow_id('"esker".late_events_id_seq');
 ALTER TABLE esker.late_events ENABLE REPLICA TRIGGER late_events_follow;
 
+CREATE TABLE esker.lock_waiters (
+    name text COLLATE "C" NOT NULL,
+    waiter bigint NOT NULL,
+    ticket bigint NOT NULL,
+    expires_at bigint NOT NULL,
+    is_absent boolean NOT NULL,
+    CONSTRAINT lock_waiters_pkey PRIMARY KEY (name, waiter)
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000);
+CREATE INDEX lock_waiters_expiring ON esker.lock_waiters USING btree (expires_at);
+CREATE INDEX lock_waiters_line ON esker.lock_waiters USING btree (name, ticket);
+
 CREATE UNLOGGED TABLE esker.locked_keys (
     number bigint NOT NULL,
     CONSTRAINT locked_keys_pkey PRIMARY KEY (number)
@@ -294,6 +305,8 @@ CREATE TABLE esker.locks (
     ttl bigint,
     CONSTRAINT locks_pkey PRIMARY KEY (name)
 ) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=50);
+CREATE INDEX locks_held ON esker.locks USING btree (expires_at)
+    WHERE (owner IS NOT NULL);
 
 CREATE TABLE esker.queue_activity (
     queue text COLLATE "C" NOT NULL,
@@ -427,6 +440,8 @@ CREATE FUNCTION esker.assign_idempotency_keys(first_ids bigint[], sources intege
     new_ids bigint[]) RETURNS bigint[];
 CREATE FUNCTION esker.before_new_jobs() RETURNS trigger;
 CREATE FUNCTION esker.cancel(queue_name text, job bigint) RETURNS boolean;
+CREATE FUNCTION esker.cancel_lock_request(given_now bigint, lock_name text, waiter_id bigint,
+    holder text) RETURNS boolean;
 CREATE FUNCTION esker.cancel_with_children(queue_name text, job bigint) RETURNS bigint;
 CREATE FUNCTION esker.changed(job esker.jobs) RETURNS bigint;
 CREATE FUNCTION esker.check_consumer(consumer text) RETURNS void;
@@ -587,6 +602,7 @@ CREATE FUNCTION esker.free_key(now_s bigint, queue_name text, key text) RETURNS 
 CREATE FUNCTION esker.gate_lock(queue_name text) RETURNS bigint;
 CREATE FUNCTION esker.get_offset(stream text, consumer text) RETURNS bigint;
 CREATE FUNCTION esker.has_live_children(job bigint, step_name text) RETURNS boolean;
+CREATE FUNCTION esker.has_lock_waiters(now_s bigint, lock_name text) RETURNS boolean;
 CREATE FUNCTION esker.has_overdue(now_s bigint, mark esker.bookmark) RETURNS boolean;
 CREATE FUNCTION esker.hashed_channel(name text) RETURNS text;
 CREATE FUNCTION esker.heartbeat(given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text,
@@ -594,6 +610,8 @@ CREATE FUNCTION esker.heartbeat(given_now bigint, queue_name text, job bigint, c
 CREATE FUNCTION esker.heartbeat_job(id bigint, token bigint, extend bigint DEFAULT NULL::bigint,
     given_now bigint DEFAULT NULL::bigint) RETURNS bigint;
 CREATE FUNCTION esker.held_claims(queue_name text) RETURNS SETOF bigint;
+CREATE FUNCTION esker.held_locks(given_now bigint) RETURNS TABLE(name text, owner text, fence bigint,
+    expires_in_s bigint);
 CREATE FUNCTION esker.insert_jobs(now_s bigint, queue_names text[], journals boolean[], job_queues integer[],
     delays bigint[], run_ats bigint[], priorities bigint[], expiries bigint[], attempts_allowed bigint[],
     visibilities bigint[], backoffs bigint[], retentions bigint[], boundaries bigint[], payloads bytea[],
@@ -711,6 +729,7 @@ CREATE FUNCTION esker.redrive_slice(selected_at bigint, queue_name text, ids big
     OUT blocked bigint) RETURNS record;
 CREATE FUNCTION esker.release_job(id bigint, token bigint,
     given_now bigint DEFAULT NULL::bigint) RETURNS void;
+CREATE FUNCTION esker.release_lock(given_now bigint, lock_name text, held_fence bigint) RETURNS boolean;
 CREATE FUNCTION esker.remembered(setting text) RETURNS bigint;
 CREATE FUNCTION esker.reopen_steps(job bigint, names text[]) RETURNS void;
 CREATE FUNCTION esker.repair_counters() RETURNS TABLE(counter text, stream text, value bigint, used bigint);
@@ -718,6 +737,10 @@ CREATE FUNCTION esker.report(given_now bigint, queue_name text, job bigint, clai
     report json) RETURNS boolean;
 CREATE FUNCTION esker.report_progress(given_now bigint, queue_name text, job bigint, claim bigint,
     claimed_by text, report json) RETURNS boolean;
+CREATE FUNCTION esker.request_lock(given_now bigint, lock_name text, new_owner text, lock_ttl bigint,
+    waiter_id bigint, overtakes_after bigint, waiter_ttl bigint, most_ahead bigint, most_pruned bigint,
+    OUT held_fence bigint, OUT held_until bigint, OUT wait_ms bigint, OUT last_fence bigint,
+    OUT ahead bigint, OUT wakes boolean) RETURNS record;
 CREATE FUNCTION esker.restore_key(job bigint) RETURNS void;
 CREATE FUNCTION esker.resume_job_ids() RETURNS void;
 CREATE FUNCTION esker.resume_stream(stream_name text) RETURNS boolean;

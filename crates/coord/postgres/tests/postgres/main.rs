@@ -19,6 +19,7 @@ mod isolation;
 mod joining;
 mod key_locks;
 mod keys;
+mod locks;
 mod old_snapshots;
 mod open;
 mod options;

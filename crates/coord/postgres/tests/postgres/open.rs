@@ -161,6 +161,7 @@ async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
         "job_steps autovacuum_vacuum_scale_factor=0.01 autovacuum_vacuum_threshold=1000".to_owned(),
         format!("jobs {soon} fillfactor=70 vacuum_index_cleanup=on toast {soon}"),
         "late_events autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
+        "lock_waiters autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
         "locked_keys autovacuum_vacuum_scale_factor=0 autovacuum_vacuum_threshold=1000".to_owned(),
         format!("locks {often}=50"),
         "queue_activity fillfactor=70".to_owned(),

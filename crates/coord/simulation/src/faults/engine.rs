@@ -10,9 +10,9 @@ use esker_coord_api::{
     internal::{
         Activity, ActivityByQueue, AdminEngine, ClaimEnd, ConsumerDeletion, ConsumerQuery, ConsumerStatus,
         Crash, DeclinedJob, Exchange, ExchangeReply, FoundJobs, FullEngine, FullJob, HeldSnapshot, JobCount,
-        JobDetails, JobExtras, JobList, JobScan, KeyKind, Owners, QueueEngine, QueuePoll, ScheduleEngine,
-        SettingsEdit, SliceEngine, StepReset, StoredConsumer, StoredFailure, StreamEngine, Tables,
-        WakeEngine, WorkerEngine, WorkflowEngine, engine,
+        JobDetails, JobExtras, JobList, JobScan, KeyKind, LockEngine, LockReply, LockRequest, Owners,
+        QueueEngine, QueuePoll, ScheduleEngine, SettingsEdit, SliceEngine, StepReset, StoredConsumer,
+        StoredFailure, StreamEngine, Tables, WakeEngine, WorkerEngine, WorkflowEngine, engine,
     },
 };
 
@@ -256,6 +256,14 @@ impl QueueEngine for FaultyEngine {
             }
             Ok(was_valid)
         })
+    }
+}
+
+impl LockEngine for FaultyEngine {
+    forward! {
+        request_lock(request: LockRequest) -> LockReply;
+        cancel_lock_request(name: Name, waiter: i64, holder: Option<LocalName>) -> ();
+        release_lock_unflushed(name: Name, fence: i64) -> bool;
     }
 }
 

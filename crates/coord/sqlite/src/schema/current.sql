@@ -266,6 +266,18 @@ CREATE INDEX esker_jobs_claimed ON esker_jobs (queue_id, state, claim_expires_at
         WHERE claim_expires_at IS NOT NULL;
 CREATE INDEX esker_jobs_expiring ON esker_jobs (queue_id, state, expires_at) WHERE expires_at IS NOT NULL;
 
+CREATE TABLE esker_lock_waiters (
+    name TEXT NOT NULL,
+    waiter INTEGER NOT NULL,
+    ticket INTEGER NOT NULL,
+    expires_at INTEGER NOT NULL,
+    -- 1 from the moment a waiter of this line was overtaken, until this one's next request.
+    is_absent INTEGER NOT NULL,
+    PRIMARY KEY (name, waiter)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX esker_lock_waiters_expiring ON esker_lock_waiters (expires_at);
+CREATE INDEX esker_lock_waiters_line ON esker_lock_waiters (name, ticket);
+
 CREATE TABLE esker_locks (
     name TEXT PRIMARY KEY NOT NULL,
     -- The newest fence. The row stays after a release, so that the fence only grows (CL-03).

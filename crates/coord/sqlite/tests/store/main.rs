@@ -10,6 +10,7 @@ mod counters;
 mod current_schema;
 mod idempotency;
 mod joined;
+mod locks;
 mod options;
 mod plain_sql;
 mod processes;

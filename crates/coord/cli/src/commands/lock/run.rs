@@ -1,20 +1,21 @@
 //! `esker lock run`: runs a command under a lock, and stops it when the lock is lost.
 
 use std::{
+    error::Error as _,
     ffi::OsString,
     io::{self, IsTerminal as _},
-    pin::pin,
     process,
     time::Duration,
 };
 
 use anyhow::Context as _;
-use esker_coord::{Lock, Store};
+use esker_coord::{Lock, LockGuard, Name, Store};
+use esker_coord_api::{internal::GuardRequest, with_sources};
 use esker_db_api::internal::parse_seconds;
 use esker_external::internal::{Program, Scope, Signal, exit_code};
 use tokio::{
     process::Command,
-    time::{Instant, sleep},
+    time::{Instant, timeout_at},
 };
 
 use crate::{
@@ -75,9 +76,6 @@ fn ttl(text: &str) -> Result<u32, &'static str> {
     }
 }
 
-/// The pause between attempts to acquire a held lock, as no wake announces its release.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
-
 /// The longest time between SIGTERM and SIGKILL for a command that lost its lock.
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -92,13 +90,11 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
     }
     // The interrupt may have come during the last attempt.
     if context.interrupt.is_set() {
-        release(&lock, args.ttl).await;
         return Ok(Exit::Interrupted);
     }
     let (mut hangups, mut running) = match start(&args.command, lock.fence(), on_terminal) {
         Ok(started) => started,
         Err(error) => {
-            release(&lock, args.ttl).await;
             eprintln!(
                 "error: cannot run {}: {error}",
                 printable(&args.command[0].to_string_lossy())
@@ -107,18 +103,17 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
             return Ok(Exit::Command(if missing { 127 } else { 126 }));
         }
     };
-    let mut kept = pin!(lock.keep(args.ttl.into()));
     let mut interrupt = context.interrupt.clone();
     let mut interrupted = false;
     let ended = loop {
         tokio::select! {
             ended = running.wait() => break ended?,
-            lost = &mut kept => {
+            lost = lock.lost() => {
                 running.stop(Lock::margin(args.ttl.into()).min(GRACE)).await.context("cannot wait for the command")?;
                 let message = format!("the lock `{}` was lost, and the command was stopped", printable(&args.name));
-                return Err(match lost {
-                    Ok(()) => anyhow::anyhow!("{message}: it expired or was released by another process"),
-                    Err(error) => anyhow::Error::new(error).context(message),
+                return Err(match lost.source() {
+                    None => anyhow::anyhow!("{message}: it expired or was released by another process"),
+                    Some(error) => anyhow::anyhow!("{message}: {}", with_sources(error)),
                 });
             }
             signal = interrupt.wait(), if !interrupted => {
@@ -129,7 +124,7 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
         }
     };
     anyhow::ensure!(
-        release(&lock, args.ttl).await,
+        lock.release().await.is_ok(),
         "the lock `{}` was lost before the command exited",
         printable(&args.name)
     );
@@ -138,58 +133,59 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
 }
 
 /// Acquires the lock. Returns `None` if the user stops the wait.
-async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result<Option<Lock>> {
+async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result<Option<LockGuard>> {
     let owner = args.owner.clone().unwrap_or_else(crate::system::host_name);
-    // Two processes with one owner name would both hold the lock.
-    let owner = format!("{owner}:{}-{:08x}", process::id(), fastrand::u32(..));
+    let owner = format!("{owner}:{}", process::id());
+    let ttl = Duration::from_secs(args.ttl.into());
+    let new_request = || GuardRequest::new(store, Name::new(&args.name)?, Some(&owner), ttl);
     let name = printable(&args.name);
-    let began = Instant::now();
-    let has_waited = |seconds: u32| began.elapsed() >= Duration::from_secs(seconds.into());
-    let mut failed = false;
-    let mut announced = false;
-    while !context.interrupt.is_set() {
-        // An interrupt does not cancel an attempt: the lock would stay held without a holder.
-        match attempt(store, args, &owner, failed).await {
+
+    let Some(seconds) = args.wait else {
+        return match new_request()?.take_if_free().await? {
+            Some(lock) => Ok(Some(lock)),
+            None => anyhow::bail!("`{name}` is held by {}", holder(store, &args.name).await),
+        };
+    };
+    let deadline = Instant::now() + Duration::from_secs(seconds.into());
+
+    let request = loop {
+        if context.interrupt.is_set() {
+            return Ok(None);
+        }
+
+        let mut request = new_request()?;
+        let taken = if seconds == 0 {
+            request.take_if_free().await
+        } else {
+            request.take_or_join().await
+        };
+        match taken {
             Ok(Some(lock)) => return Ok(Some(lock)),
-            Ok(None) => {
-                let holder = holder(store, &args.name);
-                match args.wait {
-                    None => anyhow::bail!("`{name}` is held by {}", holder.await),
-                    Some(seconds) if has_waited(seconds) => {
-                        anyhow::bail!("after {seconds} s, `{name}` is still held by {}", holder.await)
-                    }
-                    Some(_) if !announced => {
-                        eprintln!("waiting for `{name}`, held by {}", holder.await);
-                        announced = true;
-                    }
-                    Some(_) => {}
-                }
-                context.interrupt.race(sleep(RETRY_PAUSE)).await;
+            Ok(None) => break request,
+            Err(error) if Instant::now() >= deadline => {
+                let message = format!("`{name}` was not acquired within {seconds} s");
+                return Err(anyhow::Error::new(error).context(message));
             }
-            // The failed attempt may have acquired the lock; the next one finds out.
-            Err(error) => match args.wait {
-                None => return Err(error.into()),
-                Some(seconds) if has_waited(seconds) => {
-                    let message = format!("`{name}` was not acquired within {seconds} s");
-                    return Err(anyhow::Error::new(error).context(message));
-                }
-                Some(_) => {
-                    pause_before_retry(store, error).await?;
-                    failed = true;
-                }
-            },
+            Err(error) => {
+                drop(request);
+                pause_before_retry(store, error).await?;
+            }
+        }
+    };
+
+    if Instant::now() < deadline {
+        eprintln!(
+            "waiting for `{name}`, held by {}",
+            holder(store, &args.name).await
+        );
+        match context.interrupt.race(timeout_at(deadline, request.wait())).await {
+            None => return Ok(None),
+            Some(Ok(lock)) => return Ok(Some(lock?)),
+            Some(Err(_elapsed)) => {}
         }
     }
-    Ok(None)
-}
-
-/// Tries once to acquire the lock. An earlier attempt that `failed` may have acquired it, so its time is renewed then.
-async fn attempt(store: &Store, args: &Run, owner: &str, failed: bool) -> esker_coord::Result<Option<Lock>> {
-    let ttl = args.ttl.into();
-    match store.try_lock(&args.name, owner, ttl).await? {
-        Some(lock) if failed => Ok(lock.renew(ttl).await?.then_some(lock)),
-        other => Ok(other),
-    }
+    let holder = holder(store, &args.name).await;
+    anyhow::bail!("after {seconds} s, `{name}` is still held by {holder}")
 }
 
 /// The owner of a held lock, for messages.
@@ -198,16 +194,6 @@ async fn holder(store: &Store, name: &str) -> String {
     let holder = locks.into_iter().find(|lock| lock.name == name);
     // The lock may have been released since.
     holder.map_or_else(|| "another process".to_owned(), |lock| printable(&lock.owner))
-}
-
-/// Releases the lock. Returns `false` if it was lost before. A failure of the store is only logged: the command has ended,
-/// and the lock expires by itself.
-async fn release(lock: &Lock, ttl: u32) -> bool {
-    lock.release().await.unwrap_or_else(|error| {
-        let error = error.report();
-        tracing::warn!(error, "the lock could not be released; it expires within {ttl} s");
-        true
-    })
 }
 
 fn start(words: &[OsString], fence: i64, on_terminal: bool) -> io::Result<(Hangups, Program)> {

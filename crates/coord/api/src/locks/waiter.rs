@@ -1,0 +1,250 @@
+//! Waiting in a lock's line (CL-05 to CL-07).
+
+use std::{pin::pin, time::Duration};
+
+use esker_db_api::{
+    internal::{Instant, random},
+    sleep,
+};
+use futures_util::{FutureExt as _, select_biased};
+use tokio::runtime::Handle;
+
+use super::{
+    cleanup::{self, CLEANUP_WAIT, within},
+    engine::{LockReply, LockRequest, lock_channel},
+};
+use crate::{
+    BoxFuture, Error, LocalName, Lock, Name, Outcome, Result, Store, WakeReceiver, wakes::wait::until,
+};
+
+/// The longest time between two requests. Wakes can be lost, and older programs send none.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same for the first in the line. It is shorter than every [`reservation`], so a lost wake costs no turn.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time between two requests for a lock that is about to expire.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The least time between two requests, for each waiter ahead. Every release wakes the whole line, and this keeps the
+/// rate of its requests from growing with the square of its length.
+const PAUSE_PER_WAITER: Duration = Duration::from_millis(2);
+
+/// The time for which a waiter leaves a free lock to those ahead: 0.6 to 0.75 s. The earliest waiter overtakes first.
+fn reservation(ahead: u32) -> Duration {
+    Duration::from_millis(750 - 150 / u64::from(ahead.max(1)))
+}
+
+/// A call that wants a lock. If it is dropped in a tokio runtime, it leaves the line, and frees a lock that it has
+/// taken without knowing.
+pub(crate) struct Waiter {
+    pub(super) store: Store,
+    pub(super) request: LockRequest,
+    /// `false` if other calls may hold the lock under the same owner. This one then never frees it.
+    has_unique_owner: bool,
+    /// The request that is under way. The cleanup waits for it, so that it does not come first.
+    in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
+    last_reply: Option<LockReply>,
+    /// The last fence of the free lock, and the moment at which this waiter first saw it reserved for others.
+    reserved_since: Option<(i64, Instant)>,
+    /// `true` if a request has failed, but may have taken effect or may still do so.
+    pub(super) is_in_doubt: bool,
+    /// `true` if the store may have this waiter in the line or as the holder.
+    needs_cleanup: bool,
+    wakes: Option<WakeReceiver>,
+    runtime: Option<Handle>,
+}
+
+impl Waiter {
+    pub(crate) fn new(store: &Store, name: Name, owner: LocalName, ttl: i64, has_unique_owner: bool) -> Self {
+        Self {
+            store: store.clone(),
+            request: LockRequest {
+                name,
+                owner,
+                ttl,
+                waiter: random(|rng| rng.i64(..)),
+                is_first: true,
+                overtakes_after: None,
+            },
+            has_unique_owner,
+            in_flight: None,
+            last_reply: None,
+            reserved_since: None,
+            is_in_doubt: false,
+            needs_cleanup: false,
+            wakes: None,
+            runtime: Handle::try_current().ok(),
+        }
+    }
+
+    /// Waits for the lock, and returns the first error.
+    pub(crate) async fn wait(mut self) -> Result<Lock> {
+        loop {
+            if let Some(lock) = self.request().await? {
+                self.hand_over();
+                return Ok(lock);
+            }
+            self.pause().await?;
+        }
+    }
+
+    /// Takes the lock if it is this waiter's turn, and otherwise stands in the line.
+    pub(super) async fn request(&mut self) -> Result<Option<Lock>> {
+        let (engine, request) = (self.store.0.clone(), self.request.clone());
+        self.send(Box::pin(async move { engine.request_lock(request).await }))
+            .await
+    }
+
+    /// Takes the lock if it is free, whoever waits for it.
+    pub(super) async fn request_out_of_turn(&mut self) -> Result<Option<Lock>> {
+        let (engine, request) = (self.store.0.clone(), self.request.clone());
+        let attempt = async move { engine.try_lock(request.name, request.owner, request.ttl).await };
+        let lock = self
+            .send(Box::pin(attempt.map(|attempt| Ok(attempt?.into()))))
+            .await?;
+        self.needs_cleanup = lock.is_some();
+        Ok(lock)
+    }
+
+    async fn send(&mut self, request: BoxFuture<'static, Result<LockReply>>) -> Result<Option<Lock>> {
+        let asked = Instant::now();
+        let reply = self.in_flight.insert(request).await;
+        self.in_flight = None;
+
+        let is_unknown = is_unknown(&reply);
+        self.is_in_doubt |= is_unknown;
+        self.needs_cleanup |= is_unknown || reply.is_ok();
+        let reply = reply?;
+        let was_holder = matches!(self.last_reply.replace(reply), Some(LockReply::Held { .. }));
+        self.request.is_first = false;
+
+        let LockReply::Held { fence, until } = reply else {
+            return Ok(None);
+        };
+        let (name, ttl) = (self.request.name.clone(), self.request.ttl);
+        // Only a lock that this very request has taken is known to have its whole ttl.
+        let is_new = self.has_unique_owner && !self.is_in_doubt && !was_holder;
+        let left = if is_new {
+            Duration::from_secs(ttl.unsigned_abs())
+        } else {
+            until.wait
+        };
+        Ok(Some(Lock::new(
+            self.store.0.clone(),
+            name,
+            fence,
+            ttl,
+            asked,
+            left,
+        )))
+    }
+
+    /// Leaves the release of the lock to its new holder.
+    pub(super) fn hand_over(&mut self) {
+        self.needs_cleanup = false;
+    }
+
+    /// Waits until the next request may have another answer.
+    pub(super) async fn pause(&mut self) -> Result<()> {
+        if self.wakes.is_none() && self.listen().await {
+            // The lock may have been released before the listening began.
+            return Ok(());
+        }
+
+        let (ahead, limit, expiry) = match self.last_reply {
+            Some(LockReply::HeldByOther { expiry, ahead }) if expiry.wait.is_zero() => {
+                (ahead, EXPIRY_PAUSE, None)
+            }
+            Some(LockReply::HeldByOther { expiry, ahead: 0 }) => (0, FIRST_POLL_INTERVAL, Some(expiry)),
+            Some(LockReply::HeldByOther { expiry, ahead }) => (ahead, POLL_INTERVAL, Some(expiry)),
+            Some(LockReply::Reserved { last_fence, ahead }) => {
+                (ahead, self.reservation_left(last_fence, ahead), None)
+            }
+            Some(LockReply::Held { .. }) | None => return Ok(()),
+        };
+
+        let (timer, expired) = (sleep(limit), until(&*self.store.0, expiry));
+        let woken = async {
+            let Some(wakes) = &mut self.wakes else {
+                return std::future::pending().await;
+            };
+            if ahead > 0 {
+                sleep(PAUSE_PER_WAITER * ahead).await;
+            }
+            wakes.recv().await.ok_or(Error::Closed)
+        };
+        select_biased! {
+            woken = pin!(woken.fuse()) => drop(woken?),
+            () = expired.fuse() => {}
+            () = pin!(timer.fuse()) => {}
+        }
+
+        if let Some(LockReply::Reserved { last_fence, ahead }) = self.last_reply
+            && self.reservation_left(last_fence, ahead).is_zero()
+        {
+            self.request.overtakes_after = Some(last_fence);
+        }
+        Ok(())
+    }
+
+    /// Returns whether listening has begun. Without it, the waiter polls.
+    async fn listen(&mut self) -> bool {
+        let listening = self.store.0.listen(lock_channel(&self.request.name));
+        self.wakes = within(FIRST_POLL_INTERVAL, listening).await.and_then(Result::ok);
+        self.wakes.is_some()
+    }
+
+    /// Returns the time for which the lock stays reserved for those ahead.
+    fn reservation_left(&mut self, last_fence: i64, ahead: u32) -> Duration {
+        let known = self.reserved_since.filter(|(fence, _)| *fence == last_fence);
+        let (_, since) = *self
+            .reserved_since
+            .insert(known.unwrap_or((last_fence, Instant::now())));
+        reservation(ahead).saturating_sub(since.elapsed())
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        let in_flight = self.in_flight.take();
+        let needs_cleanup = self.needs_cleanup || in_flight.is_some();
+        let Some(runtime) = self.runtime.as_ref().filter(|_| needs_cleanup) else {
+            return;
+        };
+
+        let (store, request) = (self.store.clone(), self.request.clone());
+        let (has_unique_owner, mut is_in_doubt) = (self.has_unique_owner, self.is_in_doubt);
+        let mut last_reply = self.last_reply;
+        let under_way = store.1.begin(&request.name);
+        cleanup::spawn(runtime, async move {
+            if let Some(in_flight) = in_flight {
+                let reply = within(CLEANUP_WAIT, in_flight).await;
+                is_in_doubt |= reply.as_ref().is_none_or(is_unknown);
+                last_reply = reply.and_then(Result::ok).or(last_reply);
+            }
+
+            let may_hold = is_in_doubt || matches!(last_reply, Some(LockReply::Held { .. }));
+            let holder = (may_hold && has_unique_owner).then(|| request.owner.clone());
+            let cancel =
+                || (store.0).cancel_lock_request(request.name.clone(), request.waiter, holder.clone());
+            if holder.is_some() {
+                cleanup::retry(&request.name, request.ttl, cancel).await;
+            } else {
+                // If this fails, the others overtake the waiter.
+                let _cancelled = cancel().await;
+            }
+            drop(under_way);
+
+            if is_in_doubt && has_unique_owner {
+                cleanup::cancel_repeatedly(&store, &request).await;
+            }
+        });
+    }
+}
+
+fn is_unknown(reply: &Result<LockReply>) -> bool {
+    reply
+        .as_ref()
+        .is_err_and(|error| error.outcome() == Outcome::Unknown)
+}

@@ -1,0 +1,110 @@
+//! The lines in which the waiters for locks take turns (CL-05).
+
+use esker_coord_api::{
+    BoxFuture, Channel, Engine as _, LocalName, LockAttempt, Name, Result,
+    internal::{LockEngine, LockReply, LockRequest, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
+};
+
+use super::{Holder, Locks, Row};
+use crate::MemoryEngine;
+
+#[derive(Clone)]
+pub(super) struct Waiter {
+    id: i64,
+    expires_at: i64,
+    is_absent: bool,
+}
+
+impl Waiter {
+    fn is_present(&self, now: i64) -> bool {
+        !self.is_absent && self.expires_at > now
+    }
+}
+
+impl Row {
+    fn live_holder(&self, now: i64) -> Option<&Holder> {
+        self.holder.as_ref().filter(|holder| holder.expires_at > now)
+    }
+
+    /// Wakes the line, if a waiter is present.
+    pub(super) fn wake_line(&self, name: &Name, now: i64, wakes: &mut Vec<Channel>) {
+        if self.line.iter().any(|waiter| waiter.is_present(now)) {
+            wakes.push(lock_channel(name));
+        }
+    }
+
+    /// Makes a waiter present, and returns the number of those ahead.
+    fn join_line(&mut self, id: i64, now: i64) -> u32 {
+        let present = Waiter {
+            id,
+            expires_at: now.saturating_add(WAITER_TTL_S),
+            is_absent: false,
+        };
+        match self.line.iter_mut().find(|waiter| waiter.id == id) {
+            Some(waiter) => *waiter = present,
+            None => self.line.push(present),
+        }
+        self.line.retain(|waiter| waiter.expires_at > now);
+
+        let earlier = self.line.iter().take_while(|waiter| waiter.id != id);
+        let ahead = earlier.filter(|waiter| waiter.is_present(now)).count();
+        u32::try_from(ahead).unwrap_or(u32::MAX).min(MAX_WAITERS_AHEAD)
+    }
+}
+
+impl Locks {
+    fn row(&mut self, name: &Name) -> &mut Row {
+        self.0.entry(name.clone()).or_default()
+    }
+
+    fn request(&mut self, request: &LockRequest, now: i64, wakes: &mut Vec<Channel>) -> LockReply {
+        let row = self.row(&request.name);
+        let ahead = row.join_line(request.waiter, now);
+        let (is_free, last_fence) = (row.live_holder(now).is_none(), row.fence);
+        if is_free && !request.has_turn(ahead, last_fence) {
+            return LockReply::Reserved { last_fence, ahead };
+        }
+
+        match self.take(&request.name, request.owner.clone(), request.ttl, now) {
+            LockAttempt::HeldByOther(expiry) => LockReply::HeldByOther { expiry, ahead },
+            LockAttempt::Held { fence, until } => {
+                let row = self.row(&request.name);
+                row.line.retain(|waiter| waiter.id != request.waiter);
+                if is_free && ahead > 0 {
+                    row.wake_line(&request.name, now, wakes);
+                    row.line.iter_mut().for_each(|waiter| waiter.is_absent = true);
+                }
+                LockReply::Held { fence, until }
+            }
+        }
+    }
+}
+
+impl LockEngine for MemoryEngine {
+    fn request_lock(&self, request: LockRequest) -> BoxFuture<'_, Result<LockReply>> {
+        self.write(|state, now, wakes| state.locks.request(&request, now, wakes))
+    }
+
+    fn cancel_lock_request(
+        &self,
+        name: Name,
+        waiter: i64,
+        holder: Option<LocalName>,
+    ) -> BoxFuture<'_, Result<()>> {
+        self.write(|state, now, wakes| {
+            let row = state.locks.row(&name);
+            let waiters = row.line.len();
+            row.line.retain(|other| other.id != waiter);
+            let released = row.holder.take_if(|held| Some(&held.owner) == holder.as_ref());
+
+            let has_changed = released.is_some() || row.line.len() < waiters;
+            if has_changed && row.live_holder(now).is_none() {
+                row.wake_line(&name, now, wakes);
+            }
+        })
+    }
+
+    fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
+        self.release_lock(name, fence)
+    }
+}

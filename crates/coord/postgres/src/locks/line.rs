@@ -1,0 +1,96 @@
+//! The lines in which the waiters for locks take turns (CL-05). `line.sql` decides.
+
+use esker_coord_api::{
+    BoxFuture, Engine as _, LocalName, Name, Result,
+    internal::{
+        LockEngine, LockReply, LockRequest, MAX_PRUNED_WAITERS, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel,
+    },
+};
+use esker_db_postgres::{Database, Error as DatabaseError};
+use tokio_postgres::types::Type;
+
+use crate::{Error, PostgresEngine, queues::next_time, text::escape};
+
+const REQUEST: &str = "SELECT held_fence, held_until, wait_ms, last_fence, ahead, wakes \
+    FROM {schema}.request_lock($1, $2, $3, $4, $5, $6, $7, $8, $9)";
+
+async fn request_lock(database: &Database, request: &LockRequest) -> Result<LockReply, Error> {
+    let rows = database
+        .write(
+            REQUEST,
+            &[
+                (&database.now(), Type::INT8),
+                (&request.name.as_str(), Type::TEXT),
+                (&escape(request.owner.as_str()), Type::TEXT),
+                (&request.ttl, Type::INT8),
+                (&request.waiter, Type::INT8),
+                (&request.overtakes_after, Type::INT8),
+                (&WAITER_TTL_S, Type::INT8),
+                (&i64::from(MAX_WAITERS_AHEAD), Type::INT8),
+                (&i64::from(MAX_PRUNED_WAITERS), Type::INT8),
+            ],
+        )
+        .await?;
+
+    let row = rows.first().ok_or(DatabaseError::Lost)?;
+    if row.get("wakes") {
+        database.wake([lock_channel(&request.name)]);
+    }
+
+    let ahead = u32::try_from(row.get::<_, i64>("ahead")).unwrap_or(MAX_WAITERS_AHEAD);
+    let until = next_time(row.get("held_until"), row.get("wait_ms"));
+    Ok(match (row.get("held_fence"), until) {
+        (Some(fence), Some(until)) => LockReply::Held { fence, until },
+        (_, Some(expiry)) => LockReply::HeldByOther { expiry, ahead },
+        (_, None) => LockReply::Reserved {
+            last_fence: row.get::<_, Option<i64>>("last_fence").unwrap_or(0),
+            ahead,
+        },
+    })
+}
+
+const CANCEL: &str = "SELECT {schema}.cancel_lock_request($1, $2, $3, $4)";
+
+async fn cancel(
+    database: &Database,
+    name: &Name,
+    waiter: i64,
+    holder: Option<&LocalName>,
+) -> Result<(), Error> {
+    let rows = database
+        .write(
+            CANCEL,
+            &[
+                (&database.now(), Type::INT8),
+                (&name.as_str(), Type::TEXT),
+                (&waiter, Type::INT8),
+                (&holder.map(|holder| escape(holder.as_str())), Type::TEXT),
+            ],
+        )
+        .await?;
+
+    if rows.first().is_some_and(|row| row.get(0)) {
+        database.wake([lock_channel(name)]);
+    }
+    Ok(())
+}
+
+impl LockEngine for PostgresEngine {
+    fn request_lock(&self, request: LockRequest) -> BoxFuture<'_, Result<LockReply>> {
+        self.run(move |database| async move { request_lock(&database, &request).await })
+    }
+
+    fn cancel_lock_request(
+        &self,
+        name: Name,
+        waiter: i64,
+        holder: Option<LocalName>,
+    ) -> BoxFuture<'_, Result<()>> {
+        self.run(move |database| async move { cancel(&database, &name, waiter, holder.as_ref()).await })
+    }
+
+    /// This flushes all the same. The waiters outlive a crash of the server, and a lost release would block them.
+    fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
+        self.release_lock(name, fence)
+    }
+}

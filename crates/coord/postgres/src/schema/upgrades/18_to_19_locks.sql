@@ -1,0 +1,13 @@
+
+-- The lines in which the waiters for locks take turns (see `locks/line.sql`).
+CREATE TABLE {schema}.lock_waiters (
+    name text COLLATE "C" NOT NULL,
+    waiter bigint NOT NULL,
+    ticket bigint NOT NULL,
+    expires_at bigint NOT NULL,
+    -- True from the moment a waiter of this line was overtaken, until this one's next request.
+    is_absent boolean NOT NULL,
+    PRIMARY KEY (name, waiter)
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
+CREATE INDEX lock_waiters_line ON {schema}.lock_waiters (name, ticket);
+CREATE INDEX lock_waiters_expiring ON {schema}.lock_waiters (expires_at);
