@@ -12,7 +12,7 @@ mod progress;
 
 use std::{pin::pin, time::Duration};
 
-use esker_db_api::{Backoff, internal::Instant, sleep};
+use esker_db_api::{Backoff, sleep};
 use futures_util::{FutureExt as _, select_biased};
 use tokio_util::sync::CancellationToken;
 
@@ -21,10 +21,11 @@ use self::{
     progress::{Progress, Step},
 };
 use crate::{
-    ConsumerFailure, Error, EventBatch, JobError, LocalName, Lock, LockAttempt, Name, Result, Store, Stream,
-    locks::lock::unique_owner,
+    ConsumerFailure, Error, EventBatch, JobError, LocalName, LockGuard, Name, Result, Store, Stream,
+    locks::guard::GuardRequest,
     log_targets,
-    wakes::wait::{LAST_CALLS_TIMEOUT, Waiting, Woken},
+    wakes::wait::{Waiting, Woken},
+    with_sources,
 };
 
 /// The shortest time between two reads of the offset during a back-off, because each publish is a wake.
@@ -61,6 +62,7 @@ pub struct ReadyBatches {
 
 /// One replica of a consumer.
 pub struct Consumer {
+    store: Store,
     stream: Stream,
     name: LocalName,
     options: ConsumerOptions,
@@ -74,6 +76,7 @@ impl Consumer {
         Name::new(name)?;
 
         Ok(Self {
+            store: store.clone(),
             stream: store.stream(stream)?,
             name: LocalName::new(name)?,
             options,
@@ -82,10 +85,9 @@ impl Consumer {
 
     /// Handles batches whenever this replica has the lock, until the stop. It waits out failures of the database.
     pub async fn run(&self, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
-        let owner = LocalName::trusted(unique_owner());
         let mut backoff = Backoff::default();
         loop {
-            let lock = match until.stop.run_until_cancelled(self.stand_by(&owner)).await {
+            let lock = match until.stop.run_until_cancelled(self.stand_by()).await {
                 Some(Ok(lock)) => lock,
                 Some(Err(error)) => {
                     self.warn_if_transient(error)?;
@@ -122,25 +124,17 @@ impl Consumer {
     }
 
     /// Makes the consumer known, so that a trim keeps its events (CS-17), and waits for its lock.
-    async fn stand_by(&self, owner: &LocalName) -> Result<Lock> {
+    async fn stand_by(&self) -> Result<LockGuard> {
         Progress::new(self).load().await?;
 
-        let engine = &self.stream.engine;
-        let name = Name::consumer_lock(self.stream.name(), self.name.as_str());
-        let ttl = self.options.ttl_s;
-        loop {
-            let asked = Instant::now();
-            if let LockAttempt::Held { fence, until } =
-                engine.try_lock(name.clone(), owner.clone(), ttl).await?
-            {
-                return Ok(Lock::new(engine.clone(), name, fence, ttl, asked, until.wait));
-            }
-            sleep(Duration::from_millis(500)).await;
-        }
+        let lock = Name::consumer_lock(self.stream.name(), self.name.as_str());
+        GuardRequest::new(&self.store, lock, None, self.options.ttl)?
+            .wait()
+            .await
     }
 
     /// Handles batches until the stop, or until the lock is lost.
-    async fn lead(&self, lock: Lock, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
+    async fn lead(&self, lock: LockGuard, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
         let (stream, consumer) = (self.stream.name(), self.name.as_str());
         tracing::debug!(target: log_targets::CONSUMER, stream, consumer, "this replica runs the consumer");
 
@@ -149,18 +143,21 @@ impl Consumer {
             until.grace_expired.run_until_cancelled(sleep(until.grace)).await;
         };
         let result = select_biased! {
-            _ = pin!(lock.keep_alive().fuse()) => {
-                tracing::warn!(target: log_targets::CONSUMER, stream, consumer, "this replica has lost the consumer's lock; standing by");
+            loss = pin!(lock.lost().fuse()) => {
+                tracing::warn!(
+                    target: log_targets::CONSUMER,
+                    stream,
+                    consumer,
+                    reason = with_sources(&loss),
+                    "this replica no longer runs the consumer; standing by"
+                );
                 Ok(())
             }
             followed = pin!(self.follow(handler, &until.stop).fuse()) => followed,
             () = pin!(grace_is_over.fuse()) => Ok(()),
         };
 
-        select_biased! {
-            _ = pin!(lock.release().fuse()) => {}
-            () = pin!(sleep(LAST_CALLS_TIMEOUT).fuse()) => {}
-        }
+        let _was_lost = lock.release().await;
         result
     }
 

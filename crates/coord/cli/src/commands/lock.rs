@@ -3,6 +3,7 @@
 mod run;
 
 use esker_coord::{Name, Store};
+use esker_coord_api::internal::inspect_without_streams;
 use serde_json::json;
 
 use crate::{
@@ -58,7 +59,7 @@ pub(crate) async fn run(context: Context, args: LockArgs) -> anyhow::Result<Exit
 }
 
 async fn release(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> {
-    let mut locks = store.inspect().await?.locks;
+    let mut locks = inspect_without_streams(store).await?.locks;
     // The store's own lock has a reserved name and cannot be released.
     locks.retain(|lock| Name::new(&lock.name).is_ok());
     Name::new(name)?;
@@ -83,7 +84,7 @@ async fn release(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> 
 }
 
 async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
-    let locks = store.inspect().await?.locks;
+    let locks = inspect_without_streams(store).await?.locks;
     if json {
         output::line(format_args!("{:#}", serde_json::to_value(locks)?))?;
         return Ok(Exit::Done);

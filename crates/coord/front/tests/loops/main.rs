@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod consumers;
 mod endings;
 mod heartbeats;
 mod lock_guards;

@@ -15,7 +15,7 @@ const MAX_BATCH_SIZE: usize = 10_000;
 #[must_use]
 pub struct ConsumerOptions {
     pub(super) batch_size: usize,
-    pub(super) ttl_s: i64,
+    pub(super) ttl: Duration,
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -23,7 +23,7 @@ impl Default for ConsumerOptions {
     fn default() -> Self {
         Self {
             batch_size: 100,
-            ttl_s: 15,
+            ttl: Duration::from_secs(15),
             timeout: None,
         }
     }
@@ -39,8 +39,7 @@ impl ConsumerOptions {
     /// Sets the time after which another replica takes over from one that has crashed. It is at least 2 seconds,
     /// and 15 by default.
     pub fn ttl(self, ttl: Duration) -> Self {
-        let ttl_s = ceil_seconds(ttl);
-        Self { ttl_s, ..self }
+        Self { ttl, ..self }
     }
 
     /// Lets a batch fail with the error `timed out` after this time. By default, a handler can take any time.
@@ -57,6 +56,6 @@ impl ConsumerOptions {
         if self.timeout.is_some_and(|timeout| timeout.is_zero()) {
             return Err(Error::option("timeout", "it must be positive"));
         }
-        renewable("ttl", self.ttl_s)
+        renewable("ttl", ceil_seconds(self.ttl))
     }
 }

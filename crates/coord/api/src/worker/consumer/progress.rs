@@ -98,6 +98,7 @@ impl<'a> Progress<'a> {
             stream,
             name,
             options,
+            ..
         } = self.consumer;
         if !std::mem::take(&mut self.is_offset_fresh) {
             self.load().await?;

@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::Context as _;
 use esker_coord::{Lock, LockGuard, Name, Store};
+use esker_coord_api::internal::inspect_without_streams;
 use esker_coord_api::{internal::GuardRequest, with_sources};
 use esker_db_api::internal::parse_seconds;
 use esker_external::internal::{Program, Scope, Signal, exit_code};
@@ -190,7 +191,10 @@ async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result
 
 /// The owner of a held lock, for messages.
 async fn holder(store: &Store, name: &str) -> String {
-    let locks = store.inspect().await.map(|found| found.locks).unwrap_or_default();
+    let locks = inspect_without_streams(store)
+        .await
+        .map(|found| found.locks)
+        .unwrap_or_default();
     let holder = locks.into_iter().find(|lock| lock.name == name);
     // The lock may have been released since.
     holder.map_or_else(|| "another process".to_owned(), |lock| printable(&lock.owner))

@@ -1,0 +1,472 @@
+//! The consumers and outboxes of a typed worker (CS-13 to CS-15, CS-17, CO-03).
+
+use std::{future::pending, time::Duration};
+
+use esker_coord::{
+    BatchContext, CancellationToken, ConsumerOptions, Error, JobError, NewJob, Result, Store, Stream,
+    WorkOptions, WorkReport, Worker,
+};
+use esker_coord_simulation::Fault;
+use tokio::{
+    task::{JoinHandle, spawn},
+    time::{Instant, sleep},
+};
+
+use crate::{
+    time::run_within,
+    worker::Log,
+    world::{World, run},
+};
+
+const MOMENT: Duration = Duration::from_millis(10);
+
+/// Logs the batch's offsets, and acts on the payloads of its events.
+async fn handle(batch: BatchContext<Log>) -> Result<(), JobError> {
+    let offsets: Vec<_> = batch.events().iter().map(|event| event.offset).collect();
+    let missed = Some(batch.missed()).filter(|missed| *missed > 0);
+    let missed = missed
+        .map(|missed| format!(" missed {missed}"))
+        .unwrap_or_default();
+    batch.state().add(format!("{offsets:?}{missed}"));
+
+    let has = |payload: &str| {
+        batch
+            .events()
+            .iter()
+            .any(|event| event.payload.as_bytes() == payload.as_bytes())
+    };
+    if has("slow") {
+        sleep(Duration::from_secs(2)).await;
+    }
+    if has("hangs") {
+        pending::<()>().await;
+    }
+    assert!(!has("panics"), "on purpose");
+    if has("fails") {
+        return Err(JobError::fail("on purpose"));
+    }
+    if has("later") {
+        return Err(JobError::retry_after("on purpose", 5));
+    }
+    if has("snoozes") {
+        return Err(JobError::snooze(3));
+    }
+
+    if !has("forgets") {
+        batch.save().await?;
+    }
+    if has("fails late") {
+        return Err(JobError::retry("after the save"));
+    }
+    Ok(())
+}
+
+fn worker(store: &Store, log: &Log, options: ConsumerOptions) -> Worker<Log> {
+    let failures = log.clone();
+    Worker::with_state(store, log.clone())
+        .consumer_with("s", "c", options, handle)
+        .on_consumer_error(move |failure| {
+            let (first, last, attempt) = (failure.first_offset, failure.last_offset, failure.attempt);
+            let error = failure.error.split([',', ';']).next().unwrap();
+            failures.add(format!("{first}-{last} attempt {attempt}: {error}"));
+            async {}
+        })
+}
+
+/// A worker in the background.
+struct Replica {
+    log: Log,
+    stop: CancellationToken,
+    work: JoinHandle<Result<WorkReport>>,
+}
+
+impl Replica {
+    async fn start(store: &Store) -> Self {
+        Self::start_with(store, ConsumerOptions::default()).await
+    }
+
+    async fn start_with(store: &Store, options: ConsumerOptions) -> Self {
+        let (log, stop) = (Log::default(), CancellationToken::new());
+        let grace = WorkOptions {
+            grace: Duration::from_secs(3),
+            ..WorkOptions::default()
+        };
+        let work = spawn(
+            worker(store, &log, options)
+                .options(grace)
+                .run_until(stop.clone().cancelled_owned()),
+        );
+        sleep(MOMENT).await;
+        Self { log, stop, work }
+    }
+
+    /// Lets so many seconds and a moment pass, and returns the new lines of the log.
+    async fn after(&self, seconds: u64) -> Vec<String> {
+        sleep(Duration::from_secs(seconds) + MOMENT).await;
+        self.log.take()
+    }
+
+    /// Returns the whole seconds that the stop has taken.
+    async fn stop(self) -> u64 {
+        let began = Instant::now();
+        self.stop.cancel();
+        self.work.await.unwrap().unwrap();
+        (began.elapsed() + Duration::from_millis(500)).as_secs()
+    }
+}
+
+async fn with_events(payloads: &[&'static str]) -> (World, Stream) {
+    let world = World::new();
+    let stream = world.store.stream("s").unwrap();
+    stream.publish_batch(payloads.iter().copied()).await.unwrap();
+    (world, stream)
+}
+
+#[test]
+fn cs_13_batches_begin_at_the_stored_offset_and_follow_the_stream() {
+    run(async {
+        let (world, stream) = with_events(&["a"; 6]).await;
+        stream.save_offset("c", 1).await.unwrap();
+
+        let replica = Replica::start_with(&world.store, ConsumerOptions::default().batch_size(2)).await;
+        assert_eq!(replica.after(0).await, ["[2, 3]", "[4, 5]", "[6]"]);
+        stream.publish("a").await.unwrap();
+        assert_eq!(replica.after(0).await, ["[7]"]);
+
+        // An idle consumer only renews its lock.
+        let reads = world.script.calls("read") + world.script.calls("consumer");
+        assert!(replica.after(3).await.is_empty());
+        assert_eq!(world.script.calls("read") + world.script.calls("consumer"), reads);
+        assert_eq!(replica.stop().await, 0);
+    });
+}
+
+#[test]
+fn cs_13_a_batch_has_100_events_by_default_and_reports_a_trim() {
+    run(async {
+        let (world, stream) = with_events(&["a"; 104]).await;
+        stream.save_offset("c", 1).await.unwrap();
+        stream.trim_to(3).await.unwrap();
+
+        let hundred: Vec<_> = (4..=103).collect();
+        let log = Replica::start(&world.store).await.after(0).await;
+        assert_eq!(log, [format!("{hundred:?} missed 2"), "[104]".to_owned()]);
+    });
+}
+
+#[test]
+fn cs_13_a_consumer_follows_a_seek_while_it_is_idle_busy_or_backing_off() {
+    run(async {
+        let (world, stream) = with_events(&["a", "a"]).await;
+        let replica = Replica::start(&world.store).await;
+        stream.seek("c", 0).await.unwrap();
+        assert_eq!(replica.after(0).await, ["[1, 2]", "[1, 2]"]);
+
+        // The refused save is no failure.
+        stream.publish("slow").await.unwrap();
+        assert_eq!(replica.after(1).await, ["[3]"]);
+        stream.seek("c", 0).await.unwrap();
+        assert_eq!(replica.after(3).await, ["[1, 2, 3]"]);
+
+        stream.publish_batch(["later", "a", "a"]).await.unwrap();
+        assert_eq!(replica.after(1).await, ["[4, 5, 6]", "4-6 attempt 1: on purpose"]);
+        stream.seek("c", 5).await.unwrap();
+        assert_eq!(replica.after(0).await, ["[6]"]);
+    });
+}
+
+#[test]
+fn cs_13_a_wrong_setup_fails_before_any_batch() {
+    run(async {
+        let (world, _) = with_events(&["a"]).await;
+        let log = Log::default();
+        let usual = ConsumerOptions::default();
+        let with = |options| worker(&world.store, &log, options);
+
+        for (worker, reason) in [
+            (with(usual.batch_size(0)), "batch_size"),
+            (with(usual.batch_size(10_001)), "batch_size"),
+            (with(usual.ttl(Duration::from_secs(1))), "ttl"),
+            (with(usual.timeout(Duration::ZERO)), "timeout"),
+            (with(usual).consumer("s", "c", handle), "two handlers"),
+            (
+                with(usual).consumer("s", "line\nbreak", handle),
+                "control characters",
+            ),
+            (with(usual).consumer(" ", "c", handle), "blank"),
+            (with(usual).outbox("", async |_| Ok(())), "outbox"),
+        ] {
+            let error = worker.run_until(pending()).await.unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+        assert!(log.take().is_empty());
+
+        let largest = usual.batch_size(10_000).ttl(Duration::from_secs(2));
+        with(largest).run_ready().await.unwrap();
+        assert_eq!(log.take(), ["[1]"]);
+    });
+}
+
+#[test]
+fn cs_14_a_second_replica_takes_over_at_once_after_the_last_batch_of_the_first() {
+    run(async {
+        let (world, stream) = with_events(&["slow"]).await;
+        let first = Replica::start(&world.store).await;
+        let second = Replica::start(&world.another().0).await;
+        stream.publish("a").await.unwrap();
+        assert!(matches!(
+            stream.delete_consumer("c").await,
+            Err(Error::ConsumerRunning { .. })
+        ));
+
+        let first_log = first.log.clone();
+        assert_eq!(first.stop().await, 2);
+        assert_eq!(first_log.take(), ["[1]"]);
+        assert_eq!(second.after(0).await, ["[2]"]);
+    });
+}
+
+#[test]
+fn cs_14_the_grace_period_ends_a_batch_that_hangs() {
+    run(async {
+        let (world, _) = with_events(&["hangs"]).await;
+        let first = Replica::start(&world.store).await;
+        let second = Replica::start(&world.another().0).await;
+
+        assert_eq!(first.stop().await, 3);
+        assert_eq!(second.after(0).await, ["[1]"]);
+    });
+}
+
+#[test]
+fn cs_14_a_replica_that_is_cut_off_gives_up_its_batch_and_another_follows_after_the_ttl() {
+    run_within(Duration::from_mins(2), async {
+        let (world, stream) = with_events(&[]).await;
+        let (cut_off, script) = world.another();
+        let (began, dropped) = (CancellationToken::new(), CancellationToken::new());
+        let tokens = (began.clone(), dropped.clone());
+        let first = Worker::with_state(&cut_off, tokens).consumer("s", "c", async |batch| {
+            let _dropped = batch.state().1.drop_guard_ref();
+            batch.state().0.cancel();
+            pending().await
+        });
+        let first = spawn(first.run_until(pending()));
+
+        stream.publish("a").await.unwrap();
+        began.cancelled().await;
+        let second = Replica::start(&world.store).await;
+        script.fail_all(Fault::Aborted);
+
+        world.clock.advance(14);
+        assert!(second.after(14).await.is_empty());
+        assert!(dropped.is_cancelled() && !first.is_finished());
+        world.clock.advance(1);
+        assert_eq!(second.after(0).await, ["[1]"]);
+    });
+}
+
+#[test]
+fn cs_14_consumers_whose_names_read_alike_have_locks_of_their_own() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        let mut worker = Worker::with_state(&world.store, log.clone());
+        for (stream, name) in [("b@c", "a"), ("c", "a@b"), ("c", "a%40b")] {
+            worker = worker.consumer(stream, name, handle);
+        }
+        for stream in ["b@c", "c"] {
+            world.store.stream(stream).unwrap().publish("a").await.unwrap();
+        }
+
+        worker.run_until(sleep(MOMENT)).await.unwrap();
+        assert_eq!(log.take(), ["[1]"; 3]);
+    });
+}
+
+#[test]
+fn cs_15_a_failure_is_narrowed_to_its_event_which_only_an_operator_skips() {
+    for (payload, error, seconds) in [
+        ("fails", "on purpose", 0),
+        ("panics", "panicked: on purpose", 0),
+        ("forgets", "the handler has returned", 0),
+        ("hangs", "timed out", 1),
+    ] {
+        run(async {
+            let (world, stream) = with_events(&["a", payload, "a", "a"]).await;
+            let options = ConsumerOptions::default()
+                .batch_size(3)
+                .timeout(Duration::from_secs(1));
+            let replica = Replica::start_with(&world.store, options).await;
+
+            assert_eq!(
+                replica.after(seconds).await,
+                ["[1, 2, 3]", &format!("1-3 attempt 1: {error}")]
+            );
+            assert_eq!(
+                replica.after(1 + seconds).await,
+                ["[1]", "[2]", &format!("2-2 attempt 1: {error}")]
+            );
+            assert_eq!(
+                replica.after(1 + seconds).await,
+                ["[2]", &format!("2-2 attempt 2: {error}")]
+            );
+
+            // Past the failed batch, the batches have their full size again.
+            stream.publish("a").await.unwrap();
+            assert!(stream.skip("c", 2).await.unwrap());
+            sleep(Duration::from_millis(200)).await;
+            assert_eq!(replica.after(0).await, ["[3]", "[4, 5]"]);
+        });
+    }
+}
+
+#[test]
+fn cs_15_the_back_off_doubles_up_to_about_a_minute_however_often_the_stream_wakes() {
+    run_within(Duration::from_mins(10), async {
+        let (world, stream) = with_events(&["fails"]).await;
+        let replica = Replica::start(&world.store).await;
+        replica.log.take();
+
+        for longest in [1, 2, 4, 8, 16, 32, 64, 64, 64] {
+            let mut seconds = 0;
+            loop {
+                stream.publish("a").await.unwrap();
+                sleep(Duration::from_secs(1)).await;
+                seconds += 1;
+                if !replica.log.take().is_empty() {
+                    break;
+                }
+            }
+            assert!(
+                (longest / 2..=longest).contains(&seconds),
+                "{seconds} of {longest}"
+            );
+        }
+        assert_eq!(stream.get_offset("c").await.unwrap(), 0);
+    });
+}
+
+#[test]
+fn cs_15_an_error_can_name_its_delay_and_a_snooze_is_no_failure() {
+    run(async {
+        let (world, stream) = with_events(&["later"]).await;
+        let replica = Replica::start(&world.store).await;
+        assert_eq!(replica.after(4).await, ["[1]", "1-1 attempt 1: on purpose"]);
+        assert_eq!(replica.after(1).await, ["[1]", "1-1 attempt 2: on purpose"]);
+
+        stream.publish_batch(["a", "snoozes"]).await.unwrap();
+        stream.skip("c", 1).await.unwrap();
+        assert_eq!(replica.after(2).await, ["[2, 3]"]);
+        assert_eq!(replica.after(1).await, ["[2, 3]"]);
+    });
+}
+
+#[test]
+fn cs_15_an_error_after_the_save_is_reported_and_repeats_nothing() {
+    run(async {
+        let (world, stream) = with_events(&["a", "fails late"]).await;
+        let replica = Replica::start(&world.store).await;
+        assert_eq!(
+            replica.after(0).await,
+            ["[1, 2]", "1-2 attempt 1: after the save"]
+        );
+
+        stream.publish_batch(["a", "a"]).await.unwrap();
+        assert_eq!(replica.after(0).await, ["[3, 4]"]);
+    });
+}
+
+#[test]
+fn cs_15_a_failure_is_reported_even_if_the_database_fails_too() {
+    run(async {
+        let (world, stream) = with_events(&[]).await;
+        let replica = Replica::start(&world.store).await;
+        world.script.pass("consumer", 1);
+        world.script.fail("consumer", [Fault::Aborted]);
+        world.script.fail("set_consumer_failure", [Fault::Aborted]);
+
+        stream.publish_batch(["a", "fails"]).await.unwrap();
+        assert_eq!(replica.after(0).await, ["[1, 2]", "1-2 attempt 1: on purpose"]);
+        assert_eq!(
+            replica.after(1).await,
+            ["[1]", "[2]", "2-2 attempt 1: on purpose"]
+        );
+    });
+}
+
+#[test]
+fn cs_17_a_consumer_counts_from_its_start_also_on_a_standby_and_after_a_deletion() {
+    run(async {
+        let (world, stream) = with_events(&["hangs"]).await;
+        stream.save_offset("other", 1).await.unwrap();
+
+        let (standby, script) = world.another();
+        script.fail("request_lock", [Fault::Unanswered]);
+        let replica = Replica::start(&standby).await;
+        assert_eq!(stream.trim_consumed().await.unwrap(), 0);
+        replica.stop().await;
+
+        stream.seek("c", 1).await.unwrap();
+        let _replica = Replica::start(&world.store).await;
+        stream.delete().await.unwrap();
+        sleep(MOMENT).await;
+        let offset = stream.publish("hangs").await.unwrap();
+        stream.save_offset("other", offset).await.unwrap();
+        assert_eq!(stream.trim_consumed().await.unwrap(), 0);
+    });
+}
+
+#[test]
+fn cj_30_run_ready_gives_a_consumer_the_events_of_jobs_and_stops_at_a_failing_one() {
+    run(async {
+        let (world, _) = with_events(&[]).await;
+        let log = Log::default();
+        world.store.outbox("o").unwrap().enqueue("").await.unwrap();
+
+        let worker = worker(&world.store, &log, ConsumerOptions::default()).outbox("o", async |job| {
+            job.store()
+                .stream("s")?
+                .publish_batch(["a", "fails", "a"])
+                .await?;
+            Ok(())
+        });
+        worker.run_ready().await.unwrap();
+        let lines = log.take();
+        let batches: Vec<_> = lines.iter().filter(|line| line.starts_with('[')).collect();
+        assert_eq!(
+            (batches, lines.len()),
+            (["[1, 2, 3]", "[1]", "[2]"].map(String::from).iter().collect(), 5)
+        );
+    });
+}
+
+#[test]
+fn co_03_a_worker_delivers_an_outbox_in_the_order_of_a_serial_key() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        let outbox = world.store.outbox("hooks").unwrap();
+        for (payload, key) in [("a1", "a"), ("a2", "a"), ("b1", "b")] {
+            outbox.enqueue(NewJob::new(payload).serial(key, 1)).await.unwrap();
+        }
+
+        let worker = Worker::with_state(&world.store, log.clone())
+            .middleware(async |job, next| {
+                job.state().add(String::from_utf8_lossy(job.payload.as_bytes()));
+                next.run().await
+            })
+            .on_error(async |failure, job| job.state().add(failure.error))
+            .outbox("hooks", async |job| {
+                match (job.payload.as_bytes(), job.attempts) {
+                    (b"a1", 1) => Err(JobError::retry("unreachable")),
+                    _ => Ok(()),
+                }
+            });
+        worker.run_ready().await.unwrap();
+        assert_eq!(log.take(), ["a1", "unreachable", "b1"]);
+
+        world.clock.advance(5);
+        let report = worker.run_until(sleep(MOMENT)).await.unwrap();
+        assert_eq!((log.take(), report.acked), (vec!["a1".into(), "a2".into()], 2));
+    });
+}
