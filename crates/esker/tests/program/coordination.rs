@@ -298,6 +298,11 @@ fn cs_17_consumed_events_consumers_and_streams_are_deleted() {
     folder.ok(&["stream", "delete-consumer", "a", "old"]);
     assert_eq!(trim().stdout, "deleted 1\n");
 
+    for (after, warns) in [("1", true), ("2", false)] {
+        let read = folder.run(&["stream", "read", "a", "--after", after]);
+        assert_eq!(read.stderr.contains("were trimmed before they were read"), warns);
+    }
+
     let page = folder.json(&["stream", "list", "--after", "a", "--limit", "1"]);
     assert_eq!(
         (page.as_array().unwrap().len(), &page[0]["name"]),

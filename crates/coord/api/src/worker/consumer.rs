@@ -85,6 +85,7 @@ impl Consumer {
 
     /// Handles batches whenever this replica has the lock, until the stop. It waits out failures of the database.
     pub async fn run(&self, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
+        let mut progress = Progress::new(self);
         let mut backoff = Backoff::default();
         loop {
             let lock = match until.stop.run_until_cancelled(self.stand_by()).await {
@@ -98,7 +99,7 @@ impl Consumer {
             };
 
             backoff.reset();
-            self.lead(lock, handler, until).await?;
+            self.lead(lock, &mut progress, handler, until).await?;
         }
     }
 
@@ -134,7 +135,13 @@ impl Consumer {
     }
 
     /// Handles batches until the stop, or until the lock is lost.
-    async fn lead(&self, lock: LockGuard, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
+    async fn lead(
+        &self,
+        lock: LockGuard,
+        progress: &mut Progress<'_>,
+        handler: &impl BatchHandler,
+        until: &ConsumerStop,
+    ) -> Result<()> {
         let (stream, consumer) = (self.stream.name(), self.name.as_str());
         tracing::debug!(target: log_targets::CONSUMER, stream, consumer, "this replica runs the consumer");
 
@@ -153,7 +160,7 @@ impl Consumer {
                 );
                 Ok(())
             }
-            followed = pin!(self.follow(handler, &until.stop).fuse()) => followed,
+            followed = pin!(self.follow(progress, handler, &until.stop).fuse()) => followed,
             () = pin!(grace_is_over.fuse()) => Ok(()),
         };
 
@@ -161,13 +168,17 @@ impl Consumer {
         result
     }
 
-    /// Handles batches until the stop. A failure of the database keeps the count of the handler's attempts.
-    async fn follow(&self, handler: &impl BatchHandler, stop: &CancellationToken) -> Result<()> {
-        let mut progress = Progress::new(self);
+    /// Handles batches until the stop. It retries after a failure of the database.
+    async fn follow(
+        &self,
+        progress: &mut Progress<'_>,
+        handler: &impl BatchHandler,
+        stop: &CancellationToken,
+    ) -> Result<()> {
         let mut backoff = Backoff::default();
         loop {
             let Err(error) = self
-                .follow_until_error(&mut progress, &mut backoff, handler, stop)
+                .follow_until_error(progress, &mut backoff, handler, stop)
                 .await
             else {
                 return Ok(());
@@ -185,7 +196,11 @@ impl Consumer {
         stop: &CancellationToken,
     ) -> Result<()> {
         // Listen before the first read, so that no event or seek is missed between them.
-        let Some(wakes) = stop.run_until_cancelled(self.stream.listen()).await else {
+        let resuming = async {
+            let wakes = self.stream.listen().await?;
+            progress.resume(handler).await.map(|()| wakes)
+        };
+        let Some(wakes) = stop.run_until_cancelled(resuming).await else {
             return Ok(());
         };
         let mut waiting = Waiting::new(self.stream.engine.clone(), wakes?);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use esker_coord::{NewEvent, Store, Stream, StreamEvent, inspection::StreamInspection};
-use esker_coord_api::internal::engine;
+use esker_coord_api::internal::{count_missed, engine};
 use seek::{Seek, Skip};
 use serde_json::json;
 
@@ -181,7 +181,7 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             let mut left = args.limit;
             let mut found = false;
             while left > 0 {
-                let events = stream.read_since(after, left.min(PAGE)).await?;
+                let events = read(&stream, after, left.min(PAGE)).await?;
                 let Some(last) = events.last() else { break };
                 found = true;
                 (after, left) = (last.offset, left - i64::try_from(events.len())?);
@@ -245,7 +245,7 @@ async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
         (None, None) => last,
     };
     loop {
-        let events = match stream.read_since(after, PAGE).await {
+        let events = match read(&stream, after, PAGE).await {
             Ok(events) => events,
             Err(error) => {
                 pause_before_retry(store, error).await?;
@@ -264,6 +264,13 @@ async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
             }
         }
     }
+}
+
+/// Reads a page, and warns of the events that were trimmed before it (CS-10).
+async fn read(stream: &Stream, after: i64, limit: i64) -> esker_coord::Result<Vec<StreamEvent>> {
+    let events = stream.read_since(after, limit).await?;
+    count_missed(stream, None, after, &events).await?;
+    Ok(events)
 }
 
 /// The saved offset of a consumer. A consumer without one begins with the first event; its name may be mistyped, so the

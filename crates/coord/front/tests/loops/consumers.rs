@@ -395,6 +395,21 @@ fn cs_15_a_failure_is_reported_even_if_the_database_fails_too() {
 }
 
 #[test]
+fn cs_15_a_batch_that_loses_its_lock_is_narrowed_too() {
+    run_within(Duration::from_mins(1), async {
+        let (world, _) = with_events(&["a", "hangs"]).await;
+        world.script.fail("renew_lock", [Fault::Unanswered]);
+        let replica = Replica::start(&world.store).await;
+
+        let lines = replica.after(15).await;
+        assert_eq!(
+            lines,
+            ["[1, 2]", "1-2 attempt 1: the batch was interrupted", "[1]", "[2]"]
+        );
+    });
+}
+
+#[test]
 fn cs_17_a_consumer_counts_from_its_start_also_on_a_standby_and_after_a_deletion() {
     run(async {
         let (world, stream) = with_events(&["hangs"]).await;

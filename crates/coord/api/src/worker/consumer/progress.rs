@@ -23,6 +23,9 @@ const MAX_ERROR_CHARS: usize = 8000;
 
 const NOT_SAVED: &str = "the handler has returned, but its batch is not saved; save the batch, and commit";
 
+const LOCK_LOST: &str = "the batch was interrupted, because its worker could not renew the consumer's lock; \
+    on SQLite, keep each transaction shorter than half of the consumer's ttl";
+
 /// What a consumer does after a batch.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
@@ -46,6 +49,8 @@ pub(super) struct Progress<'a> {
     /// The events up to this offset are handled one at a time.
     narrowed_to: i64,
     has_stored_failure: bool,
+    /// The batch whose handler has not returned. It stays here if the handler is dropped.
+    running: Option<ConsumerFailure>,
 }
 
 impl<'a> Progress<'a> {
@@ -57,6 +62,7 @@ impl<'a> Progress<'a> {
             failures: 0,
             narrowed_to: 0,
             has_stored_failure: false,
+            running: None,
         }
     }
 
@@ -90,6 +96,25 @@ impl<'a> Progress<'a> {
             self.narrowed_to = self.narrowed_to.max(failure.last_offset);
         }
         Ok(has_moved)
+    }
+
+    /// Catches up after a time without the lock or the database.
+    ///
+    /// A batch that was interrupted counts as failed. On SQLite, its own long transaction may have blocked the
+    /// lock's renewal, which only a smaller batch can avoid.
+    pub(super) async fn resume(&mut self, handler: &impl BatchHandler) -> Result<()> {
+        self.is_offset_fresh = false;
+        let has_moved = self.load().await?;
+
+        if let Some(interrupted) = self.running.take().filter(|_| !has_moved) {
+            let failure = ConsumerFailure {
+                attempt: self.failures + 1,
+                error: LOCK_LOST.to_owned(),
+                ..interrupted
+            };
+            self.note_failure(failure, handler).await;
+        }
+        Ok(())
     }
 
     /// Reads the events after the stored offset, or returns `None` if there are none.
@@ -141,7 +166,9 @@ impl<'a> Progress<'a> {
             attempt: batch.attempt,
             error: String::new(),
         };
+        self.running = Some(failure.clone());
         let result = handler.handle(batch).await;
+        self.running = None;
 
         // If the offset cannot be read, the handler's error must still be reported.
         let has_moved = match (self.load().await, &result) {
@@ -174,12 +201,17 @@ impl<'a> Progress<'a> {
             return Ok(Step::Continue);
         }
 
+        let is_narrowing = failure.first_offset < failure.last_offset;
+        self.note_failure(failure, handler).await;
+        Ok(pause(delay_s, is_narrowing))
+    }
+
+    async fn note_failure(&mut self, failure: ConsumerFailure, handler: &impl BatchHandler) {
         self.failures = failure.attempt;
         self.narrowed_to = self.narrowed_to.max(failure.last_offset);
-        let is_narrowing = failure.first_offset < failure.last_offset;
+
         self.store_failure(Some(&failure)).await;
         handler.report(failure);
-        Ok(pause(delay_s, is_narrowing))
     }
 
     /// The handler has failed after its save, or its save was refused. Only the former is an error of the app.
