@@ -105,7 +105,7 @@ impl App {
         }
 
         if self.has_consumer {
-            worker = self.add_consumer(worker);
+            worker = Self::add_consumer(worker);
             tokio::spawn(Arc::clone(self).operate());
         }
 

@@ -113,7 +113,7 @@ class App(_StreamCalls):
         """
         if not isinstance(name, str):
             raise TypeError('an outbox needs a name, as in `@app.outbox("webhooks")`')
-        return self.task(**{**OUTBOX_OPTIONS, **options, "name": OUTBOX_PREFIX + name})
+        return self.task(**OUTBOX_OPTIONS | options | {"name": OUTBOX_PREFIX + name})
 
     def consumer(self, stream: str, name: str, **options: Unpack[ConsumerOptions]) -> Callable[[C], C]:
         """A decorator for a function that gets the events of a stream as a `Batch`, in order, and saves each batch.

@@ -73,7 +73,7 @@ class Consumer(Task[[Batch], Any]):
         self, app: "App", function: Callable[[Batch], Any], stream: str, name: str, options: ConsumerOptions
     ) -> None:
         given = checked(options, ConsumerOptions)
-        own = {option: given.pop(option) for option in ("batch_size", "ttl") if option in given}
+        own: Body = {option: given.pop(option) for option in ("batch_size", "ttl") if option in given}
         super().__init__(app, function, {**given, "name": f"{name}@{stream}", "convert": False})
         self._consumer: Body = {"stream": stream, "name": name, **own}
 

@@ -50,7 +50,7 @@ def failure_of(report: Body, error: BaseException | None) -> Failure:
         error = (JobTimeout if report["cause"] == "timeout" else JobFailed)(report["error"])
         if report["stack"]:
             error.add_note(f"The task was at:\n{report['stack']}")
-    payload = payload_of(report) if "payload_json" in report else report.get("payload")
+    payload: Any = payload_of(report) if "payload_json" in report else report.get("payload")
     return Failure(
         job_id=report["id"],
         queue=report["queue"],

@@ -39,7 +39,7 @@ pub(crate) enum ProjectionEvent {
 }
 
 impl App {
-    pub(super) fn add_consumer(&self, worker: Worker<Arc<Self>>) -> Worker<Arc<Self>> {
+    pub(super) fn add_consumer(worker: Worker<Arc<Self>>) -> Worker<Arc<Self>> {
         let options = ConsumerOptions::default()
             .batch_size(4)
             .timeout(Duration::from_secs(25));
