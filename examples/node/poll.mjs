@@ -6,7 +6,7 @@
 //   node poll.mjs serve
 //   curl -X POST localhost:8000/votes/tea
 //   curl -N localhost:8000/counts             # add -H 'Last-Event-ID: 7' to resume
-//   esker stream seek votes counter --start   # counts all votes again
+//   esker stream rewind votes counter         # counts all votes again
 import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { App } from 'esker';

@@ -7,7 +7,7 @@ It needs the packages esker and sqlalchemy, and psycopg for PostgreSQL.
     python poll.py serve
     curl -X POST localhost:8000/votes/tea
     curl -N localhost:8000/counts             # add -H 'Last-Event-ID: 7' to resume
-    esker stream seek votes counter --start   # counts all votes again
+    esker stream rewind votes counter         # counts all votes again
 """
 
 import asyncio

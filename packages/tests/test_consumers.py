@@ -47,6 +47,17 @@ def test_work_60_batches_arrive_in_order_with_missed_and_unreadable_events(world
     assert entries(world, "runs", 2) == [BLOCKING] * 2
 
 
+def test_work_60_a_consumer_that_crashes_hurts_no_job(on_sqlite, language):
+    on_sqlite.enqueue("lasts")
+    work(on_sqlite, language, "lasts shared@events")
+    assert entries(on_sqlite, "jobs", 1) == ["begins"]
+
+    on_sqlite.app.publish("events", "crashes")
+    assert [failure[0] for failure in entries(on_sqlite, "failures", 2)] == ["shared", "shared"]
+    on_sqlite.touch("job-goes-on")
+    assert entries(on_sqlite, "jobs", 2) == ["begins", "ends"]
+
+
 def test_work_60_a_consumer_does_not_wait_for_the_slots_of_jobs(on_sqlite, language):
     consumers = ["blocking", "shared"] + ["threaded"] * (language == "python")
     work(on_sqlite, language, " ".join(["occupies", *(f"{consumer}@events" for consumer in consumers)]))
@@ -62,6 +73,13 @@ def test_work_60_a_consumer_runs_in_the_process_of_a_node_server(on_sqlite):
     on_sqlite.app.publish("events", "first")
     work(on_sqlite, "node", "shared@events", IN_PROCESS="1")
     wait_for_offset(on_sqlite, 1, "shared")
+
+
+def test_work_62_node_refuses_a_save_that_would_commit_by_itself(on_postgres):
+    on_postgres.app.publish("events", "first")
+    work(on_postgres, "node", "mistaken@events")
+    assert entries(on_postgres, "jobs", 1) == [["TypeError", "TypeError"]]
+    assert on_postgres.app.saved_offset("events", "mistaken") == 0
 
 
 def test_work_62_the_save_of_a_paused_replica_is_refused(world, language):
@@ -128,7 +146,7 @@ def test_work_61_a_failure_reaches_the_hooks_and_doctor_and_is_skipped(
     log = "\n".join(world.read("stderr"))
     assert f"the consumer {queue} has failed at events 1 to 3, in attempt 1" in log
     doctor = world.run(PROGRAM, "--store", world.url, "doctor").stdout
-    assert "fails at event 2" in doctor and "skip STREAM CONSUMER 2" in doctor
+    assert "fails at event 2" in doctor and f"skip events {consumer} 2" in doctor
     assert error in doctor
 
     world.esker("stream", "skip", "events", consumer, 2)

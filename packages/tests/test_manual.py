@@ -99,13 +99,19 @@ def test_work_08_the_node_server_of_the_guide_runs_a_job_and_stops(on_sqlite):
     stop(server)
 
 
-def test_work_08_the_django_guide_runs_its_schedule_and_its_workflow(on_sqlite):
-    settings, tasks, workflow = blocks("django", "python")
-    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": on_sqlite.url}
+def write_django_guide(world):
+    settings, tasks, workflow, backend = blocks("django", "python")
+    settings = settings.replace("esker.django.backend.Backend", "shop.backend.ShopBackend")
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": world.url}
     base = f"INSTALLED_APPS = ['django_tasks']\nDATABASES = {{'default': {database}}}\n"
-    (on_sqlite.folder / "settings.py").write_text(base + settings)
-    (on_sqlite.folder / "shop").mkdir()
-    (on_sqlite.folder / "shop/tasks.py").write_text(tasks.replace("django.tasks", "django_tasks") + workflow)
+    (world.folder / "settings.py").write_text(base + settings)
+    (world.folder / "shop").mkdir()
+    (world.folder / "shop/tasks.py").write_text(tasks.replace("django.tasks", "django_tasks") + workflow)
+    (world.folder / "shop/backend.py").write_text(backend)
+
+
+def test_work_08_the_django_guide_runs_its_schedule_and_its_workflow(on_sqlite):
+    write_django_guide(on_sqlite)
     script = """
 from django_tasks import default_task_backend
 from esker.testing import Jobs
@@ -122,6 +128,43 @@ with Jobs(default_task_backend.app()) as jobs:
 """
     done = on_sqlite.run(sys.executable, "-m", "django", "shell", "--settings=settings", "-v0", "-c", script)
     assert (done.returncode, done.stdout) == (0, "report for sales\ncharging\nshipping\n"), done.stderr
+
+
+def test_work_64_the_django_guide_runs_its_consumer(on_sqlite):
+    write_django_guide(on_sqlite)
+    script = """
+from django.db import connection
+from django_tasks import default_task_backend
+from esker.testing import Jobs
+
+app = default_task_backend.app()
+with Jobs(app) as jobs:
+    app.publish("orders", "tea", connection=connection)
+    app.publish("orders", "cake", connection=connection)
+    jobs.run_ready()
+    print(app.saved_offset("orders", "sales"))
+"""
+    done = on_sqlite.run(sys.executable, "-m", "django", "shell", "--settings=settings", "-v0", "-c", script)
+    assert (done.returncode, done.stdout) == (0, "recording 2 sales\n2\n"), done.stderr
+
+
+def test_work_64_the_apps_of_a_django_backend_share_one_process(on_sqlite):
+    write_django_guide(on_sqlite)
+    script = """
+import sys
+from django_tasks import default_task_backend
+
+started = []
+sys.addaudithook(lambda event, arguments, started=started: event == "subprocess.Popen" and started.append(arguments))
+first, second = default_task_backend.app(), default_task_backend.app()
+with first.lock("a"), second.lock("b"):
+    pass
+first.close()
+with second.lock("a"), default_task_backend.app().lock("b"):
+    print(len(started))
+"""
+    done = on_sqlite.run(sys.executable, "-m", "django", "shell", "--settings=settings", "-v0", "-c", script)
+    assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
 
 def test_work_08_the_example_fulfils_an_order(on_sqlite, language):

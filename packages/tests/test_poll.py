@@ -123,7 +123,7 @@ def test_work_63_a_thousand_browsers_get_each_count_once_through_a_kill_and_a_re
         await all_have(len(votes))
 
         # The rebuild begins while new votes are counted.
-        seeking = asyncio.to_thread(world.esker, "stream", "seek", "votes", "counter", "--start", "--json")
+        seeking = asyncio.to_thread(world.esker, "stream", "rewind", "votes", "counter", "--json")
         moved, _ = await asyncio.gather(seeking, vote_round())
         expected = counted(votes[: json.loads(moved)["from"]]) + counted(votes)
         await all_have(len(expected))

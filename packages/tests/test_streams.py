@@ -308,7 +308,13 @@ def test_work_56_offsets_can_be_read_and_moved_and_events_deleted(world):
     app = world.app
     assert (app.newest_offset("s"), app.saved_offset("s", "a")) == (0, 0)
     app.publish_many("s", range(9))
-    assert (app.trim_consumed("s"), app.seek("s", "a", 8), app.seek("s", "a", 5), app.seek("s", "b", 2)) == (0, 0, 8, 0)
+    with pytest.raises(esker.Error, match="no consumer"):
+        app.seek("s", "a", 8)
+    with pytest.raises(TypeError, match="must be an integer"):
+        app.subscribe("s", after="8")
+    assert (app.trim_consumed("s"), app.seek("s", "a", 8, new=True), app.rewind("s", "a")) == (0, 0, 8)
+    assert (app.skip("s", "a", 2), app.skip("s", "a", 1)) == (False, True)
+    assert (app.seek("s", "a", 5), app.seek("s", "b", 2, new=True)) == (1, 0)
     with pytest.raises(esker.Error, match="past the end"):
         app.seek("s", "a", 10)
 
@@ -319,7 +325,7 @@ def test_work_56_offsets_can_be_read_and_moved_and_events_deleted(world):
     async def main():
         return [
             await app.anewest_offset("s"),
-            await app.aseek("s", "a", 10),
+            await app.aseek("s", "a", 10, new=True),
             await app.asaved_offset("s", "a"),
             await app.atrim("s", 9),
             await app.atrim_consumed("s"),

@@ -4,7 +4,7 @@ import { promisify } from 'node:util';
 import { type Channel, Helper } from './channel.js';
 import { type Batch, type ConsumerOptions, defineConsumer } from './consumer.js';
 import { EskerError } from './errors.js';
-import type { Event } from './events.js';
+import { type Event, checkedOffset } from './events.js';
 import { findProgram } from './find-program.js';
 import type { Job } from './job.js';
 import type { Jsonified, WithJsonPayload } from './json.js';
@@ -276,14 +276,27 @@ export class App {
     return this.#store.channel().ask('saved_offset', { stream, consumer });
   }
 
-  /** Moves a consumer forward or back, and returns its previous offset. Running subscriptions do not follow. */
-  async seek(stream: string, consumer: string, offset: number): Promise<number> {
-    return this.#store.channel().ask('seek', { stream, consumer, offset });
+  /**
+   * Moves a consumer forward or back, and returns its previous offset. Running subscriptions do not follow.
+   * It throws for a consumer without a saved offset, unless that is `new`.
+   */
+  async seek(stream: string, consumer: string, offset: number, options: { new?: boolean } = {}): Promise<number> {
+    return this.#store.channel().ask('seek', { stream, consumer, offset: checkedOffset(offset), new: options.new ?? false });
+  }
+
+  /** Lets a consumer handle all events again, and returns its previous offset. It throws if any were deleted. */
+  async rewind(stream: string, consumer: string): Promise<number> {
+    return this.#store.channel().ask('rewind', { stream, consumer });
+  }
+
+  /** Moves a consumer past the event at this offset, if that is its next one, and returns whether it was. */
+  async skip(stream: string, consumer: string, offset: number): Promise<boolean> {
+    return this.#store.channel().ask('skip', { stream, consumer, offset: checkedOffset(offset) });
   }
 
   /** Deletes the events up to and including an offset, and returns their number. */
   async trim(stream: string, offset: number): Promise<number> {
-    return this.#store.channel().ask('trim', { stream, offset });
+    return this.#store.channel().ask('trim', { stream, offset: checkedOffset(offset) });
   }
 
   /** Deletes the events up to the lowest saved offset, if there are consumers, and returns their number. */

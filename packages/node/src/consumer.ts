@@ -9,7 +9,7 @@ import type { Store } from './task.js';
 export interface ConsumerOptions {
   /** The most events in a batch: 1 to 10,000. Default: 100. */
   batchSize?: number;
-  /** The seconds after which a batch fails. Default: none. */
+  /** The seconds after which a batch fails. Default: 300. */
   timeout?: number;
   /** The seconds after which another worker takes over from one that has crashed. Default: 15. */
   ttl?: number;
@@ -26,7 +26,7 @@ interface BatchPayload {
 export class Batch<T = unknown> implements Iterable<Event<T>> {
   /** There is at least one. */
   readonly events: readonly Event<T>[];
-  /** The consumer's offset before this batch. At 0, the consumer is new or was rewound, so clear its projection. */
+  /** The consumer's offset before this batch. At 0, the stream begins or was rewound, so clear a projection. */
   readonly savedOffset: number;
   readonly #store: Store;
   readonly #job: Job;
@@ -56,11 +56,14 @@ export class Batch<T = unknown> implements Iterable<Event<T>> {
    * It throws if another worker or a seek has moved the consumer meanwhile. Let that roll your transaction back.
    */
   saveIn<C extends sql.Connection>(connection: C): sql.In<C, void> {
+    // The save would commit by itself, and a rollback of the handler's writes would lose the events.
+    if ('totalCount' in connection) throw new TypeError('`saveIn` needs the client of your transaction, not the pool');
     return sql.run(connection, sql.advanceOffset(this.#advance), this.#store.schema, (): void => undefined);
   }
 
   /** Moves the consumer past this batch, after work outside of the database. That work may be repeated after a crash. */
-  async save(): Promise<void> {
+  async save(...connection: []): Promise<void> {
+    if (connection.length > 0) throw new TypeError('`save` commits by itself; pass a connection to `saveIn`');
     await this.#store.channel().ask('advance_offset', this.#advance);
   }
 }

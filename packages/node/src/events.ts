@@ -34,3 +34,9 @@ function payloadOf({ payload_json, hex }: EncodedEvent): unknown {
     return Buffer.from(payload_json);
   }
 }
+
+/** An offset often comes from a header such as `Last-Event-ID`. As `NaN`, it would count as none. */
+export function checkedOffset(offset: number): number {
+  if (!Number.isSafeInteger(offset)) throw new TypeError(`an offset must be an integer, not the ${typeof offset} ${String(offset)}`);
+  return offset;
+}

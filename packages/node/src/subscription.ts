@@ -1,7 +1,7 @@
 // Following a stream with `for await`.
 import type { Channel } from './channel.js';
 import { EskerError } from './errors.js';
-import { type EncodedEvent, type Event, decodeEvent } from './events.js';
+import { type EncodedEvent, type Event, checkedOffset, decodeEvent } from './events.js';
 import type { Fields } from './options.js';
 
 export interface SubscribeOptions {
@@ -19,9 +19,14 @@ export interface Subscription<T = unknown> extends AsyncIterable<Event<T>> {
   close(): void;
 }
 
-export function subscribe<T>(channel: () => Channel, stream: string, { consumer, after, signal }: SubscribeOptions): Subscription<T> {
+export function subscribe<T>(channel: () => Channel, stream: string, options: SubscribeOptions): Subscription<T> {
+  if (typeof options !== 'object') throw new TypeError('pass the offset as an option: `{ after }`');
+  const { consumer, after = 0, signal, ...others } = options;
+  const [unknown] = Object.keys(others);
+  if (unknown !== undefined) throw new TypeError(`a subscription has no option ${unknown}`);
+
   const requests = new Set<SubscribeRequest>();
-  let start: Fields = { consumer, after };
+  let start: Fields = { consumer, after: checkedOffset(after) };
   let isClosed = false;
   const close = (): void => {
     isClosed = true;

@@ -52,6 +52,18 @@ app.consumer('events', 'shared', async (batch) => {
 
 app.task('occupies', () => (log('jobs', 'occupies'), sleep(600_000)), { blocking: true });
 
+app.task('lasts', async () => {
+  log('jobs', 'begins');
+  while (!existsSync('job-goes-on')) await sleep(20);
+  log('jobs', 'ends');
+});
+
+app.consumer('events', 'mistaken', async (batch) => {
+  const pool = new (require('pg').Pool)({ connectionString: url });
+  const saves = await Promise.allSettled(['save', 'saveIn'].map(async (call) => batch[call](pool)));
+  log('jobs', saves.map(({ reason }) => reason?.name));
+});
+
 app.outbox('webhooks', ({ name: delivery }, job) => {
   log('jobs', [delivery, job.maxAttempts]);
   if (delivery === 'a1' && job.attempt === 1) throw new Retry('unreachable', { delay: 1 });

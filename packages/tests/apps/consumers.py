@@ -78,6 +78,14 @@ def occupies():
     time.sleep(600)
 
 
+@app.task
+async def lasts():
+    log("jobs", "begins")
+    while not os.path.exists("job-goes-on"):
+        await asyncio.sleep(0.02)
+    log("jobs", "ends")
+
+
 @app.outbox("webhooks")
 def deliver(name):
     is_first = name == "a1" and esker.job().attempt == 1

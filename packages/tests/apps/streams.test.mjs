@@ -88,7 +88,10 @@ test('batches and events at commit belong to the transaction', async () => {
 
 test('offsets can be read and moved, and events deleted', async () => {
   await app.publishMany('admin', Array(9).fill(0));
-  assert.deepEqual([await app.seek('admin', 'a', 5), await app.seek('admin', 'b', 2), await app.savedOffset('admin', 'a')], [0, 0, 5]);
+  await assert.rejects(app.seek('admin', 'a', 5), /no consumer/);
+  for (const wrong of [2, { afer: 2 }, { after: NaN }, { after: '2' }]) assert.throws(() => app.subscribe('admin', wrong), TypeError);
+  assert.deepEqual([await app.seek('admin', 'a', 3, { new: true }), await app.rewind('admin', 'a'), await app.skip('admin', 'a', 1)], [0, 3, true]);
+  assert.deepEqual([await app.seek('admin', 'a', 5), await app.seek('admin', 'b', 2, { new: true }), await app.savedOffset('admin', 'a')], [1, 0, 5]);
   assert.deepEqual([await app.trimConsumed('admin'), await app.trim('admin', 4)], [2, 2]);
   assert.deepEqual(await take(app.subscribe('admin', { consumer: 'b' }), 2, 'missed'), [2, undefined]);
   assert.deepEqual([await app.deleteConsumer('admin', 'b'), await app.newestOffset('admin'), await app.deleteStream('admin')], [true, 9, 5]);

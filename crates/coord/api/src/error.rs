@@ -81,6 +81,17 @@ pub enum Error {
         /// The offset that is saved.
         found: i64,
     },
+    /// A [rewind](crate::Stream::rewind) could not replay the whole stream, so the consumer has not moved (CS-26).
+    #[error("the consumer {consumer:?} of the stream {stream:?} was not rewound: {reason}")]
+    #[non_exhaustive]
+    RewindRefused {
+        /// The name of the stream.
+        stream: String,
+        /// The name of the consumer.
+        consumer: String,
+        /// What is missing.
+        reason: String,
+    },
     /// The consumer was not deleted, because its worker would handle all events again (CS-18).
     #[error("a worker is running the consumer {consumer:?} of the stream {stream:?}; stop it first")]
     #[non_exhaustive]

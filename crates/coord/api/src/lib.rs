@@ -160,7 +160,7 @@ pub mod internal {
         },
         wakes::engine::WakeEngine,
         worker::{
-            consumer::{BatchHandler, Consumer, ConsumerStop, ReadyBatches},
+            consumer::{BatchHandler, Consumer, ConsumerStop, ReadyBatches, options::DEFAULT_BATCH_TIMEOUT},
             decline::{
                 DECLINED_PREFIX, DeclinedJob, MAX_DECLINE_DELAY_S, MAX_DECLINED, WorkerWait, decline,
                 worker_waits,

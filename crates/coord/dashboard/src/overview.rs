@@ -22,11 +22,12 @@ pub async fn show(store: &Store, found: &Inspection) -> Result<View, Problem> {
     let live = live_workers(store).await?;
     let body = html! {
         (old_snapshot::notice(store).await)
+        (streams::failing_consumers(store).await?)
         (search_form(""))
         h2 { "Queues" } (queue_table(store, found, &controls, &live).await?)
         h2 { "Workers" } (workers(&live))
         h2 { "Schedules" } (schedules(found, &controls))
-        h2 { "Streams" } (streams::overview(store).await?)
+        h2 { "Streams" } (streams::stream_table(store, "").await?)
         h2 { "Locks" } (locks(found))
     };
     Ok(View::refreshing("Overview", &body))

@@ -7,9 +7,7 @@ use esker_coord_api::{
 };
 use maud::{Markup, html};
 
-use crate::page::{
-    LONG, Problem, Query, SHORT, View, action_form, duration, excerpt, number, question, table,
-};
+use crate::page::{LONG, Problem, Query, SHORT, View, action_form, duration, excerpt, number, table};
 
 /// The streams or consumers on one page.
 const PAGE: usize = 100;
@@ -23,8 +21,8 @@ const CONSUMERS_PER_STREAM: usize = 5;
 /// The failing consumers on the overview, each of which needs a read of its event.
 const SHOWN_FAILURES: u32 = 10;
 
-/// The part of the overview: the failing consumers, and the first streams.
-pub(crate) async fn overview(store: &Store) -> Result<Markup, Problem> {
+/// The notices about failing consumers, for the overview.
+pub(crate) async fn failing_consumers(store: &Store) -> Result<Markup, Problem> {
     let mut failing = engine(store)
         .consumer_statuses(ConsumerQuery::Failing, SHOWN_FAILURES + 1)
         .await?;
@@ -34,7 +32,6 @@ pub(crate) async fn overview(store: &Store) -> Result<Markup, Problem> {
     Ok(html! {
         (failure_notices(store, &failing).await?)
         @if has_more { p.alarm { "More consumers are failing. The pages of their streams show them." } }
-        (stream_table(store, "").await?)
     })
 }
 
@@ -43,7 +40,7 @@ pub(crate) async fn list(store: &Store, first: &str) -> Result<View, Problem> {
     Ok(View::new("Streams", stream_table(store, first).await?))
 }
 
-async fn stream_table(store: &Store, first: &str) -> Result<Markup, Problem> {
+pub(crate) async fn stream_table(store: &Store, first: &str) -> Result<Markup, Problem> {
     let streams = engine(store)
         .inspect_streams(without_nul(first), PAGE_AND_NEXT)
         .await?;
@@ -186,7 +183,7 @@ async fn ask_to_skip(store: &Store, stream: &Name, consumer: &str, offset: i64) 
     })?;
 
     let what = html! {
-        p { "The consumer " strong { (consumer) } " will continue without this event. The event stays in the stream." }
+        p { "The consumer " strong { (consumer) } " will continue without this event. The event stays in the stream, so a rewind meets it again." }
         (event_text(&event, LONG))
     };
     let fields = html! {
@@ -194,11 +191,11 @@ async fn ask_to_skip(store: &Store, stream: &Name, consumer: &str, offset: i64) 
         input type="hidden" name="offset" value=(offset);
         button name="action" value="skip" { "Skip the event" }
     };
-    Ok(question(
-        &format!("Skip event {offset} of {stream}?"),
-        &what,
-        &action_form(stream.as_str(), None, &fields),
-        &link(&[("stream", stream.as_str())]),
+    let buttons = action_form(stream.as_str(), None, &fields);
+    let back = link(&[("stream", stream.as_str())]);
+    Ok(View::new(
+        format!("Skip event {offset} of {stream}?"),
+        html! { (what) div.bar { (buttons) a href=(back) { "Back" } } },
     ))
 }
 

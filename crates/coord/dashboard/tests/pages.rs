@@ -700,9 +700,7 @@ async fn ci_24_a_failing_event_is_shown_with_its_error_and_skipped_after_a_quest
             .sees(query, &["at event 2.", "no such user", "poison", &link])
             .await;
     }
-    browser
-        .sees(&question, &["Skip event 2 of", "poison", "cannot be undone"])
-        .await;
+    browser.sees(&question, &["Skip event 2 of", "poison"]).await;
     assert_eq!(stream.get_offset("<b>billing").await.unwrap(), 1);
 
     let form = |offset| {

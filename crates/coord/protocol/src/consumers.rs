@@ -1,4 +1,4 @@
-//! Passes a consumer's batches to a program (WORK-60).
+//! Passes a consumer's batches to a program (WORK-60), and handles the requests that move a consumer.
 //!
 //! A batch travels as a job, so a package runs it with the middleware, timeouts and error hooks of its tasks. The
 //! lock, the retries and the narrowing belong to the runtime's `Consumer`.
@@ -7,8 +7,8 @@ use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use esker_coord_api::{
-    ConsumerFailure, ConsumerOptions, EventBatch, JobError, Store,
-    internal::{BatchHandler, Consumer, advance_offset},
+    ConsumerFailure, ConsumerOptions, EventBatch, JobError, LocalName, Name, Store,
+    internal::{BatchHandler, Consumer, DEFAULT_BATCH_TIMEOUT, advance_offset, engine},
     last_error::TIMED_OUT,
 };
 use esker_support::text::printable;
@@ -26,6 +26,9 @@ use super::{
 
 /// The time in which a program can say where a handler was at its timeout.
 const STACK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest wait for a cancelled run. Esker kills its process sooner, unless that is the app's own or has threads.
+const CANCELLED_RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Inbox = mpsc::UnboundedReceiver<Parsed<RunMessage>>;
 
@@ -81,6 +84,35 @@ impl AdvanceOffset {
     }
 }
 
+/// The request that moves a consumer to any offset.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Seek {
+    stream: String,
+    consumer: String,
+    offset: i64,
+    /// Allows a consumer without a saved offset.
+    #[serde(default)]
+    new: bool,
+}
+
+impl Seek {
+    /// A mistyped name must not add a consumer, which would hold back each trim.
+    pub(super) async fn run(&self, store: &Store) -> anyhow::Result<i64> {
+        let stored = engine(store).consumer(Name::new(&self.stream)?, LocalName::new(&self.consumer)?);
+        anyhow::ensure!(
+            self.new || stored.await?.is_some(),
+            "the stream {:?} has no consumer {:?}; to add one, set the option `new`",
+            self.stream,
+            self.consumer
+        );
+        Ok(store
+            .stream(&self.stream)?
+            .seek(&self.consumer, self.offset)
+            .await?)
+    }
+}
+
 /// The payload of a batch's job.
 #[derive(Serialize)]
 struct BatchPayload<'a> {
@@ -120,7 +152,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
         }
     }
 
-    /// Waits until the program has ended the last run, so that two batches never overlap in a worker.
+    /// Waits until the program has ended the last run, so that batches do not overlap in a worker.
     async fn wait_for_cancelled_run(&self) {
         let mut kept = KeepInbox(&self.cancelled_run, self.cancelled_run.take());
         while let Some(inbox) = &mut kept.1
@@ -158,7 +190,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
     async fn handle(&self, batch: EventBatch) -> Result<(), JobError> {
         self.last_run.set(None);
         let ready = async {
-            self.wait_for_cancelled_run().await;
+            let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_cancelled_run()).await;
             (self.next_program)().await
         };
         let program = self
@@ -168,7 +200,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
             .ok_or_else(JobError::release)?;
 
         let mut run = self.begin_run(&program, &batch);
-        let limit = self.spec.timeout.map_or(Duration::MAX, duration);
+        let limit = self.spec.timeout.map_or(DEFAULT_BATCH_TIMEOUT, duration);
         let (cause, error) = match timeout(limit, run.end(&self.stop)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failure)) => failure,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
-    consumers::AdvanceOffset,
+    consumers::{AdvanceOffset, Seek},
     enqueue::{Batch, SingleJob},
     failures::Failure,
     managing::{Find, Listing, NewSchedule},
@@ -260,7 +260,12 @@ pub(super) enum Request {
         stream: String,
         consumer: String,
     },
-    Seek {
+    Seek(Seek),
+    Rewind {
+        stream: String,
+        consumer: String,
+    },
+    Skip {
         stream: String,
         consumer: String,
         offset: i64,

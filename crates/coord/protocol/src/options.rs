@@ -211,11 +211,6 @@ impl QueueSpec {
         }
     }
 
-    /// True for a blocking consumer.
-    pub(super) fn has_own_process(&self) -> bool {
-        self.consumer.is_some() && self.kind() == QueueKind::Blocking
-    }
-
     pub(super) fn has_schedule(&self) -> bool {
         self.schedule.is_some() || !self.schedules.is_empty()
     }

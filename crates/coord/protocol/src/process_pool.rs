@@ -20,8 +20,8 @@ const START_TOGETHER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct ProcessPool {
     pub(super) kind: QueueKind,
-    /// The name of the blocking consumer that has this pool to itself.
-    pub(super) owner: Option<String>,
+    /// The names of its consumers. A pool of jobs has none.
+    consumers: Vec<String>,
     pub(super) processes: usize,
     /// The number of jobs that each process takes at a time.
     capacity: usize,
@@ -37,7 +37,7 @@ impl ProcessPool {
     pub(super) fn new(kind: QueueKind, processes: usize, capacity: usize, execution: Execution) -> Self {
         Self {
             kind,
-            owner: None,
+            consumers: Vec::new(),
             processes,
             capacity: capacity.min(usize::from(u16::MAX) / processes),
             executors: execution.executors(),
@@ -47,19 +47,29 @@ impl ProcessPool {
         }
     }
 
-    /// Returns a pool with one process for a blocking consumer, so that it never waits for a job (WORK-60).
-    pub(super) fn of_consumer(spec: &QueueSpec) -> Self {
-        Self {
-            owner: Some(spec.name.clone()),
-            ..Self::new(QueueKind::Blocking, 1, 1, Execution::default())
-        }
+    /// Returns the pools of some consumers: a process for each blocking one, and one for all others. So a consumer
+    /// never waits for a job, and its crashes and hangs hurt none (WORK-60).
+    pub(super) fn for_consumers(specs: Vec<&QueueSpec>) -> Vec<Self> {
+        let (blocking, others): (Vec<_>, Vec<_>) = specs
+            .into_iter()
+            .partition(|spec| spec.kind() == QueueKind::Blocking);
+        let groups = blocking
+            .chunks(1)
+            .chain([&others[..]])
+            .filter(|group| !group.is_empty());
+
+        let pool = |group: &[&QueueSpec]| Self {
+            consumers: group.iter().map(|spec| spec.name.clone()).collect(),
+            ..Self::new(group[0].kind(), 1, 1, Execution::default())
+        };
+        groups.map(pool).collect()
     }
 
     /// True if this pool runs the jobs or batches of `spec`.
     pub(super) fn serves(&self, spec: &QueueSpec) -> bool {
-        match &self.owner {
-            Some(owner) => *owner == spec.name,
-            None => self.kind == spec.kind() && !spec.has_own_process(),
+        match spec.consumer {
+            Some(_) => self.consumers.contains(&spec.name),
+            None => self.consumers.is_empty() && self.kind == spec.kind(),
         }
     }
 

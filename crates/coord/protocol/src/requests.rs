@@ -236,11 +236,13 @@ impl Session<'_> {
             Request::SavedOffset { stream, consumer } => {
                 to_json(&store.stream(&stream)?.get_offset(&consumer).await?)
             }
-            Request::Seek {
+            Request::Seek(seek) => to_json(&seek.run(store).await?),
+            Request::Rewind { stream, consumer } => to_json(&store.stream(&stream)?.rewind(&consumer).await?),
+            Request::Skip {
                 stream,
                 consumer,
                 offset,
-            } => to_json(&store.stream(&stream)?.seek(&consumer, offset).await?),
+            } => to_json(&store.stream(&stream)?.skip(&consumer, offset).await?),
             Request::Trim { stream, offset } => {
                 let mut trim = store.stream(&stream)?.trim_in_slices(offset).await?;
                 to_json(&trim.finish().await?)

@@ -118,7 +118,7 @@ impl Supervisor<'_> {
         kept.into_iter().chain([worked]).collect()
     }
 
-    /// Returns a pool for each kind of queue that is served, and one for each blocking consumer.
+    /// Returns a pool for each kind of queue that is served, and those of the consumers.
     fn pools_for(&self, hello: &Hello, specs: &[&QueueSpec]) -> anyhow::Result<Vec<ProcessPool>> {
         if let Some(spec) = specs
             .iter()
@@ -140,15 +140,15 @@ impl Supervisor<'_> {
             ),
         ];
 
-        let own_pools = specs.iter().filter(|spec| spec.has_own_process());
+        // The app's own process is the only one, so it runs the consumers too.
+        let (consumers, specs): (Vec<&QueueSpec>, Vec<_>) = specs
+            .iter()
+            .partition(|spec| spec.consumer.is_some() && !self.is_in_parent());
+
         let group = Arc::<DispatcherGroup>::default();
         Ok(kinds
             .into_iter()
-            .filter(|(kind, ..)| {
-                specs
-                    .iter()
-                    .any(|spec| spec.kind() == *kind && !spec.has_own_process())
-            })
+            .filter(|(kind, ..)| specs.iter().any(|spec| spec.kind() == *kind))
             .map(|(kind, processes, capacity)| {
                 let placement = match capacity {
                     _ if self.is_in_parent() => Placement::ParentProcess,
@@ -163,7 +163,7 @@ impl Supervisor<'_> {
                     execution,
                 )
             })
-            .chain(own_pools.map(|spec| ProcessPool::of_consumer(spec)))
+            .chain(ProcessPool::for_consumers(consumers))
             .collect())
     }
 
@@ -206,7 +206,7 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// Runs a consumer in a process of its pool. A batch takes none of the jobs' slots (WORK-60).
+    /// Runs a consumer in a process of its pool.
     async fn consume(
         &self,
         spec: &QueueSpec,
@@ -216,10 +216,16 @@ impl Supervisor<'_> {
     ) -> esker_coord_api::Result<()> {
         let pool = pools
             .iter()
-            .find(|pool| pool.serves(spec))
+            .find(|pool| pool.serves(spec) || self.is_in_parent())
             .expect("each has a pool");
         let any_process = async || pool.any_process().await;
-        let batches = BatchForwarder::new(spec, any_process, reports, self.on_hang(pool), self.stop.clone());
+        let batches = BatchForwarder::new(
+            spec,
+            any_process,
+            reports,
+            self.on_hang(spec.kind()),
+            self.stop.clone(),
+        );
 
         let until = ConsumerStop {
             stop: self.stop.clone(),
@@ -244,7 +250,7 @@ impl Supervisor<'_> {
         let forwarder = Forwarder {
             store: self.store,
             reports,
-            on_hang: self.on_hang(pool),
+            on_hang: self.on_hang(pool.kind),
         };
 
         let handler = async |job: &Attempt| {
@@ -362,8 +368,8 @@ impl Supervisor<'_> {
         }
     }
 
-    fn on_hang(&self, pool: &ProcessPool) -> OnHang {
-        if self.is_in_parent() || pool.kind == QueueKind::Threaded {
+    fn on_hang(&self, kind: QueueKind) -> OnHang {
+        if self.is_in_parent() || kind == QueueKind::Threaded {
             OnHang::Wait
         } else {
             OnHang::Kill

@@ -1,4 +1,4 @@
-//! CS-12 and CS-15 to CS-19: saving a batch, and managing consumers and streams. CI-22 and CI-23: their lists.
+//! CS-12, CS-15 to CS-19 and CS-26: saving a batch, and managing consumers and streams. CI-22 and CI-23: their lists.
 
 use std::sync::Arc;
 
@@ -166,6 +166,25 @@ pub async fn cs_16_only_the_next_event_can_be_skipped(world: World) {
     assert!(!events.skip("c", 4).await.unwrap());
     assert!(events.skip("c", 6).await.unwrap());
     assert!(!events.skip("c", 7).await.unwrap());
+}
+
+pub async fn cs_26_a_rewind_needs_a_known_consumer_and_the_first_event(world: World) {
+    publish(&world, "s", 3).await;
+    let events = world.stream("s");
+    let is_refused =
+        async |consumer| matches!(events.rewind(consumer).await, Err(Error::RewindRefused { .. }));
+
+    events.save_offset("c", 2).await.unwrap();
+    assert!(is_refused("typo").await);
+    assert_eq!(events.rewind("c").await.unwrap(), 2);
+    assert_eq!(events.seek("c", 3).await.unwrap(), 0);
+
+    for horizon in [1, 3] {
+        events.trim_to(horizon).await.unwrap();
+        assert!(is_refused("c").await);
+    }
+    let left = statuses(&world, ConsumerQuery::Slowest, 9).await;
+    assert_eq!((left.len(), left[0].offset), (1, 3));
 }
 
 pub async fn cs_17_a_trim_keeps_what_any_consumer_has_not_saved(world: World) {

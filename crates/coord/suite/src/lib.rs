@@ -201,6 +201,7 @@ macro_rules! all_rules {
                 cs_12_one_of_many_transactions_with_one_batch_commits,
                 cs_15_a_failure_is_stored_for_as_long_as_its_consumer_stays,
                 cs_16_only_the_next_event_can_be_skipped,
+                cs_26_a_rewind_needs_a_known_consumer_and_the_first_event,
                 cs_17_a_trim_keeps_what_any_consumer_has_not_saved,
                 cs_17_each_slice_respects_a_consumer_that_has_moved_back,
                 cs_18_a_consumer_is_deleted_unless_a_worker_runs_it,

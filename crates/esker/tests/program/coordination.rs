@@ -298,6 +298,19 @@ fn cs_17_consumed_events_consumers_and_streams_are_deleted() {
     folder.ok(&["stream", "delete-consumer", "a", "old"]);
     assert_eq!(trim().stdout, "deleted 1\n");
 
+    let rewind = folder.run(&["stream", "rewind", "a", "new"]);
+    assert!(
+        rewind.code == Some(1) && rewind.stderr.contains("no events up to offset 2"),
+        "{rewind:?}"
+    );
+    let seek = |after| {
+        folder
+            .run(&["stream", "seek", "a", "new", "--after", after])
+            .stderr
+    };
+    assert!(seek("1").contains("`--after 2` moves the consumer to where it was"));
+    assert_eq!(seek("2"), "");
+
     for (after, warns) in [("1", true), ("2", false)] {
         let read = folder.run(&["stream", "read", "a", "--after", after]);
         assert_eq!(read.stderr.contains("were trimmed before they were read"), warns);

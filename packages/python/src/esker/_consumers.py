@@ -17,7 +17,7 @@ class ConsumerOptions(TypedDict, total=False):
     batch_size: int
     """The most events in a batch: 1 to 10,000, and 100 by default."""
     timeout: Duration
-    """The time after which a batch fails. By default, there is none."""
+    """The time after which a batch fails. The default is five minutes."""
     ttl: Duration
     """The time after which another worker takes over from one that has crashed. The default is 15 seconds."""
     pool: Literal["processes", "threads"]
@@ -29,7 +29,7 @@ class Batch(Sequence[Event]):
 
     def __init__(self, consumer: "Consumer", payload: Body) -> None:
         self.saved_offset: int = payload["saved_offset"]
-        """The consumer's offset before this batch. At 0, the consumer is new or was rewound, so clear its projection."""
+        """The consumer's offset before this batch. At 0, the stream begins or was rewound, so clear a projection."""
         self._app = consumer._app
         self._events = [event_of(fields) for fields in payload["events"]]
         self._advance: Body = {

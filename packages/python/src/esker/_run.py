@@ -110,7 +110,7 @@ class Run:
         if self.runner.open_transactions(self):
             raise Fail(
                 "the task has a transaction open on the SQLite file, and Esker would wait for it; "
-                "commit first, or pass the connection, as to `job.save_in`"
+                "commit first, or pass the connection, as to `job.save_in` or `batch.save`"
             )
 
     def cancel(self, reason: Interruption) -> None:

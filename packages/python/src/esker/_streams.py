@@ -136,10 +136,10 @@ class _StreamCalls:
 
         The saved offset is read once, when you begin to iterate. Nothing is saved unless you call `save_offset`.
         """
-        return Subscription(self._channel, {"stream": stream, "consumer": consumer, "after": after})
+        return Subscription(self._channel, {"stream": stream, "consumer": consumer, "after": _offset(after)})
 
     def asubscribe(self, stream: str, consumer: str | None = None, *, after: int = 0) -> AsyncSubscription:
-        return AsyncSubscription(self._channel, {"stream": stream, "consumer": consumer, "after": after})
+        return AsyncSubscription(self._channel, {"stream": stream, "consumer": consumer, "after": _offset(after)})
 
     def save_offset(self, stream: str, consumer: str, offset: int, *, connection: Any = None) -> None:
         body = {"stream": stream, "consumer": consumer, "offset": offset}
@@ -163,16 +163,34 @@ class _StreamCalls:
     async def asaved_offset(self, stream: str, consumer: str) -> int:
         return await asyncio.to_thread(self.saved_offset, stream, consumer)
 
-    def seek(self, stream: str, consumer: str, offset: int) -> int:
-        """Moves a consumer forward or back, and returns its previous offset. Running subscriptions do not follow."""
-        return int(self._write("seek", {"stream": stream, "consumer": consumer, "offset": offset}))
+    def seek(self, stream: str, consumer: str, offset: int, *, new: bool = False) -> int:
+        """Moves a consumer forward or back, and returns its previous offset. Running subscriptions do not follow.
 
-    async def aseek(self, stream: str, consumer: str, offset: int) -> int:
-        return await asyncio.to_thread(self.seek, stream, consumer, offset)
+        It raises for a consumer without a saved offset, unless that is `new`.
+        """
+        body = {"stream": stream, "consumer": consumer, "offset": _offset(offset), "new": new}
+        return int(self._write("seek", body))
+
+    async def aseek(self, stream: str, consumer: str, offset: int, *, new: bool = False) -> int:
+        return await asyncio.to_thread(self.seek, stream, consumer, offset, new=new)
+
+    def rewind(self, stream: str, consumer: str) -> int:
+        """Lets a consumer handle all events again, and returns its previous offset. It raises if any were deleted."""
+        return int(self._write("rewind", {"stream": stream, "consumer": consumer}))
+
+    async def arewind(self, stream: str, consumer: str) -> int:
+        return await asyncio.to_thread(self.rewind, stream, consumer)
+
+    def skip(self, stream: str, consumer: str, offset: int) -> bool:
+        """Moves a consumer past the event at this offset, if that is its next one, and returns whether it was."""
+        return bool(self._write("skip", {"stream": stream, "consumer": consumer, "offset": _offset(offset)}))
+
+    async def askip(self, stream: str, consumer: str, offset: int) -> bool:
+        return await asyncio.to_thread(self.skip, stream, consumer, offset)
 
     def trim(self, stream: str, offset: int) -> int:
         """Deletes the events up to and including an offset, and returns their number."""
-        return int(self._write("trim", {"stream": stream, "offset": offset}))
+        return int(self._write("trim", {"stream": stream, "offset": _offset(offset)}))
 
     async def atrim(self, stream: str, offset: int) -> int:
         return await asyncio.to_thread(self.trim, stream, offset)
@@ -240,6 +258,13 @@ class _StreamCalls:
             raise
         finally:
             request.forget()
+
+
+def _offset(value: int) -> int:
+    """An offset often comes from a header such as `Last-Event-ID`, as a string."""
+    if not isinstance(value, int):
+        raise TypeError(f"an offset must be an integer, not {value!r}")
+    return value
 
 
 def _reading(stream: str, consumer: str | None, after: int, limit: int, wait: Duration) -> Body:

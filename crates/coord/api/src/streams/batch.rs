@@ -21,7 +21,8 @@ impl EventBatch {
         &self.events
     }
 
-    /// The consumer's offset before this batch. At 0, the consumer is new or was rewound, so clear its projection.
+    /// The consumer's offset before this batch. At 0, the stream begins or was [rewound](Stream::rewind), so
+    /// clear a projection.
     pub fn saved_offset(&self) -> i64 {
         self.saved_offset
     }

@@ -1,4 +1,4 @@
-//! Listing streams, skipping an event, and deleting consumers, events and streams (CS-16 to CS-19, CI-22).
+//! Listing streams, moving consumers, and deleting consumers, events and streams (CS-16 to CS-19, CS-26, CI-22).
 
 use super::engine::ConsumerDeletion;
 use crate::{
@@ -12,6 +12,39 @@ impl Stream {
     /// [after](Self::subscribe_after) that offset gets only later events.
     pub async fn newest_offset(&self) -> Result<i64> {
         self.engine.newest_offset(self.name.clone()).await
+    }
+
+    /// Returns the offset before the oldest stored event, or the newest offset if none is stored.
+    pub(crate) async fn start_offset(&self) -> Result<i64> {
+        // In this order, an event that is published between the two reads comes after the result.
+        let newest = self.newest_offset().await?;
+        let oldest = self.read_since(0, 1).await?;
+        Ok(oldest.first().map_or(newest, |event| event.offset - 1))
+    }
+
+    /// Lets a consumer handle all events again, for example to rebuild a projection, and returns its previous
+    /// offset (CS-26).
+    ///
+    /// Unlike a [seek](Self::seek) to 0, it fails with [`RewindRefused`](Error::RewindRefused) if the consumer is
+    /// unknown, or if the stream's first events are gone.
+    pub async fn rewind(&self, consumer: &str) -> Result<i64> {
+        let stored = self
+            .engine
+            .consumer(self.name.clone(), LocalName::new(consumer)?)
+            .await?;
+        let reason = match (stored, self.start_offset().await?) {
+            (Some(_), 0) => return self.seek(consumer, 0).await,
+            (Some(_), start) => {
+                format!("the stream has no events up to offset {start}; to replay only the rest, seek to 0")
+            }
+            (None, _) => "it has no saved offset".to_owned(),
+        };
+
+        Err(Error::RewindRefused {
+            stream: self.name.to_string(),
+            consumer: consumer.to_owned(),
+            reason,
+        })
     }
 
     /// Moves a consumer past the event at `offset`, if that is its next one, and returns whether it was (CS-16).

@@ -223,12 +223,19 @@ pub async fn count_missed(
         return Ok(0);
     }
 
-    tracing::warn!(
-        target: log_targets::STREAM,
-        stream = stream.name(),
-        consumer,
-        missed,
-        "events were trimmed before they were read"
-    );
-    Ok(missed)
+    Ok(log_missed(stream, consumer, missed))
+}
+
+/// Warns of trimmed events, if there are any, and returns their number.
+pub(crate) fn log_missed(stream: &Stream, consumer: Option<&str>, missed: u64) -> u64 {
+    if missed > 0 {
+        tracing::warn!(
+            target: log_targets::STREAM,
+            stream = stream.name(),
+            consumer,
+            missed,
+            "events were trimmed before they were read"
+        );
+    }
+    missed
 }

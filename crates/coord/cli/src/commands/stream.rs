@@ -37,8 +37,9 @@ Examples:
   esker stream trim orders 5000                 deletes up to offset 5000
   esker stream trim orders --consumed           deletes what all consumers
                                                 have saved
-  esker stream seek orders billing --start      lets billing read all events
-                                                again; --end skips them")]
+  esker stream rewind orders billing            lets billing read all events
+                                                again
+  esker stream seek orders billing --end        lets it skip them")]
 pub struct StreamArgs {
     #[command(subcommand)]
     command: Command,
@@ -63,6 +64,10 @@ enum Command {
     /// A consumer that a worker runs follows each move. A running subscription picks up a move backward. After a
     /// move forward, restart it. If a consumer tracks its own offsets, stop it first.
     Seek(Seek),
+    /// Let a consumer handle all events again
+    ///
+    /// Unlike `seek --start`, this fails if the stream's first events were deleted.
+    Rewind(ConsumerArgs),
     /// Move a consumer past the event at which it fails
     Skip(Skip),
     /// Delete a stream with its events and consumers
@@ -70,7 +75,15 @@ enum Command {
     /// The store remembers the stream's name and newest offset, so that no offset is used twice.
     Delete(StreamName),
     /// Delete a consumer's saved offset
-    DeleteConsumer(delete::ConsumerArgs),
+    DeleteConsumer(ConsumerArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct ConsumerArgs {
+    /// The stream
+    stream: String,
+    /// The consumer
+    consumer: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -147,6 +160,7 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
         Command::List(_) | Command::Read(_) | Command::Tail(_) | Command::Offsets(_) => Access::Read,
         Command::Trim(_)
         | Command::Seek(_)
+        | Command::Rewind(_)
         | Command::Skip(_)
         | Command::Delete(_)
         | Command::DeleteConsumer(_) => Access::Change,
@@ -203,6 +217,7 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             list_consumers(&find(store, &args.stream).await?, json)?;
         }
         Command::Seek(args) => seek::run(store, args, json).await?,
+        Command::Rewind(args) => seek::rewind(store, &args, json).await?,
         Command::Skip(args) => seek::skip(store, &args, json).await?,
         Command::DeleteConsumer(args) => delete::consumer(store, &args, json).await?,
     }

@@ -155,6 +155,35 @@ fn cs_13_a_batch_has_100_events_by_default_and_reports_a_trim() {
 }
 
 #[test]
+fn cs_13_a_new_consumer_begins_at_the_oldest_event_and_misses_the_others_only_after_a_seek() {
+    run(async {
+        let (world, stream) = with_events(&["a", "a", "slow"]).await;
+        stream.trim_to(2).await.unwrap();
+        let replica = Replica::start(&world.store).await;
+        assert_eq!(stream.get_offset("c").await.unwrap(), 2);
+        assert_eq!(replica.after(2).await, ["[3]"]);
+
+        stream.seek("c", 0).await.unwrap();
+        assert_eq!(replica.after(2).await, ["[3] missed 2"]);
+
+        // The deletion of the stream must not look like a rewind.
+        stream.delete().await.unwrap();
+        assert!(replica.after(0).await.is_empty());
+        assert_eq!(stream.get_offset("c").await.unwrap(), 3);
+    });
+}
+
+#[test]
+fn cs_15_a_batch_times_out_after_five_minutes_by_default() {
+    run_within(Duration::from_mins(6), async {
+        let (world, _) = with_events(&["hangs"]).await;
+        let replica = Replica::start(&world.store).await;
+        assert_eq!(replica.after(299).await, ["[1]"]);
+        assert_eq!(replica.after(1).await, ["1-1 attempt 1: timed out"]);
+    });
+}
+
+#[test]
 fn cs_13_a_consumer_follows_a_seek_while_it_is_idle_busy_or_backing_off() {
     run(async {
         let (world, stream) = with_events(&["a", "a"]).await;

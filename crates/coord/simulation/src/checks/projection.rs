@@ -46,12 +46,8 @@ pub(super) fn check_effects(entries: &[Entry]) -> Result<(), Breach> {
                 first_offset,
                 missed,
             } => {
-                let gap = if saved_offset == 0 {
-                    0
-                } else {
-                    first_offset - saved_offset - 1
-                };
-                if missed.cast_signed() != gap {
+                // At offset 0, the count comes from a later read, when the consumer may have moved.
+                if saved_offset > 0 && missed.cast_signed() != first_offset - saved_offset - 1 {
                     return breach("CS-10: a batch has miscounted the trimmed events");
                 }
             }

@@ -61,6 +61,8 @@ queue sweep mails
 queue purge mails
 stream publish orders one --key first
 stream seek orders billing --new --after 1
+stream rewind orders billing
+stream skip orders billing 1
 stream read orders
 stream list
 stream offsets orders

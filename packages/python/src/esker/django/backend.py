@@ -1,20 +1,24 @@
 """Enqueues Django's tasks in the transaction of Django's connection, and runs them in a worker."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+import threading
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any
+from typing import Any, Unpack
 
 from django.apps import apps
 from django.core import checks
-from django.db import connections
+from django.db import close_old_connections, connections
 from django.utils import timezone
 
 from .. import _sql
-from .._app import App
+from .._app import App, C
 from .._arguments import Arguments
-from .._channel import Body
+from .._channel import Body, Channel
+from .._consumers import ConsumerOptions
 from .._errors import Error, Fail
+from .._middleware import JobInfo
 from .._options import JobOptions, TaskOptions, checked, refuse_constant_key, to_json
 from .._run import current
 from .._tracing import traced
@@ -59,7 +63,7 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         return store_url(connections[self.database])
 
     def app(self) -> App:
-        """An app with a task for each of the backend's queues. Override this to add middleware or error hooks."""
+        """An app with a task for each of the backend's queues. Override this to add consumers, middleware or hooks."""
         app = self._app = _BackendApp(self)
         handler = Handler(self, keeps_results=bool(self._options.get("keep_done")))
         app.on_error(handler.on_failure)
@@ -161,10 +165,44 @@ class Backend(part("backends.base").BaseTaskBackend):  # type: ignore[misc]
         }
 
 
+class _SharedProcess(App):
+    """Each call of `Backend.app` returns a new app, so those of one store share their process of `esker`."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(url)
+        self.users = weakref.WeakSet[App]()
+        self.changing_users = threading.Lock()
+
+
+_shared_processes: dict[str, _SharedProcess] = {}
+
+
 class _BackendApp(App):
     def __init__(self, backend: Backend) -> None:
-        super().__init__(backend.url(), name=backend._app_name, **backend._app_options)
+        url = backend.url()
+        super().__init__(url, name=backend._app_name, **backend._app_options)
         self._backend = backend
+        self._shared = _shared_processes.get(self._url) or _shared_processes.setdefault(self._url, _SharedProcess(url))
+
+    def consumer(self, stream: str, name: str, **options: Unpack[ConsumerOptions]) -> Callable[[C], C]:
+        if not any("consumer" in task._spec() for task in self._tasks.values()):
+            self.middleware(_renew_connections)
+        return super().consumer(stream, name, **options)
+
+    def close(self) -> None:
+        super().close()
+        with self._shared.changing_users:
+            self._shared.users.discard(self)
+            if not self._shared.users:
+                self._shared.close()
+
+    def _channel(self) -> Channel:
+        # A worker's app and a test's have their own.
+        if self._opened or self._of_test != (None,):
+            return super()._channel()
+        with self._shared.changing_users:
+            self._shared.users.add(self)
+        return self._shared._channel()
 
     def _declaration(self) -> Body:
         declaration = super()._declaration()
@@ -172,6 +210,13 @@ class _BackendApp(App):
         for queue, schedule in map(self._backend._schedule, self._backend._schedules):
             queues[queue].setdefault("schedules", []).append(schedule)
         return declaration
+
+
+def _renew_connections(job: JobInfo) -> Iterator[None]:
+    """Replaces broken connections before a batch, as Django does before a request. Tasks do that themselves."""
+    if job.max_attempts == 0:
+        close_old_connections()
+    yield
 
 
 def _payload(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Body:

@@ -10,13 +10,16 @@ use crate::{
 /// The most events in a batch.
 const MAX_BATCH_SIZE: usize = 10_000;
 
+/// A handler that hangs would otherwise block its consumer, and no operator could skip its event.
+pub const DEFAULT_BATCH_TIMEOUT: Duration = Duration::from_mins(5);
+
 /// Options for [`Worker::consumer_with`](crate::Worker::consumer_with).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub struct ConsumerOptions {
     pub(super) batch_size: usize,
     pub(super) ttl: Duration,
-    pub(crate) timeout: Option<Duration>,
+    pub(crate) timeout: Duration,
 }
 
 impl Default for ConsumerOptions {
@@ -24,7 +27,7 @@ impl Default for ConsumerOptions {
         Self {
             batch_size: 100,
             ttl: Duration::from_secs(15),
-            timeout: None,
+            timeout: DEFAULT_BATCH_TIMEOUT,
         }
     }
 }
@@ -42,9 +45,8 @@ impl ConsumerOptions {
         Self { ttl, ..self }
     }
 
-    /// Lets a batch fail with the error `timed out` after this time. By default, a handler can take any time.
+    /// Lets a batch fail with the error `timed out` after this time, which is five minutes by default.
     pub fn timeout(self, timeout: Duration) -> Self {
-        let timeout = Some(timeout);
         Self { timeout, ..self }
     }
 
@@ -53,7 +55,7 @@ impl ConsumerOptions {
             let reason = format!("it must be from 1 to {MAX_BATCH_SIZE}, not {}", self.batch_size);
             return Err(Error::option("batch_size", reason));
         }
-        if self.timeout.is_some_and(|timeout| timeout.is_zero()) {
+        if self.timeout.is_zero() {
             return Err(Error::option("timeout", "it must be positive"));
         }
         renewable("ttl", ceil_seconds(self.ttl))

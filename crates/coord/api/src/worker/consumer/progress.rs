@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::{BatchHandler, Consumer};
 use crate::{
-    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, SavedOffset, backoff, log_targets,
+    ConsumerFailure, EventBatch, JobError, ReadFrom, Result, StreamEvent, backoff, log_targets,
     streams::{
         engine::{StoredConsumer, StoredFailure},
-        receiver::count_missed,
+        receiver::{count_missed, log_missed},
     },
     worker::error::FailureAction,
 };
@@ -21,7 +21,8 @@ const LAST_DOUBLING: i64 = 7;
 /// The most characters of a stored error.
 const MAX_ERROR_CHARS: usize = 8000;
 
-const NOT_SAVED: &str = "the handler has returned, but its batch is not saved; save the batch, and commit";
+const NOT_SAVED: &str = "the handler has returned, but its batch is not saved, so all of its work is repeated; \
+    save the batch, and commit";
 
 const LOCK_LOST: &str = "the batch was interrupted, because its worker could not renew the consumer's lock; \
     on SQLite, keep each transaction shorter than half of the consumer's ttl";
@@ -66,15 +67,22 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Reads the stored offset, and returns whether it has changed. A consumer without one is stored at 0.
+    /// Reads the stored offset, and returns whether it has changed. A consumer without one begins before the
+    /// oldest event, so that only a rewind looks like the start of the stream.
     pub(super) async fn load(&mut self) -> Result<bool> {
         let Consumer { stream, name, .. } = self.consumer;
         let stored = match stream.engine.consumer(stream.name.clone(), name.clone()).await? {
             Some(stored) => stored,
-            None => StoredConsumer {
-                offset: stream.save(name.clone(), 0, SavedOffset::below(0)).await?,
-                failure: None,
-            },
+            None => {
+                // No stored offset is negative, so this saves only if there is still none.
+                let offset = stream
+                    .save(name.clone(), stream.start_offset().await?, -1..=-1)
+                    .await?;
+                StoredConsumer {
+                    offset,
+                    failure: None,
+                }
+            }
         };
 
         let has_moved = stored.offset != self.offset;
@@ -150,10 +158,29 @@ impl<'a> Progress<'a> {
             stream: stream.clone(),
             consumer: name.clone(),
             saved_offset: self.offset,
-            missed: count_missed(stream, Some(name.as_str()), self.offset, &events).await?,
+            missed: self.count_missed(&events).await?,
             attempt: self.failures + 1,
             events,
         }))
+    }
+
+    /// Counts the trimmed events before a batch. Unlike a subscription, a consumer misses them at offset 0 too.
+    async fn count_missed(&self, events: &[StreamEvent]) -> Result<u64> {
+        let Consumer { stream, name, .. } = self.consumer;
+        if self.offset > 0 || events[0].offset == 1 {
+            return count_missed(stream, Some(name.as_str()), self.offset, events).await;
+        }
+
+        // Only an inspection can tell a trim from a stream that has begun with a jump (CX-12).
+        let found = stream.engine.inspect_streams(stream.name.to_string(), 1).await?;
+        let missed = found.iter().find_map(|found| {
+            let consumer = found
+                .consumers
+                .iter()
+                .find(|consumer| consumer.name == name.as_str());
+            consumer.map(|consumer| found.missed(consumer).unsigned_abs())
+        });
+        Ok(log_missed(stream, Some(name.as_str()), missed.unwrap_or(0)))
     }
 
     /// Lets the handler work on a batch, and reports its failure.

@@ -174,11 +174,7 @@ impl BatchHandler for SpawnedHandler<'_> {
         let handler = Arc::clone(handler);
         task.spawn(async move { handler(batch).await }.instrument(span));
 
-        let timeout = match options.timeout {
-            Some(timeout) => sleep(timeout).left_future(),
-            None => std::future::pending().right_future(),
-        };
-        match select(pin!(task.join_next()), pin!(timeout)).await {
+        match select(pin!(task.join_next()), pin!(sleep(options.timeout))).await {
             Either::Left((Some(Ok(result)), _)) => result,
             Either::Left((Some(Err(error)), _)) if error.is_panic() => Err(JobError::retry(format!(
                 "panicked: {}",

@@ -47,12 +47,19 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
         counted(consumer.unread.unsigned_abs(), "event"),
         duration(consumer.lag_s)
     );
+    let names = format!(
+        "{} {}",
+        argument(&consumer.stream, "STREAM"),
+        argument(&consumer.name, "CONSUMER")
+    );
 
     if let Some(failure) = &consumer.failure {
-        let error: String = failure.error.chars().take(MAX_ERROR_CHARS).collect();
+        // A stack trace may follow the first line.
+        let headline = failure.error.lines().next().unwrap_or_default();
+        let error: String = headline.chars().take(MAX_ERROR_CHARS).collect();
         let (first, last) = (failure.first_offset, failure.last_offset);
         let (place, remedy) = if first == last {
-            let remedy = format!("fix its handler, or run `esker stream skip STREAM CONSUMER {first}`");
+            let remedy = format!("fix its handler, or run `esker stream skip {names} {first}`");
             (format!("event {first}"), remedy)
         } else {
             let remedy = "its worker retries them one at a time, which shows the event that fails";
@@ -67,11 +74,23 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
 
     let lock = consumer.lock_name();
     let remedy = if locks.iter().any(|held| held.name == lock.as_str()) {
-        "a worker runs it; unless it is being rebuilt, its handler is too slow or hangs"
+        "a worker runs it; unless it is being rebuilt, its handler is too slow".to_owned()
     } else {
-        "no worker runs it; start it, or remove it with `esker stream delete-consumer STREAM CONSUMER`"
+        format!("no worker runs it; start it, or remove it with `esker stream delete-consumer {names}`")
     };
     (consumer.lag_s >= LONG_WAIT).then(|| CONSUMERS.warning(lag).remedy(remedy))
+}
+
+/// Returns the name if it can be pasted into any shell, and otherwise the placeholder.
+fn argument<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
+    let is_plain = name
+        .chars()
+        .all(|letter| letter.is_ascii_alphanumeric() || "-_.:/".contains(letter));
+    if is_plain && !name.starts_with('-') {
+        name
+    } else {
+        placeholder
+    }
 }
 
 #[cfg(test)]
@@ -103,6 +122,18 @@ mod tests {
         assert_eq!(remedy(299, &[]), None);
         assert!(remedy(300, &[]).unwrap().starts_with("no worker runs it"));
         assert!(remedy(300, &[lock]).unwrap().starts_with("a worker runs it"));
+    }
+
+    #[test]
+    fn ci_23_a_remedy_has_only_names_that_are_safe_in_a_shell() {
+        for (name, shown) in [
+            ("user-7.orders", "user-7.orders"),
+            ("a b", "X"),
+            ("$(id)", "X"),
+            ("-f", "X"),
+        ] {
+            assert_eq!(argument(name, "X"), shown);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use esker_coord::{Store, inspection::StreamInspection};
 use esker_coord_api::internal::{Trim, prepare_trim};
 use serde_json::json;
 
-use super::find;
+use super::{ConsumerArgs, find};
 use crate::{
     bulk,
     context::Context,
@@ -27,14 +27,6 @@ pub(super) struct TrimArgs {
     /// Delete the events that all consumers have saved; without consumers, none
     #[arg(long, conflicts_with = "offset")]
     consumed: bool,
-}
-
-#[derive(Debug, clap::Args)]
-pub(super) struct ConsumerArgs {
-    /// The stream
-    stream: String,
-    /// The consumer
-    consumer: String,
 }
 
 /// Refuses to remove the events of the relay's settings. `verb` is as in "cannot be trimmed".

@@ -1,4 +1,4 @@
-//! `esker stream seek` and `skip`: move a consumer, and tell what it reads again or skips.
+//! `esker stream seek`, `rewind` and `skip`: move a consumer, and tell what it reads again or skips.
 
 use esker_coord::{Store, Stream, inspection::StreamInspection};
 use esker_support::time::parse_time;
@@ -50,6 +50,20 @@ pub(super) struct Skip {
     offset: i64,
 }
 
+/// Runs `rewind`.
+pub(super) async fn rewind(store: &Store, args: &super::ConsumerArgs, json: bool) -> anyhow::Result<()> {
+    let stream = store.stream(&args.stream)?;
+    let consumers = super::find(store, &args.stream).await?.consumers;
+    unknown_name::find("consumer", &args.consumer, consumers, |one| &one.name)?;
+
+    let from = stream.rewind(&args.consumer).await?;
+    let text = format!(
+        "moved {} from offset {from} to the start",
+        printable(&args.consumer)
+    );
+    Ok(output::result(json, json!({ "from": from }), text)?)
+}
+
 /// Runs `skip`.
 pub(super) async fn skip(store: &Store, args: &Skip, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
@@ -87,10 +101,12 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
         (0, skipped) => format!("events skipped: {}", table::number(skipped)),
         (again, _) => format!("events to replay: {}", table::number(again)),
     };
-    if args.to.start
-        && let Some(first @ 2..) = found.first
-    {
-        eprintln!("note: the stream begins at offset {first}; earlier events cannot be replayed");
+    let start = found.first.map_or(found.last, |first| first - 1);
+    if to < start.min(from) {
+        eprintln!(
+            "warning: the stream has no events up to offset {start}, so those are not replayed; \
+             `--after {from}` moves the consumer to where it was"
+        );
     }
 
     let consumer = printable(&args.consumer);
