@@ -6,12 +6,12 @@
 //!
 //! The check reads metadata only. Closing a descriptor of the database file or of the index would drop SQLite's locks.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use crate::{log_mark, system::file_id as id};
+use crate::{
+    log_mark,
+    system::{Identity, identity},
+};
 
 /// The identities of the files that this process has open.
 #[derive(Default)]
@@ -31,8 +31,8 @@ impl Files {
     /// log.
     pub(crate) fn of(database: &Path) -> Self {
         let files = store_files(database).into_iter().filter_map(|path| {
-            let found = fs::metadata(&path).ok()?;
-            Some(File { id: id(&found), path })
+            let id = identity(&path).ok()?.id;
+            Some(File { path, id })
         });
         Self {
             list: files.collect(),
@@ -44,10 +44,10 @@ impl Files {
     pub(crate) fn check(&self) -> Result<u64, &Path> {
         let mut database_size = None;
         for file in &self.list {
-            let found = fs::metadata(&file.path)
+            let found = identity(&file.path)
                 .ok()
                 .filter(|found| self.is_same(file, found));
-            database_size = database_size.or(Some(found.ok_or(file.path.as_path())?.len()));
+            database_size = database_size.or(Some(found.ok_or(file.path.as_path())?.size));
         }
         Ok(database_size.unwrap_or(0))
     }
@@ -58,22 +58,21 @@ impl Files {
         let [database, log, index] = self.list.as_slice() else {
             return false;
         };
-        let is_new = |file: &File| {
-            fs::metadata(&file.path).is_ok_and(|found| id(&found) != file.id && found.len() > 0)
-        };
-        fs::metadata(&database.path).is_ok_and(|found| self.is_same(database, &found))
+        let is_new =
+            |file: &File| identity(&file.path).is_ok_and(|found| found.id != file.id && found.size > 0);
+        identity(&database.path).is_ok_and(|found| self.is_same(database, &found))
             && !is_new(log)
             && !is_new(index)
     }
 
     /// A backup that is copied over the database file keeps its inode.
-    fn is_same(&self, file: &File, found: &fs::Metadata) -> bool {
+    fn is_same(&self, file: &File, found: &Identity) -> bool {
         let is_database = self.list[0].path == file.path;
         // Wine extends a file one byte too far and then truncates it, so a new log mark briefly looks like a backup's.
         // It opens no file meanwhile, so the second read has the final size.
         let is_backup =
-            || log_mark::is_of_backup(found.len()) && log_mark::is_of_backup(log_mark::size(&file.path));
-        id(found) == file.id && (!is_database || self.was_backup || !is_backup())
+            || log_mark::is_of_backup(found.size) && log_mark::is_of_backup(log_mark::size(&file.path));
+        found.id == file.id && (!is_database || self.was_backup || !is_backup())
     }
 }
 
@@ -107,12 +106,12 @@ mod tests {
     fn db_01_a_log_mark_that_is_being_added_is_not_taken_for_a_backup() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.db");
-        let database = fs::File::create(&path).unwrap();
+        let database = std::fs::File::create(&path).unwrap();
         database.set_len(4096).unwrap();
         let files = Files::of(&path);
 
         database.set_len(4098).unwrap();
-        let overshot = fs::metadata(&path).unwrap();
+        let overshot = identity(&path).unwrap();
         assert!(!files.is_same(&files.list[0], &overshot));
         database.set_len(4097).unwrap();
         assert!(files.is_same(&files.list[0], &overshot));

@@ -1,5 +1,6 @@
 //! The flusher makes commits durable on a thread of its own. Callers are answered once their commit is on the
-//! disk, and the writer continues in the meantime.
+//! disk, and the writer continues in the meantime. While writes come one at a time, the writer has nothing to
+//! continue with. It then flushes on its own thread, which saves two context switches for each.
 //!
 //! With `synchronous = NORMAL`, SQLite commits into the write-ahead log without a flush. It flushes only
 //! around a checkpoint. The flusher adds one `fdatasync` of the log for all commits that wait for one. After
@@ -13,7 +14,7 @@
 use std::{
     panic::AssertUnwindSafe,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
@@ -29,6 +30,9 @@ const MOST_WAITING: usize = 64;
 
 /// Called with the result of the flush.
 type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
+
+/// Flushes the log. The flusher's thread and the writer take turns.
+type SharedFlush = Arc<Mutex<dyn FnMut() -> Result<(), Error> + Send>>;
 
 /// The readers' access to the flusher's thread. Each request, and each commit that needs a flush, takes a
 /// ticket. A flush covers the tickets that were taken before it began.
@@ -81,6 +85,7 @@ pub(crate) struct Flusher {
     thread: Option<JoinHandle<()>>,
     /// The number of commits that wait for a flush.
     waiting: Arc<AtomicUsize>,
+    flush: SharedFlush,
 }
 
 impl Flusher {
@@ -129,14 +134,16 @@ impl Flusher {
         let (sender, receiver) = sync_channel(MOST_WAITING);
         let waiting = Arc::new(AtomicUsize::new(0));
         let first_error = OnceLock::new();
+        let flush: SharedFlush = Arc::new(Mutex::new(move || flush_once(&first_error, &mut flush)));
         let still_waiting = waiting.clone();
+        let threads_flush = flush.clone();
 
         let thread = thread::Builder::new()
             .name("esker-flusher".to_owned())
             .spawn(move || {
                 while let Some(group) = next_group(&receiver) {
                     let answered = group.len();
-                    let result = flush_once(&first_error, &mut flush);
+                    let result = flush_in_turn(&threads_flush);
                     for callback in group {
                         callback(result.clone());
                     }
@@ -151,6 +158,7 @@ impl Flusher {
             sender: Some(Arc::new(sender)),
             thread: Some(thread),
             waiting,
+            flush,
         })
     }
 
@@ -160,6 +168,11 @@ impl Flusher {
         self.waiting.fetch_add(1, SeqCst);
         // This cannot fail: the thread ends only after the sender is dropped.
         drop(sender.send(Box::new(then)));
+    }
+
+    /// Flushes everything committed so far on the calling thread.
+    pub(crate) fn flush_here(&self) -> Result<(), Error> {
+        flush_in_turn(&self.flush)
     }
 
     /// Returns `true` if a commit waits for a flush.
@@ -185,6 +198,10 @@ fn next_group(receiver: &Receiver<Callback>) -> Option<Vec<Callback>> {
     Some(group)
 }
 
+fn flush_in_turn(flush: &SharedFlush) -> Result<(), Error> {
+    flush.lock().unwrap_or_else(PoisonError::into_inner)()
+}
+
 /// Flushes, unless an earlier flush has failed. The system may have dropped the unwritten pages then, so a
 /// later success would prove nothing.
 fn flush_once(failed: &OnceLock<Error>, flush: &mut impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
@@ -196,10 +213,7 @@ fn flush_once(failed: &OnceLock<Error>, flush: &mut impl FnMut() -> Result<(), E
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        io,
-        sync::{Barrier, Mutex},
-    };
+    use std::{io, sync::Barrier};
 
     use super::*;
     use crate::{Outcome, stats::Counters};
@@ -266,5 +280,26 @@ mod tests {
             assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
         }
         assert_eq!(counters.flushes.get(), 0);
+    }
+
+    #[test]
+    fn db_21_a_flush_that_failed_on_one_thread_is_not_repeated_on_the_other() {
+        let on_thread = |flusher: &Flusher| {
+            let (sender, answer) = std::sync::mpsc::channel();
+            flusher.when_durable(move |result| sender.send(result).unwrap());
+            answer.recv().unwrap()
+        };
+
+        for order in [[Flusher::flush_here, on_thread], [on_thread, Flusher::flush_here]] {
+            let mut only_error = Some(Error::Flush {
+                path: "test-wal".into(),
+                cause: Arc::new(io::Error::other("the disk is gone")),
+            });
+            let (flusher, counters) = flusher(move || only_error.take().map_or(Ok(()), Err));
+            for flush in order {
+                assert!(matches!(flush(&flusher), Err(Error::Flush { .. })));
+            }
+            assert_eq!(counters.flushes.get(), 0);
+        }
     }
 }

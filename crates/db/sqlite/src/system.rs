@@ -46,6 +46,28 @@ pub(crate) fn file_id(file: &fs::Metadata) -> (u64, u64) {
     (status.device, status.inode)
 }
 
+/// What tells a file from another at the same path, and its size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Identity {
+    /// As from [`file_id`].
+    pub(crate) id: (u64, u64),
+    pub(crate) size: u64,
+}
+
+/// Reads the identity of the file at this path.
+pub(crate) fn identity(path: &Path) -> io::Result<Identity> {
+    #[cfg(all(target_os = "linux", not(esker_portable)))]
+    if let Some(found) = identity_without_times(path) {
+        return Ok(found);
+    }
+
+    let found = fs::metadata(path)?;
+    Ok(Identity {
+        id: file_id(&found),
+        size: found.len(),
+    })
+}
+
 /// Renames a file, and fails with `AlreadyExists` instead of replacing another.
 pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     match rename_exclusively(from, to) {
@@ -59,6 +81,17 @@ pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn db_01_the_identity_of_a_file_agrees_with_its_metadata() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("log");
+        assert_eq!(identity(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
+
+        fs::write(&path, "seven b").unwrap();
+        let id = file_id(&fs::metadata(&path).unwrap());
+        assert_eq!(identity(&path).unwrap(), Identity { id, size: 7 });
+    }
 
     #[test]
     fn db_06_neither_a_rename_nor_a_new_file_replaces_another() {

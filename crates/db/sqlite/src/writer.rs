@@ -57,6 +57,9 @@ const CONTENDED: Duration = Duration::from_millis(100);
 /// write.
 const MANY_ROWS: u64 = 10_000;
 
+/// After this many commits in a row that no other write has overlapped, the writer flushes on its own thread.
+const LONE_COMMITS: u32 = 4;
+
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     db: WriterConnection,
@@ -67,6 +70,8 @@ pub(crate) struct Writer {
     growth: Growth,
     /// `None` if a commit need not be flushed before its callers are answered.
     flusher: Option<Flusher>,
+    /// The commits since a request last had to wait for another, or has come during a flush.
+    lone_commits: u32,
     /// SQLite's counter of other connections' commits.
     data_version: i64,
     /// The data version and SQLite's counter of changed rows at the last commit that needed a flush.
@@ -105,6 +110,7 @@ impl Writer {
             checkpoints,
             growth,
             flusher,
+            lone_commits: 0,
             data_version: 0,
             last_commit: None,
             log_mark: LogMark::default(),
@@ -122,6 +128,7 @@ impl Writer {
     pub(crate) fn run(mut self) {
         let _guard = CloseOnPanic(self.shared.clone());
         while let Some(request) = self.next_request() {
+            self.note_overlap();
             match request {
                 Request::Write(write) => self.group_commit(write),
                 Request::Begin(begin) => self.hold(begin),
@@ -232,6 +239,9 @@ impl Writer {
             Ok(()) => {
                 self.note_disk_full(after.found_no_space || done.iter().any(|write| write.found_disk_full()));
                 after.run(&self.shared.hub);
+                if done.len() > 1 {
+                    self.lone_commits = 0;
+                }
                 self.when_durable(move |flushed| {
                     for mut write in done {
                         if let Err(error) = &flushed {
@@ -270,10 +280,28 @@ impl Writer {
 
     /// Calls `then` when everything committed so far is as durable as
     /// [`Options::synchronous`](crate::Options::synchronous) asks.
-    fn when_durable(&self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
+    fn when_durable(&mut self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
+        self.note_overlap();
+        let is_lone = self.lone_commits >= LONE_COMMITS;
+        self.lone_commits = self.lone_commits.saturating_add(1);
+
         match &self.flusher {
+            Some(flusher) if is_lone => {
+                let result = flusher.flush_here();
+                // After the answer, the next request could be the same caller's.
+                self.note_overlap();
+                then(result);
+            }
             Some(flusher) => flusher.when_durable(then),
             None => then(self.shared.confirm_commits()),
+        }
+    }
+
+    /// Leaves the next flushes to the flusher's thread if it is busy, or if a request is waiting.
+    fn note_overlap(&mut self) {
+        let is_flushing = self.flusher.as_ref().is_some_and(Flusher::is_busy);
+        if is_flushing || !self.pending.is_empty() || self.shared.writes.len() > 0 {
+            self.lone_commits = 0;
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::{io, path::Path};
 
-use rustix::fs::{CWD, FileType, Mode, mknodat, statfs};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, StatxFlags, makedev, mknodat, statfs, statx};
+
+use super::Identity;
 
 /// Creates an empty file for its owner alone, and fails if it exists (DB-04).
 ///
@@ -16,6 +18,20 @@ pub(crate) fn create_private(path: &Path) -> io::Result<()> {
         Mode::RUSR | Mode::WUSR,
         0,
     )?)
+}
+
+/// Returns `None` for any error, such as a sandbox that forbids `statx`.
+///
+/// Since Linux 6.13, asking for a file's times makes its next write store a new, exact time. The flush after
+/// that can have to write the inode too, which takes a third longer.
+pub(super) fn identity_without_times(path: &Path) -> Option<Identity> {
+    let wanted = StatxFlags::INO | StatxFlags::SIZE;
+    let found = statx(CWD, path, AtFlags::empty(), wanted).ok()?;
+    let is_complete = StatxFlags::from_bits_retain(found.stx_mask).contains(wanted);
+    is_complete.then(|| Identity {
+        id: (makedev(found.stx_dev_major, found.stx_dev_minor), found.stx_ino),
+        size: found.stx_size,
+    })
 }
 
 /// The name of the network file system that has this path, or `None` for a local one.
