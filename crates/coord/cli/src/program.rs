@@ -54,13 +54,14 @@ pub fn parse(mut definition: Command) -> ArgMatches {
     })
 }
 
-/// Runs a command to its end. `worker` only passes messages on, so further threads would add a context switch to each of them.
+/// Runs a command to its end. `worker` and `connect` only pass messages on, so further threads would add a context
+/// switch to each of them.
 pub fn block_on(
     matches: &ArgMatches,
     command: Pin<&mut dyn Future<Output = anyhow::Result<Exit>>>,
 ) -> anyhow::Result<Exit> {
     let mut runtime = match matches.subcommand_name() {
-        Some("worker") => Builder::new_current_thread(),
+        Some("worker" | "connect") => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
     runtime

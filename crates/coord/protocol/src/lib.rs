@@ -27,6 +27,8 @@ mod requests;
 mod run;
 mod setup;
 mod status;
+#[cfg(unix)]
+mod stdio;
 mod streams;
 #[cfg(unix)]
 mod supervisor;

@@ -6,7 +6,7 @@ use std::{
     future::pending,
     io,
     os::{
-        fd::{AsFd, OwnedFd, RawFd},
+        fd::{OwnedFd, RawFd},
         unix::net::UnixStream,
     },
     process::Stdio,
@@ -22,7 +22,7 @@ use futures_util::{
     FutureExt as _,
     future::{LocalBoxFuture, MaybeDone, maybe_done},
 };
-use tokio::{net::unix::pipe, process::Command, sync::oneshot, time::timeout};
+use tokio::{process::Command, sync::oneshot, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -222,15 +222,13 @@ fn spawn(words: &[OsString], socket_fd: bool) -> io::Result<(Program, tokio::net
     ))
 }
 
-/// Serves the parent process on standard input and output. They are used as non-blocking pipes, because
-/// `tokio::io::stdin` needs a thread, which cannot be stopped while the parent keeps its side open.
+/// Serves the parent process on standard input and output.
 async fn serve_parent(
     session: &Session<'_>,
     hello_sender: oneshot::Sender<Parsed<Hello>>,
     shutdown: &CancellationToken,
 ) -> io::Result<()> {
-    let input = pipe::Receiver::from_owned_fd_unchecked(nonblocking(io::stdin())?)?;
-    let output = pipe::Sender::from_owned_fd_unchecked(nonblocking(io::stdout())?)?;
+    let (input, output, _restore) = super::stdio::nonblocking()?;
 
     let stopping = async {
         shutdown.cancelled().await;
@@ -242,9 +240,4 @@ async fn serve_parent(
         () = stopping => {}
     }
     Ok(())
-}
-
-fn nonblocking(stream: impl AsFd) -> io::Result<OwnedFd> {
-    rustix::io::ioctl_fionbio(&stream, true)?;
-    stream.as_fd().try_clone_to_owned()
 }

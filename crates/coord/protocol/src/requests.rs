@@ -56,6 +56,13 @@ pub fn serve<'a>(store: &'a Store, clock: Option<&'a Clock>) -> LocalBoxFuture<'
     Box::pin(async move {
         let link = &Arc::new(Link::default());
         let session = Session { store, link, clock };
+
+        #[cfg(unix)]
+        if super::stdio::can_be_nonblocking()
+            && let Ok((input, output, _restore)) = super::stdio::nonblocking()
+        {
+            return session.serve(input, output, None).await;
+        }
         session.serve(tokio::io::stdin(), tokio::io::stdout(), None).await;
     })
 }
