@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, NoReturn, ParamSpec, TypeVar, Unpack, overload
 
 from . import _locks, _program, _sql, _url, _worker
-from ._channel import Body, Channel, Connection
+from ._channel import Body, Channel, Connection, disown_all
 from ._consumers import Batch, Consumer, ConsumerOptions
 from ._failures import Failure
 from ._locks import Lock
@@ -271,9 +271,8 @@ class App(_StreamCalls):
 
 def _after_fork() -> None:
     for app in _apps:
-        if isinstance(app._opened, Connection):
-            app._opened.disown()
         app._opened, app._opening_locks = None, {}
+    disown_all()
 
 
 if hasattr(os, "register_at_fork"):

@@ -1,14 +1,17 @@
 """The connection to the program `esker`. docs/reference/protocol.md has its messages."""
 
+import _thread
 import contextlib
 import itertools
 import json
+import operator
 import os
 import queue
 import select
 import subprocess
 import sys
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -34,9 +37,16 @@ GEVENT = "gevent.monkey"
 
 ENDED = "the connection to the program `esker` has ended"
 
+FORKED = "this began before the process was forked, and belongs to the parent; begin it again after the fork"
+
+# The seconds after which the child of a fork stops waiting for a receiver, and goes on to the next.
+RECEIVER_TIMEOUT = 1
+
 # The bytes at the end of the program's log that explain its exit, and the seconds to wait for them.
 LOG_TAIL = 2000
 LOG_TIMEOUT = 5
+
+_channels: "weakref.WeakSet[Channel]" = weakref.WeakSet()
 
 
 class Channel:
@@ -49,6 +59,8 @@ class Channel:
         self.has_ended = threading.Event()
         self.writer: int | None = None
         """The thread that is in the middle of a line."""
+        self.is_inherited = False
+        """This process is the child of a fork, and the channel is its parent's."""
         self._source, self._sink, self._on_job = source, sink, on_job
         self._numbers = itertools.count(1)
         self._writing, self._unsent = threading.Lock(), deque[bytes]()
@@ -56,6 +68,7 @@ class Channel:
         self._needs_reader = threading.Event()
         self._partial_line = bytearray()
         self._chunks = 0
+        _channels.add(self)
         threading.Thread(target=self._read, name="esker", daemon=True).start()
 
     def is_open(self) -> bool:
@@ -127,6 +140,21 @@ class Channel:
         self._resume_reader()
         return False
 
+    def disown(self) -> list[Receiver]:
+        """Ends the channel in the child of a fork, and returns the receivers of the open requests."""
+        # A reader that is a greenlet survives the fork.
+        self._source = self._sink = -1
+        self.is_inherited = True
+        self._ended = ("error", {"text": FORKED})
+
+        # The parent's other threads may have held these locks.
+        self._writing, self._needs_reader, self.has_ended = threading.Lock(), threading.Event(), threading.Event()
+        self._needs_reader.set()
+        self.has_ended.set()
+
+        # A task that forks is not cancelled in its child.
+        return [self.receivers.pop(tag) for tag in list(self.receivers) if tag.startswith("r")]
+
     def _resume_reader(self) -> None:
         if not self._needs_reader.is_set():
             self._needs_reader.set()
@@ -162,10 +190,11 @@ class Channel:
                     self._needs_reader.wait(READER_PAUSE)
                 self._resume_reader()
         finally:
-            self._ended = ("error", {"text": f"{ENDED}: {self._reason_of_end()}"})
-            self.has_ended.set()
-            for receiver in list(self.receivers.values()):
-                receiver(self._ended)
+            if not self.is_inherited:
+                self._ended = ("error", {"text": f"{ENDED}: {self._reason_of_end()}"})
+                self.has_ended.set()
+                for receiver in list(self.receivers.values()):
+                    receiver(self._ended)
 
     def _reason_of_end(self) -> str:
         return "its log has the reason"
@@ -183,6 +212,29 @@ class Channel:
             self._on_job(self, tag, kind, body)
         elif tag.startswith("j") and kind != "stopping":
             self.send(tag, ("fail", {"error": body["text"]}) if kind == "error" else ("release", {}))
+
+
+def disown_all() -> None:
+    """For the child of a fork, which gets no answers: each request that was open gets an error (WORK-58)."""
+    channels = list(_channels)
+    _channels.clear()
+    receivers = iter([receiver for channel in channels for receiver in channel.disown()])
+
+    def fail_requests() -> None:
+        for receiver in receivers:
+            receiver(("error", {"text": FORKED}))
+
+    if GEVENT in sys.modules and sys.modules[GEVENT].is_module_patched("threading"):
+        # Waiting would run the parent's greenlets, even in a child that only starts another program.
+        if operator.length_hint(receivers):
+            _thread.start_new_thread(fail_requests, ())
+        return
+
+    # A receiver may need a lock that another thread held at the fork. That must not stop the child.
+    while operator.length_hint(receivers):
+        thread = threading.Thread(target=fail_requests, name="esker", daemon=True)
+        thread.start()
+        thread.join(RECEIVER_TIMEOUT)
 
 
 def _cooperate(*descriptors: int) -> None:
@@ -269,10 +321,9 @@ class Connection(Channel):
         self.has_ended.wait()
         self._process.stdout.close()
 
-    def disown(self) -> None:
-        """For the child of a fork, whose copies of the pipes would keep the process alive."""
-        # A reader that is a greenlet survives the fork.
-        self._source = self._sink = -1
+    def disown(self) -> list[Receiver]:
+        """Also closes the child's copies of the pipes, which would keep the process alive."""
+        receivers = super().disown()
         assert self._process.stdin and self._process.stdout
         self._process.stdin.close()
         # gevent aborts if a descriptor is closed while a greenlet waits for it.
@@ -280,6 +331,7 @@ class Connection(Channel):
             self._process.stdout.close()
             self._log.close()
         self._process.returncode = 0
+        return receivers
 
     def _forward_log(self) -> None:
         with self._log:

@@ -114,6 +114,8 @@ class _Base:
 
     def _call(self, kind: str) -> "_Call":
         run, outer = self._run, _outer_step.get()
+        if run.channel.is_inherited:
+            raise Error(f"a forked process calls `{kind}`, but only the task's own process can use its job")
         if _is_racing.get():
             raise Fail(NOT_A_WAIT)
         if kind not in ("saved", "children", "report"):

@@ -21,7 +21,7 @@ class Listener:
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Returns whether there was a notification since the last call, or within the timeout."""
-        is_woken = self._woken.wait(plain(timeout))
+        is_woken = not self._error and self._woken.wait(plain(timeout))
         if self._error:
             value_of(self._error[0])
         if is_woken:
