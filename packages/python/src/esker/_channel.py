@@ -87,17 +87,23 @@ class Channel:
         self._unsent.append(f'{tag} {{"{kind}":{body if isinstance(body, str) else to_json(body)}}}\n'.encode())
 
     def flush(self) -> None:
-        if not self._unsent:
+        unsent = self._unsent
+        if not unsent:
             return
-        with self._writing, contextlib.suppress(OSError):
+        with self._writing:
             self.writer = threading.get_ident()
             try:
-                data = memoryview(b"".join([self._unsent.popleft() for _ in range(len(self._unsent))]))
+                count = len(unsent)
+                lines = unsent.popleft() if count == 1 else b"".join([unsent.popleft() for _ in range(count)])
+                data = memoryview(lines)
                 while data:
                     try:
                         data = data[os.write(self._sink, data) :]
                     except BlockingIOError:
                         _wait_until_ready(self._sink, select.POLLOUT)
+            except OSError:
+                # The reader reports the end.
+                pass
             finally:
                 self.writer = None
 
@@ -171,9 +177,9 @@ class Channel:
         self._chunks += 1
         self._partial_line += chunk
         if b"\n" in chunk:
-            *lines, self._partial_line = self._partial_line.split(b"\n")
-            for line in lines:
-                self._route(*line.decode().split(" ", 1))
+            lines, _, self._partial_line = self._partial_line.rpartition(b"\n")
+            for line in lines.decode().split("\n"):
+                self._route(line)
         return bool(chunk)
 
     def _read(self) -> None:
@@ -199,7 +205,8 @@ class Channel:
     def _reason_of_end(self) -> str:
         return "its log has the reason"
 
-    def _route(self, tag: str, text: str) -> None:
+    def _route(self, line: str) -> None:
+        tag, _, text = line.partition(" ")
         try:
             [(kind, body)] = _decode(text)[0].items()
         except (ValueError, RecursionError) as error:

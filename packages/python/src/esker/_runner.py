@@ -200,14 +200,14 @@ class Runner:
             self.running = None
 
     def _start(self, run: Run) -> None:
-        task = asyncio.create_task(self._run_async(run), context=self._context.copy())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        asyncio.create_task(self._run_async(run), context=self._context.copy())
 
     async def _run_async(self, run: Run) -> None:
         current.set(run)
         run.thread = threading.get_ident()
-        run.async_task = asyncio.current_task()
+        task = run.async_task = asyncio.current_task()
+        assert task
+        self._tasks.add(task)
         try:
             if run.interruption:
                 raise Interrupted
@@ -219,6 +219,9 @@ class Runner:
             self.end(run, None, error)
         else:
             self.end(run, result, None)
+        finally:
+            # A callback would cost each job another turn of the loop.
+            self._tasks.discard(task)
 
     def _report(self, report: Body, confirm: Callable[[], object], scopes: _sentry.Scopes | None = None) -> None:
         self._is_reporting = True
