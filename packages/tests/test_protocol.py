@@ -1,7 +1,11 @@
 """The worker protocol without a package."""
 
 import json
+import os
+import socket
+import subprocess
 import sys
+from pathlib import Path
 
 import esker
 import pytest
@@ -67,6 +71,41 @@ def test_work_05_each_request_gets_its_answer_or_a_clear_error(world):
         assert expected in answers[f"r{number}"]
     assert world.app.read("s")[0].payload == [123456789012345678901234567890]
     assert json.loads(world.esker("queue", "list", "--json")) == []
+
+
+@pytest.mark.parametrize("kind", ["pipe", "socket", "pipe with the log"])
+def test_work_59_pipes_and_sockets_need_no_threads_and_keep_their_flags(on_sqlite, kind):
+    def pair():
+        return [end.detach() for end in socket.socketpair()] if kind == "socket" else os.pipe()
+
+    (input, requests), (answers, output) = pair(), pair()
+    has_log = kind == "pipe with the log"
+    command = [PROGRAM, "connect", "--store", on_sqlite.url]
+    with (
+        subprocess.Popen(command, stdin=input, stdout=output, stderr=output if has_log else None) as process,
+        open(requests, "w") as writer,
+        open(answers) as reader,
+    ):
+        # Both lines are larger than a pipe's buffer.
+        text = "x" * 500_000
+        print("r1", json.dumps({"publish": {"stream": "s", "payload": text}}), file=writer, flush=True)
+        assert reader.readline() == 'r1 {"ok":{"value":1}}\n'
+        print("r2", json.dumps({"read": {"stream": "s", "limit": 1, "seconds": 0}}), file=writer, flush=True)
+        assert text in reader.readline()
+
+        threads = [file.read_text() for file in Path(f"/proc/{process.pid}/task").glob("*/comm")]
+        assert any(name.startswith("tokio") for name in threads) == has_log
+        assert os.get_blocking(input) == os.get_blocking(output) == has_log
+
+    assert (process.returncode, os.get_blocking(input), os.get_blocking(output)) == (0, True, True)
+    os.close(input)
+    os.close(output)
+
+
+def test_work_59_files_are_served(on_sqlite):
+    (on_sqlite.folder / "requests").write_text('r1 {"publish":{"stream":"s","payload":1}}\n')
+    on_sqlite.run("sh", "-c", '"$0" connect --store app.db <requests >answers', PROGRAM, check=True)
+    assert on_sqlite.read("answers") == ['r1 {"ok":{"value":1}}']
 
 
 def test_cj_24_sql_has_the_state_and_the_result_of_a_job(world):

@@ -9,6 +9,7 @@ mod adopting;
 mod application;
 mod compacting;
 mod files;
+mod flushing;
 mod held;
 mod open;
 mod processes;
