@@ -2,6 +2,9 @@
 //!
 //! The writer polls for their commits, because a handle without listeners has no watcher. It steps in well
 //! above the limit of the log, so that another Esker process restarts its own log undisturbed.
+//!
+//! A restart keeps the log's file, because a commit that extends it takes about twice as long to flush. Only
+//! a file that has grown too large all the same is truncated: other programs set no `journal_size_limit`.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +12,12 @@ use rusqlite::wal::CheckpointMode;
 
 use super::{Checkpoints, WAIT, warn};
 use crate::{
-    Error, files::log_path, log_mark, open::WriterConnection, options::PAGE_SIZE, savepoint::data_version,
+    Error,
+    files::log_path,
+    log_mark,
+    open::{WriterConnection, page_size},
+    options::PAGE_SIZE,
+    savepoint::data_version,
     shared::Shared,
 };
 
@@ -57,8 +65,8 @@ impl OtherWriters {
         has_changed
     }
 
-    /// Empties the log. Only truncating shrinks its file, as other programs set no `journal_size_limit`.
-    fn truncate(&mut self, db: &WriterConnection, shared: &Shared) -> Result<(), Error> {
+    /// Lets the next commit begin the log anew.
+    fn reset(&mut self, db: &WriterConnection, shared: &Shared, mode: CheckpointMode) -> Result<(), Error> {
         let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
         let (frames, copied) = checkpoint(CheckpointMode::PASSIVE)?;
         // Without progress, a long read is in the way, and waiting for it would only block writers (DB-03).
@@ -68,16 +76,16 @@ impl OtherWriters {
         }
         let wait = if is_stuck { Duration::ZERO } else { WAIT };
         db.busy_timeout.set(wait.min(shared.options.busy_timeout));
-        let truncated = checkpoint(CheckpointMode::TRUNCATE);
+        let reset = checkpoint(mode);
         db.busy_timeout.set(shared.options.busy_timeout);
-        truncated?;
+        reset?;
         self.copied = None;
         Ok(())
     }
 }
 
 impl Checkpoints {
-    /// Polls for the commits of other connections, and empties the log if they have made it too large.
+    /// Polls for the commits of other connections, and resets the log if they have made it too large.
     pub(super) fn run_for_others(&mut self, db: &WriterConnection, shared: &Shared) {
         if self.others.poll(db) {
             self.others.is_pending = true;
@@ -87,15 +95,16 @@ impl Checkpoints {
             return;
         }
         let pages = log_mark::size(&log_path(&shared.location.path)) / u64::from(PAGE_SIZE);
-        if pages <= self.limit + self.limit / 2 || shared.check_files().is_err() {
+        let Some(mode) = self.due_reset(db, pages).filter(|_| shared.check_files().is_ok()) else {
             self.others.is_pending = false;
             return;
-        }
+        };
+
         let copied = self.others.copied;
-        let truncated = self.others.truncate(db, shared);
+        let reset = self.others.reset(db, shared, mode);
         // However long that took, this handle's own writes come first now.
         self.others.poll_at = Instant::now() + self.others.interval;
-        match truncated {
+        match reset {
             Ok(()) => self.note_restart(shared),
             Err(error) => {
                 shared.counters.checkpoints_held_up.increment();
@@ -106,4 +115,27 @@ impl Checkpoints {
             }
         }
     }
+
+    /// The checkpoint that the log needs, if its file has this many pages.
+    fn due_reset(&self, db: &WriterConnection, file_pages: u64) -> Option<CheckpointMode> {
+        if file_pages > self.limit + self.limit / 2 {
+            return Some(CheckpointMode::TRUNCATE);
+        }
+
+        let restart_at = self.limit + self.limit / 4;
+        let is_full = file_pages > restart_at && pages_in_use(db).is_ok_and(|pages| pages > restart_at);
+        is_full.then_some(CheckpointMode::RESTART)
+    }
+}
+
+/// The pages that the next commit would come after. It restarts a log that was copied completely.
+fn pages_in_use(db: &WriterConnection) -> rusqlite::Result<u64> {
+    let (frames, copied): (u32, u32) = db.conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| {
+        Ok((row.get(1)?, row.get(2)?))
+    })?;
+    if frames == copied {
+        return Ok(0);
+    }
+    // An adopted file may have pages of another size.
+    Ok(u64::from(frames) * page_size(&db.conn)? / u64::from(PAGE_SIZE))
 }

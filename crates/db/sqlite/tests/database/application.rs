@@ -43,6 +43,22 @@ fn db_18_an_idle_handle_empties_the_log_of_an_application_that_keeps_writing() {
 }
 
 #[test]
+fn db_18_a_full_log_is_restarted_and_its_file_is_overwritten() {
+    let (fx, app) = idle(Duration::from_hours(1));
+    let full = LIMIT + LIMIT / 4;
+    write(&app, full);
+    let file_bytes = fx.wal_bytes();
+    poll_while!(fx.db.stats().checkpoints < 1, sleep(MOMENT));
+
+    // Without the restart, this commit would extend the file until it is emptied.
+    app.execute("INSERT INTO note VALUES (2, randomblob(?1))", [full])
+        .unwrap();
+    poll_while!(fx.db.stats().checkpoints < 2, sleep(MOMENT));
+    assert!((file_bytes..LIMIT + LIMIT / 2).contains(&fx.wal_bytes()));
+    assert_eq!(fx.notes(), [1, 2]);
+}
+
+#[test]
 fn db_18_a_smaller_log_is_only_copied_to_the_file() {
     let (fx, app) = idle(MOMENT);
     for bytes in [LIMIT / 8, LIMIT] {
