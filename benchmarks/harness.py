@@ -71,6 +71,16 @@ def scratch(parent: Path) -> Iterator[Path]:
         yield Path(folder)
 
 
+@contextmanager
+def time_limit(name: str, seconds: int) -> Iterator[None]:
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"{name}: not finished after {seconds} s"))
+    signal.alarm(seconds)
+    try:
+        yield
+    finally:
+        signal.alarm(0)
+
+
 def describe_machine(folder: Path) -> str:
     processor = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30

@@ -16,7 +16,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -35,16 +35,26 @@ def digest(files: Iterable[Path]) -> str:
     return hashlib.sha256(b"".join(file.read_bytes() for file in sorted(files))).hexdigest()[:16]
 
 
+def install_python_peers(tools: Path, requirements: Path) -> None:
+    """Creates a virtual environment, unless it has these requirements already."""
+    stamp = tools / "requirements"
+    if stamp.exists() and stamp.read_text() == digest([requirements]):
+        return
+    harness.run(sys.executable, "-m", "venv", tools)
+    harness.run(tools / "bin/pip", "install", "--requirement", requirements)
+    stamp.write_text(digest([requirements]))
+
+
 def install_peers() -> None:
     version = tuple(map(int, harness.run("node", "--version").strip("v\n").split(".")))
     if version < (22, 18):
         sys.exit("graphile-worker needs Node 22.18 or newer")
-    wanted = digest([FOLDER / "requirements.txt", FOLDER / "package.json"])
+    install_python_peers(TOOLS, FOLDER / "requirements.txt")
+
+    wanted = digest([FOLDER / "package.json"])
     stamp = TOOLS / "installed"
     if stamp.exists() and stamp.read_text() == wanted and (FOLDER / "node_modules").exists():
         return
-    harness.run(sys.executable, "-m", "venv", TOOLS)
-    harness.run(TOOLS / "bin/pip", "install", "--requirement", FOLDER / "requirements.txt")
     harness.run("npm", "install", "--no-package-lock", "--no-audit", cwd=FOLDER)
     stamp.write_text(wanted)
 
@@ -62,18 +72,20 @@ def compile_node_package(package: Path) -> Path:
     return output / "index.js"
 
 
-def esker_variables(program: Path, checkout: Path) -> dict[str, str]:
-    """The environment variables that make a script use this program, and the packages of this checkout."""
+def python_variables(program: Path, checkout: Path) -> dict[str, str]:
+    """The environment variables that make a script use this program, and the Python package of this checkout."""
     packages = checkout.resolve() / "packages"
     if not program.is_file():
         sys.exit(f"the program {program} was not found")
     if not (packages / "python/src/esker").is_dir():
         sys.exit(f"{checkout} is not a checkout with Esker's packages")
-    return {
-        "ESKER_PROGRAM": str(program.resolve()),
-        "PYTHONPATH": str(packages / "python/src"),
-        "BENCHMARK_NODE_PACKAGE": compile_node_package(packages / "node").as_uri(),
-    }
+    return {"ESKER_PROGRAM": str(program.resolve()), "PYTHONPATH": str(packages / "python/src")}
+
+
+def esker_variables(program: Path, checkout: Path) -> dict[str, str]:
+    """Like `python_variables`, for both packages."""
+    variables = python_variables(program, checkout)
+    return variables | {"BENCHMARK_NODE_PACKAGE": compile_node_package(checkout.resolve() / "packages/node").as_uri()}
 
 
 @dataclass(frozen=True)
@@ -101,12 +113,17 @@ class Script:
         return sizes[True], sizes[False]
 
 
-@contextmanager
-def start(command: str, cell: Cell, store: Store, variables: dict[str, str]) -> Iterator[Script]:
+def start(command: str, cell: Cell, store: Store, variables: dict[str, str]) -> AbstractContextManager[Script]:
     interpreter = TOOLS / "bin/python" if cell.contender.language == "Python" else "node"
     numbers = (cell.jobs, cell.workload.tasks, cell.workload.steps, int(cell.workload.tuned))
+    return launch([interpreter, FOLDER / cell.contender.script, command, store.url, *numbers], variables)
+
+
+@contextmanager
+def launch(command: Iterable[object], variables: dict[str, str]) -> Iterator[Script]:
+    """Runs a command, and kills its process group at the end."""
     with subprocess.Popen(
-        [str(word) for word in (interpreter, FOLDER / cell.contender.script, command, store.url, *numbers)],
+        [str(word) for word in command],
         cwd=FOLDER,
         # graphile-worker would otherwise log a line for each job.
         env=ENVIRONMENT | variables | {"NO_LOG_SUCCESS": "1"},

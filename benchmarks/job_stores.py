@@ -1,4 +1,4 @@
-"""Temporary stores on PostgreSQL, SQLite and Redis for the contenders of packages.py."""
+"""Temporary stores on PostgreSQL, SQLite and Redis for the contenders of packages.py and streams.py."""
 
 import shutil
 import socket

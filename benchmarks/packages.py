@@ -7,7 +7,6 @@ A run with --cells, --scale, --idle-seconds or fewer than three rounds only prin
 import argparse
 import random
 import re
-import signal
 import statistics
 import sys
 import time
@@ -102,14 +101,8 @@ class Results:
             table.add(cell.contender.name, column or cell.workload.name, *values)
 
 
-@contextmanager
-def time_limit(cell: Cell) -> Iterator[None]:
-    signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"{cell.name}: not finished after {TIMEOUT_SECONDS} s"))
-    signal.alarm(TIMEOUT_SECONDS)
-    try:
-        yield
-    finally:
-        signal.alarm(0)
+def time_limit(cell: Cell) -> AbstractContextManager[None]:
+    return harness.time_limit(cell.name, TIMEOUT_SECONDS)
 
 
 def expect_jobs(cell: Cell, store: Store, expected: int) -> None:
