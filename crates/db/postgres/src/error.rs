@@ -89,6 +89,20 @@ pub enum Error {
         /// The driver's error, with the server's own inside.
         cause: Arc<tokio_postgres::Error>,
     },
+    /// An upgrade has not got its table locks within the operation timeout (DB-50). The schema is as it was.
+    #[error(
+        "cannot upgrade the tables in schema {schema}: they are in use by {blockers}; try again later, or end \
+         a process with `SELECT pg_terminate_backend(PROCESS)`"
+    )]
+    #[non_exhaustive]
+    UpgradeBlocked {
+        /// The schema.
+        schema: String,
+        /// A description of the transactions that have locked the tables.
+        blockers: String,
+        /// The driver's error, with the server's own inside.
+        cause: Arc<tokio_postgres::Error>,
+    },
     /// The server is older than Postgres 14.
     #[error("the server is Postgres {0}; version 14 or newer is required")]
     ServerTooOld(String),
@@ -201,6 +215,7 @@ impl Error {
             Self::Connect(cause)
             | Self::Statement { cause, .. }
             | Self::Migration { cause, .. }
+            | Self::UpgradeBlocked { cause, .. }
             | Self::SchemaDenied { cause, .. } => cause.code(),
             _ => None,
         }

@@ -41,6 +41,7 @@
 //! - `batch.rs`: calls that share a statement and a commit. `eager.rs` lets a caller start its batch itself.
 //! - `listener.rs` and `wakes.rs`: notifications. `commits.rs` sends them after an application's commits.
 //! - `schema.rs`: components and their versions. `indexes.rs`: indexes that are built later.
+//! - `lock_tries.rs`: how an upgrade takes its table locks.
 
 pub use tokio_postgres;
 
@@ -58,6 +59,7 @@ mod idle;
 mod indexes;
 mod listener;
 mod liveness;
+mod lock_tries;
 mod migrator;
 mod notification;
 mod options;

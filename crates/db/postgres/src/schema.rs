@@ -10,6 +10,7 @@ use crate::{
     DeferredIndex, Error, Options,
     connections::Connections,
     error::Phase,
+    lock_tries::{self, LockTries},
     pool::Connection,
     target::Target,
     timeouts::{self, Scope},
@@ -160,7 +161,7 @@ const LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))
 /// Brings the tables of every component up to date, in one transaction. Up-to-date tables are only read. Many processes may
 /// do this at once. `create` allows to create a schema that is missing.
 ///
-/// The time limit of an operation holds until the upgrade begins, and for each lock that the upgrade waits for. After a
+/// The time limit of an operation holds until the upgrade begins, and again for its tries to lock the tables. After a
 /// conflict, for example with a process that builds an index, the upgrade runs again.
 pub(crate) async fn migrate(
     connections: &Connections,
@@ -173,19 +174,42 @@ pub(crate) async fn migrate(
         client: &connection,
         schemas,
     };
+    let mut tries = LockTries::new(connections.timeout());
+    let mut blocked = None;
     let deadline = connections.deadline();
     loop {
+        let deadline = tries.deadline().unwrap_or(deadline);
         let begun = match timeout_at(deadline, migration.begin(create)).await {
             Ok(begun) => begun?,
-            Err(_) => return Err(connections.give_up(connection, Phase::BeforeCommit)),
+            Err(_) => {
+                let timed_out = connections.give_up(connection, Phase::BeforeCommit);
+                return Err(blocked.unwrap_or(timed_out));
+            }
         };
         if !begun {
             return Ok(());
         }
-        let Ok(upgraded) = timeout(LONGEST_UPGRADE, migration.finish()).await else {
+
+        let Ok((upgraded, took)) = timeout(LONGEST_UPGRADE, migration.finish(&tries)).await else {
             return Err(connections.give_up(connection, Phase::Commit));
         };
         match upgraded {
+            Err(Error::Migration { cause, .. } | Error::Statement { cause, .. })
+                if cause.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) =>
+            {
+                let holders = lock_tries::holders(&connection, connections.schema());
+                let holders = timeout(connections.timeout(), holders).await;
+                let has_time = tries.retry(took, holders.unwrap_or_default());
+                let error = Error::UpgradeBlocked {
+                    schema: connections.schema().to_owned(),
+                    blockers: tries.blockers(),
+                    cause,
+                };
+                if !has_time {
+                    return Err(error);
+                }
+                blocked = Some(error);
+            }
             Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(PAUSE).await,
             other => return other,
         }
@@ -251,21 +275,26 @@ impl Migration<'_> {
         }
     }
 
-    /// Upgrades everything within the transaction, and commits it.
-    async fn finish(&self) -> Result<(), Error> {
-        let upgraded = self.upgrade_all().await;
+    /// Upgrades everything within the transaction, and commits it. Also returns how long it may have delayed others.
+    async fn finish(&self, tries: &LockTries) -> (Result<(), Error>, Duration) {
+        let mut upgraded = match tries.prelude() {
+            Some(prelude) => self.execute(&prelude).await,
+            None => Ok(()),
+        };
+        let began = Instant::now();
+        if upgraded.is_ok() {
+            upgraded = self.upgrade_all(tries).await;
+        }
+
         let end = if upgraded.is_ok() { "COMMIT" } else { "ROLLBACK" };
         let ended = self.client.batch_execute(end).await;
-        upgraded?;
-        ended.map_err(|error| Error::statement(error, Phase::Commit))
+        let ended = ended.map_err(|error| Error::statement(error, Phase::Commit));
+        (upgraded.and(ended), began.elapsed())
     }
 
-    async fn upgrade_all(&self) -> Result<(), Error> {
+    async fn upgrade_all(&self, tries: &LockTries) -> Result<(), Error> {
         let name = self.connections.schema();
-        // The server ends a wait by itself, even if this process is gone.
-        let limit = self.connections.timeout().as_millis();
-        let limit = format!("SET LOCAL lock_timeout = {}", limit.min(i32::MAX as u128));
-        self.client.batch_execute(&limit).await?;
+        self.execute(&tries.set_limit()).await?;
         // Another process may have been faster. Creating a schema needs a right that using one does not.
         if !self.ask(HAS_SCHEMA).await? {
             self.create_schema().await?;

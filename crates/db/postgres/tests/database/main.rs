@@ -9,6 +9,7 @@ mod faults;
 mod held;
 mod hosted;
 mod listening;
+mod lock_tries;
 mod schemas;
 mod sessions;
 mod settings;

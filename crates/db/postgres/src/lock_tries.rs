@@ -1,0 +1,176 @@
+//! Lets an upgrade take its table locks in short tries (DB-49, DB-50).
+//!
+//! A request for a lock makes all later requests wait behind it. An upgrade that waited for a dump would
+//! therefore stop the application. So it gives up quickly, rolls back, pauses, and tries again.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::Instant;
+use tokio_postgres::{Client, types::Type};
+
+/// The time for which a try usually waits for each lock.
+const SHORT: Duration = Duration::from_millis(100);
+
+/// The pause after a try, as a multiple of its duration, and its maximum.
+const PAUSE: u32 = 4;
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// The number of transactions that a message names.
+const NAMED: usize = 3;
+
+/// The transactions that have locked tables of the schema `$1`, oldest first. The server shows every role these
+/// columns, except for the start of another role's transaction.
+const HOLDERS: &str = "SELECT l.virtualtransaction, coalesce(\
+        'process ' || l.pid || coalesce(' (' || nullif(concat_ws(', ', nullif(a.application_name, ''), \
+            'role ' || a.usename, 'for ' || date_trunc('second', now() - a.xact_start)), '') || ')', ''), \
+        'a prepared transaction') \
+    FROM (SELECT DISTINCT l.virtualtransaction, l.pid FROM pg_locks l \
+        JOIN pg_class c ON c.oid = l.relation JOIN pg_namespace n ON n.oid = c.relnamespace \
+        JOIN pg_database d ON d.oid = l.database \
+        WHERE l.granted AND l.mode <> 'SIReadLock' AND n.nspname = $1 AND d.datname = current_database()) l \
+    LEFT JOIN pg_stat_activity a ON a.pid = l.pid ORDER BY a.xact_start NULLS FIRST, l.pid";
+
+/// Keeps vacuums away from the tables. The server cancels an autovacuum only for a request that has waited for
+/// `deadlock_timeout`, which a short try never does. This kind of lock delays neither readers nor writers.
+const STOP_VACUUMS: &str = "DO $$ DECLARE locked regclass; BEGIN \
+    PERFORM set_config('lock_timeout', least(setting::bigint + 500, 5000)::text, true) \
+        FROM pg_settings WHERE name = 'deadlock_timeout'; \
+    FOR locked IN SELECT oid FROM pg_class WHERE relnamespace = to_regnamespace('{schema}') \
+        AND relkind = 'r' AND pg_has_role(relowner, 'USAGE') \
+    LOOP BEGIN \
+        EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', locked); \
+    EXCEPTION WHEN lock_not_available THEN EXIT; \
+    END; END LOOP; END $$";
+
+/// A transaction that has locked one of the tables.
+#[derive(Debug, Clone)]
+pub(crate) struct Holder {
+    transaction: String,
+    description: String,
+}
+
+/// Finds the transactions that have locked tables of a schema. There are none if the role may not look.
+pub(crate) async fn holders(client: &Client, schema: &str) -> Vec<Holder> {
+    let rows = client.query_typed(HOLDERS, &[(&schema, Type::TEXT)]).await;
+    let holder = |row: tokio_postgres::Row| Holder {
+        transaction: row.get(0),
+        description: row.get(1),
+    };
+    rows.into_iter().flatten().map(holder).collect()
+}
+
+/// The tries of one upgrade.
+pub(crate) struct LockTries {
+    /// The time for which the tries go on after the first has failed.
+    patience: Duration,
+    deadline: Option<Instant>,
+    /// The pause before the next try, and the time for which that try waits for a lock.
+    pause: Duration,
+    limit: Duration,
+    longest_limit: Duration,
+    /// The transactions that have held their locks since an earlier try.
+    blockers: Vec<Holder>,
+    has_warned: bool,
+}
+
+impl LockTries {
+    pub(crate) fn new(patience: Duration) -> Self {
+        Self {
+            patience,
+            deadline: None,
+            pause: Duration::ZERO,
+            limit: SHORT,
+            longest_limit: SHORT,
+            blockers: Vec::new(),
+            has_warned: false,
+        }
+    }
+
+    /// The time of the last try, once one has failed.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// The statements before a try. Its transaction has the lock of upgrades already, so other processes that
+    /// want to upgrade do not fill the pause with their own tries.
+    pub(crate) fn prelude(&self) -> Option<String> {
+        let rest = self.deadline?.saturating_duration_since(Instant::now());
+        let seconds = self.pause.min(rest).as_secs_f64();
+        Some(format!("SELECT pg_sleep({seconds}); {STOP_VACUUMS}"))
+    }
+
+    /// The statement that limits a try's waits. The server ends them by itself, even if this process is gone.
+    pub(crate) fn set_limit(&self) -> String {
+        let limit = self.limit.min(self.patience).as_millis();
+        format!("SET LOCAL lock_timeout = {}", limit.clamp(1, i32::MAX as u128))
+    }
+
+    /// Plans the next try after one that has failed. Returns `false` if the time is up.
+    pub(crate) fn retry(&mut self, took: Duration, holders: Vec<Holder>) -> bool {
+        let is_first = self.deadline.is_none();
+        let deadline = *self
+            .deadline
+            .get_or_insert_with(|| Instant::now() + self.patience.min(Duration::from_hours(24)));
+        self.pause = (took * PAUSE).min(LONGEST_PAUSE);
+        self.limit = SHORT;
+
+        let current: BTreeSet<&String> = holders.iter().map(|holder| &holder.transaction).collect();
+        self.blockers
+            .retain(|blocker| current.contains(&blocker.transaction));
+        if self.blockers.is_empty() {
+            // Transactions that come and go may always overlap. Only a longer wait gets past those.
+            if !is_first {
+                self.longest_limit += self.longest_limit / 2;
+                self.limit = self.longest_limit;
+            }
+            self.blockers = holders;
+        } else if !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!("the upgrade of the tables waits for {}", self.blockers());
+        }
+        Instant::now() < deadline
+    }
+
+    /// Names the transactions that are in the way.
+    pub(crate) fn blockers(&self) -> String {
+        let names: Vec<&str> = self.blockers.iter().map(|held| &*held.description).collect();
+        match names.len() {
+            0 => "other transactions".to_owned(),
+            1..=NAMED => names.join(", "),
+            all => format!("{} and {} more", names[..NAMED].join(", "), all - NAMED),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn holders_named(names: &str) -> Vec<Holder> {
+        let holder = |name: char| Holder {
+            transaction: name.into(),
+            description: name.into(),
+        };
+        names.chars().map(holder).collect()
+    }
+
+    #[test]
+    fn db_49_tries_stay_short_behind_one_transaction_and_grow_behind_changing_ones() {
+        let mut tries = LockTries::new(Duration::from_secs(40));
+        for (holders, limit_ms, blockers) in [
+            ("abcde", 100, "a, b, c and 2 more"),
+            ("afg", 100, "a"),
+            ("ah", 100, "a"),
+            ("hi", 150, "h, i"),
+            ("ij", 100, "i"),
+            ("", 225, "other transactions"),
+        ] {
+            assert!(tries.retry(SHORT, holders_named(holders)));
+            assert_eq!(
+                (tries.limit.as_millis(), &*tries.blockers()),
+                (limit_ms, blockers)
+            );
+            assert_eq!(tries.pause, SHORT * 4);
+        }
+        assert!(!LockTries::new(Duration::ZERO).retry(SHORT, Vec::new()));
+    }
+}
