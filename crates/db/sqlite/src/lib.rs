@@ -92,6 +92,7 @@ mod integrity;
 mod library;
 mod log_mark;
 mod open;
+mod pacer;
 mod path_check;
 mod schema;
 mod scrub;

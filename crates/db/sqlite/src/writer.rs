@@ -36,6 +36,7 @@ use crate::{
     history::History,
     log_mark::LogMark,
     open::WriterConnection,
+    pacer::Pacer,
     requests::{Begin, HeldCall, HeldCalls, Request},
     savepoint::{data_version, execute, roll_back},
     shared::Shared,
@@ -82,6 +83,7 @@ pub(crate) struct Writer {
     contended_until: Option<Instant>,
     /// The lock stays free for other processes until then.
     yields_until: Option<Instant>,
+    pacer: Pacer,
     /// The last write found the disk full. Only a change of this is logged.
     disk_full: bool,
     /// SQLite's counter of changed rows when the disk was found full. Only a commit that changes rows shows
@@ -117,6 +119,7 @@ impl Writer {
             history,
             contended_until: None,
             yields_until: None,
+            pacer: Pacer::default(),
             disk_full: false,
             changes_when_full: 0,
             _ended: ended,
@@ -350,7 +353,7 @@ impl Writer {
             .before_begin(conn, &self.shared, self.checkpoints.is_copying());
 
         self.shared.awaits_lock.store(true, Relaxed);
-        let locked = execute(conn, "BEGIN IMMEDIATE");
+        let locked = self.pacer.begin(conn);
         self.shared.awaits_lock.store(false, Relaxed);
         locked?;
 

@@ -12,6 +12,7 @@ mod files;
 mod flushing;
 mod held;
 mod open;
+mod pacer;
 mod processes;
 mod readers;
 mod support;

@@ -1,0 +1,127 @@
+//! The pauses in which other programs get the write lock while several busy writers compete for it (DB-53).
+//!
+//! SQLite has no queue of writers. Esker's writers try for the lock every millisecond, so they fill each
+//! other's gaps. SQLite's own busy handler sleeps up to 100 ms between two attempts, and rarely finds it free.
+//! Nothing shows that such a program is waiting, so writers that wait for the lock themselves leave it a gap.
+
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use esker_db_api::internal::since_epoch;
+use rusqlite::Connection;
+
+use crate::{
+    busy_timeout::LOCK_POLL,
+    savepoint::{execute, roll_back},
+};
+
+/// Periods begin at multiples of this on the system's clock, so all processes pause together. Bulk commands
+/// pause at the end of a period too (CX-17).
+const PERIOD_MS: u32 = 500;
+
+/// The pause at the end of a period. It outlasts the busy handler's sleep and a transaction that has just begun.
+const GAP_MS: u32 = 130;
+
+/// A writer pauses after so many waits, if those of the last two periods took so long. One slow transaction is
+/// no competition.
+const MANY_WAITS: u32 = 3;
+const LONG_WAIT: Duration = Duration::from_millis(100);
+
+/// The most pauses before one transaction. Others may leave the lock free only during the pauses.
+const MAX_PAUSES: u32 = 10;
+
+/// One writer's waits for the lock.
+#[derive(Default)]
+pub(crate) struct Pacer {
+    /// The period in which its last wait ended.
+    period: u128,
+    /// The waits since it had a whole period without any. Among many writers, each has less than one in a period.
+    waits: u32,
+    /// The duration of the waits that ended in that period, and in the one before.
+    waited: Duration,
+    waited_before: Duration,
+}
+
+impl Pacer {
+    /// Begins a transaction that has the write lock, after the pause if one is due.
+    pub(crate) fn begin(&mut self, conn: &Connection) -> rusqlite::Result<()> {
+        for _ in 0..MAX_PAUSES {
+            let asked = Instant::now();
+            execute(conn, "BEGIN IMMEDIATE")?;
+
+            // The check comes after the lock, because a pause may have begun during the wait.
+            let Some(pause) = self.pause_after(asked.elapsed(), since_epoch()) else {
+                return Ok(());
+            };
+            roll_back(conn);
+            sleep(pause);
+        }
+        execute(conn, "BEGIN IMMEDIATE")
+    }
+
+    /// Counts a wait for the lock, and returns the rest of the pause if one is due.
+    fn pause_after(&mut self, wait: Duration, unix_time: Duration) -> Option<Duration> {
+        let period_of = |time: Duration| time.as_millis() / u128::from(PERIOD_MS);
+        let period = period_of(unix_time);
+        if period_of(unix_time.saturating_sub(wait)) > self.period + 1 {
+            *self = Self::default();
+        }
+        if wait >= LOCK_POLL {
+            if std::mem::replace(&mut self.period, period) != period {
+                self.waited_before = std::mem::take(&mut self.waited);
+            }
+            self.waits = self.waits.saturating_add(1);
+            self.waited += wait;
+        }
+
+        let rest_ms = PERIOD_MS - unix_time.subsec_millis() % PERIOD_MS;
+        let competes = self.waits >= MANY_WAITS && self.waited + self.waited_before >= LONG_WAIT;
+        (competes && rest_ms <= GAP_MS).then(|| Duration::from_millis(rest_ms.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds)
+    }
+
+    /// The pause at a time, for a writer that has waited so often and so long at the time 7,300 ms.
+    fn pause_at(now_ms: u64, waits: u32, wait: Duration) -> Option<Duration> {
+        let mut pacer = Pacer::default();
+        for _ in 0..waits {
+            assert_eq!(pacer.pause_after(wait, ms(7300)), None);
+        }
+        pacer.pause_after(Duration::ZERO, ms(now_ms))
+    }
+
+    #[test]
+    fn db_53_competing_writers_pause_until_the_end_of_the_period() {
+        assert_eq!(pause_at(7369, 4, ms(25)), None);
+        assert_eq!(pause_at(7370, 4, ms(25)), Some(ms(130)));
+        assert_eq!(pause_at(7499, 3, ms(40)), Some(ms(1)));
+        assert_eq!(pause_at(7870, 3, ms(40)), Some(ms(130)));
+        assert_eq!(pause_at(8370, 3, ms(40)), None);
+    }
+
+    #[test]
+    fn db_53_waits_count_across_periods_but_short_ones_do_not_add_up() {
+        let (mut among_many, mut beside_an_app) = (Pacer::default(), Pacer::default());
+        for round in 0..100 {
+            let pause = among_many.pause_after(ms(1400), ms(7400 + 1500 * round));
+            assert_eq!(pause, (round >= 2).then_some(ms(100)));
+            assert_eq!(beside_an_app.pause_after(ms(40), ms(7400 + 500 * round)), None);
+        }
+    }
+
+    #[test]
+    fn db_53_a_writer_with_few_or_short_waits_never_pauses() {
+        assert_eq!(pause_at(7400, 2, ms(150)), None);
+        assert_eq!(pause_at(7400, 99, ms(1)), None);
+        assert_eq!(pause_at(7400, 10_000, Duration::from_micros(999)), None);
+    }
+}
