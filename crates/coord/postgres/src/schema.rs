@@ -19,7 +19,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("schema/upgrades/17_to_18_idempotency.sql"),
         include_str!("schema/upgrades/17_to_18_stamps.sql"),
         include_str!("schema/upgrades/18_to_19_consumers.sql"),
-        include_str!("schema/upgrades/18_to_19_locks.sql")
+        include_str!("schema/upgrades/18_to_19_locks.sql"),
+        include_str!("schema/upgrades/18_to_19_vacuum.sql")
     ),
     upgrades: &[
         include_str!("schema/upgrades/1_to_2.sql"),
@@ -48,7 +49,8 @@ pub const SCHEMA: Schema = Schema {
         concat!(
             include_str!("schema/upgrades/18_to_19.sql"),
             include_str!("schema/upgrades/18_to_19_consumers.sql"),
-            include_str!("schema/upgrades/18_to_19_locks.sql")
+            include_str!("schema/upgrades/18_to_19_locks.sql"),
+            include_str!("schema/upgrades/18_to_19_vacuum.sql")
         ),
     ],
     functions: concat!(
@@ -60,6 +62,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("streams/stream_locks.sql"),
         include_str!("streams/bulk.sql"),
         include_str!("admin/counters.sql"),
+        include_str!("queues/serializable.sql"),
         include_str!("queues/keys.sql"),
         include_str!("queues/idempotency.sql"),
         include_str!("schema/plain.sql"),
@@ -130,7 +133,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 17_166_648_107_341_433_068),
+            (18, 13_766_186_741_693_099_740),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

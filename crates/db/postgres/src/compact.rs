@@ -31,7 +31,7 @@ impl Database {
         }
         let tables = names(connections, TABLES).await?;
         for (done, table) in (1..).zip(&tables) {
-            run(connections, "VACUUM (INDEX_CLEANUP ON)", table).await?;
+            run(connections, "VACUUM (INDEX_CLEANUP ON, TRUNCATE ON)", table).await?;
             run(connections, "REINDEX TABLE CONCURRENTLY", table).await?;
             report(done, tables.len() as u64);
         }

@@ -77,8 +77,6 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
-CREATE OR REPLACE TRIGGER jobs_resume_ids BEFORE INSERT ON {schema}.jobs
-    FOR EACH STATEMENT EXECUTE FUNCTION {schema}.before_new_jobs();
 
 -- The session caches its mark in a setting, so most enqueues read no table. A rollback undoes the setting
 -- along with the mark.
@@ -90,9 +88,6 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
-CREATE OR REPLACE TRIGGER jobs_mark_ids AFTER INSERT ON {schema}.jobs
-    FOR EACH STATEMENT EXECUTE FUNCTION {schema}.after_new_jobs();
-ALTER TABLE {schema}.jobs ENABLE ALWAYS TRIGGER jobs_resume_ids, ENABLE ALWAYS TRIGGER jobs_mark_ids;
 
 -- Moves the sequence that the trigger names past the id of a row that came from elsewhere.
 CREATE OR REPLACE FUNCTION {schema}.follow_id() RETURNS trigger LANGUAGE plpgsql
@@ -102,18 +97,29 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- The marks of `jobs_mark_ids` move nothing. All others do: those of replication, copies and restores.
-CREATE OR REPLACE TRIGGER job_id_marks_follow AFTER INSERT ON {schema}.job_id_marks
-    FOR EACH ROW WHEN (pg_trigger_depth() = 0) EXECUTE FUNCTION {schema}.follow_id('{schema}.job_id');
-ALTER TABLE {schema}.job_id_marks ENABLE ALWAYS TRIGGER job_id_marks_follow;
+DO $$
+BEGIN
+    IF {schema}.lacks_trigger('{schema}.jobs', 'jobs_mark_ids') THEN
+        CREATE TRIGGER jobs_resume_ids BEFORE INSERT ON {schema}.jobs
+            FOR EACH STATEMENT EXECUTE FUNCTION {schema}.before_new_jobs();
+        CREATE TRIGGER jobs_mark_ids AFTER INSERT ON {schema}.jobs
+            FOR EACH STATEMENT EXECUTE FUNCTION {schema}.after_new_jobs();
+        ALTER TABLE {schema}.jobs ENABLE ALWAYS TRIGGER jobs_resume_ids, ENABLE ALWAYS TRIGGER jobs_mark_ids;
 
--- The ids in these two tables matter only while their rows exist, so they need no marks.
-CREATE OR REPLACE TRIGGER unsettled_keys_follow AFTER INSERT ON {schema}.unsettled_keys
-    FOR EACH ROW EXECUTE FUNCTION {schema}.follow_id('{schema}.unsettled_keys_id_seq');
-ALTER TABLE {schema}.unsettled_keys ENABLE REPLICA TRIGGER unsettled_keys_follow;
-CREATE OR REPLACE TRIGGER late_events_follow AFTER INSERT ON {schema}.late_events
-    FOR EACH ROW EXECUTE FUNCTION {schema}.follow_id('{schema}.late_events_id_seq');
-ALTER TABLE {schema}.late_events ENABLE REPLICA TRIGGER late_events_follow;
+        -- The marks of `jobs_mark_ids` move nothing. All others do: those of replication, copies and restores.
+        CREATE TRIGGER job_id_marks_follow AFTER INSERT ON {schema}.job_id_marks
+            FOR EACH ROW WHEN (pg_trigger_depth() = 0) EXECUTE FUNCTION {schema}.follow_id('{schema}.job_id');
+        ALTER TABLE {schema}.job_id_marks ENABLE ALWAYS TRIGGER job_id_marks_follow;
+
+        -- The ids in these two tables matter only while their rows exist, so they need no marks.
+        CREATE TRIGGER unsettled_keys_follow AFTER INSERT ON {schema}.unsettled_keys
+            FOR EACH ROW EXECUTE FUNCTION {schema}.follow_id('{schema}.unsettled_keys_id_seq');
+        ALTER TABLE {schema}.unsettled_keys ENABLE REPLICA TRIGGER unsettled_keys_follow;
+        CREATE TRIGGER late_events_follow AFTER INSERT ON {schema}.late_events
+            FOR EACH ROW EXECUTE FUNCTION {schema}.follow_id('{schema}.late_events_id_seq');
+        ALTER TABLE {schema}.late_events ENABLE REPLICA TRIGGER late_events_follow;
+    END IF;
+END $$;
 
 -- The counters that are below a number in use. `stream` is set for the offsets of a stream.
 CREATE OR REPLACE FUNCTION {schema}.lagging_counters()

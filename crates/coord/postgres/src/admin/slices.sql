@@ -39,6 +39,7 @@ DECLARE
     exhausted bigint[];
     died bigint;
 BEGIN
+    PERFORM {schema}.lock_keys_of_jobs(now_s, queue_name, ids);
     SELECT array_agg(c.id) FILTER (WHERE c.is_expired), array_agg(c.id) FILTER (WHERE NOT c.is_expired)
         INTO expired, exhausted
         FROM (SELECT j.id, (j.expires_at <= now_s) IS TRUE AS is_expired FROM {schema}.jobs j

@@ -1,4 +1,4 @@
-//! Notices an old snapshot, and keeps the bookmarks of queues while it lasts (CQ-21, CQ-24).
+//! Notices an old snapshot, and keeps the bookmarks of queues while it lasts (CQ-21, CQ-24, CQ-25).
 //!
 //! `bookmarks.sql` explains bookmarks. Here one is only text that a statement returns and the next one gets.
 //! Any earlier bookmark of a queue is still right, so concurrent calls may overwrite each other's.
@@ -25,13 +25,16 @@ const LIFETIME: Duration = Duration::from_mins(5);
 
 /// Returns the next transaction id, and whether the vacuum is still held back before the id `$1`.
 ///
+/// A store's first check has no such id. Then any snapshot counts if the table of jobs has many dead rows.
+///
 /// Every role may read these columns. This statement's own snapshot accounts for open and prepared writers.
 /// Sessions without a database report for standbys.
 const CHECK: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot())::xid::text, \
     (greatest((SELECT max(age(xmin)) FROM pg_replication_slots), \
         (SELECT max(age(backend_xmin)) FROM pg_stat_activity \
             WHERE coalesce(datname = current_database(), true) \
-            AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum))) > age($1::xid)) IS TRUE";
+            AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum))) \
+    > coalesce(age($1::xid), CASE WHEN pg_stat_get_dead_tuples('{schema}.jobs'::regclass) >= 1000 THEN 0 END)) IS TRUE";
 
 /// The bookmarks of one store.
 pub(crate) struct Bookmarks {
@@ -62,7 +65,8 @@ pub(crate) struct SnapshotWatch(Mutex<WatchState>);
 
 #[derive(Default)]
 struct WatchState {
-    calls_since_check: usize,
+    /// `None` before the first call.
+    calls_since_check: Option<usize>,
     /// The next transaction id at the last check. A snapshot from before that check counts as old.
     checked_at: Option<String>,
     has_old_snapshot: bool,
@@ -99,14 +103,15 @@ impl SnapshotWatch {
     /// Returns whether a check is due.
     fn count_call(&self, jobs: usize) -> bool {
         let mut state = lock(&self.0);
-        state.calls_since_check += (1 + jobs / JOBS_PER_CALL).min(MAX_WEIGHT);
+        let weight = (1 + jobs / JOBS_PER_CALL).min(MAX_WEIGHT);
+        let calls = state
+            .calls_since_check
+            .map_or(CALLS_PER_CHECK, |calls| calls + weight);
 
         // A call that asks for no job checks early, so that an idle worker's next job does not wait for that.
         let early_by = if jobs == 0 { MAX_WEIGHT } else { 0 };
-        let is_due = state.calls_since_check + early_by >= CALLS_PER_CHECK;
-        if is_due {
-            state.calls_since_check = 0;
-        }
+        let is_due = calls + early_by >= CALLS_PER_CHECK;
+        state.calls_since_check = Some(if is_due { 0 } else { calls });
         is_due
     }
 
@@ -137,6 +142,7 @@ mod tests {
     fn cq_21_an_idle_worker_checks_in_its_polls_and_a_busy_one_in_its_claims() {
         for free_slots in [1, 10, 50, 100, 1000] {
             let idle = SnapshotWatch::default();
+            assert!(idle.count_call(free_slots), "the first call checks");
             let mut checks = 0;
             for _ in 0..100 {
                 assert!(!idle.count_call(free_slots), "a claim of {free_slots} has waited");
@@ -145,7 +151,7 @@ mod tests {
             assert!(checks >= 2, "{checks} checks with {free_slots} free slots");
 
             let busy = SnapshotWatch::default();
-            assert!((0..100).any(|_| busy.count_call(free_slots)));
+            assert!((0..=100).filter(|_| busy.count_call(free_slots)).count() >= 2);
         }
     }
 }

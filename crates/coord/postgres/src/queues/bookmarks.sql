@@ -88,6 +88,10 @@ DECLARE
     -- The most jobs of one priority in `front`. Each costs every claim two lookups.
     max_listed CONSTANT int := 100;
     listed int;
+    -- Some jobs that are not due are listed too. A bound that moved back to one of them would have to pass the
+    -- cancelled jobs behind it again (CQ-26).
+    max_delayed CONSTANT int := 20;
+    delayed int;
     front bigint[] := '{}';
     bounds {schema}.job_position[] := '{}';
     bound {schema}.job_position;
@@ -116,6 +120,7 @@ BEGIN
             bound := ROW(job.priority, NULL, NULL, NULL);
             bounds := bounds || bound;
             listed := 0;
+            delayed := 0;
             mark.first_start := least(mark.first_start, job.run_at);
             IF job.run_at <= now_s THEN
                 mark.top_priority := coalesce(mark.top_priority, job.priority);
@@ -123,7 +128,8 @@ BEGIN
         END IF;
         CONTINUE WHEN bound.id IS NOT NULL;
 
-        IF job.run_at > now_s OR listed = max_listed THEN
+        delayed := delayed + (job.run_at > now_s)::int;
+        IF job.run_at > now_s AND job.is_at_bound OR delayed > max_delayed OR listed = max_listed THEN
             bound := ROW(job.priority, job.run_at, job.turn, job.id);
         ELSE
             front := front || job.id;

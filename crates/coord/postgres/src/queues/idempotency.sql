@@ -39,7 +39,8 @@ SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cach
 AS $$
 DECLARE
     job record;
-    stored record;
+    stored {schema}.idempotency_keys;
+    due_s bigint;
     key_row tid;
 BEGIN
     first_ids := array_fill(NULL::bigint, ARRAY[cardinality(job_queues)]);
@@ -55,24 +56,31 @@ BEGIN
     LOOP
         sources[job.rank] := job.source;
         CONTINUE WHEN job.source <> job.rank;
+        due_s := {schema}.after(now_s, greatest(job.ttl_s, 3600));
 
         -- `ON CONFLICT DO UPDATE` would lock the row of a repeat, and so block the first job's end.
         LOOP
-            SELECT * INTO stored FROM {schema}.idempotency_keys k
-                WHERE k.queue = job.queue AND k.idempotency_key = job.key;
+            IF {schema}.is_serializable() THEN
+                stored := {schema}.probe_idempotency_key(job.queue, job.key);
+            ELSE
+                SELECT * INTO stored FROM {schema}.idempotency_keys k
+                    WHERE k.queue = job.queue AND k.idempotency_key = job.key;
+            END IF;
             IF NOT stored.has_ended OR stored.due_at > now_s THEN
                 first_ids[job.rank] := stored.job_id;
                 EXIT;
-            ELSIF FOUND THEN
-                DELETE FROM {schema}.idempotency_keys k
-                    WHERE k.queue = job.queue AND k.idempotency_key = job.key AND k.job_id = stored.job_id;
+            ELSIF stored.has_ended THEN
+                -- The key has expired. This insert finds its row as a probe does, and takes it over.
+                INSERT INTO {schema}.idempotency_keys AS k VALUES (job.queue, job.key, 0, job.ttl_s, false, due_s)
+                    ON CONFLICT (queue, idempotency_key) DO UPDATE
+                        SET job_id = 0, ttl_s = job.ttl_s, has_ended = false, due_at = due_s
+                        WHERE k.job_id = stored.job_id
+                    RETURNING k.ctid INTO key_row;
+            ELSE
+                -- This waits for a transaction that has just taken the key. Above READ COMMITTED, it then fails.
+                INSERT INTO {schema}.idempotency_keys AS k VALUES (job.queue, job.key, 0, job.ttl_s, false, due_s)
+                    ON CONFLICT DO NOTHING RETURNING k.ctid INTO key_row;
             END IF;
-
-            -- This waits for a transaction that has just taken the key. Above READ COMMITTED, it then fails.
-            INSERT INTO {schema}.idempotency_keys AS k
-                VALUES (job.queue, job.key, 0, job.ttl_s, false,
-                    {schema}.after(now_s, greatest(job.ttl_s, 3600)))
-                ON CONFLICT DO NOTHING RETURNING k.ctid INTO key_row;
             key_rows[job.rank] := key_row;
             EXIT WHEN FOUND;
         END LOOP;

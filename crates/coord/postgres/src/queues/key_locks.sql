@@ -37,15 +37,32 @@ END $$;
 
 -- Takes row locks. An insert waits for an open transaction that has inserted the same number, even if that
 -- transaction has deleted its row again. It then succeeds at every isolation level.
+--
+-- The rows stay until the commit, so a transaction that repeats a key adds no second one. Each insert would
+-- read all the earlier rows of its number.
 CREATE OR REPLACE FUNCTION {schema}.lock_key_rows(numbers bigint[]) RETURNS void LANGUAGE plpgsql
-SET jit = off SET enable_seqscan = off SET plan_cache_mode = force_generic_plan
+SET jit = off SET plan_cache_mode = force_generic_plan
 AS $$
-DECLARE
-    own_rows tid[];
 BEGIN
-    WITH inserted AS (INSERT INTO {schema}.locked_keys SELECT unnest(numbers) RETURNING ctid)
-        SELECT array_agg(i.ctid) INTO own_rows FROM inserted i;
-    DELETE FROM {schema}.locked_keys k WHERE k.ctid = ANY (own_rows);
+    INSERT INTO {schema}.locked_keys SELECT unnest(numbers) ON CONFLICT DO NOTHING;
+END $$;
+
+-- The role that commits may have fewer rights than the function that enqueued.
+CREATE OR REPLACE FUNCTION {schema}.delete_key_row() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET plan_cache_mode = force_generic_plan
+AS $$
+BEGIN
+    DELETE FROM {schema}.locked_keys k WHERE k.ctid = NEW.ctid;
+    RETURN NULL;
+END $$;
+DO $$
+BEGIN
+    IF {schema}.lacks_trigger('{schema}.locked_keys', 'locked_keys_delete') THEN
+        CREATE CONSTRAINT TRIGGER locked_keys_delete AFTER INSERT ON {schema}.locked_keys
+            DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.delete_key_row();
+        ALTER TABLE {schema}.locked_keys ENABLE ALWAYS TRIGGER locked_keys_delete;
+    END IF;
 END $$;
 
 -- Takes all of the row locks or none. An insert has no NOWAIT, so a short timeout stands in for it.
@@ -147,3 +164,19 @@ END $$;
 CREATE OR REPLACE FUNCTION {schema}.try_keys(queue_names text[], job_queues int[], keys text[])
 RETURNS boolean LANGUAGE sql
 AS $$ SELECT {schema}.lock_keys(queue_names, job_queues, keys, false) $$;
+
+-- Locks unique keys of one queue before a change to many jobs, so that it cannot deadlock with a batch (CJ-56).
+CREATE OR REPLACE FUNCTION {schema}.lock_queue_keys(queue_name text, keys text[]) RETURNS void LANGUAGE sql
+AS $$ SELECT {schema}.lock_keys(ARRAY[queue_name], array_fill(1, ARRAY[cardinality(keys)]), keys, true)
+    WHERE keys <> '{}' $$;
+
+-- The same for the keys of live jobs. An enqueue locks no job with a valid claim, and the transaction that
+-- ends such a job may enqueue its key next, so those keys stay free.
+CREATE OR REPLACE FUNCTION {schema}.lock_keys_of_jobs(now_s bigint, queue_name text, ids bigint[])
+RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    PERFORM {schema}.lock_queue_keys(queue_name, ARRAY(SELECT j.unique_key FROM {schema}.jobs j
+        WHERE j.id = ANY (ids)
+            AND (j.unique_key IS NOT NULL AND (j.token IS NULL OR j.claim_expires_at < now_s)) IS TRUE));
+END $$;

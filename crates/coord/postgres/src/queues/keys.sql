@@ -1,16 +1,23 @@
 -- The keys of jobs (CJ-12). The rows of the jobs decide who may run, so there is no counter that could be wrong.
 
 -- True if no unique key of a batch occurs twice or belongs to a job. It runs with the settings of `enqueue`.
+-- A serializable transaction leaves the jobs to its insert (CX-22).
 CREATE OR REPLACE FUNCTION {schema}.are_new_keys(queue_names text[], job_queues int[], keys text[])
 RETURNS boolean LANGUAGE plpgsql
 AS $$
 BEGIN
     PERFORM FROM unnest(job_queues, keys) AS k (queue, key) WHERE k.key IS NOT NULL GROUP BY k.queue, k.key
-        HAVING count(*) > 1 OR EXISTS (
+        HAVING count(*) > 1 OR NOT {schema}.is_serializable() AND EXISTS (
             SELECT FROM {schema}.jobs j WHERE j.queue = queue_names[k.queue] AND j.unique_key = k.key OFFSET 0)
         LIMIT 1;
     RETURN NOT FOUND;
 END $$;
+
+-- True if the next claim marks a job as dead. The planner puts the text of this function into the statement.
+CREATE OR REPLACE FUNCTION {schema}.is_dying(job {schema}.jobs, now_s bigint) RETURNS boolean
+LANGUAGE sql IMMUTABLE
+AS $$ SELECT ((job.token IS NULL OR job.claim_expires_at < now_s)
+    AND (job.expires_at <= now_s OR job.token IS NOT NULL AND job.attempts >= job.max_attempts)) IS TRUE $$;
 
 -- Takes a unique key from a job that the next claim marks as dead.
 CREATE OR REPLACE FUNCTION {schema}.free_key(now_s bigint, queue_name text, key text) RETURNS boolean LANGUAGE plpgsql
@@ -18,8 +25,7 @@ SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cach
 AS $$
 BEGIN
     UPDATE {schema}.jobs j SET former_key = j.unique_key, unique_key = NULL
-        WHERE j.queue = queue_name AND j.unique_key = key AND (j.token IS NULL OR j.claim_expires_at < now_s)
-            AND (j.expires_at <= now_s OR j.token IS NOT NULL AND j.attempts >= j.max_attempts) IS TRUE;
+        WHERE j.queue = queue_name AND j.unique_key = key AND {schema}.is_dying(j, now_s);
     RETURN FOUND;
 END $$;
 
@@ -38,32 +44,63 @@ END $$;
 
 -- Takes a locked unique key for a new job, or returns the id of the job that keeps it. A job that waits for a worker is locked
 -- then, so that workers get it after the end of the transaction, and find all that the transaction has changed.
+--
+-- Only the first statement searches an index (see `serializable.sql`). `IS TRUE` keeps the others from that.
 CREATE OR REPLACE FUNCTION {schema}.take_key(
     now_s bigint, queue_name text, key text, repeat text, new_start bigint, new_expiry bigint
 ) RETURNS bigint LANGUAGE plpgsql
 SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    standing bigint;
+    job_row tid;
+    standing record;
 BEGIN
-    PERFORM FROM {schema}.jobs j WHERE j.queue = queue_name AND j.unique_key = key;
-    IF NOT FOUND OR {schema}.free_key(now_s, queue_name, key) THEN
+    -- This repeats if a worker changes the job between two statements.
+    LOOP
+        IF key IS NOT NULL AND {schema}.is_serializable() THEN
+            job_row := {schema}.probe_unique_key(queue_name, key);
+        ELSE
+            SELECT j.ctid INTO job_row FROM {schema}.jobs j WHERE j.queue = queue_name AND j.unique_key = key;
+        END IF;
+        IF job_row IS NULL THEN
+            RETURN NULL;
+        END IF;
+
+        SELECT j.ctid, j.id, j.serial_key, j.serial_limit, j.tenant, {schema}.is_dying(j, now_s) AS is_dying
+            INTO standing FROM {schema}.jobs j
+            WHERE j.ctid = job_row AND (j.queue = queue_name AND j.unique_key = key
+                AND (j.token IS NULL AND j.sleeps_on IS NULL OR {schema}.is_dying(j, now_s))) IS TRUE
+            FOR UPDATE;
+        EXIT WHEN FOUND;
+
+        SELECT j.id INTO standing FROM {schema}.jobs j
+            WHERE j.ctid = job_row AND (j.queue = queue_name AND j.unique_key = key) IS TRUE;
+        IF FOUND THEN
+            RETURN standing.id;
+        END IF;
+    END LOOP;
+
+    IF standing.is_dying THEN
+        UPDATE {schema}.jobs j SET former_key = j.unique_key, unique_key = NULL WHERE j.ctid = standing.ctid;
         RETURN NULL;
-    END IF;
-    SELECT j.id INTO standing FROM {schema}.jobs j
-        WHERE j.queue = queue_name AND j.unique_key = key AND j.token IS NULL AND j.sleeps_on IS NULL FOR UPDATE;
-    IF NOT FOUND THEN
-        RETURN (SELECT j.id FROM {schema}.jobs j WHERE j.queue = queue_name AND j.unique_key = key);
     ELSIF repeat = 'replace' THEN
-        PERFORM {schema}.cancel(queue_name, standing);
+        DELETE FROM {schema}.jobs j WHERE j.ctid = standing.ctid
+            RETURNING {schema}.ended(j, 'cancelled') INTO standing.id;
         RETURN NULL;
     ELSIF repeat = 'postpone' THEN
-        UPDATE {schema}.jobs j SET run_at = new_start, expires_at = new_expiry, turn = 0 WHERE j.id = standing;
+        -- Later repeats in this transaction would read each version that it has written.
+        UPDATE {schema}.jobs j SET run_at = new_start, expires_at = new_expiry, turn = 0
+            WHERE j.ctid = standing.ctid
+                AND (j.run_at, j.expires_at, j.turn) IS DISTINCT FROM (new_start, new_expiry, 0);
     END IF;
-    INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
-        SELECT j.queue, k.* FROM {schema}.jobs j, LATERAL (VALUES (j.serial_key, j.serial_limit), (j.tenant, 0)) AS k (key, most)
-        WHERE j.id = standing AND k.key IS NOT NULL;
-    RETURN standing;
+
+    IF standing.serial_key IS NOT NULL OR standing.tenant IS NOT NULL THEN
+        INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
+            SELECT queue_name, k.*
+            FROM (VALUES (standing.serial_key, standing.serial_limit), (standing.tenant, 0)) AS k (key, most)
+            WHERE k.key IS NOT NULL;
+    END IF;
+    RETURN standing.id;
 END $$;
 
 -- Lets the commit settle a tenant, unless that is null.
@@ -183,10 +220,14 @@ BEGIN
     PERFORM {schema}.append_late('wait', NULL), {schema}.settle_changed_keys() FROM {schema}.changed_keys c WHERE c.ctid = NEW.ctid;
     RETURN NULL;
 END $$;
-DROP TRIGGER IF EXISTS changed_keys_settle ON {schema}.changed_keys;
-CREATE CONSTRAINT TRIGGER changed_keys_settle AFTER INSERT ON {schema}.changed_keys
-    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.settle_at_commit();
-ALTER TABLE {schema}.changed_keys ENABLE ALWAYS TRIGGER changed_keys_settle;
+DO $$
+BEGIN
+    IF {schema}.lacks_trigger('{schema}.changed_keys', 'changed_keys_settle') THEN
+        CREATE CONSTRAINT TRIGGER changed_keys_settle AFTER INSERT ON {schema}.changed_keys
+            DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.settle_at_commit();
+        ALTER TABLE {schema}.changed_keys ENABLE ALWAYS TRIGGER changed_keys_settle;
+    END IF;
+END $$;
 
 -- Settles the keys and steps of a queue that commits have left, at most 250 at a time, so that no claim pays for many.
 -- Each key may take an advisory lock, so a transaction that claims from many queues stops after 1,000 keys.

@@ -35,7 +35,7 @@ CREATE TABLE esker.cancelled_claims (
     token bigint NOT NULL,
     expires_at bigint NOT NULL,
     CONSTRAINT cancelled_claims_pkey PRIMARY KEY (job_id, token)
-);
+) WITH (vacuum_truncate=off);
 CREATE INDEX cancelled_claims_expiry ON esker.cancelled_claims USING btree (expires_at);
 
 CREATE UNLOGGED TABLE esker.changed_keys (
@@ -43,7 +43,8 @@ CREATE UNLOGGED TABLE esker.changed_keys (
     queue text COLLATE "C" NOT NULL,
     serial_key text COLLATE "C" NOT NULL,
     serial_limit bigint NOT NULL
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, toast.vacuum_truncate=off,
+    vacuum_truncate=off);
 CREATE INDEX changed_keys_transaction ON esker.changed_keys USING btree (transaction_id);
 CREATE CONSTRAINT TRIGGER changed_keys_settle AFTER INSERT ON esker.changed_keys DEFERRABLE INITIALLY DEFERRED
     FOR EACH ROW EXECUTE FUNCTION esker.settle_at_commit();
@@ -55,7 +56,7 @@ CREATE TABLE esker.consumer_failures (
     saved_offset bigint NOT NULL,
     failure text NOT NULL,
     CONSTRAINT consumer_failures_pkey PRIMARY KEY (stream, consumer)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE TABLE esker.consumers (
     stream text COLLATE "C" NOT NULL,
@@ -63,7 +64,8 @@ CREATE TABLE esker.consumers (
     long_name text,
     saved_offset bigint NOT NULL,
     CONSTRAINT consumers_pkey PRIMARY KEY (stream, consumer)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=50);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=50,
+    toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE TABLE esker.dead_jobs (
     id bigint NOT NULL,
@@ -89,7 +91,7 @@ CREATE TABLE esker.dead_jobs (
     key_until_done boolean,
     options text,
     CONSTRAINT dead_jobs_pkey PRIMARY KEY (id)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 CREATE INDEX dead_jobs_age ON esker.dead_jobs USING btree (queue, died_at)
     WHERE (delete_at IS NULL);
 CREATE INDEX dead_jobs_queue ON esker.dead_jobs USING btree (queue, id);
@@ -99,7 +101,7 @@ CREATE INDEX dead_jobs_retention ON esker.dead_jobs USING btree (queue, delete_a
 CREATE TABLE esker.deleted_streams (
     name text COLLATE "C" NOT NULL,
     CONSTRAINT deleted_streams_pkey PRIMARY KEY (name)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE TABLE esker.done_jobs (
     id bigint NOT NULL,
@@ -119,7 +121,7 @@ CREATE TABLE esker.done_jobs (
     options text,
     payload bytea NOT NULL,
     CONSTRAINT done_jobs_pkey PRIMARY KEY (id)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 CREATE INDEX done_jobs_age ON esker.done_jobs USING btree (queue, done_at, id);
 
 CREATE TABLE esker.history (
@@ -138,7 +140,7 @@ CREATE TABLE esker.idempotency_keys (
     has_ended boolean NOT NULL,
     due_at bigint NOT NULL,
     CONSTRAINT idempotency_keys_pkey PRIMARY KEY (queue, idempotency_key)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 CREATE INDEX idempotency_keys_due ON esker.idempotency_keys USING btree (queue, due_at)
     WHERE (ttl_s > 0);
 
@@ -149,14 +151,15 @@ CREATE TABLE esker.job_children (
     ended text COLLATE "C",
     result bytea,
     CONSTRAINT job_children_pkey PRIMARY KEY (child_id)
-) WITH (autovacuum_vacuum_scale_factor=0.01, autovacuum_vacuum_threshold=1000);
+) WITH (autovacuum_vacuum_scale_factor=0.01, autovacuum_vacuum_threshold=1000, toast.vacuum_truncate=off,
+    vacuum_truncate=off);
 CREATE INDEX job_children_of_step ON esker.job_children USING btree (job_id, name, ended);
 
 CREATE TABLE esker.job_id_marks (
     id bigint NOT NULL,
     writer uuid NOT NULL DEFAULT gen_random_uuid(),
     CONSTRAINT job_id_marks_pkey PRIMARY KEY (id, writer)
-);
+) WITH (vacuum_truncate=off);
 CREATE TRIGGER job_id_marks_follow AFTER INSERT ON esker.job_id_marks
     FOR EACH ROW WHEN ((pg_trigger_depth() = 0)) EXECUTE FUNCTION esker.follow_id('"esker".job_id');
 ALTER TABLE esker.job_id_marks ENABLE ALWAYS TRIGGER job_id_marks_follow;
@@ -166,7 +169,7 @@ CREATE TABLE esker.job_reports (
     sweep_order double precision NOT NULL DEFAULT random(),
     progress text NOT NULL,
     CONSTRAINT job_reports_pkey PRIMARY KEY (job_id)
-) WITH (fillfactor=70);
+) WITH (fillfactor=70, toast.vacuum_truncate=off, vacuum_truncate=off);
 CREATE INDEX job_reports_sweep ON esker.job_reports USING btree (sweep_order);
 
 CREATE TABLE esker.job_steps (
@@ -183,7 +186,8 @@ CREATE TABLE esker.job_steps (
     timer text COLLATE "C",
     is_unreadable boolean NOT NULL DEFAULT false,
     CONSTRAINT job_steps_pkey PRIMARY KEY (job_id, name)
-) WITH (autovacuum_vacuum_scale_factor=0.01, autovacuum_vacuum_threshold=1000);
+) WITH (autovacuum_vacuum_scale_factor=0.01, autovacuum_vacuum_threshold=1000, toast.vacuum_truncate=off,
+    vacuum_truncate=off);
 
 CREATE TABLE esker.jobs (
     id bigint NOT NULL,
@@ -224,7 +228,7 @@ CREATE TABLE esker.jobs (
 ) WITH (autovacuum_vacuum_cost_delay=0, autovacuum_vacuum_scale_factor=0.01,
     autovacuum_vacuum_threshold=1000, fillfactor=70, toast.autovacuum_vacuum_cost_delay=0,
     toast.autovacuum_vacuum_scale_factor=0.01, toast.autovacuum_vacuum_threshold=1000,
-    vacuum_index_cleanup=on);
+    toast.vacuum_truncate=off, vacuum_index_cleanup=on, vacuum_truncate=off);
 CREATE INDEX jobs_claimable ON esker.jobs USING btree (queue, priority DESC, run_at, turn, id)
     WHERE (state = ANY (ARRAY['pending'::text, 'expired_claim'::text]));
 CREATE INDEX jobs_claimable_expiring ON esker.jobs USING btree (queue, expires_at)
@@ -272,7 +276,8 @@ CREATE TABLE esker.late_events (
     payload bytea NOT NULL,
     job_id bigint,
     CONSTRAINT late_events_pkey PRIMARY KEY (id)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, toast.vacuum_truncate=off,
+    vacuum_truncate=off);
 CREATE INDEX late_events_transaction ON esker.late_events USING btree (transaction_id);
 CREATE CONSTRAINT TRIGGER late_events_append AFTER INSERT ON esker.late_events DEFERRABLE INITIALLY DEFERRED
     FOR EACH ROW EXECUTE FUNCTION esker.append_at_commit();
@@ -287,14 +292,18 @@ CREATE TABLE esker.lock_waiters (
     expires_at bigint NOT NULL,
     is_absent boolean NOT NULL,
     CONSTRAINT lock_waiters_pkey PRIMARY KEY (name, waiter)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, toast.vacuum_truncate=off,
+    vacuum_truncate=off);
 CREATE INDEX lock_waiters_expiring ON esker.lock_waiters USING btree (expires_at);
 CREATE INDEX lock_waiters_line ON esker.lock_waiters USING btree (name, ticket);
 
 CREATE UNLOGGED TABLE esker.locked_keys (
     number bigint NOT NULL,
     CONSTRAINT locked_keys_pkey PRIMARY KEY (number)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, vacuum_truncate=off);
+CREATE CONSTRAINT TRIGGER locked_keys_delete AFTER INSERT ON esker.locked_keys DEFERRABLE INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION esker.delete_key_row();
+ALTER TABLE esker.locked_keys ENABLE ALWAYS TRIGGER locked_keys_delete;
 
 CREATE TABLE esker.locks (
     name text COLLATE "C" NOT NULL,
@@ -304,7 +313,8 @@ CREATE TABLE esker.locks (
     timeline integer NOT NULL DEFAULT 1,
     ttl bigint,
     CONSTRAINT locks_pkey PRIMARY KEY (name)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=50);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=50,
+    toast.vacuum_truncate=off, vacuum_truncate=off);
 CREATE INDEX locks_held ON esker.locks USING btree (expires_at)
     WHERE (owner IS NOT NULL);
 
@@ -316,7 +326,7 @@ CREATE TABLE esker.queue_activity (
     failed bigint NOT NULL,
     longest_wait_s bigint NOT NULL,
     CONSTRAINT queue_activity_pkey PRIMARY KEY (queue, slot)
-) WITH (fillfactor=70);
+) WITH (fillfactor=70, toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE TABLE esker.queue_settings (
     queue text COLLATE "C" NOT NULL,
@@ -331,7 +341,8 @@ CREATE TABLE esker.queue_settings (
     round bigint NOT NULL,
     options text,
     CONSTRAINT queue_settings_pkey PRIMARY KEY (queue)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=20);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=20,
+    toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE TABLE esker.queues (
     name text COLLATE "C" NOT NULL,
@@ -356,7 +367,7 @@ CREATE TABLE esker.schedules (
     paused boolean NOT NULL DEFAULT false,
     options text,
     CONSTRAINT schedules_pkey PRIMARY KEY (name)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE TABLE esker.schema (
     component text NOT NULL,
@@ -378,7 +389,7 @@ CREATE TABLE esker.stream_events (
     payload bytea NOT NULL,
     job_id bigint,
     CONSTRAINT stream_events_pkey PRIMARY KEY (stream, event_offset)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 CREATE INDEX stream_events_of_job ON esker.stream_events USING btree (job_id, event_offset)
     WHERE (job_id IS NOT NULL);
 
@@ -388,7 +399,8 @@ CREATE TABLE esker.streams (
     resumed_at bigint NOT NULL DEFAULT 0,
     timeline integer NOT NULL DEFAULT 1,
     CONSTRAINT streams_pkey PRIMARY KEY (name)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=20);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, fillfactor=20,
+    toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE TABLE esker.unsettled_keys (
     id bigint NOT NULL GENERATED ALWAYS AS IDENTITY,
@@ -398,7 +410,8 @@ CREATE TABLE esker.unsettled_keys (
     job_id bigint,
     written_by xid8 DEFAULT pg_current_xact_id(),
     CONSTRAINT unsettled_keys_pkey PRIMARY KEY (queue, id)
-) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000);
+) WITH (autovacuum_vacuum_scale_factor=0, autovacuum_vacuum_threshold=1000, toast.vacuum_truncate=off,
+    vacuum_truncate=off);
 CREATE INDEX unsettled_keys_written ON esker.unsettled_keys USING btree (written_by);
 CREATE TRIGGER unsettled_keys_follow AFTER INSERT ON esker.unsettled_keys
     FOR EACH ROW EXECUTE FUNCTION esker.follow_id('"esker".unsettled_keys_id_seq');
@@ -410,7 +423,7 @@ CREATE TABLE esker.workers (
     seen_at bigint NOT NULL,
     description text NOT NULL,
     CONSTRAINT workers_pkey PRIMARY KEY (id)
-);
+) WITH (toast.vacuum_truncate=off, vacuum_truncate=off);
 
 CREATE FUNCTION esker.ack(given_now bigint, queues text[], ids bigint[], tokens bigint[],
     workers text[]) RETURNS SETOF bigint;
@@ -480,6 +493,7 @@ CREATE FUNCTION esker.count_attempts_per_step(given_now bigint, queue_name text,
 CREATE FUNCTION esker.counts(given_now bigint) RETURNS TABLE(queue text, ready bigint, scheduled bigint,
     running bigint, dead bigint, oldest bigint, now_s bigint);
 CREATE FUNCTION esker.dead_job(job bigint) RETURNS SETOF esker.dead_jobs;
+CREATE FUNCTION esker.delete_key_row() RETURNS trigger;
 CREATE FUNCTION esker.delete_stream(stream_name text) RETURNS bigint;
 CREATE FUNCTION esker.end_claim(given_now bigint, queue_name text, job bigint, claim bigint, claimed_by text,
     verb text, error text, delay bigint, new_crash text DEFAULT NULL::text) RETURNS boolean;
@@ -619,9 +633,12 @@ CREATE FUNCTION esker.insert_jobs(now_s bigint, queue_names text[], journals boo
     job_options text[]) RETURNS bigint[];
 CREATE FUNCTION esker.is_ahead(now_s bigint, gate esker.queue_settings) RETURNS boolean;
 CREATE FUNCTION esker.is_blank(given text) RETURNS boolean;
+CREATE FUNCTION esker.is_cancellation(code text, began timestamp with time zone) RETURNS boolean;
+CREATE FUNCTION esker.is_dying(job esker.jobs, now_s bigint) RETURNS boolean;
 CREATE FUNCTION esker.is_in_queue(job bigint, queue_name text) RETURNS boolean;
 CREATE FUNCTION esker.is_locked(number bigint) RETURNS boolean;
 CREATE FUNCTION esker.is_ready(job esker.jobs, now_s bigint) RETURNS boolean;
+CREATE FUNCTION esker.is_serializable() RETURNS boolean;
 CREATE FUNCTION esker.job_facts(given_now bigint, job bigint) RETURNS jsonb;
 CREATE FUNCTION esker.job_id_mark() RETURNS bigint;
 CREATE FUNCTION esker.job_progress(id bigint) RETURNS text;
@@ -632,6 +649,7 @@ CREATE FUNCTION esker.keep_journal(queue_name text, keep boolean) RETURNS void;
 CREATE FUNCTION esker.keep_stream_flag_down() RETURNS boolean;
 CREATE FUNCTION esker.keeps_done(options text) RETURNS boolean;
 CREATE FUNCTION esker.key_locks(queue_names text[], job_queues integer[], keys text[]) RETURNS SETOF bigint;
+CREATE FUNCTION esker.lacks_trigger(on_table regclass, trigger_name name) RETURNS boolean;
 CREATE FUNCTION esker.lag_after(stream_name text, after_offset bigint) RETURNS bigint;
 CREATE FUNCTION esker.lagging_counters() RETURNS TABLE(counter text, stream text, value bigint, used bigint);
 CREATE FUNCTION esker.last_job_id() RETURNS bigint;
@@ -645,8 +663,10 @@ CREATE FUNCTION esker.lock_few_streams(mode text, stream_names text[]) RETURNS b
 CREATE FUNCTION esker.lock_key_rows(numbers bigint[]) RETURNS void;
 CREATE FUNCTION esker.lock_keys(queue_names text[], job_queues integer[], keys text[],
     waits boolean) RETURNS boolean;
+CREATE FUNCTION esker.lock_keys_of_jobs(now_s bigint, queue_name text, ids bigint[]) RETURNS void;
 CREATE FUNCTION esker.lock_many_keys(numbers bigint[], flag bigint, waits boolean) RETURNS boolean;
 CREATE FUNCTION esker.lock_offset(stream_name text, escaped_consumer text, consumer_key text) RETURNS bigint;
+CREATE FUNCTION esker.lock_queue_keys(queue_name text, keys text[]) RETURNS void;
 CREATE FUNCTION esker.lock_streams(mode text, stream_names text[]) RETURNS bigint[];
 CREATE FUNCTION esker.mark_begun(ids bigint[]) RETURNS void;
 CREATE FUNCTION esker.mark_job_ids() RETURNS bigint;
@@ -679,6 +699,8 @@ CREATE FUNCTION esker.poll_bookmarks(given_now bigint, queue_names text[],
     bookmarks text[]) RETURNS TABLE(ready_at bigint, wait_ms bigint, top_priority bigint, bookmark text);
 CREATE FUNCTION esker.poll_queues(given_now bigint, queue_names text[]) RETURNS TABLE(ready_at bigint,
     wait_ms bigint, top_priority bigint);
+CREATE FUNCTION esker.probe_idempotency_key(queue_name text, key text) RETURNS esker.idempotency_keys;
+CREATE FUNCTION esker.probe_unique_key(queue_name text, key text) RETURNS tid;
 CREATE FUNCTION esker.prune(given_now bigint, queue_name text, most bigint, OUT pruned bigint,
     OUT now_s bigint) RETURNS record;
 CREATE FUNCTION esker.prune_job_id_marks() RETURNS void;

@@ -2,6 +2,12 @@
 -- changed. Generic plans that must use indexes stay right when the tables fill, while statistics of tables that change this
 -- fast are never up to date. A join with a list of jobs also says `= ANY`, or a plan for an empty table would read the whole index.
 
+-- Creating or replacing a trigger locks its table, so an upgrade creates only those that are missing (DB-51).
+-- An upgrade that changes a trigger drops it first.
+CREATE OR REPLACE FUNCTION {schema}.lacks_trigger(on_table regclass, trigger_name name) RETURNS boolean
+LANGUAGE sql STABLE
+AS $$ SELECT NOT EXISTS (SELECT FROM pg_trigger t WHERE t.tgrelid = on_table AND t.tgname = trigger_name) $$;
+
 -- The time in seconds: the given one, which is a test's, or the database's. Every other time derives from it.
 CREATE OR REPLACE FUNCTION {schema}.exact_clock(given bigint) RETURNS double precision LANGUAGE sql VOLATILE
 AS $$ SELECT coalesce(given::double precision, date_part('epoch', clock_timestamp())) $$;
@@ -75,7 +81,7 @@ BEGIN
                     priorities, expiries, attempts_allowed, visibilities, backoffs, retentions, boundaries,
                     payloads, unique_keys, repeats, serial_keys, serial_limits, trace_contexts, job_options);
             EXCEPTION WHEN unique_violation THEN
-                -- A redrive has taken a key meanwhile, or a job outside the snapshot has one.
+                -- A job has a key that `are_new_keys` has not seen.
                 NULL;
             END;
         END IF;
@@ -308,9 +314,11 @@ DECLARE
     died bigint;
     ids bigint[];
 BEGIN
+    ids := ARRAY(SELECT j.id FROM {schema}.jobs j
+        WHERE j.queue = queue_name AND j.expires_at IS NOT NULL AND j.expires_at <= now_s);
+    PERFORM {schema}.lock_keys_of_jobs(now_s, queue_name, ids);
     died := {schema}.move_to_dead(now_s, ARRAY(SELECT j.id FROM {schema}.jobs j
-        WHERE j.queue = queue_name AND j.expires_at IS NOT NULL AND j.expires_at <= now_s
-        ORDER BY j.id FOR UPDATE), 'expired');
+        WHERE j.id = ANY (ids) AND (j.expires_at <= now_s) IS TRUE ORDER BY j.id FOR UPDATE), 'expired');
     died := died + cardinality({schema}.expire_claims(now_s, queue_name, 9223372036854775807, 0));
     WITH gone AS (DELETE FROM {schema}.dead_jobs d WHERE d.queue = queue_name AND d.delete_at IS NOT NULL AND d.delete_at <= now_s
         RETURNING d.id) SELECT array_agg(g.id) INTO ids FROM gone g;
@@ -367,11 +375,16 @@ DECLARE
     -- Bounds on the index, so that one plan serves all cases.
     lowest bigint := coalesce(job, among[1], -9223372036854775807 - 1);
     highest bigint := coalesce(job, among[cardinality(among)], 9223372036854775807);
+    keys text[];
     ids bigint[];
 BEGIN
-    PERFORM {schema}.free_key(now_s, queue_name, d.unique_key) FROM {schema}.dead_jobs d
-        WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND d.unique_key IS NOT NULL
-            AND (among IS NULL OR d.id = ANY (among));
+    -- A job that dies after this statement stays dead, because its key is not locked.
+    SELECT coalesce(array_agg(d.id), '{}'), array_agg(d.unique_key) FILTER (WHERE d.unique_key IS NOT NULL)
+        INTO among, keys FROM {schema}.dead_jobs d
+        WHERE d.queue = queue_name AND d.id BETWEEN lowest AND highest AND (among IS NULL OR d.id = ANY (among));
+    PERFORM {schema}.lock_queue_keys(queue_name, keys);
+    PERFORM {schema}.free_key(now_s, queue_name, key) FROM unnest(keys) key;
+
     WITH pending AS (INSERT INTO {schema}.jobs AS j (id, queue, state, run_at, priority, max_attempts, visibility_timeout_s,
                 backoff_base_s, dead_letter_retention_s, created_at, boundary, last_error, payload, serial_key, serial_limit,
                 in_journal, unique_key, key_until_done, options, tenant, tenant_limit, notes_end)
@@ -381,8 +394,7 @@ BEGIN
                 r.options, {schema}.tenant(r.options), {schema}.tenant_limit(r.options),
                 coalesce((SELECT true FROM {schema}.job_steps s WHERE s.job_id = r.id LIMIT 1),
                     (SELECT true FROM {schema}.job_children c WHERE c.child_id = r.id))
-            FROM {schema}.dead_jobs r WHERE r.queue = queue_name AND r.id BETWEEN lowest AND highest
-                AND (among IS NULL OR r.id = ANY (among)) ORDER BY r.id FOR UPDATE OF r
+            FROM {schema}.dead_jobs r WHERE r.id = ANY (among) ORDER BY r.id FOR UPDATE OF r
             ON CONFLICT DO NOTHING RETURNING {schema}.changed(j) AS id, j.serial_key, j.serial_limit, j.tenant),
         keys AS (INSERT INTO {schema}.changed_keys (queue, serial_key, serial_limit)
             SELECT DISTINCT queue_name, p.serial_key, p.serial_limit FROM pending p WHERE p.serial_key IS NOT NULL

@@ -264,9 +264,13 @@ BEGIN
     PERFORM {schema}.append_late('wait', NULL) FROM {schema}.late_events l WHERE l.ctid = NEW.ctid;
     RETURN NULL;
 END $$;
-DROP TRIGGER IF EXISTS late_events_append ON {schema}.late_events;
-CREATE CONSTRAINT TRIGGER late_events_append AFTER INSERT ON {schema}.late_events
-    DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.append_at_commit();
+DO $$
+BEGIN
+    IF {schema}.lacks_trigger('{schema}.late_events', 'late_events_append') THEN
+        CREATE CONSTRAINT TRIGGER late_events_append AFTER INSERT ON {schema}.late_events
+            DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {schema}.append_at_commit();
+    END IF;
+END $$;
 
 CREATE OR REPLACE FUNCTION {schema}.check_key(key text) RETURNS void LANGUAGE plpgsql STABLE
 AS $$

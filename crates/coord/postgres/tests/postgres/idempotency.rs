@@ -112,7 +112,7 @@ async fn cj_34_a_key_that_is_newer_than_the_snapshot_is_a_conflict() {
 async fn cj_35_jobs_without_a_key_run_no_statement_on_keys() {
     let database = Database::with_tables();
     let store = database.open().await;
-    let sql = "DROP TABLE esker.idempotency_keys; SELECT esker.enqueue_job_with('other', 'x', '{}'), \
+    let sql = "DROP TABLE esker.idempotency_keys CASCADE; SELECT esker.enqueue_job_with('other', 'x', '{}'), \
         esker.enqueue_jobs('other', ARRAY['x'], '{\"attempts_per_step\":true}')";
     database.client().await.batch_execute(sql).await.unwrap();
     run_jobs_without_the_table(&queue(&store, "q")).await;

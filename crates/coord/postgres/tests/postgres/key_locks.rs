@@ -1,4 +1,4 @@
-//! Transactions with more keys than the server has locks (CJ-37, CJ-38).
+//! Transactions with more keys than the server has locks (CJ-37, CJ-38), repeated keys, and the order of locks.
 
 use std::ops::RangeInclusive;
 
@@ -216,5 +216,83 @@ async fn cj_38_a_transaction_settles_a_limited_number_of_keys_in_all_queues_toge
             count(&client, "SELECT count(*) FROM esker.unsettled_keys").await,
             left
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_55_a_transaction_that_repeats_keys_reads_a_few_pages_for_each_enqueue() {
+    let database = Database::with_tables();
+    let client = database.client().await;
+    client.batch_execute(&batch(1, 1)).await.unwrap();
+
+    for repeat in ["skip", "postpone"] {
+        let sql = format!(
+            "SELECT esker.enqueue_job('q', 'x', unique_key => (n % 2)::text, on_repeat => '{repeat}') \
+            FROM generate_series(1, 1000) n"
+        );
+        let read = pages(&client, &sql).await;
+        assert!(read < 1000 * 20, "{read} pages with {repeat}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_55_keys_are_free_and_leave_no_rows_after_any_end_of_their_transaction() {
+    let database = Database::with_tables();
+    let other = database.client().await;
+
+    for (before, end) in [
+        ("SELECT", "COMMIT"),
+        ("SET CONSTRAINTS ALL IMMEDIATE", "COMMIT"),
+        ("SAVEPOINT s", "ROLLBACK TO s"),
+    ] {
+        let holder = begin(&database, &format!("{before}; {}", batch(1, 100))).await;
+        assert!(!are_free(&other, 1..=1).await, "{before}");
+
+        holder.batch_execute(end).await.unwrap();
+        assert!(are_free(&other, 1..=100).await, "{before}");
+        assert_eq!(count(&holder, "SELECT count(*) FROM esker.locked_keys").await, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_56_redrives_and_sweeps_do_not_deadlock_with_a_batch_in_the_opposite_order() {
+    let database = Database::with_tables();
+    let observer = database.client().await;
+    let expired = "DELETE FROM esker.jobs; DELETE FROM esker.dead_jobs; \
+        SELECT esker.enqueue_job('q', 'x', unique_key => n::text, run_at => 0, expires_after => 1) \
+        FROM generate_series(1, 3) n";
+    let sweep = "SELECT esker.sweep(NULL, 'q')";
+
+    for (preparation, operation) in [
+        (sweep, "SELECT esker.redrive(NULL, 'q', NULL)"),
+        (
+            sweep,
+            "SELECT esker.redrive_slice(5, 'q', ARRAY(SELECT id FROM esker.dead_jobs ORDER BY id))",
+        ),
+        ("", sweep),
+        (
+            "",
+            "SELECT esker.sweep_slice(NULL, 'q', ARRAY(SELECT id FROM esker.jobs ORDER BY id))",
+        ),
+    ] {
+        observer.batch_execute(expired).await.unwrap();
+        observer.batch_execute(preparation).await.unwrap();
+
+        // The app is where a batch would be after its first job.
+        let app = begin(&database, "").await;
+        assert!(are_free(&app, 1..=3).await);
+        app.batch_execute(&batch(3, 3)).await.unwrap();
+        let client = database.client().await;
+        let running = tokio::spawn(async move { client.batch_execute(operation).await });
+        poll_while!(count(&observer, WAITING_SESSIONS).await < 1);
+
+        app.batch_execute(&batch(2, 1)).await.unwrap();
+        app.batch_execute("COMMIT").await.unwrap();
+        running.await.unwrap().unwrap();
+        assert_eq!(count(&observer, "SELECT count(*) FROM esker.jobs").await, 3);
+        assert_eq!(count(&observer, "SELECT count(*) FROM esker.dead_jobs").await, 3);
     }
 }

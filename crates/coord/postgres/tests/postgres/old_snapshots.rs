@@ -1,4 +1,4 @@
-//! Claims and polls while an old snapshot blocks the vacuum (CQ-21 to CQ-24).
+//! Claims and polls while an old snapshot blocks the vacuum (CQ-21 to CQ-26).
 
 use std::cell::Cell;
 
@@ -47,7 +47,7 @@ impl Scene {
         let hold = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1";
         scene.holder.batch_execute(hold).await.unwrap();
         scene.execute("SELECT pg_current_xact_id()").await;
-        // Ten large claims lead to a check, and it takes two checks to see that a snapshot is old.
+        // Ten large claims lead to a check, and without dead rows it takes two to see that a snapshot is old.
         for _ in 0..20 {
             assert!(scene.claim_ids(100).await.is_empty());
         }
@@ -365,4 +365,59 @@ async fn cq_24_a_bookmark_from_another_server_or_from_lost_commits_is_ignored() 
         assert_eq!(scene.number(ready).await, found, "{change}");
         scene.execute("ROLLBACK").await;
     }
+}
+
+/// A row without a stamp shows whether a claim searches from the head.
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_25_a_new_store_uses_bookmarks_at_once_if_a_snapshot_keeps_many_dead_rows() {
+    let scene = Scene::new().await;
+    let dead = "SELECT pg_stat_get_dead_tuples('esker.jobs'::regclass)";
+
+    for (finished, all, is_found) in [(900, 900, true), (100, 1000, false)] {
+        // Sessions report their statistics when they end.
+        let finish = format!(
+            "SELECT esker.enqueue_jobs('q', array_fill('x'::text, '{{{finished}}}')); \
+            DELETE FROM esker.jobs WHERE token IS NULL"
+        );
+        let session = scene.database.client().await;
+        session.batch_execute(&finish).await.unwrap();
+        drop(session);
+        poll_while!(scene.number(dead).await < all);
+
+        let store = scene.database.open_ready(options(&scene.clock)).await;
+        let queue = store.queue("q", QueueOptions::default()).unwrap();
+        assert!(queue.claim_one("w").await.unwrap().is_none());
+        scene.insert("NULL").await;
+        assert_eq!(queue.claim_one("w").await.unwrap().is_some(), is_found);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_26_cancelled_future_jobs_are_not_reread_for_each_delayed_one() {
+    let scene = Scene::new().await;
+    let future = vec![NewJob::new("x").start(Start::After(10_000)); 500];
+    scene.queue.enqueue_batch(future).await.unwrap();
+    let session = scene.database.client().await;
+    let cancel = "SELECT esker.cancel('q', id) FROM esker.jobs";
+    session.batch_execute(cancel).await.unwrap();
+    drop(session);
+
+    for round in 1..=50 {
+        let delayed = NewJob::new("x").start(Start::After(1));
+        let id = scene.queue.enqueue(delayed).await.unwrap();
+        assert_eq!(scene.next_time().await, Some(NOW + round));
+        scene.clock.advance(1);
+        scene.expect_next(id, "a delayed job").await;
+        assert!(scene.claim_ids(1).await.is_empty());
+    }
+
+    // More delayed jobs than a bookmark lists keep their order.
+    let delayed = (1..=25).map(|delay| NewJob::new("x").start(Start::After(delay)));
+    let ids = scene.queue.enqueue_batch(delayed).await.unwrap();
+    assert!(scene.claim_ids(30).await.is_empty());
+    scene.clock.advance(24);
+    assert_eq!(scene.claim_ids(30).await, ids[..24]);
+    scene.assert_few_reads(550).await;
 }

@@ -136,8 +136,8 @@ async fn cq_08_deferred_indexes_are_built_while_the_store_works_and_unusable_one
 async fn cq_08_tables_with_frequent_changes_are_vacuumed_often() {
     let database = Database::new();
     database.open().await;
-    let options = "SELECT c.relname || coalesce(' ' || (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(c.reloptions) o), '') \
-        || coalesce(' toast ' || (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(t.reloptions) o), '') \
+    let options = "SELECT c.relname || coalesce(' ' || (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(c.reloptions) o WHERE o !~ 'truncate'), '') \
+        || coalesce(' toast ' || (SELECT string_agg(o, ' ' ORDER BY o) FROM unnest(t.reloptions) o WHERE o !~ 'truncate'), '') \
         FROM pg_class c LEFT JOIN pg_class t ON t.oid = c.reltoastrelid \
         WHERE c.relnamespace = 'esker'::regnamespace AND c.relkind = 'r' ORDER BY c.relname";
     let rows = database.client().await.query(options, &[]).await.unwrap();
