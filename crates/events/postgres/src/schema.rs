@@ -16,7 +16,8 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/11_to_12.sql"),
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/13_to_14.sql"),
-        include_str!("upgrades/14_to_15.sql")
+        include_str!("upgrades/14_to_15.sql"),
+        include_str!("upgrades/15_to_16.sql")
     ),
     upgrades: &[
         // It deletes tags, so it needs their replica identity already.
@@ -37,6 +38,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("upgrades/12_to_13.sql"),
         include_str!("upgrades/13_to_14.sql"),
         include_str!("upgrades/14_to_15.sql"),
+        include_str!("upgrades/15_to_16.sql"),
     ],
     functions: include_str!("functions.sql"),
     indexes: &[],
@@ -110,7 +112,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "needs PostgreSQL"]
     async fn store_k04_a_store_of_version_1_is_brought_up_to_date() {
-        assert_eq!(SCHEMA.upgrades.len(), 14);
+        assert_eq!(SCHEMA.upgrades.len(), 15);
         let server = postgres::Database::new();
         let store = open(&server).await;
         assert_eq!(tables_with_early_vacuum(&store).await, ["event_tags", "events"]);
@@ -152,6 +154,22 @@ mod tests {
             .unwrap();
         problems.retain(|report| !report.starts_with("Progress"));
         assert!(problems.is_empty(), "{problems:?}");
+        store.close().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs PostgreSQL"]
+    async fn db_52_no_vacuum_truncates_a_table_whose_rows_change() {
+        let server = postgres::Database::new();
+        let store = open(&server).await;
+        let others = "SELECT relname::text FROM pg_class WHERE relnamespace = 'esker'::regnamespace \
+            AND relkind = 'r' AND ('vacuum_truncate=off' = ANY (reloptions)) IS NOT TRUE ORDER BY 1";
+        let rows = store.database().read(others, &[]).await.unwrap();
+        let others: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
+        assert_eq!(
+            others,
+            ["damaged_events", "event_era", "event_forks", "history", "schema"]
+        );
         store.close().await;
     }
 
