@@ -161,3 +161,32 @@ async fn cp_15_an_upgrade_notes_the_redrives_that_were_not_replayed_yet() {
     }
     store.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_59_roles_get_their_rights_on_the_tables_that_an_upgrade_adds() {
+    let database = Database::new();
+    let client = database.client().await;
+    client.batch_execute(include_str!("version_3.sql")).await.unwrap();
+    let mut version_16 = SCHEMA;
+    version_16.upgrades = &SCHEMA.upgrades[..15];
+    version_16.functions = "";
+    version_16.indexes = &[];
+    let older_program =
+        esker_coord_postgres::Database::open(&database.url(), Options::default(), &[version_16])
+            .await
+            .unwrap();
+    let grant = "GRANT SELECT, INSERT ON ALL TABLES IN SCHEMA esker TO PUBLIC";
+    client.batch_execute(grant).await.unwrap();
+
+    open(&database).await.close().await;
+    older_program.close().await;
+
+    let with_other_rights = "SELECT relname::text FROM pg_class
+        WHERE relnamespace = 'esker'::regnamespace AND relkind = 'r' AND NOT (
+            has_table_privilege('public', oid, 'SELECT') AND has_table_privilege('public', oid, 'INSERT')
+            AND NOT has_table_privilege('public', oid, 'DELETE'))";
+    let tables = client.query(with_other_rights, &[]).await.unwrap();
+    let tables: Vec<String> = tables.iter().map(|row| row.get(0)).collect();
+    assert_eq!(tables, [""; 0]);
+}

@@ -11,3 +11,16 @@ CREATE TABLE {schema}.lock_waiters (
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
 CREATE INDEX lock_waiters_line ON {schema}.lock_waiters (name, ticket);
 CREATE INDEX lock_waiters_expiring ON {schema}.lock_waiters (expires_at);
+
+-- Roles keep working: they get the rights on the lines that they have on the locks.
+DO $$
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN
+        SELECT a.privilege_type, CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END AS role
+        FROM pg_class c, aclexplode(c.relacl) a WHERE c.oid = '{schema}.locks'::regclass
+    LOOP
+        EXECUTE format('GRANT %s ON {schema}.lock_waiters TO %s', granted.privilege_type, granted.role);
+    END LOOP;
+END $$;
