@@ -167,14 +167,14 @@ def test_work_52_subscriptions_do_not_count_as_open_requests(on_sqlite):
 
 def test_work_53_a_payload_that_cannot_be_decoded_arrives_as_bytes_and_hides_no_other(world):
     world.app.publish("s", "before")
-    payloads = [b"[" * 100_000 + b"]" * 100_000, b"9" * 5000, b"NaN", b"\xff", b"", b"no JSON\n"]
-    for payload in payloads:
+    payloads = [b"[" * 100_000 + b"]" * 100_000, b"9" * 5000, b"NaN", b"\xff", b"", b"no JSON\n", b"1 2"]
+    for payload in [*payloads, b" [1]\n"]:
         publish_bytes(world, "s", payload)
     world.app.publish("s", None)
 
-    expected = ["before", *payloads, None]
+    expected = ["before", *payloads, [1], None]
     assert [event.payload for event in world.app.read("s")] == expected
-    assert [event.payload for event in islice(world.app.subscribe("s"), 8)] == expected
+    assert [event.payload for event in islice(world.app.subscribe("s"), 10)] == expected
 
 
 def test_work_54_a_reader_continues_without_a_gap_after_its_process_has_ended(on_sqlite):

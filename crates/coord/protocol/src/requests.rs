@@ -273,17 +273,19 @@ impl Session<'_> {
                 queues,
                 failures,
             } => self.run_ready(app.as_deref(), &queues, failures).await?,
-            Request::Advance { seconds } => {
-                let clock = self
-                    .clock
-                    .context("the clock moves only with `esker connect --manual-clock`")?;
-                clock.advance(ceil_seconds(seconds));
-                to_json(&clock.now())
-            }
+            Request::Advance { seconds } => self.advance_clock(seconds)?,
             Request::Hello(_) | Request::Close {} | Request::Retire {} => {
                 anyhow::bail!("`hello` is the first request of a process of `esker worker`")
             }
         })
+    }
+
+    fn advance_clock(&self, seconds: f64) -> anyhow::Result<Json> {
+        let clock = self
+            .clock
+            .context("the clock moves only with `esker connect --manual-clock`")?;
+        clock.advance(ceil_seconds(seconds));
+        Ok(to_json(&clock.now()))
     }
 
     async fn set_paused(&self, queue: &str, is_paused: bool) -> anyhow::Result<Json> {

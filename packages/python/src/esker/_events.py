@@ -27,7 +27,7 @@ def _refuse(constant: str) -> NoReturn:
     raise ValueError(f"JSON has no {constant}")
 
 
-_decode = json.JSONDecoder(parse_constant=_refuse).decode
+_decoder = json.JSONDecoder(parse_constant=_refuse)
 
 
 def _payload_of(fields: Body) -> Any:
@@ -35,6 +35,9 @@ def _payload_of(fields: Body) -> Any:
     if text is None:
         return bytes.fromhex(fields["hex"])
     try:
-        return _decode(text)
+        # This takes half the time of `decode`, which looks for white space with regular expressions.
+        trimmed = text.strip(" \t\n\r")
+        value, end = _decoder.raw_decode(trimmed)
     except (ValueError, RecursionError):
         return text.encode()
+    return value if end == len(trimmed) else text.encode()
