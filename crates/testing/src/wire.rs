@@ -1,4 +1,4 @@
-//! A connection to a Postgres server with faults: it can be cut, stalled and restored, and it can lose an answer.
+//! A connection to a Postgres server with faults: it can be cut, stalled, frozen and restored, and it can lose an answer.
 
 use std::{
     collections::HashSet,
@@ -9,6 +9,7 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 /// A local port that forwards to a server. Dropping it cuts all connections.
@@ -27,6 +28,20 @@ struct State {
     stalled: AtomicUsize,
     /// `true` if the next commit loses its answer.
     losing: AtomicBool,
+    /// The bytes after which each long request is interrupted, and how.
+    upload_fault: Mutex<Option<(usize, UploadFault)>>,
+    /// What clients have sent, once a test has asked for it.
+    round_trips: Mutex<Option<Vec<Vec<u8>>>>,
+}
+
+/// What happens in the middle of a long request.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum UploadFault {
+    /// It continues after this time.
+    Pause(Duration),
+    /// Its connection [freezes](Wire::freeze).
+    Freeze,
 }
 
 impl Wire {
@@ -75,6 +90,41 @@ impl Wire {
         }
     }
 
+    /// Lets the open connections act as those of a stopped process. Nothing is read, so a large answer blocks the
+    /// server. They stay open until the wire is cut.
+    pub fn freeze(&self) {
+        for connection in self.state.connections.lock().unwrap().iter().flatten() {
+            connection.frozen.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Lets the open connections act as those of a dead host: the server's packets are not even acknowledged.
+    #[cfg(target_os = "linux")]
+    pub fn drop_packets(&self) {
+        /// The instruction `BPF_RET`. Its value is the number of bytes to keep.
+        const RETURN: u16 = 6;
+
+        self.freeze();
+        for connection in self.state.connections.lock().unwrap().iter().flatten() {
+            let drop_all = [socket2::SockFilter::new(RETURN, 0, 0, 0)];
+            socket2::SockRef::from(&connection.server)
+                .attach_filter(&drop_all)
+                .unwrap();
+        }
+    }
+
+    /// Interrupts each request once it has reached this many bytes.
+    pub fn interrupt_uploads(&self, bytes: usize, fault: UploadFault) {
+        *self.state.upload_fault.lock().unwrap() = Some((bytes, fault));
+    }
+
+    /// Returns what clients have sent in each round trip since the last call. A round trip ends with the server's first answer.
+    pub fn take_round_trips(&self) -> Vec<String> {
+        let sent = self.state.round_trips.lock().unwrap().replace(Vec::new());
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+        sent.into_iter().flatten().map(text).collect()
+    }
+
     /// The number of connections that were opened while the wire was stalled.
     pub fn made_while_stalled(&self) -> usize {
         self.state.stalled.load(Ordering::SeqCst)
@@ -115,11 +165,25 @@ impl State {
             server,
             losing: AtomicBool::new(false),
             stalled: AtomicBool::new(stalled),
+            frozen: AtomicBool::new(false),
+            unanswered: AtomicUsize::new(0),
         });
         open.push(connection.clone());
         let (wire, asking, answering) = (self.clone(), connection.clone(), connection);
-        thread::spawn(move || asking.ask(&wire.losing));
+        thread::spawn(move || asking.ask(&wire));
         thread::spawn(move || answering.answer());
+    }
+
+    /// Records a client's data, which follows `earlier` bytes of the same request, and returns its fault.
+    fn record(&self, data: &[u8], earlier: usize) -> Option<UploadFault> {
+        if let Some(trips) = &mut *self.round_trips.lock().unwrap() {
+            match trips.last_mut().filter(|_| earlier > 0) {
+                Some(trip) => trip.extend(data),
+                None => trips.push(data.to_vec()),
+            }
+        }
+        let (bytes, fault) = (*self.upload_fault.lock().unwrap())?;
+        (earlier..earlier + data.len()).contains(&bytes).then_some(fault)
     }
 }
 
@@ -130,11 +194,15 @@ struct Connection {
     losing: AtomicBool,
     /// Data of both sides is dropped.
     stalled: AtomicBool,
+    /// Neither side is read or closed.
+    frozen: AtomicBool,
+    /// The bytes that the client has sent since the server's last answer.
+    unanswered: AtomicUsize,
 }
 
 impl Connection {
     /// Forwards the data of the client until one side closes.
-    fn ask(&self, lose: &AtomicBool) {
+    fn ask(&self, wire: &State) {
         let mut buffer = vec![0; 1 << 16];
         let mut publishing = HashSet::new();
         while let Ok(n @ 1..) = (&self.client).read(&mut buffer) {
@@ -142,15 +210,24 @@ impl Connection {
                 continue;
             }
             let message = &buffer[..n];
+            match wire.record(message, self.unanswered.fetch_add(n, Ordering::SeqCst)) {
+                Some(UploadFault::Pause(time)) => thread::sleep(time),
+                Some(UploadFault::Freeze) => self.frozen.store(true, Ordering::SeqCst),
+                None => {}
+            }
+            if self.frozen.load(Ordering::SeqCst) {
+                return;
+            }
+
             let commits = publishes(message, &mut publishing) || contains(message, b"COMMIT");
-            if commits && lose.swap(false, Ordering::SeqCst) {
+            if commits && wire.losing.swap(false, Ordering::SeqCst) {
                 self.losing.store(true, Ordering::SeqCst);
             }
             if (&self.server).write_all(message).is_err() {
                 break;
             }
         }
-        self.end();
+        self.end_unless_frozen();
     }
 
     /// Forwards the answers of the server until one side closes, or until the answer to lose has arrived.
@@ -161,6 +238,11 @@ impl Connection {
             if self.stalled.load(Ordering::SeqCst) {
                 continue;
             }
+            if self.frozen.load(Ordering::SeqCst) {
+                return;
+            }
+
+            self.unanswered.store(0, Ordering::SeqCst);
             let answer = &buffer[..n];
             if self.losing.load(Ordering::SeqCst) {
                 if answer.ends_with(READY_AND_IDLE) {
@@ -170,7 +252,13 @@ impl Connection {
                 break;
             }
         }
-        self.end();
+        self.end_unless_frozen();
+    }
+
+    fn end_unless_frozen(&self) {
+        if !self.frozen.load(Ordering::SeqCst) {
+            self.end();
+        }
     }
 
     fn end(&self) {
