@@ -31,6 +31,7 @@ use crate::{
     error::Phase,
     pool::{Manager, Object, Pool},
     sessions::{Ready, Sessions},
+    silence::SilenceLimits,
     stats::Counters,
     switch_over::{self, SwitchOver},
     target::Target,
@@ -96,7 +97,7 @@ impl Connections {
     }
 
     fn new(target: &Target, options: &Options, stats: Arc<Counters>, sessions: Option<Sessions>) -> Self {
-        let manager = Manager::new(target.clone(), sessions.is_some(), options.operation_timeout);
+        let manager = Manager::new(target.clone(), sessions.is_some(), options);
         // The connection that was used last has its statements prepared.
         let pool = Pool::builder(manager)
             .max_size(options.pool_size)
@@ -162,7 +163,7 @@ impl Connections {
     }
 
     /// Detaches a connection from the pool, for a statement without a timeout. The pool replaces it.
-    pub(crate) fn own_connection(&self) -> BoxFuture<'_, Result<ClientWrapper, Error>> {
+    pub(crate) fn own_connection(&self) -> BoxFuture<'_, Result<Arc<ClientWrapper>, Error>> {
         Box::pin(async move {
             let client = Object::take(self.connection().await?).client;
             if self.sessions.is_some() {
@@ -172,6 +173,14 @@ impl Connections {
             }
             Ok(client)
         })
+    }
+
+    pub(crate) fn is_behind_pooler(&self) -> bool {
+        self.sessions.is_none()
+    }
+
+    pub(crate) fn silence(&self) -> SilenceLimits {
+        self.pool.manager().silence
     }
 
     pub(crate) fn switch_over(&self) -> &SwitchOver {
@@ -201,7 +210,7 @@ impl Connections {
     }
 
     /// Cancels the connection's running statement, and closes the connection.
-    pub(crate) fn cancel(&self, client: ClientWrapper) {
+    pub(crate) fn cancel(&self, client: Arc<ClientWrapper>) {
         let maker = self.tls.maker();
         let limit = self.timeout;
         self.runtime.spawn(async move {
@@ -354,6 +363,25 @@ impl Connections {
         self.write(template, parameters).await
     }
 
+    /// Runs a statement that commits by itself on this connection, and cancels it after `limit`.
+    pub(crate) async fn write_within(
+        &self,
+        connection: Object,
+        limit: Duration,
+        template: &str,
+    ) -> Result<(), Error> {
+        let begin = self.sessions.is_none().then_some(BEGIN);
+        let written = self.run_on(
+            connection,
+            begin,
+            template,
+            &[],
+            Instant::now() + limit,
+            Phase::Commit,
+        );
+        written.await.map(drop)
+    }
+
     async fn run(
         &self,
         template: &str,
@@ -422,7 +450,7 @@ impl Connections {
     }
 
     /// Runs a statement on this connection; `None` if the deadline passes.
-    pub(crate) fn query<'a>(
+    fn query<'a>(
         &'a self,
         client: &'a ClientWrapper,
         template: &'a str,
@@ -450,6 +478,22 @@ impl Connections {
             Some(sessions) => sessions.prepare(client, sql, parameters).await,
             None => Ok(Ready::Text(sql)),
         }
+    }
+
+    /// As [`prepare`](Self::prepare), for a transaction that holds locks.
+    ///
+    /// The server's idle timer runs until the first message of a request is complete. So the parameters must be in that
+    /// message, or a process that goes silent while it sends them would keep its locks. Only a kept statement allows that.
+    pub(crate) async fn prepare_under_lock(
+        &self,
+        client: &ClientWrapper,
+        template: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Ready, tokio_postgres::Error> {
+        if self.is_behind_pooler() || parameters.is_empty() {
+            return self.prepare(client, template, parameters).await;
+        }
+        Sessions::keep(client, &self.sql(template), parameters).await
     }
 
     /// Runs a statement that is ready; `None` if the deadline passes.

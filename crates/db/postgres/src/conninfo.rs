@@ -79,7 +79,14 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
 ];
 
 /// The parameters of the handle itself.
-const OWN: &[&str] = &["listener", "migrate", "pool_size", "prefer_schema", "schema"];
+const OWN: &[&str] = &[
+    "listener",
+    "migrate",
+    "pool_size",
+    "prefer_schema",
+    "schema",
+    "silence_timeout",
+];
 
 /// The longest duration with a unit. The system counts some of them in milliseconds, in 31 bits.
 const LONGEST: Duration = Duration::from_hours(24 * 24);

@@ -22,11 +22,9 @@ use crate::{
     stats::Counters,
     switch_over,
     target::Target,
+    transaction::Mode,
     vacuum,
 };
-
-const READ_COMMITTED: &str = "ISOLATION LEVEL READ COMMITTED";
-const SNAPSHOT: &str = "ISOLATION LEVEL REPEATABLE READ READ ONLY";
 
 /// A handle on one schema of a database. Clones share it. It belongs to the tokio runtime in which it was
 /// opened, and can be used from any thread.
@@ -176,30 +174,28 @@ impl Database {
     pub async fn begin(&self) -> Result<HeldTransaction, Error> {
         let shared = &self.handle.shared;
         let permit = shared.connections.permit_to_wait(shared.connections.deadline());
-        HeldTransaction::begin(shared, READ_COMMITTED, Some(permit.await?)).await
+        HeldTransaction::begin(shared, Mode::Held, "", Some(permit.await?)).await
     }
 
     /// As [`begin`](Self::begin), for a transaction that ends soon and waits for no held one. It may use the
-    /// pool's reserved connections.
+    /// pool's reserved connections. The server rolls it back if this process is silent for five seconds (DB-39).
     pub async fn begin_short(&self) -> Result<HeldTransaction, Error> {
-        HeldTransaction::begin(&self.handle.shared, READ_COMMITTED, None).await
+        self.begin_with("").await
     }
 
     /// As [`begin_short`](Self::begin_short), with `SET LOCAL` statements for the whole transaction.
     pub async fn begin_with(&self, settings: &str) -> Result<HeldTransaction, Error> {
-        let mode = format!("{READ_COMMITTED}; {settings}");
-        HeldTransaction::begin(&self.handle.shared, &mode, None).await
+        HeldTransaction::begin(&self.handle.shared, Mode::Short, settings, None).await
     }
 
     /// Begins a short transaction that only reads, all from one snapshot.
     pub async fn snapshot(&self) -> Result<HeldTransaction, Error> {
-        HeldTransaction::begin(&self.handle.shared, SNAPSHOT, None).await
+        self.snapshot_with("").await
     }
 
     /// As [`snapshot`](Self::snapshot), with `SET LOCAL` statements for the whole transaction.
     pub async fn snapshot_with(&self, settings: &str) -> Result<HeldTransaction, Error> {
-        let mode = format!("{SNAPSHOT}; {settings}");
-        HeldTransaction::begin(&self.handle.shared, &mode, None).await
+        HeldTransaction::begin(&self.handle.shared, Mode::Snapshot, settings, None).await
     }
 
     /// Runs work in a task of its own: it continues when the future is dropped, and [`close`](Self::close) waits for it
@@ -342,7 +338,7 @@ impl Database {
         self.shared().check_open().is_err()
     }
 
-    pub(crate) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
     }
 }

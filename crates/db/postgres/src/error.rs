@@ -66,6 +66,13 @@ pub enum Error {
         /// [`Outcome::Unknown`] if a commit had been sent.
         outcome: Outcome,
     },
+    /// A trial commit was not confirmed in time, so other commits hang too.
+    #[error("no synchronous standby has confirmed a commit within {after:?}")]
+    #[non_exhaustive]
+    NoStandby {
+        /// The time that was allowed.
+        after: Duration,
+    },
     /// A statement failed.
     #[error("Postgres: {}", text(.cause))]
     Statement {
@@ -225,7 +232,10 @@ impl Error {
     /// wrong password or certificate is no such error.
     pub fn is_unavailable(&self) -> bool {
         let (Self::Connect(cause) | Self::Statement { cause, .. }) = self else {
-            return matches!(self, Self::NoServer(_) | Self::Timeout { .. });
+            return matches!(
+                self,
+                Self::NoServer(_) | Self::Timeout { .. } | Self::NoStandby { .. }
+            );
         };
         match cause.as_db_error() {
             Some(_) if self.is_connection_limit() => true,

@@ -36,8 +36,9 @@
 //! # Code map
 //!
 //! - `database.rs`: the handle. `connections.rs`: the pool, which `idle.rs` shrinks.
-//! - `liveness.rs`: pings for idle connections.
-//! - `conninfo.rs`: libpq's parameters. `target.rs`: the choice of a server. `tls/`: certificates.
+//! - `liveness.rs`: pings for idle connections. `silence.rs`: the limits with which the server ends a silent session.
+//! - `standbys.rs`: the trial commit that shows whether a synchronous standby answers.
+//! - `conninfo.rs`: libpq's parameters. `target.rs`: the choice of a server, with `silent_servers.rs`. `tls/`: certificates.
 //! - `batch.rs`: calls that share a statement and a commit. `eager.rs` lets a caller start its batch itself.
 //! - `listener.rs` and `wakes.rs`: notifications. `commits.rs` sends them after an application's commits.
 //! - `schema.rs`: components and their versions. `indexes.rs`: indexes that are built later.
@@ -68,6 +69,9 @@ mod pool;
 mod schema;
 mod sessions;
 mod shared;
+mod silence;
+mod silent_servers;
+mod standbys;
 mod stats;
 mod switch_over;
 mod system;
@@ -98,5 +102,9 @@ pub mod internal {
         advice::{MIGRATE_ADVICE, grant_advice},
         liveness::ping_idle_connections,
         migrator::Migrator,
+        sessions::is_behind_pooler,
+        silence::was_too_slow,
+        standbys::check_standbys,
+        transaction::{Mode, begin_with_queries, hold_longer},
     };
 }

@@ -21,7 +21,13 @@ use tokio::{
 };
 use tokio_postgres::{AsyncMessage, Client, Notification, types::Type};
 
-use crate::{Error, shared::Shared, switch_over, target::Target, timeouts};
+use crate::{
+    Error,
+    shared::Shared,
+    switch_over,
+    target::Target,
+    timeouts::{self, Scope},
+};
 
 /// The way in which wakes of other processes arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -248,8 +254,14 @@ impl ListenerTask {
         }
 
         // A notification has arrived, so no other client shares this session.
-        let stay_open = async { Ok(session.client.batch_execute(timeouts::STAY_OPEN).await?) };
-        connections.in_time(stay_open).await?;
+        let set_timeouts = async {
+            session.client.batch_execute(timeouts::STAY_OPEN).await?;
+            Ok(connections
+                .silence()
+                .apply(&session.client, Scope::Session)
+                .await?)
+        };
+        connections.in_time(set_timeouts).await?;
         self.forget_unused();
         connections.in_time(session.listen(self.channels.names())).await?;
         self.mode.send_replace(WakeMode::Listening);

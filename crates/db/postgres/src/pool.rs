@@ -11,9 +11,10 @@ use deadpool_postgres::ClientWrapper;
 use futures_util::FutureExt as _;
 
 use crate::{
-    Error, Planner,
+    Error, Options, Planner,
     idle::{PoolLoad, UseGuard},
     liveness::{Checkout, Liveness},
+    silence::{Applied, SilenceLimits},
     switch_over::SwitchOver,
     target::Target,
     timeouts::{self, Scope},
@@ -66,10 +67,12 @@ impl DerefMut for Object {
 
 /// A client, and the state of its session.
 pub(crate) struct Connection {
-    pub(crate) client: ClientWrapper,
+    pub(crate) client: Arc<ClientWrapper>,
     planner: Planner,
     /// The statements that follow each `BEGIN` behind a pooler, where the session cannot keep settings.
     pub(crate) timeouts: String,
+    /// True if `tcp_user_timeout` has Esker's value.
+    pub(crate) limits_unread: bool,
     generation: u64,
     checkout: Checkout,
 }
@@ -97,6 +100,7 @@ pub(crate) struct Manager {
     /// The mark that each session must have ([`sessions`](crate::sessions)).
     mark: Option<String>,
     operation_timeout: Duration,
+    pub(crate) silence: SilenceLimits,
     pub(crate) switch_over: SwitchOver,
     pub(crate) load: Arc<PoolLoad>,
     pub(crate) liveness: Liveness,
@@ -104,7 +108,7 @@ pub(crate) struct Manager {
 
 impl Manager {
     /// With `marks`, a connection that leads to a pooler fails.
-    pub(crate) fn new(mut target: Target, marks: bool, operation_timeout: Duration) -> Self {
+    pub(crate) fn new(mut target: Target, marks: bool, options: &Options) -> Self {
         let mark = marks.then(|| format!("{:016x}", fastrand::u64(..)));
         if let Some(mark) = &mark {
             target = target
@@ -112,25 +116,30 @@ impl Manager {
                 .with_setting(ISOLATION);
         }
         Self {
+            silence: SilenceLimits::new(target.silence_timeout, options),
             target,
             mark,
-            operation_timeout,
+            operation_timeout: options.operation_timeout,
             switch_over: SwitchOver::default(),
             load: PoolLoad::new(),
             liveness: Liveness::default(),
         }
     }
 
-    /// Adjusts the timeouts of a new session. Returns the statements that each transaction needs instead.
-    async fn set_timeouts(&self, client: &ClientWrapper) -> Result<String, tokio_postgres::Error> {
+    /// Adjusts the timeouts of a new session. Behind a pooler, it returns the statements that each transaction needs instead.
+    async fn set_timeouts(&self, client: &ClientWrapper) -> Result<Applied, tokio_postgres::Error> {
         if self.mark.is_none() {
-            return timeouts::raise(client, self.operation_timeout, Scope::Transaction).await;
+            let mut applied = self.silence.apply(client, Scope::Transaction).await?;
+            applied.statements +=
+                &timeouts::raise(client, self.operation_timeout, Scope::Transaction).await?;
+            return Ok(applied);
         }
+
         let raise = timeouts::raise(client, self.operation_timeout, Scope::Session).await?;
         client
             .batch_execute(&format!("{raise}; {}", timeouts::STAY_OPEN))
             .await?;
-        Ok(String::new())
+        self.silence.apply(client, Scope::Session).await
     }
 }
 
@@ -154,16 +163,17 @@ impl managed::Manager for Manager {
                 return Err(Error::Pooler);
             }
         }
-        let timeouts = Box::pin(self.set_timeouts(&client))
+        let applied = Box::pin(self.set_timeouts(&client))
             .await
             .map_err(Error::connect)?;
         self.load.record_connect(began.elapsed());
 
         Ok(Connection {
-            timeouts,
+            timeouts: applied.statements,
+            limits_unread: applied.limits_unread,
             generation,
             checkout: self.liveness.checkout(),
-            client,
+            client: Arc::new(client),
             planner: Planner::Usual,
         })
     }

@@ -13,13 +13,18 @@ use std::{
 use deadpool_postgres::ClientWrapper;
 use tokio_postgres::{Client, Error, Row, Statement, types::Type};
 
-use crate::connections::Parameter;
+use crate::{Database, connections::Parameter};
 
 /// The statements that a session keeps. Each takes some 100 KB of the server's memory.
 const KEPT: usize = 64;
 
 /// The texts that are remembered, to recognise those that are used again.
 const SEEN: usize = 4096;
+
+/// Returns `true` if the handle's connections lead to a pooler.
+pub fn is_behind_pooler(database: &Database) -> bool {
+    database.shared().connections.is_behind_pooler()
+}
 
 /// The statements of a pool whose connections have sessions of their own.
 #[derive(Clone, Default)]
@@ -45,11 +50,20 @@ impl Sessions {
         if !self.has_seen(&sql) {
             return Ok(Ready::Text(sql));
         }
+        Self::keep(client, &sql, parameters).await
+    }
+
+    /// Prepares a statement, unless the session has it already.
+    pub(crate) async fn keep(
+        client: &ClientWrapper,
+        sql: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Ready, Error> {
         if client.statement_cache.size() >= KEPT {
             client.statement_cache.clear();
         }
         let types: Vec<Type> = parameters.iter().map(|(_, of)| of.clone()).collect();
-        client.prepare_typed_cached(&sql, &types).await.map(Ready::Kept)
+        client.prepare_typed_cached(sql, &types).await.map(Ready::Kept)
     }
 
     fn has_seen(&self, sql: &str) -> bool {

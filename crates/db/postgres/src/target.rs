@@ -1,6 +1,6 @@
 //! Parses the servers that a URL names, and connects to the first suitable one (DB-11).
 
-use std::{future::poll_fn, net::IpAddr, sync::Arc, time::Duration};
+use std::{error::Error as _, future::poll_fn, io, net::IpAddr, sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 use tokio_postgres::{
@@ -13,7 +13,7 @@ use tokio_postgres::{
 use crate::{
     Error, Options,
     conninfo::{Conninfo, Environment, PasswordFile},
-    system,
+    silence, silent_servers, system,
     tls::{Connector, Maker, Verify},
 };
 
@@ -37,6 +37,8 @@ pub(crate) struct Target {
     pub(crate) migrates: bool,
     /// The schema to use instead of the usual one if it holds a store (WORK-19).
     pub(crate) preferred_schema: Option<String>,
+    /// The time after which the server rolls back a short transaction of a silent process (DB-39).
+    pub(crate) silence_timeout: Duration,
     pub(crate) tls: Arc<Connector>,
 }
 
@@ -44,6 +46,8 @@ pub(crate) struct Target {
 struct Server {
     /// The host and the port, for errors.
     name: String,
+    /// The name and the `hostaddr`, by which the process remembers a silent server.
+    key: String,
     config: Config,
     password_file: Option<PasswordFile>,
     /// The mode to try first, and the one for a server that refuses it.
@@ -123,6 +127,9 @@ impl Target {
                 .choice("target_session_attrs", ROLES)?
                 .unwrap_or(&[Role::Any]),
             preferred_schema: info.get("prefer_schema").map(str::to_owned),
+            silence_timeout: info
+                .duration("silence_timeout", |seconds| Duration::from_secs(seconds.into()))?
+                .unwrap_or(silence::DEFAULT_TIMEOUT),
             migrates: info
                 .choice("migrate", &[("true", true), ("false", false)])?
                 .unwrap_or(true),
@@ -141,44 +148,64 @@ impl Target {
         self
     }
 
-    /// Connects to the first server that has an acceptable role.
-    pub(crate) async fn connect(&self) -> Result<Connected, Error> {
+    /// The servers and roles to try, in order. Servers that were silent come last (DB-43).
+    fn attempts(&self) -> Vec<(Role, &Server)> {
         let mut servers: Vec<_> = self.servers.iter().collect();
         if self.shuffles {
             fastrand::shuffle(&mut servers);
         }
 
+        let for_role = |role: &Role| servers.iter().map(|server| (*role, *server)).collect::<Vec<_>>();
+        let mut attempts: Vec<_> = self.roles.iter().flat_map(for_role).collect();
+        attempts.sort_by_cached_key(|(_, server)| silent_servers::is_silent(&server.key));
+        attempts
+    }
+
+    /// Finds out in the background whether silent servers are back, so that they regain their places.
+    fn check_silent_servers(&self) {
+        for server in &self.servers {
+            if silent_servers::take_check(&server.key, 2 * server.time_limit()) {
+                let (server, tls) = (server.clone(), self.tls.clone());
+                tokio::spawn(async move {
+                    if let Some(Ok(Some((client, connection)))) =
+                        server.connect_in_time(&tls, Role::Any).await
+                    {
+                        // This ends the session in good order, so that the server logs no error.
+                        drop(client);
+                        let _ended = timeout(server.time_limit(), connection).await;
+                    }
+                });
+            }
+        }
+    }
+
+    /// Connects to the first server that has an acceptable role.
+    pub(crate) async fn connect(&self) -> Result<Connected, Error> {
+        self.check_silent_servers();
+
         let mut refusal = None;
         let mut reasons = Vec::new();
         let mut at_limit = None;
-        for (role, server) in self
-            .roles
-            .iter()
-            .flat_map(|role| servers.iter().map(move |server| (*role, server)))
-            .collect::<Vec<_>>()
-        {
-            // The driver's timeout covers only the TCP handshake. A server that hangs after it must not
-            // prevent the attempt on the next one.
-            let limit = server.config.get_connect_timeout().filter(|_| servers.len() > 1);
-            let reason = match timeout(
-                limit.copied().unwrap_or(Duration::MAX),
-                server.connect(&self.tls, role),
-            )
-            .await
-            {
-                Ok(Ok(Some(connected))) => return Ok(connected),
-                Ok(Ok(None)) => format!("it is not {}", role.describe()),
-                Ok(Err(error)) => {
+        for (role, server) in self.attempts() {
+            let attempt = if self.servers.len() == 1 {
+                Some(server.connect(&self.tls, role).await)
+            } else {
+                server.connect_in_time(&self.tls, role).await
+            };
+            let reason = match attempt {
+                Some(Ok(Some(connected))) => return Ok(connected),
+                Some(Ok(None)) => format!("it is not {}", role.describe()),
+                Some(Err(error)) => {
                     let reason = crate::error::text(&error);
                     let error = Error::connect(error);
-                    if servers.len() == 1 || !error.is_unavailable() {
+                    if self.servers.len() == 1 || !error.is_unavailable() {
                         refusal.get_or_insert(error);
                     } else if error.is_connection_limit() {
                         at_limit = Some(error);
                     }
                     reason
                 }
-                Err(_) => "it did not answer in time".to_owned(),
+                None => "it did not answer in time".to_owned(),
             };
             reasons.push(format!("{}: {reason}", server.name));
         }
@@ -262,6 +289,17 @@ fn user_timeout(value: u32) -> Duration {
     }
 }
 
+/// Returns `true` if a host has not answered. On its own network, the system reports that after about three seconds.
+fn is_unreachable(error: &tokio_postgres::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| {
+        matches!(
+            cause.kind(),
+            io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable
+        )
+    })
+}
+
 impl Server {
     fn new(
         info: &Conninfo,
@@ -311,6 +349,7 @@ impl Server {
         };
         Ok(Self {
             name: format!("{host}:{port}"),
+            key: format!("{host}:{port} {address}"),
             config,
             password_file,
             modes,
@@ -326,6 +365,34 @@ impl Server {
             config.password(password);
         }
         config
+    }
+
+    fn time_limit(&self) -> Duration {
+        *self
+            .config
+            .get_connect_timeout()
+            .expect("each server has a default")
+    }
+
+    /// As [`connect`](Self::connect), and remembers whether the server was silent. `None` after `connect_timeout`.
+    ///
+    /// The driver's timeout covers only the TCP handshake. A server that hangs after it must not prevent the
+    /// attempt on the next one.
+    async fn connect_in_time(
+        &self,
+        tls: &Connector,
+        role: Role,
+    ) -> Option<Result<Option<Connected>, tokio_postgres::Error>> {
+        let attempt = timeout(self.time_limit(), Box::pin(self.connect(tls, role)))
+            .await
+            .ok();
+
+        let was_silent = match &attempt {
+            Some(answer) => answer.as_ref().is_err_and(is_unreachable),
+            None => true,
+        };
+        silent_servers::record(&self.key, was_silent);
+        attempt
     }
 
     /// Connects. `None` if the server does not have this role.

@@ -4,20 +4,27 @@ use std::{collections::BTreeSet, mem, sync::Arc};
 
 use deadpool_postgres::ClientWrapper;
 use esker_db_api::Channel;
-use futures_util::future::BoxFuture;
-use futures_util::future::join;
-use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle, time::timeout_at};
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, join, join_all},
+};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    task::JoinHandle,
+    time::{Instant, timeout_at},
+};
 use tokio_postgres::{Client, Row};
 
 use crate::{
-    Error, connections::Parameter, error::Phase, notification::Notification, pool::Object, shared::Shared,
+    Database, Error, connections::Parameter, error::Phase, notification::Notification, pool::Object,
+    sessions::Ready, shared::Shared, silence::Pings,
 };
 
 /// Fails if the transaction can no longer commit. `COMMIT` alone would not show that: after a failed
 /// statement, Postgres rolls back and reports no error.
 const CHECK: &str = "SELECT 1";
 
-/// A transaction on a pooled connection, made by [`Database::begin`](crate::Database::begin). Several
+/// A transaction on a pooled connection, made by [`Database::begin`]. Several
 /// components can write in it, each through [`query`](Self::query) or [`client`](Self::client).
 ///
 /// Dropping it rolls back (CT-03). So does the server, if it is idle for longer than
@@ -27,50 +34,153 @@ pub struct HeldTransaction {
     shared: Arc<Shared>,
     /// `None` after the connection was closed or returned.
     connection: Option<Object>,
+    /// Only a short transaction has them.
+    pings: Option<Pings>,
     /// Released after the connection.
     permit: Option<OwnedSemaphorePermit>,
     wakes: BTreeSet<Channel>,
 }
 
+/// The kinds of transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    /// An application holds it, and may block its thread meanwhile (CT-05).
+    Held,
+    /// Esker's own, which ends soon after this process goes silent (DB-39).
+    Short,
+    /// It only reads, all from one snapshot.
+    Snapshot,
+}
+
+/// A statement and its parameters.
+type Query<'q> = (&'q str, &'q [Parameter<'q>]);
+
+/// A transaction, and the rows of each of its first queries.
+type Begun = (HeldTransaction, Vec<Vec<Row>>);
+
+/// Begins a transaction with some `SET LOCAL` statements, and runs its first queries in the same round trip.
+pub async fn begin_with_queries(
+    database: &Database,
+    mode: Mode,
+    settings: &str,
+    queries: &[Query<'_>],
+) -> Result<Begun, Error> {
+    HeldTransaction::begin_with_queries(database.shared(), mode, settings, None, queries).await
+}
+
+/// Gives a short transaction the limits of one that an application holds. It does not wait for the server.
+pub fn hold_longer(transaction: &mut HeldTransaction) {
+    let (Some(_pings), Some(connection)) = (transaction.pings.take(), &transaction.connection) else {
+        return;
+    };
+    let limits = transaction.shared.connections.silence();
+    // The first poll queues the statements. If the connection has failed, the next call says so.
+    let _pending = connection
+        .batch_execute(&limits.for_held(connection.limits_unread))
+        .now_or_never();
+}
+
 impl HeldTransaction {
-    /// Begins a transaction, with `mode` appended to `BEGIN`. A transaction that may block others, or be
-    /// blocked by them, needs a permit.
-    pub(crate) fn begin<'a>(
-        shared: &'a Arc<Shared>,
-        mode: &'a str,
+    /// Begins a transaction with some `SET LOCAL` statements. A transaction that may block others, or be blocked by
+    /// them, needs a permit.
+    pub(crate) async fn begin(
+        shared: &Arc<Shared>,
+        mode: Mode,
+        settings: &str,
         permit: Option<OwnedSemaphorePermit>,
-    ) -> BoxFuture<'a, Result<Self, Error>> {
+    ) -> Result<Self, Error> {
+        let (transaction, _) = Self::begin_with_queries(shared, mode, settings, permit, &[]).await?;
+        Ok(transaction)
+    }
+
+    /// If the connection was dead, this tries once more on another (DB-44).
+    fn begin_with_queries<'a>(
+        shared: &'a Arc<Shared>,
+        mode: Mode,
+        settings: &'a str,
+        permit: Option<OwnedSemaphorePermit>,
+        queries: &'a [Query<'a>],
+    ) -> BoxFuture<'a, Result<Begun, Error>> {
         Box::pin(async move {
             let deadline = shared.connections.deadline();
-            let connection = shared.connections.connection_by(deadline).await?;
-            let begin = format!("BEGIN {mode}{}", connection.timeouts);
             let mut transaction = Self {
                 shared: shared.clone(),
-                connection: Some(connection),
+                connection: None,
+                pings: None,
                 permit,
                 wakes: BTreeSet::new(),
             };
 
-            // The server ends an idle transaction by itself, even if this process is gone.
-            let idle = shared
-                .options
-                .idle_transaction
-                .as_millis()
-                .clamp(1, i32::MAX as u128);
-            let sql = format!("{begin}; SET LOCAL idle_in_transaction_session_timeout = {idle}");
-
-            let answer = timeout_at(deadline, transaction.client()?.batch_execute(&sql)).await;
-            match answer {
-                Ok(Ok(())) => Ok(transaction),
-                Ok(Err(error)) => Err(Error::statement(error, Phase::BeforeCommit)),
-                Err(_) => Err(transaction.give_up(Phase::BeforeCommit)),
+            let mut is_retry = false;
+            loop {
+                transaction.connection = Some(shared.connections.connection_by(deadline).await?);
+                let answer = transaction.send_begin(mode, settings, queries, deadline);
+                let answer = timeout_at(deadline, answer)
+                    .await
+                    .ok()
+                    .and_then(Result::transpose);
+                match transaction.settle(answer) {
+                    Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
+                    other => return Ok((transaction, other?)),
+                }
             }
         })
     }
 
+    /// Sends `BEGIN` and the first statements together. Returns `None` if the deadline passes.
+    async fn send_begin(
+        &mut self,
+        mode: Mode,
+        settings: &str,
+        queries: &[Query<'_>],
+        deadline: Instant,
+    ) -> Result<Option<Vec<Vec<Row>>>, tokio_postgres::Error> {
+        let connections = &self.shared.connections;
+        let connection = self
+            .connection
+            .as_ref()
+            .expect("the caller has taken a connection");
+        let mut statements = Vec::with_capacity(queries.len());
+        for (template, parameters) in queries {
+            let ready = connections.prepare_under_lock(connection, template, parameters);
+            statements.push((ready.await?, *parameters));
+        }
+
+        // The server ends an idle transaction by itself, even if this process is gone.
+        let limits = connections.silence();
+        let idle = if mode == Mode::Short {
+            self.pings = Some(Pings::start(
+                &self.shared.runtime,
+                connection.client.clone(),
+                limits,
+            ));
+            limits.for_short()
+        } else {
+            limits.for_held(connection.limits_unread)
+        };
+        let isolation = if mode == Mode::Snapshot {
+            "REPEATABLE READ READ ONLY"
+        } else {
+            "READ COMMITTED"
+        };
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL {isolation}; {settings}{}; {idle}",
+            connection.timeouts
+        );
+
+        // The first poll of each future queues its request, so they are sent in this order.
+        let answers = statements
+            .iter()
+            .map(|(ready, parameters)| connections.send(connection, ready, parameters, deadline));
+        let (started, answers) = join(connection.batch_execute(&begin), join_all(answers)).await;
+        started?;
+        answers.into_iter().map(Option::transpose).collect()
+    }
+
     /// Returns `true` if it was begun on this handle, or on a clone of it.
-    pub fn is_of(&self, database: &crate::Database) -> bool {
-        std::ptr::eq(Arc::as_ptr(&self.shared), database.shared())
+    pub fn is_of(&self, database: &Database) -> bool {
+        Arc::ptr_eq(&self.shared, database.shared())
     }
 
     /// The connection of the transaction, for the caller's own statements (CT-02). They must not end the
@@ -80,6 +190,7 @@ impl HeldTransaction {
     }
 
     fn session(&self) -> Result<&ClientWrapper, Error> {
+        self.note_use();
         // A lost connection has rolled the transaction back.
         let connection = self.connection.as_deref().filter(|client| !client.is_closed());
         Ok(connection.ok_or_else(|| self.ended())?)
@@ -91,7 +202,7 @@ impl HeldTransaction {
         self.shared.check_open()
     }
 
-    /// The time of the clock that a test drives: see [`Database::now`](crate::Database::now).
+    /// The time of the clock that a test drives: see [`Database::now`].
     pub fn now(&self) -> Option<i64> {
         self.shared.connections.now()
     }
@@ -104,18 +215,55 @@ impl HeldTransaction {
     /// Runs a statement within the time of an operation. `{schema}` in it becomes the schema's name.
     pub async fn query(&mut self, template: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let connections = &self.shared.connections;
-        let answer = connections.query(self.session()?, template, parameters, connections.deadline());
-        match answer.await {
-            Some(answer) => answer.map_err(|error| {
-                let error = Error::statement(error, Phase::BeforeCommit);
-                // The driver may not have noticed the loss yet.
-                if error.is_lost_connection() {
-                    self.connection.take().map(Object::take);
-                }
-                error
-            }),
-            None => Err(self.give_up(Phase::BeforeCommit)),
+        let client = self.session()?;
+        let deadline = connections.deadline();
+        let answer = match timeout_at(deadline, self.prepare(client, template, parameters)).await {
+            Ok(Ok(ready)) => connections.send(client, &ready, parameters, deadline).await,
+            Ok(Err(error)) => Some(Err(error)),
+            Err(_) => None,
+        };
+        self.settle(answer)
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        client: &'a ClientWrapper,
+        template: &'a str,
+        parameters: &'a [Parameter<'a>],
+    ) -> BoxFuture<'a, Result<Ready, tokio_postgres::Error>> {
+        let connections = &self.shared.connections;
+        if self.pings.is_some() {
+            Box::pin(connections.prepare_under_lock(client, template, parameters))
+        } else {
+            Box::pin(connections.prepare(client, template, parameters))
         }
+    }
+
+    /// Turns the driver's answer into a result, and closes a connection that has failed. `None` is a timeout.
+    fn settle<T>(&mut self, answer: Option<Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
+        self.note_use();
+        let Some(answer) = answer else {
+            return Err(self.give_up(Phase::BeforeCommit));
+        };
+        answer.map_err(|error| {
+            let error = Error::statement(error, Phase::BeforeCommit);
+            // The driver may not have noticed the loss yet.
+            if error.is_lost_connection() {
+                self.take_connection().map(Object::take);
+            }
+            error
+        })
+    }
+
+    fn note_use(&self) {
+        if let Some(pings) = &self.pings {
+            pings.note_use();
+        }
+    }
+
+    fn take_connection(&mut self) -> Option<Object> {
+        self.pings = None;
+        self.connection.take()
     }
 
     /// Wakes the channel's listeners in every process after the commit (CW-05). Wakes of one transaction are
@@ -124,8 +272,7 @@ impl HeldTransaction {
         self.wakes.insert(channel);
     }
 
-    /// Notifies the channel with a payload when the transaction commits: see
-    /// [`Database::notify`](crate::Database::notify).
+    /// Notifies the channel with a payload when the transaction commits: see [`Database::notify`].
     pub async fn notify(&mut self, channel: &Channel, payload: &[u8]) -> Result<(), Error> {
         let channel = self.shared.connections.channel_name(channel);
         let notification = Notification::new(channel, payload)?;
@@ -163,10 +310,14 @@ impl HeldTransaction {
             let connections = &self.shared.connections;
             let client = self.session()?;
             let deadline = connections.deadline();
-            match timeout_at(deadline, connections.prepare(client, template, parameters)).await {
+            match timeout_at(deadline, self.prepare(client, template, parameters)).await {
                 Err(_) => return Err(self.give_up(Phase::BeforeCommit)),
                 Ok(Err(error)) => return Err(Error::statement(error, Phase::BeforeCommit)),
                 Ok(Ok(ready)) => {
+                    // Behind a pooler, a ping after the commit would occupy a session.
+                    if let Some(pings) = &self.pings {
+                        pings.stop();
+                    }
                     let last = connections.send(client, &ready, parameters, deadline);
                     let commit = timeout_at(deadline, client.batch_execute("COMMIT"));
                     join(last, commit).await
@@ -184,7 +335,7 @@ impl HeldTransaction {
         };
 
         // Return the connection to the pool now, or `Drop` would send a needless rollback.
-        drop(self.connection.take());
+        drop(self.take_connection());
         self.shared.wakes.wake(mem::take(&mut self.wakes));
         Ok(rows)
     }
@@ -199,13 +350,13 @@ impl HeldTransaction {
     }
 
     fn roll_back(&mut self) -> Option<JoinHandle<Result<(), Error>>> {
-        let connection = self.connection.take()?;
+        let connection = self.take_connection()?;
         Some(self.shared.connections.roll_back(connection, self.permit.take()))
     }
 
     /// Closes a connection that did not answer in time.
     fn give_up(&mut self, phase: Phase) -> Error {
-        match self.connection.take() {
+        match self.take_connection() {
             Some(connection) => self.shared.connections.give_up(connection, phase),
             None => self.ended(),
         }

@@ -13,5 +13,6 @@ mod lock_tries;
 mod schemas;
 mod sessions;
 mod settings;
+mod silence;
 mod support;
 mod tls;
