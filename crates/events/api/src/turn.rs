@@ -33,6 +33,9 @@ pub trait EngineTurn: Send {
         state: Option<Vec<u8>>,
     ) -> BoxFuture<'t, Result<(), Error>>;
 
+    /// Gives the turn the time limits of an application's own transaction (CT-05), instead of those of Esker's.
+    fn hold_longer(&mut self, _held: Lent<'_>) {}
+
     /// Tells the observers, after the transaction has committed.
     fn committed(&mut self) -> BoxFuture<'_, ()>;
 }

@@ -68,6 +68,7 @@ impl ChangeLog for PostgresStore {
                 fail_over::resume(self.database(), seen.offset())
                     .await
                     .map_err(error)?;
+                self.writer.warn_if_lost(seen.offset()).await;
             }
             Ok(())
         })

@@ -1,8 +1,12 @@
 //! Continues the change log after a fail-over or a restore, without using an offset twice (STORE-L05).
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use esker_db_postgres::{Database, Error};
 use esker_events_api::LogPosition;
 use tokio_postgres::types::Type;
+
+use crate::writing::Writer;
 
 /// Begins a new timeline if the log ends before an offset that was seen.
 const REWIND: &str = "SELECT {schema}.rewind() FROM {schema}.event_log \
@@ -23,12 +27,31 @@ pub(crate) async fn resume(database: &Database, seen: i64) -> Result<(), Error> 
     database.write(REWIND, &[(&seen, Type::INT8)]).await?;
     if let Some(fork) = database.write(RESUME, &[(&seen, Type::INT8)]).await?.first() {
         let offset: i64 = fork.get(0);
-        tracing::warn!(
+        tracing::info!(
             offset,
-            "PostgreSQL has failed over or was restored; any events after this offset are lost, and new offsets jump ahead"
+            "PostgreSQL has a new primary or was restored, so offsets jump ahead from this one"
         );
     }
     Ok(())
+}
+
+impl Writer {
+    /// Warns once if a jump has skipped an offset that this process has seen (STORE-L09). The server cannot tell what it lacks.
+    pub(crate) async fn warn_if_lost(&self, seen: i64) {
+        let Ok(forks) = self.database.read(FORK, &[(&seen, Type::INT8)]).await else {
+            return;
+        };
+        if let Some(fork) = forks.first()
+            && self.reported_loss.swap(seen, Relaxed) != seen
+        {
+            let offset: i64 = fork.get(0);
+            tracing::warn!(
+                offset,
+                seen,
+                "PostgreSQL has failed over or was restored, and the events after this offset are lost"
+            );
+        }
+    }
 }
 
 /// The place at which a reader continues, if its position in this log was skipped by a jump.

@@ -25,12 +25,16 @@ impl Writer {
     /// Tells the observers of everything that was committed so far.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let seen = *self.known_offset.lock().await;
-        let mut newest = log::end(&self.database).await?.offset();
-        if newest < seen && !self.database.is_standby() {
+        let mut state = log::state(&self.database).await?;
+        if state.end.offset() < seen && !self.database.is_standby() {
             fail_over::resume(&self.database, seen).await?;
-            newest = log::end(&self.database).await?.offset();
+            state = log::state(&self.database).await?;
+        }
+        if seen < state.resumed_at {
+            self.warn_if_lost(seen).await;
         }
 
+        let newest = state.end.offset();
         loop {
             // The lock is released after each page, so that this process's writes can run in between.
             let mut known = self.known_offset.lock().await;

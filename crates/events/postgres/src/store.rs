@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use esker_db_postgres::{Batcher, Database, Error as DatabaseError, Options as DatabaseOptions};
+use esker_db_postgres::{
+    Batcher, Database, Error as DatabaseError, Options as DatabaseOptions, internal::check_standbys,
+};
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
     Outcome, Outline, Page, PageLimits, Position, Progress, Quarantine, Query, Reconcile, Refused, Reporter,
@@ -36,6 +38,9 @@ pub struct PostgresStore {
 
 /// How long `close` may spend on delivering other processes' last commits to the observers.
 const FINAL_DELIVERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For this long after a commit, a health check needs no trial commit.
+const CONFIRMATION_VALID: Duration = Duration::from_secs(1);
 
 impl PostgresStore {
     /// Connects to a URL such as `postgres://user@host/database`, and brings the tables up to date
@@ -388,12 +393,23 @@ impl EventStore for PostgresStore {
         // The statement changes nothing, but a read-only server, a missing privilege or a publication can
         // refuse it.
         let trial = "WITH tags AS (DELETE FROM {schema}.event_tags WHERE false), \
-            events AS (DELETE FROM {schema}.events WHERE false) SELECT secret FROM {schema}.event_log";
+            events AS (DELETE FROM {schema}.events WHERE false) \
+            SELECT secret, {schema}.waits_for_standby() FROM {schema}.event_log";
         Box::pin(async move {
             let rows = self.database().read(trial, &[]).await.map_err(error)?;
-            log::only_row(&rows)
-                .and_then(|row| self.writer.check_secret(row.get(0)))
-                .map_err(error)
+            let row = log::only_row(&rows).map_err(error)?;
+            self.writer.check_secret(row.get(0)).map_err(error)?;
+
+            let waits_for_standby: bool = row.get(1);
+            let confirmed_at = *self
+                .writer
+                .confirmed_at
+                .read()
+                .unwrap_or_else(PoisonError::into_inner);
+            if waits_for_standby && confirmed_at.is_none_or(|time| time.elapsed() >= CONFIRMATION_VALID) {
+                check_standbys(self.database()).await.map_err(error)?;
+            }
+            Ok(())
         })
     }
 

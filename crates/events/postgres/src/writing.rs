@@ -1,7 +1,8 @@
 //! Inserts and removes events. Every write runs in a [`WriteTurn`]:
 //!
 //! 1. Lock the single row of `event_log`, which excludes the writers of all processes.
-//! 2. Read the stored events that the decisions depend on, and collect the changes in a [`Batch`].
+//! 2. Read the stored events that the decisions depend on, and collect the changes in a [`Batch`]. An insert sends
+//!    this read together with the lock.
 //! 3. Write the batch and commit, in one round trip.
 //! 4. Update the caches and call the observers.
 //!
@@ -14,6 +15,7 @@ pub(crate) mod facts;
 mod insert;
 pub(crate) mod quarantine_rows;
 mod removals;
+mod slow_writers;
 pub(crate) mod stored;
 
 use std::{
@@ -22,17 +24,22 @@ use std::{
         PoisonError, RwLock,
         atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
+    time::Instant,
 };
 
-use esker_db_postgres::{Batcher, Database, Error, HeldTransaction};
+use esker_db_postgres::{
+    Batcher, Database, Error, HeldTransaction,
+    internal::{Mode, begin_with_queries},
+};
 use esker_events_api::{
     Change, Observer, Options, damage::Damage, indexes::IndexStates, keys::Secret, recent::Recent,
     sums::RunStart,
 };
 use tokio::sync::{Mutex, MutexGuard};
+use tokio_postgres::Row;
 
-use self::batch::Batch;
 pub(crate) use self::insert::Insert;
+use self::{batch::Batch, facts::FactsQuery};
 use crate::{
     BY_INDEX, fail_over, heads::HeadCache, log::only_row, observers, queries::VersionRequest,
     replicas::Replicas, sums,
@@ -48,6 +55,10 @@ pub(crate) struct Writer {
     pub(crate) damage: Damage,
     /// The standbys that commits wait for have everything up to this offset (DB-27).
     pub(crate) replicated: AtomicI64,
+    /// When the last commit of a change was confirmed.
+    pub(crate) confirmed_at: RwLock<Option<Instant>>,
+    /// The last offset whose loss in a fail-over was logged.
+    pub(crate) reported_loss: AtomicI64,
     pub(crate) has_audiences: AtomicBool,
     pub(crate) heads: HeadCache,
     pub(crate) version_requests: Batcher<VersionRequest>,
@@ -66,7 +77,11 @@ pub(crate) struct Writer {
 /// Takes the write lock of all processes. Events must be read by a later statement, because one that waits
 /// for a lock does not see what was committed meanwhile.
 pub(crate) const LOCK: &str = "SELECT last_offset, (timeline <> {schema}.timeline()) IS TRUE, indexes, secret, \
-    {schema}.waits_for_standby(), has_audiences FROM {schema}.event_log FOR UPDATE";
+    {schema}.waits_for_standby(), has_audiences, resumed_at FROM {schema}.event_log FOR UPDATE";
+
+/// A batch with more JSON than this is committed in a round trip of its own. If the server ends the transaction during
+/// a slow upload, it is then certain that nothing was committed.
+const LARGE_UPLOAD: usize = 64 << 10;
 
 /// A transaction in which nobody else changes events. `T` is the transaction or a borrow of it.
 struct WriteTurn<'w, T = HeldTransaction> {
@@ -74,6 +89,10 @@ struct WriteTurn<'w, T = HeldTransaction> {
     transaction: T,
     /// The newest offset before the turn.
     first_offset: i64,
+    /// The offset to which the log jumped after the last fail-over, or 0.
+    resumed_at: i64,
+    /// The answer to the [`FactsQuery`] that was sent with the lock, until the first insert takes it.
+    first_facts: Option<Vec<Row>>,
     /// The changes that the transaction has written already.
     written: Vec<Change>,
     batch: Batch<'w>,
@@ -98,6 +117,8 @@ impl Writer {
             recent: Recent::new(options.cached_bytes - head_bytes),
             damage: Damage::default(),
             replicated: AtomicI64::new(0),
+            confirmed_at: RwLock::default(),
+            reported_loss: AtomicI64::new(0),
             has_audiences: AtomicBool::new(false),
             heads: HeadCache::new(head_bytes, secret),
             version_requests: Batcher::new(&database),
@@ -115,16 +136,26 @@ impl Writer {
 
     /// Waits for the write lock, and begins a write turn.
     async fn turn(&self) -> Result<WriteTurn<'_>, Error> {
+        self.turn_with(Mode::Short, None).await
+    }
+
+    /// As [`turn`](Self::turn), in one round trip with the facts of the events that it will insert first.
+    async fn turn_with(&self, mode: Mode, facts: Option<&FactsQuery>) -> Result<WriteTurn<'_>, Error> {
+        let facts = facts.map(|facts| (facts.sql(), facts.parameters()));
+        let mut queries = vec![(LOCK, &[][..])];
+        queries.extend(facts.as_ref().map(|(sql, parameters)| (*sql, &parameters[..])));
+
         let known_offset = self.known_offset.lock().await;
-        let (mut transaction, log) = loop {
-            let mut transaction = self.database.begin_with(BY_INDEX).await?;
-            let log = only_row(&transaction.query(LOCK, &[]).await?)?.clone();
+        let (mut transaction, log, first_facts) = loop {
+            let (transaction, answers) = begin_with_queries(&self.database, mode, BY_INDEX, &queries).await?;
+            let mut answers = answers.into_iter();
+            let log = only_row(&answers.next().unwrap_or_default())?.clone();
             self.check_secret(log.get(3))?;
 
             let has_new_timeline: bool = log.get(1);
             let last_offset: i64 = log.get(0);
             if !has_new_timeline && last_offset >= *known_offset {
-                break (transaction, log);
+                break (transaction, log, answers.next());
             }
 
             // A fail-over or a restore may have lost commits, whose offsets must not be used again.
@@ -145,6 +176,8 @@ impl Writer {
             writer: self,
             transaction,
             first_offset,
+            resumed_at: log.get(6),
+            first_facts,
             written: Vec::new(),
             batch: self.batch(first_offset, indexes),
             must_commit: false,
@@ -169,7 +202,7 @@ impl Writer {
     }
 
     /// Notes the runs that a batch's statement has made too large.
-    fn note_large_runs(&self, rows: &[tokio_postgres::Row]) {
+    fn note_large_runs(&self, rows: &[Row]) {
         *self.large_runs.write().unwrap_or_else(PoisonError::into_inner) = sums::too_large(rows);
     }
 
@@ -230,11 +263,18 @@ impl WriteTurn<'_> {
 
     /// Writes the batch, commits, and tells the observers.
     async fn commit(self) -> Result<(), Error> {
-        let (turn, transaction) = self.with(());
+        let (turn, mut transaction) = self.with(());
         match turn.batch.statement() {
             Some((sql, parameters)) => {
                 let parameters = parameters.list();
-                let rows = transaction.commit_with(&sql, &parameters).await?;
+                let rows = if turn.batch.changes.iter().map(Change::json_bytes).sum::<usize>() > LARGE_UPLOAD
+                {
+                    let rows = transaction.query(&sql, &parameters).await?;
+                    transaction.commit().await?;
+                    rows
+                } else {
+                    transaction.commit_with(&sql, &parameters).await?
+                };
                 turn.writer.note_large_runs(&rows);
             }
             None if turn.written.is_empty() && !turn.must_commit && !turn.is_ahead_of_standby => {
@@ -255,6 +295,8 @@ impl<'w, T> WriteTurn<'w, T> {
             writer: self.writer,
             transaction,
             first_offset: self.first_offset,
+            resumed_at: self.resumed_at,
+            first_facts: self.first_facts,
             written: self.written,
             batch: self.batch,
             must_commit: self.must_commit,
@@ -285,9 +327,18 @@ impl<'w, T> WriteTurn<'w, T> {
             return;
         }
 
+        *self
+            .writer
+            .confirmed_at
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         if self.batch.newest_offset > self.first_offset {
             let database = &self.writer.database;
             database.wake_others(observers::channel());
+        }
+
+        if *self.known_offset < self.resumed_at {
+            Box::pin(self.writer.warn_if_lost(*self.known_offset)).await;
         }
 
         // Observers must first get what other processes committed before this write.

@@ -2,13 +2,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{EventStore, Options, Outcome};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::world::{Log, Seen};
 use esker_nostr::{Event, EventFields, Filter, Keys};
-use esker_testing::postgres::Database;
+use esker_testing::{
+    poll_while,
+    postgres::Database,
+    wire::{UploadFault, Wire},
+};
+use tokio::time::sleep;
 
 fn event(kind: u16, at: i64, tags: &[Vec<String>]) -> Arc<Event> {
     Arc::new(Keys::from_seed(1).sign(kind, at, tags, ""))
@@ -100,4 +105,151 @@ async fn store_w09_after_lost_connections_the_store_goes_on() {
     let seen = log.wait(stored);
     assert_eq!(seen.len(), stored);
     assert_eq!(store.count(Arc::from([Filter::default()])).await.unwrap(), 40);
+}
+
+const NEVER: Duration = Duration::from_hours(1);
+
+const MOMENT: Duration = Duration::from_millis(10);
+
+/// Opens a store behind a wire. It sends nothing by itself, and its only limit within a test is `silence_timeout`.
+async fn open_behind(wire: &Wire, database: &Database, silence_timeout: &str) -> PostgresStore {
+    let options = DatabaseOptions {
+        listener_url: Some(database.url()),
+        operation_timeout: NEVER,
+        idle_transaction: NEVER,
+        safety_interval: NEVER,
+        heartbeat: NEVER,
+        ..DatabaseOptions::default()
+    };
+    let url = format!("{}?silence_timeout={silence_timeout}", wire.url());
+    let store = PostgresStore::open(&url, Options::default(), options)
+        .await
+        .unwrap();
+    poll_while!(!store.database().stats().indexes_ready, sleep(MOMENT).await);
+    store
+}
+
+fn article(at: i64, bytes: usize) -> Arc<Event> {
+    Arc::new(Keys::from_seed(2).sign(30_023, at, &[vec!["d", "x"]], &"x".repeat(bytes)))
+}
+
+// On one thread, the driver sends all statements of a round trip in one piece.
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn store_w16_a_new_event_takes_three_round_trips_and_holds_the_lock_over_one() {
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = open_behind(&wire, &database, "1h").await;
+    let is_wake = |trip: &String| trip.contains("pg_notify") || trip.contains(store.database().origin());
+
+    for kind in [1, 0] {
+        // The first events prepare the statements.
+        let mut fewest: Option<Vec<String>> = None;
+        for at in 1..=12 {
+            let event = event(kind, at, &[]);
+            wire.take_round_trips();
+            assert_eq!(store.contains(vec![event.id()]).await.unwrap(), [false]);
+            assert_eq!(store.insert(event).await, Outcome::Stored);
+
+            let mut trips = wire.take_round_trips();
+            trips.retain(|trip| !is_wake(trip));
+            fewest = [fewest, Some(trips)].into_iter().flatten().min_by_key(Vec::len);
+        }
+
+        let fewest = fewest.unwrap();
+        let marks: Vec<_> = fewest
+            .iter()
+            .map(|trip| (trip.contains("BEGIN"), trip.contains("COMMIT\0")))
+            .collect();
+        assert_eq!(
+            marks,
+            [(false, false), (true, false), (false, true)],
+            "{fewest:#?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_w17_a_relay_that_freezes_with_the_lock_does_not_stop_the_others() {
+    let database = Database::new();
+    let other = open(&database).await;
+    let client = database.client().await;
+    let watcher = database.client().await;
+    let waiting =
+        "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+
+    // The second old version is an answer that the sockets' buffers cannot hold. Only Linux ends that wait.
+    let large = cfg!(target_os = "linux").then_some((10, 12 << 20));
+    for (at, bytes) in [(1, 10)].into_iter().chain(large) {
+        assert_eq!(other.insert(article(at, bytes)).await, Outcome::Stored);
+        let wire = Wire::to(&database.url());
+        let frozen = open_behind(&wire, &database, "300ms").await;
+
+        client
+            .batch_execute("BEGIN; SELECT FROM esker.event_log FOR UPDATE")
+            .await
+            .unwrap();
+        let _inserting = tokio::spawn(async move { frozen.insert(article(at + 1, 10)).await });
+        poll_while!(
+            watcher.query(waiting, &[]).await.unwrap().is_empty(),
+            sleep(MOMENT).await
+        );
+        wire.freeze();
+        client.batch_execute("ROLLBACK").await.unwrap();
+
+        assert_eq!(other.insert(event(1, at, &[])).await, Outcome::Stored);
+        assert_eq!(
+            other.contains(vec![article(at + 1, 10).id()]).await.unwrap(),
+            [false]
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_w17_a_writer_whose_upload_is_too_slow_repeats_it_and_succeeds() {
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = open_behind(&wire, &database, "300ms").await;
+    wire.interrupt_uploads(100_000, UploadFault::Pause(Duration::from_millis(700)));
+    wire.take_round_trips();
+
+    assert_eq!(store.insert(article(1, 300_000)).await, Outcome::Stored);
+    let attempts = wire.take_round_trips().concat().matches("BEGIN").count();
+    assert!(attempts >= 2, "the first attempt must fail");
+
+    store.insert_together(vec![article(2, 300_000)]).await.unwrap();
+    let quarantine = store.quarantine().unwrap();
+    quarantine.put(1, vec![article(3, 300_000)]).await.unwrap();
+    assert_eq!(
+        store.query(Arc::from([Filter::default()])).await.unwrap(),
+        [article(2, 300_000).json().clone()]
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn store_l09_only_a_process_that_has_seen_lost_events_warns() {
+    let database = Database::new();
+    let client = database.client().await;
+    let (log, _collecting) = esker_testing::log::Log::of_thread();
+    let store = open(&database).await;
+    let counts = || ["offsets jump ahead", "are lost"].map(|text| log.text().matches(text).count());
+    assert_eq!(store.insert(event(1, 1, &[])).await, Outcome::Stored);
+
+    client.batch_execute("SELECT esker.rewind()").await.unwrap();
+    assert_eq!(store.insert(event(1, 2, &[])).await, Outcome::Stored);
+    assert_eq!(counts(), [1, 0]);
+    assert!(!log.text().contains("WARN"), "{}", log.text());
+
+    // Another process, which has not seen the lost event, lets the offsets jump.
+    assert_eq!(store.insert(event(1, 3, &[])).await, Outcome::Stored);
+    let lose = "DELETE FROM esker.events WHERE seq = (SELECT last_offset FROM esker.event_log); \
+        UPDATE esker.event_log SET last_offset = last_offset - 1; SELECT esker.rewind()";
+    client.batch_execute(lose).await.unwrap();
+    let _other = open(&database).await;
+    assert_eq!(store.insert(event(1, 4, &[])).await, Outcome::Stored);
+    store.close().await;
+    assert_eq!(counts(), [2, 1]);
 }

@@ -55,6 +55,12 @@ impl fmt::Debug for Turn<'_> {
 impl<'s> Turn<'s> {
     /// Begins a turn, once all other writes have ended. Both stores must be on one database handle.
     pub async fn begin(store: &'s dyn EventStore, coordination: &Store) -> Result<Self, TurnError> {
+        let mut turn = Self::begin_short(store, coordination).await?;
+        turn.events.hold_longer(turn.transaction.held());
+        Ok(turn)
+    }
+
+    async fn begin_short(store: &'s dyn EventStore, coordination: &Store) -> Result<Self, TurnError> {
         let (events, held) = store.begin_turn().await?;
         Ok(Self {
             transaction: coordination.continue_held(held).ok_or(TurnError::Separate)?,
@@ -157,5 +163,20 @@ impl<'s> Turn<'s> {
             return Err(TurnError::Broken);
         }
         Ok(())
+    }
+}
+
+/// Parts that the relay shares with this crate. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    use super::{EventStore, Store, Turn, TurnError};
+
+    /// Begins a turn for Esker's own code, which never blocks its thread. PostgreSQL rolls such a turn back soon after
+    /// its process has gone silent (DB-39).
+    pub async fn begin_short<'s>(
+        store: &'s dyn EventStore,
+        coordination: &Store,
+    ) -> Result<Turn<'s>, TurnError> {
+        Turn::begin_short(store, coordination).await
     }
 }

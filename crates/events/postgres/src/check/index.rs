@@ -143,7 +143,7 @@ impl Index<'_> {
             .filter_map(|examined| examined.event.clone())
             .map(Arc::new)
             .collect();
-        let (mut stored, _) = facts::fetch(&mut snapshot, &events, self.0).await?;
+        let (mut stored, _) = facts::fetch(&mut snapshot, &events, self.0, None).await?;
         snapshot.rollback().await?;
         // Of two versions, the same one is always taken for the stored one.
         stored.sort_unstable_by_key(|(seq, _)| *seq);

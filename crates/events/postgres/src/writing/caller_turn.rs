@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
+use esker_db_postgres::{Error as DatabaseError, HeldTransaction, internal::hold_longer};
 use esker_events_api::{
     BoxFuture, Error, Outcome, Progress, Reason,
     turn::{Begun, EngineTurn, Lent, lent},
@@ -99,6 +99,12 @@ impl EngineTurn for PausedTurn<'_> {
             };
             saved.map(drop).map_err(error)
         })
+    }
+
+    fn hold_longer(&mut self, held: Lent<'_>) {
+        if let Ok(held) = lent(held) {
+            hold_longer(held);
+        }
     }
 
     fn committed(&mut self) -> BoxFuture<'_, ()> {

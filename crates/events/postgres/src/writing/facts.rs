@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use esker_db_postgres::{Error, HeldTransaction};
+use esker_db_postgres::{Error, HeldTransaction, Parameter};
 use esker_events_api::{
     Address, FactsRequest,
     facts::Unreadable,
@@ -14,10 +14,7 @@ use esker_nostr::{Event, EventFields, kind};
 use tokio_postgres::{Row, types::Type};
 
 use super::{Writer, stored};
-use crate::{
-    parameters::Parameters,
-    rows::{AT_ADDRESS, EVERYTHING, WITH_ID},
-};
+use crate::rows::{AT_ADDRESS, EVERYTHING, WITH_ID};
 
 /// How many deletion requests are read for an author and a target, newest first. The newest decides, and the
 /// others are read in case it only shares the key by collision.
@@ -26,8 +23,53 @@ const REQUESTS: usize = 4;
 const UNREADABLE: &str =
     "SELECT author, target, time FROM {schema}.event_requests WHERE author = ANY ($1) AND seq = ANY ($2)";
 
-/// Returns the stored events that the batch's [`FactsRequest`] includes, with their `seq`, and perhaps a few
-/// whose keys collide.
+/// The statement that finds the stored events of a batch's [`FactsRequest`], and perhaps a few whose keys collide.
+pub(crate) struct FactsQuery {
+    sql: String,
+    /// The keys of ids and addresses, and the authors and targets of requests.
+    keys: [Vec<i64>; 4],
+}
+
+impl FactsQuery {
+    pub(crate) fn new(events: &[Arc<Event>], writer: &Writer) -> Self {
+        let secret = writer.secret;
+        let FactsRequest { ids, addresses, .. } = FactsRequest::of(events);
+        // The batch itself may remove requests.
+        let requests = if writer.options.revocable_deletions {
+            REQUESTS + ids.len()
+        } else {
+            REQUESTS
+        };
+
+        let ids = ids.iter().map(|id| id_order(*id)).collect();
+        let addresses = addresses.iter().map(|address| secret.address(address)).collect();
+        let (authors, targets) = requests_about(events, secret).into_iter().unzip();
+
+        let sql = format!(
+            "SELECT found.seq, e.json, e.checksum FROM (\
+               SELECT f.seq FROM unnest($1) AS p (value) CROSS JOIN LATERAL {WITH_ID} f \
+               UNION SELECT f.seq FROM unnest($2) AS p (value) CROSS JOIN LATERAL {AT_ADDRESS} f \
+               UNION SELECT f.seq FROM unnest($3, $4) AS r (author, target) CROSS JOIN LATERAL (\
+                 SELECT seq FROM {{schema}}.event_requests x WHERE x.author = r.author AND x.target = r.target \
+                 ORDER BY x.time DESC LIMIT {requests}) f\
+             ) found LEFT JOIN LATERAL (SELECT json, checksum FROM {{schema}}.events x WHERE x.seq = found.seq LIMIT 1) e ON true"
+        );
+        Self {
+            sql,
+            keys: [ids, addresses, authors, targets],
+        }
+    }
+
+    pub(crate) fn sql(&self) -> &str {
+        &self.sql
+    }
+
+    pub(crate) fn parameters(&self) -> [Parameter<'_>; 4] {
+        self.keys.each_ref().map(|keys| (keys as _, Type::INT8_ARRAY))
+    }
+}
+
+/// Returns the stored events that a [`FactsQuery`] finds, with their `seq`. `answer` has its rows, if it has run already.
 ///
 /// The second list has the requests of which only the index row counts: damaged ones, and requests to vanish
 /// that were honoured under another relay URL than this handle has.
@@ -35,35 +77,16 @@ pub(crate) async fn fetch(
     transaction: &mut HeldTransaction,
     events: &[Arc<Event>],
     writer: &Writer,
+    answer: Option<Vec<Row>>,
 ) -> Result<(Vec<(i64, Arc<Event>)>, Vec<Unreadable>), Error> {
     let options = &writer.options;
     let secret = writer.secret;
-    let FactsRequest { ids, addresses, .. } = FactsRequest::of(events);
-    // The batch itself may remove requests.
-    let requests = if options.revocable_deletions {
-        REQUESTS + ids.len()
+    let rows = if let Some(rows) = answer {
+        rows
     } else {
-        REQUESTS
+        let query = FactsQuery::new(events, writer);
+        transaction.query(query.sql(), &query.parameters()).await?
     };
-
-    let mut parameters = Parameters::default();
-    let ids = parameters.bigints(ids.iter().map(|id| id_order(*id)).collect());
-    let addresses = addresses.iter().map(|address| secret.address(address));
-    let addresses = parameters.bigints(addresses.collect());
-    let (authors, targets) = requests_about(events, secret).into_iter().unzip();
-    let authors = parameters.bigints(authors);
-    let targets = parameters.bigints(targets);
-
-    let sql = format!(
-        "SELECT found.seq, e.json, e.checksum FROM (\
-           SELECT f.seq FROM unnest({ids}) AS p (value) CROSS JOIN LATERAL {WITH_ID} f \
-           UNION SELECT f.seq FROM unnest({addresses}) AS p (value) CROSS JOIN LATERAL {AT_ADDRESS} f \
-           UNION SELECT f.seq FROM unnest({authors}, {targets}) AS r (author, target) CROSS JOIN LATERAL (\
-             SELECT seq FROM {{schema}}.event_requests x WHERE x.author = r.author AND x.target = r.target \
-             ORDER BY x.time DESC LIMIT {requests}) f\
-         ) found LEFT JOIN LATERAL (SELECT json, checksum FROM {{schema}}.events x WHERE x.seq = found.seq LIMIT 1) e ON true"
-    );
-    let rows = transaction.query(&sql, &parameters.list()).await?;
     let stored = stored::events(&rows, &writer.damage)?;
 
     let relay_url = options.relay_url.as_deref();

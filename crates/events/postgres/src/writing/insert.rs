@@ -6,14 +6,17 @@ use std::{
     sync::Arc,
 };
 
-use esker_db_postgres::{Call, Database, Error, HeldTransaction};
+use esker_db_postgres::{Call, Database, Error, HeldTransaction, internal::Mode};
 use esker_events_api::{
     BatchFacts, Decision, Outcome, Refused,
     audience::{Assignment, Lacking},
 };
 use esker_nostr::Event;
 
-use super::{WriteTurn, Writer, facts};
+use super::{
+    WriteTurn, Writer,
+    facts::{self, FactsQuery},
+};
 use crate::sums;
 
 /// The events of one call. The database's batcher combines concurrent calls.
@@ -54,7 +57,10 @@ impl Call for Insert {
             .flat_map(|call| call.events.iter().cloned())
             .collect();
 
-        let mut outcomes = writer.insert(&events).await?.into_iter();
+        let mut outcomes = writer
+            .repeat_if_slow(|mode| writer.insert(&events, mode))
+            .await?
+            .into_iter();
         let of_call = |call: &&Self| outcomes.by_ref().take(call.events.len()).collect();
         Ok(calls.iter().map(of_call).collect())
     }
@@ -64,9 +70,8 @@ impl Writer {
     /// Inserts a batch in one transaction (STORE-W08). The decisions are made in memory, so a refused event
     /// leaves nothing to undo. If the database refuses a value, the batch is repeated with a savepoint for
     /// each event.
-    async fn insert(&self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
-        let mut turn = self.turn().await?;
-        let outcomes = turn.insert(events).await?;
+    async fn insert(&self, events: &[Arc<Event>], mode: Mode) -> Result<Vec<Outcome>, Error> {
+        let (turn, outcomes) = self.begin_insert(events, mode).await?;
         match turn.commit().await {
             Ok(()) => Ok(outcomes),
             Err(error) if error.is_of_one_call() => self.insert_one_by_one(events).await,
@@ -76,8 +81,16 @@ impl Writer {
 
     /// Stores either all of the events or none (STORE-W13).
     pub(crate) async fn insert_together(&self, events: &[Arc<Event>]) -> Result<Result<(), Refused>, Error> {
-        let mut turn = self.turn().await?;
-        let outcomes = turn.insert(events).await?;
+        self.repeat_if_slow(|mode| self.insert_all_or_none(events, mode))
+            .await
+    }
+
+    async fn insert_all_or_none(
+        &self,
+        events: &[Arc<Event>],
+        mode: Mode,
+    ) -> Result<Result<(), Refused>, Error> {
+        let (turn, outcomes) = self.begin_insert(events, mode).await?;
         if let Err(refused) = Refused::check(&outcomes) {
             turn.transaction.rollback().await?;
             return Ok(Err(refused));
@@ -85,6 +98,17 @@ impl Writer {
 
         turn.commit().await?;
         Ok(Ok(()))
+    }
+
+    /// Begins a turn, and decides about the events. That usually takes one round trip (STORE-W16).
+    async fn begin_insert(
+        &self,
+        events: &[Arc<Event>],
+        mode: Mode,
+    ) -> Result<(WriteTurn<'_>, Vec<Outcome>), Error> {
+        let mut turn = self.turn_with(mode, Some(&FactsQuery::new(events, self))).await?;
+        let outcomes = turn.insert(events).await?;
+        Ok((turn, outcomes))
     }
 
     async fn insert_one_by_one(&self, events: &[Arc<Event>]) -> Result<Vec<Outcome>, Error> {
@@ -125,7 +149,10 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         };
         let events = &*events;
 
-        let (stored, unreadable) = facts::fetch(self.transaction.borrow_mut(), events, self.writer).await?;
+        // An assignment changes neither the tables nor the events' keys, so an earlier answer still holds.
+        let answer = self.first_facts.take();
+        let (stored, unreadable) =
+            facts::fetch(self.transaction.borrow_mut(), events, self.writer, answer).await?;
         for (seq, event) in &stored {
             self.batch.know(*seq, event);
         }

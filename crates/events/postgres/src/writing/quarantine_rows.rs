@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use esker_db_postgres::Error;
+use esker_db_postgres::{Error, internal::Mode};
 use esker_events_api::{
     Address, Outcome, Progress, Reason,
     quarantine::{self, Destination, Held, address_key},
@@ -29,8 +29,14 @@ pub(crate) fn of_row(row: &Row) -> Held {
 
 impl Writer {
     pub(crate) async fn hold(&self, case: i64, ids: Vec<EventId>) -> Result<u64, Error> {
-        let mut executor = QueryExecutor::new(self, Progress::new([Filter::default().ids(ids)]), None);
-        let (mut turn, mut events) = (self.turn().await?, Vec::new());
+        let filter = Filter::default().ids(ids);
+        self.repeat_if_slow(|mode| self.hold_matching(case, filter.clone(), mode))
+            .await
+    }
+
+    async fn hold_matching(&self, case: i64, filter: Filter, mode: Mode) -> Result<u64, Error> {
+        let mut executor = QueryExecutor::new(self, Progress::new([filter]), None);
+        let (mut turn, mut events) = (self.turn_with(mode, None).await?, Vec::new());
         loop {
             let round = executor
                 .next(&mut Source::Write(&mut turn.transaction), SLICE)
@@ -52,14 +58,21 @@ impl Writer {
     }
 
     pub(crate) async fn put(&self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
-        let mut turn = self.turn().await?;
-        turn.put(case, events).await?;
-        turn.commit().await
+        let put = |mode| async move {
+            let mut turn = self.turn_with(mode, None).await?;
+            turn.put(case, events).await?;
+            turn.commit().await
+        };
+        self.repeat_if_slow(put).await
     }
 
     pub(crate) async fn release(&self, ids: &[EventId], to: Destination) -> Result<u64, Error> {
+        self.repeat_if_slow(|mode| self.take_out(ids, to, mode)).await
+    }
+
+    async fn take_out(&self, ids: &[EventId], to: Destination, mode: Mode) -> Result<u64, Error> {
         let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
-        let mut turn = self.turn().await?;
+        let mut turn = self.turn_with(mode, None).await?;
         let taken = turn.transaction.query(TAKE, &[(&ids, Type::BYTEA_ARRAY)]).await?;
         turn.must_commit = true;
         let events: Vec<_> = taken
