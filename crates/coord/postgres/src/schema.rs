@@ -67,6 +67,7 @@ pub const SCHEMA: Schema = Schema {
         include_str!("queues/idempotency.sql"),
         include_str!("schema/plain.sql"),
         include_str!("streams/consumers.sql"),
+        include_str!("transactions/lost_clients.sql"),
         include_str!("queues/repeats.sql"),
         include_str!("queues/bulk.sql"),
         include_str!("queues/journal.sql"),
@@ -133,7 +134,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 13_766_186_741_693_099_740),
+            (18, 5_947_250_624_211_845_926),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

@@ -395,3 +395,54 @@ fn relay_78_settings_of_postgres_that_can_lose_events_are_named() {
     report.has("connections", "warning", "max_connections");
     report.has("read replica", "warning", "not a standby");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL, PgBouncer"]
+async fn ci_28_a_job_that_a_lost_worker_locks_is_named_with_its_remedies() {
+    const SETTING: &str = "idle_in_transaction_session_timeout";
+    let (folder, database) = (Folder::new(), Database::new());
+    folder.write(
+        "esker.toml",
+        format!("store = '{}'\nlisten = '127.0.0.1:0'", database.url()),
+    );
+    folder.ok(&["queue", "enqueue", "mail", "{}"]);
+    let (client, worker) = (database.client().await, database.client().await);
+    let expire = async |seconds_ago: i64| {
+        let claim = format!(
+            "UPDATE esker.jobs SET state = 'processing', token = 1, worker = 'w', \
+             claim_expires_at = date_part('epoch', now()) - {seconds_ago}"
+        );
+        client.batch_execute(&claim).await.unwrap();
+    };
+    let lock = "BEGIN; DELETE FROM esker.jobs";
+
+    // A job that is locked but not overdue, and one that is overdue but not locked.
+    expire(-600).await;
+    worker.batch_execute(lock).await.unwrap();
+    examine(&folder, &[]).has("locked jobs", "ok", SETTING);
+    worker.batch_execute("ROLLBACK").await.unwrap();
+    expire(12).await;
+    examine(&folder, &[]).has("locked jobs", "ok", SETTING);
+
+    let session: i32 = worker
+        .query_one("SELECT pg_backend_pid()", &[])
+        .await
+        .unwrap()
+        .get(0);
+    worker.batch_execute(lock).await.unwrap();
+    let report = examine(&folder, &[]);
+    let end = format!("SELECT pg_terminate_backend({session})");
+    for text in ["job 1 of the queue mail", &end, SETTING] {
+        report.has("locked jobs", "warning", text);
+    }
+    client.batch_execute(&end).await.unwrap();
+
+    let pooler = esker_testing::postgres::Pooler::start(&database);
+    examine(&folder, &["--store", &pooler.url()]).has("locked jobs", "warning", "behind a pooler");
+    let set = format!(
+        "ALTER ROLE postgres IN DATABASE {} SET {SETTING} = '1min'",
+        database.name()
+    );
+    client.batch_execute(&set).await.unwrap();
+    examine(&folder, &[]).has("locked jobs", "ok", "ends idle transactions");
+}

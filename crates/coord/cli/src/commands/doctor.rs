@@ -4,6 +4,8 @@ pub mod clock;
 mod consumers;
 mod finding;
 #[cfg(feature = "postgres")]
+mod locked_jobs;
+#[cfg(feature = "postgres")]
 pub mod postgres;
 
 use std::collections::BTreeMap;

@@ -849,6 +849,7 @@ CREATE FUNCTION esker.wait_ms(until_s bigint, now_exact double precision) RETURN
 CREATE FUNCTION esker.wait_until_unlocked(number bigint) RETURNS void;
 CREATE FUNCTION esker.waits_for_standby() RETURNS boolean;
 CREATE FUNCTION esker.wake_own(name text) RETURNS void;
+CREATE FUNCTION esker.watch_client() RETURNS void;
 CREATE FUNCTION esker.whole_number(option text, value double precision) RETURNS bigint;
 CREATE FUNCTION esker.whole_seconds(value double precision) RETURNS bigint;
 CREATE FUNCTION esker.with_idempotency_key(extras text, options jsonb) RETURNS text;

@@ -179,6 +179,7 @@ CREATE OR REPLACE FUNCTION {schema}.ack_job(id bigint, token bigint, given_now b
 LANGUAGE plpgsql VOLATILE
 AS $$
 BEGIN
+    PERFORM {schema}.watch_client();
     IF (SELECT {schema}.ack_one(given_now, j.queue, j.id, ack_job.token, j.worker) FROM {schema}.live_job(ack_job.id) j)
         IS NOT TRUE
     THEN

@@ -33,7 +33,7 @@ const ENQUEUE: &str = "SELECT array_to_json({schema}.enqueue_json($1::bigint, $2
 const ACK: &str = "SELECT coalesce(json_agg(a.rank), '[]')::text FROM (SELECT array_agg($2) AS queues, \
         array_agg(c.id) AS ids, array_agg(c.token) AS tokens, \
         array_agg(convert_from(decode(c.worker, 'hex'), 'UTF8')) AS workers \
-        FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, \
+        FROM json_to_recordset($3::json) AS c (id bigint, token bigint, worker text)) c, {schema}.watch_client(), \
     {schema}.ack($1::bigint, c.queues, c.ids, c.tokens, c.workers) AS a (rank)";
 
 /// Appends a `FROM` clause that decodes the JSON events in `$3` into the arrays `e.keys` and `e.payloads`.
@@ -292,10 +292,15 @@ impl EngineEffects for Joined<'_> {
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let StepStatement(parameters) = StepStatement::new(self.database.now(), &call)?;
+            // A call with a claim locks its job.
+            let watch = call.claim().map_or("", |_| " FROM {schema}.watch_client()");
             StepReply::parse(
-                self.query(StepStatement::SQL, &parameters.each_ref().map(Option::as_deref))
-                    .await?
-                    .as_deref(),
+                self.query(
+                    &[StepStatement::SQL, watch].concat(),
+                    &parameters.each_ref().map(Option::as_deref),
+                )
+                .await?
+                .as_deref(),
             )
         })
     }

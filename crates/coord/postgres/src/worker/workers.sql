@@ -110,6 +110,7 @@ DECLARE
     now_s bigint := {schema}.clock(given_now);
     job {schema}.jobs := {schema}.claimed_job(given_now, id, token);
 BEGIN
+    PERFORM {schema}.watch_client();
     IF {schema}.step(now_s, 'save', job.queue, id, name, token, job.worker, {schema}.step_value(name, value)) <> 'stored' THEN
         RAISE EXCEPTION 'the step "%" of the job % was saved already; roll the transaction back', name, id
             USING ERRCODE = 'object_not_in_prerequisite_state';

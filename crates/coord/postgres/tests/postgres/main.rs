@@ -20,6 +20,7 @@ mod joining;
 mod key_locks;
 mod keys;
 mod locks;
+mod lost_clients;
 mod old_snapshots;
 mod open;
 mod options;

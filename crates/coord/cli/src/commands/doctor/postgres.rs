@@ -6,11 +6,14 @@ use esker_coord::{Store, postgres::PostgresEngine};
 use esker_coord_api::internal::{HeldSnapshot, old_snapshot};
 use esker_db_postgres::{
     Database, Error, Options, WakeMode,
-    internal::{MIGRATE_ADVICE, grant_advice},
+    internal::{MIGRATE_ADVICE, check_standbys, grant_advice},
     tokio_postgres::{error::SqlState, types::Type},
 };
 
-use super::{Check, Finding, Status, clock};
+use super::{
+    Check, Finding, Status, clock,
+    locked_jobs::{self, LOCKED_JOBS},
+};
 use crate::table;
 
 const STORE: Check = Check("store");
@@ -60,6 +63,9 @@ struct Server {
     wakes: WakeMode,
     pool_size: usize,
     old_snapshot: esker_coord::Result<Option<HeldSnapshot>>,
+    /// Set if a trial commit has waited for a synchronous standby in vain.
+    commits_hang: bool,
+    locked_jobs: Finding,
 }
 
 /// Checks a primary and its standbys. `start` is the command that starts the relay, if there is one.
@@ -71,6 +77,7 @@ pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<
             server.vacuum(),
             server.vacuum_rights(),
             server.snapshots(),
+            server.locked_jobs.clone(),
             server.sizing(),
             server.connections(),
             server.wakes(),
@@ -102,6 +109,7 @@ pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<
                 VACUUM,
                 VACUUM_RIGHTS,
                 SNAPSHOTS,
+                LOCKED_JOBS,
                 SIZING,
                 CONNECTIONS,
                 WAKES,
@@ -157,6 +165,8 @@ impl Server {
         let database = Database::open(url, options, &[]).await?;
         let store = Store::new(PostgresEngine::on(database.clone()));
         let old_snapshot = old_snapshot(&store).await;
+        let commits_hang = matches!(check_standbys(&database).await, Err(Error::NoStandby { .. }));
+        let locked_jobs = locked_jobs::check(&database).await;
         let server = database
             .read(SETTINGS, &[(&database.schema(), Type::TEXT)])
             .await
@@ -170,6 +180,8 @@ impl Server {
                 wakes: database.wake_mode(),
                 pool_size: database.options().pool_size,
                 old_snapshot,
+                commits_hang,
+                locked_jobs,
             });
         database.close().await;
         server
@@ -357,6 +369,12 @@ impl Server {
     fn fail_over(&self) -> Finding {
         let waits = !self.text("synchronous_standby_names").is_empty()
             && !matches!(self.text("synchronous_commit"), "off" | "local");
+        if waits && self.commits_hang {
+            return FAIL_OVER
+                .problem("nothing can be stored, because no synchronous standby confirms commits")
+                .remedy("start or reconnect a standby that `synchronous_standby_names` names; under Patroni, see `patronictl list`");
+        }
+
         match self.number("standbys") {
             0 => FAIL_OVER.skipped("the server has no standby"),
             _ if waits => FAIL_OVER.ok("replication is synchronous"),
@@ -392,6 +410,8 @@ mod tests {
             wakes: WakeMode::Listening,
             pool_size: 1,
             old_snapshot: Ok(None),
+            commits_hang: false,
+            locked_jobs: LOCKED_JOBS.skipped(""),
         }
     }
 

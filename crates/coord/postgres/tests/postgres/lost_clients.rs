@@ -1,0 +1,107 @@
+//! Workers whose host dies while their own transaction locks a job (CJ-61).
+#![cfg(target_os = "linux")]
+
+use std::time::Duration;
+
+use esker_coord_api::{NewJob, QueueOptions};
+use esker_coord_postgres::Join as _;
+use esker_testing::{poll_while, postgres, wire::Wire};
+use tokio::time::sleep;
+use tokio_postgres::GenericClient;
+
+use crate::support::Database;
+
+async fn limits(client: &impl GenericClient) -> String {
+    let limits = "SELECT concat_ws(' ', current_setting('tcp_keepalives_idle'), current_setting('tcp_keepalives_interval'), \
+        current_setting('tcp_user_timeout'), current_setting('idle_in_transaction_session_timeout'))";
+    client.query_one(limits, &[]).await.unwrap().get(0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let queue = store.queue("mails", QueueOptions::default()).unwrap();
+    let id = queue.enqueue(NewJob::new("x")).await.unwrap();
+    let job = queue.claim_one("w").await.unwrap().unwrap();
+    let mut client = database.client().await;
+    let token: i64 = client
+        .query_one("SELECT token FROM esker.jobs", &[])
+        .await
+        .unwrap()
+        .get(0);
+    let before = limits(&client).await;
+
+    for (settings, call, expected) in [
+        ("", format!("ack_job({id}, {token})"), "10 2 30000 0"),
+        (
+            "",
+            format!("save_step({id}, {token}, 'book', '1'::text)"),
+            "10 2 30000 0",
+        ),
+        (
+            "SET LOCAL tcp_keepalives_idle = 9; SET LOCAL tcp_keepalives_interval = 1; SET LOCAL tcp_user_timeout = 99000",
+            format!("ack_job({id}, {token})"),
+            "9 1 99000 0",
+        ),
+    ] {
+        let transaction = client.transaction().await.unwrap();
+        transaction
+            .batch_execute(&format!("{settings}; SELECT esker.{call}"))
+            .await
+            .unwrap();
+        assert_eq!(limits(&transaction).await, expected, "{call}");
+    }
+
+    let mut transaction = client.transaction().await.unwrap();
+    assert!(
+        job.ack_in(&mut store.join(&mut transaction).unwrap())
+            .await
+            .unwrap()
+    );
+    assert_eq!(limits(&transaction).await, "10 2 30000 0");
+    transaction.commit().await.unwrap();
+    assert_eq!(limits(&client).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL; slow"]
+async fn cj_61_the_job_of_a_dead_host_runs_again_and_that_of_a_living_one_does_not() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let options = QueueOptions {
+        visibility_timeout_s: 10,
+        ..QueueOptions::default()
+    };
+    let queue = store.queue("mails", options).unwrap();
+    let wire = Wire::to(&database.url());
+    let mut clients = [
+        database.client().await,
+        postgres::connect(wire.url()).await.unwrap(),
+    ];
+
+    let mut transactions = Vec::new();
+    let mut ids = Vec::new();
+    for (client, key) in clients.iter_mut().zip(["living", "dead"]) {
+        ids.push(queue.enqueue(NewJob::new("x").serial(key, 1)).await.unwrap());
+        let job = queue.claim_one("w").await.unwrap().unwrap();
+        let mut transaction = client.transaction().await.unwrap();
+        assert!(
+            job.ack_in(&mut store.join(&mut transaction).unwrap())
+                .await
+                .unwrap()
+        );
+        transactions.push(transaction);
+    }
+    wire.drop_packets();
+
+    let mut again = None;
+    poll_while!(again.is_none(), {
+        sleep(Duration::from_millis(500)).await;
+        again = queue.claim_one("other").await.unwrap();
+    });
+    assert_eq!(again.unwrap().job().id, ids[1]);
+    transactions.remove(0).commit().await.unwrap();
+    assert!(queue.claim_one("other").await.unwrap().is_none());
+}
