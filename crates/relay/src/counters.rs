@@ -185,6 +185,10 @@ pub struct Counters {
     pub queries_failed: Counter,
     /// The warning about them.
     pub(crate) query_warning: Warning,
+    /// The warning about events that the store failed to insert.
+    pub(crate) insert_warning: Warning,
+    /// Connections closed because the relay could not reach its store.
+    pub(crate) cut_off: Counter,
     /// The warning about clients that speak TLS to the plain port.
     pub(crate) tls_warning: Warning,
     /// Events removed because they had expired.

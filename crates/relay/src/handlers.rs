@@ -4,7 +4,7 @@ use std::{borrow::Cow, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
 use esker_events_api::{Outcome, Refused};
-use esker_events_turn::Turn;
+use esker_events_turn::{Turn, TurnError};
 use esker_nostr::{Event, EventFields};
 use futures_util::FutureExt as _;
 use tokio::time::timeout;
@@ -85,14 +85,31 @@ pub enum Handled {
 pub(crate) struct Handlers {
     pub(crate) node: Arc<Node>,
     list: Vec<Arc<dyn Handler>>,
+    built_in: usize,
 }
 
 impl Handlers {
-    pub(crate) fn new(node: &Arc<Node>, list: Vec<Arc<dyn Handler>>) -> Arc<Self> {
+    pub(crate) fn new(
+        node: &Arc<Node>,
+        built_in: Vec<Arc<dyn Handler>>,
+        added: Vec<Arc<dyn Handler>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
-            list,
+            built_in: built_in.len(),
+            list: [built_in, added].concat(),
         })
+    }
+
+    /// Begins a turn for one handler, or for any. An application's handler gets the limits of an application's turn.
+    pub(crate) async fn begin(&self, handler: Option<usize>) -> Result<Turn<'_>, TurnError> {
+        if handler.map_or(self.list.len() == self.built_in, |handler| {
+            handler < self.built_in
+        }) {
+            self.node.begin_short().await
+        } else {
+            self.node.begin().await
+        }
     }
 
     /// The write policy that keeps mirrors from bypassing the handlers.
@@ -132,7 +149,7 @@ impl Handlers {
         // Refresh `Node::was_full` now. Inside the turn, asking the store could wait for that same turn.
         self.node.is_full().await;
 
-        let mut turn = self.node.begin().await?;
+        let mut turn = self.begin(Some(handler)).await?;
         let answers = self.handle(handler, &mut turn, events).await?;
         turn.commit().await?;
 

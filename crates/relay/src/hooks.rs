@@ -292,7 +292,7 @@ async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, S
         return Ok(true);
     }
     // Nothing is seen while the rooms are behind, and a turn keeps further changes out.
-    let _turn = node.begin().await?;
+    let _turn = node.begin_short().await?;
     visibility
         .catch_up(node.store.log().end().await?.offset())
         .await?;

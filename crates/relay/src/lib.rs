@@ -98,7 +98,7 @@ pub mod internal {
         identity::{RELAY_KEY, new_secret},
         kinds::{ROOM_RECORD, without_records},
         node::{Carried, ChangeError, Holder, Item, LaterGrants, Problem, SETTINGS_STREAM},
-        server::{with_connector, with_probe},
+        server::{with_connector, with_probe, with_store_check_interval},
         services::{
             leader::leader_address,
             retention::{Pruned, Pruning},

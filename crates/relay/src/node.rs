@@ -127,6 +127,12 @@ impl Node {
         Turn::begin(&*self.store, &self.coordination).await
     }
 
+    /// As [`begin`](Self::begin), for the relay's own code. If this node goes silent, the others soon write again (DB-39).
+    pub(crate) async fn begin_short(&self) -> Result<Turn<'_>, TurnError> {
+        self.own_signer().await?;
+        esker_events_turn::internal::begin_short(&*self.store, &self.coordination).await
+    }
+
     pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_api::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;

@@ -9,12 +9,13 @@ mod reply;
 mod repoll;
 mod session;
 pub(crate) mod slow_queries;
+pub(crate) mod store_watch;
 
 use std::sync::Arc;
 
 use esker_events_api::Observing;
 use esker_live::{Budget, Dispatcher, Options};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use self::{ingest::Ingest, query_permits::QueryPermits, slow_queries::SlowQueries};
 use crate::{
@@ -48,6 +49,8 @@ pub(crate) struct Relay {
     read_policies: Vec<Arc<dyn ReadPolicy>>,
     pub(crate) slow_queries: SlowQueries,
     pub(crate) phase: watch::Sender<Phase>,
+    /// Closes all connections, because the store cannot be reached.
+    cut_off: Notify,
     _observing: Observing,
 }
 
@@ -83,6 +86,7 @@ impl Relay {
             read_policies,
             slow_queries: SlowQueries::default(),
             phase: watch::Sender::new(Phase::Running),
+            cut_off: Notify::new(),
         }))
     }
 

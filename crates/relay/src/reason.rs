@@ -1,11 +1,15 @@
 //! The reason that a client is given for a refusal.
 
-use std::{borrow::Cow, fmt::Display};
+use std::{borrow::Cow, error::Error, fmt::Display, iter::successors};
 
-use esker_events_api::internal::ReasonPrefix;
+use esker_events_api::{Error as StoreError, Outcome, internal::ReasonPrefix};
+use esker_events_turn::TurnError;
 use esker_nostr::PublicKey;
 
 use crate::text::shorten;
+
+/// What a client learns when a database fails. The cause may name its hosts, ports and roles (RELAY-212).
+pub(crate) const STORE_FAILED: &str = "the relay's store has failed; try again later";
 
 /// The text of an `OK`, `CLOSED` or `NOTICE`, with the meaning of its prefix (NIP-01).
 ///
@@ -30,8 +34,26 @@ impl Reason {
     }
 
     /// Reports a failure of the relay, after which another attempt may succeed.
-    pub(crate) fn error(detail: impl Display) -> Self {
+    pub(crate) fn error(detail: &str) -> Self {
         Self::new(Some(ReasonPrefix::Error), format!("error: {detail}"))
+    }
+
+    /// Reports an error by its text, unless it comes from a database.
+    pub(crate) fn failure(error: &(dyn Error + 'static)) -> Self {
+        let mut causes = successors(Some(error), |error: &&(dyn Error + 'static)| (*error).source());
+        if causes.any(is_from_database) {
+            return Self::error(STORE_FAILED);
+        }
+        Self::error(&esker_coord_api::with_sources(error))
+    }
+
+    /// Returns whether an event was accepted, and the text of its `OK`.
+    pub(crate) fn of_outcome(outcome: &Outcome) -> (bool, Self) {
+        if matches!(outcome, Outcome::Failed(cause) if !is_public(cause)) {
+            return (false, Self::error(STORE_FAILED));
+        }
+        let (is_accepted, text) = outcome.reply();
+        (is_accepted, Self::parse(text))
     }
 
     pub(crate) fn rate_limited(detail: impl Display) -> Self {
@@ -87,6 +109,25 @@ impl Reason {
     }
 }
 
+/// Returns `true` if the error's text may include that of a database driver.
+fn is_from_database(error: &(dyn Error + 'static)) -> bool {
+    let is_from_engine =
+        |error: &StoreError| matches!(error, StoreError::Engine(cause) if !is_public(&cause.to_string()));
+    if let Some(error) = error.downcast_ref::<TurnError>() {
+        return match error {
+            TurnError::Events(error) => is_from_engine(error),
+            error => matches!(error, TurnError::Coordination(_)),
+        };
+    }
+    error.downcast_ref().is_some_and(is_from_engine) || error.is::<esker_coord_api::Error>()
+}
+
+/// Returns `true` for the failures that clients may know: a store that is closed or full. The engines word the second
+/// differently.
+fn is_public(cause: &str) -> bool {
+    cause == StoreError::Closed.to_string() || cause.starts_with("the disk ") && cause.ends_with(" is full")
+}
+
 impl From<Reason> for String {
     fn from(reason: Reason) -> Self {
         reason.text
@@ -96,5 +137,47 @@ impl From<Reason> for String {
 impl From<Reason> for Cow<'static, str> {
     fn from(reason: Reason) -> Self {
         Self::Owned(reason.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handlers::HandlerError;
+
+    #[test]
+    fn relay_212_only_errors_of_a_database_are_hidden() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("no ticket: {0}")]
+        struct Wrapped(#[source] TurnError);
+
+        let engine = || StoreError::Engine("db1:5432 is down".into());
+        let coordination =
+            || esker_coord_api::Error::database("db1:5432 is down", esker_coord_api::Outcome::Aborted);
+        let hidden: [HandlerError; 5] = [
+            engine().into(),
+            coordination().into(),
+            TurnError::from(engine()).into(),
+            TurnError::from(coordination()).into(),
+            Wrapped(engine().into()).into(),
+        ];
+        for error in hidden {
+            assert_eq!(Reason::failure(&*error), Reason::error(STORE_FAILED), "{error:?}");
+        }
+
+        let shown: [HandlerError; 3] = [
+            "out of paper".into(),
+            StoreError::DiskFull.into(),
+            TurnError::Broken.into(),
+        ];
+        for error in shown {
+            assert_eq!(Reason::failure(&*error), Reason::error(&error.to_string()));
+        }
+
+        let reply = |cause: &str| Reason::of_outcome(&Outcome::Failed(cause.to_owned()));
+        assert_eq!(reply("db1:5432 is down"), (false, Reason::error(STORE_FAILED)));
+        for cause in ["the disk or the database file is full", "the store is closed"] {
+            assert_eq!(reply(cause), (false, Reason::error(cause)));
+        }
     }
 }

@@ -28,7 +28,7 @@ use crate::{
         socket::Socket,
     },
     node::Node,
-    protocol::Phase,
+    protocol::{Phase, store_watch},
     settings::Rules,
 };
 
@@ -48,6 +48,8 @@ pub struct Server {
     tls: Option<crate::tls::Ports>,
     /// The memory that all connections may hold.
     memory: Arc<Budget>,
+    /// The time between two checks that the stores can be reached.
+    store_check_interval: Duration,
 }
 
 /// A handle for changing the configuration of a running relay.
@@ -195,6 +197,10 @@ impl Server {
             .sites
             .iter()
             .map(|site| site.services.run(&site.node).instrument(span(site)));
+        let watches = self
+            .sites
+            .iter()
+            .map(|site| store_watch::run(&site.relay, self.store_check_interval).instrument(span(site)));
         let (first, hosts) = (&self.sites[0], Arc::new(Hosts::new(&self.sites)));
         let accepting = accept(
             &self.listener,
@@ -219,7 +225,7 @@ impl Server {
                 ports.accept(limit, &first.relay, &hosts).await;
             }
         };
-        tokio::join!(join_all(services), accepting, encrypted);
+        tokio::join!(join_all(services), join_all(watches), accepting, encrypted);
     }
 }
 
@@ -227,6 +233,11 @@ impl Server {
 #[cfg(feature = "serve-tls")]
 pub fn with_tls(server: &mut Server, ports: crate::tls::Ports) {
     server.tls = Some(ports);
+}
+
+/// Changes how often a server checks that it can reach its stores, so that tests need not wait a minute (RELAY-211).
+pub fn with_store_check_interval(server: &mut Server, interval: Duration) {
+    server.store_check_interval = interval;
 }
 
 /// Returns when a relay has its key and its settings.

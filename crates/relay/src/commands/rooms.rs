@@ -234,7 +234,10 @@ impl Administration {
             let node = Arc::clone(&node);
             Box::pin(async move {
                 if room_of(&event).is_some() {
-                    node.part::<Rooms>().read(&node).await.map_err(Reason::error)?;
+                    node.part::<Rooms>()
+                        .read(&node)
+                        .await
+                        .map_err(|error| Reason::error(&error.to_string()))?;
                 }
 
                 let rule = &node.extensions.visibility;
@@ -366,7 +369,7 @@ impl Administration {
         let origin = origin.map_or_else(|| only_signer(&events), Ok)?;
 
         // The room comes first, so that its events are never without their guard.
-        let mut turn = node.begin().await?;
+        let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         let import = RoomImport {
             origin,

@@ -118,7 +118,7 @@ impl Part for Members {
             if !node.signs_lists() {
                 return Ok(Vec::new());
             }
-            let mut turn = node.begin().await?;
+            let mut turn = node.begin_short().await?;
             let draft = SettingsDraft::begin(node, &mut turn).await?;
             let wrong = draft.sign_lists(&mut turn).await?;
             if repair {

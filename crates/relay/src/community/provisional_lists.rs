@@ -54,7 +54,7 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
 }
 
 async fn sign_again(node: &Node, filter: Filter) -> Result<(), ServiceError> {
-    let (keys, mut turn) = (node.signer().await?.keys(), node.begin().await?);
+    let (keys, mut turn) = (node.signer().await?.keys(), node.begin_short().await?);
     let due = turn.query([filter.until(node.clock.now() + AHEAD - 1)]).await?;
     let later = |list: &Event| {
         let tags: Tags = list.tags().map(owned).collect();

@@ -95,7 +95,7 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
         hook.load_keys(node).await?;
     }
     let end = node.store.log().end().await?;
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     let (mut positions, mut first) = (Positions::read(&mut turn).await?, end.offset());
     let mut filters = FilterHistory::read(&mut turn).await?;
     for hook in hooks.iter() {
@@ -150,7 +150,7 @@ fn is_moved_from(change: &Change, seen: i64) -> bool {
 
 /// Commits the jobs that no other node has, and moves all hooks to this offset.
 async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     let mut positions = Positions::read(&mut turn).await?;
     let restored = Restored::read(node, &mut turn, offset).await?;
     let (filters, mut depths) = (

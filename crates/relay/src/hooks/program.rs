@@ -154,7 +154,7 @@ async fn store(
     job: &Attempt,
     answers: Vec<Answer>,
 ) -> Result<(), JobError> {
-    let mut turn = handlers.node.begin().await?;
+    let mut turn = handlers.begin(None).await?;
     let answers = distinct(&mut turn, keys, answers).await?;
     let (mut returning, mut depths) = (Vec::new(), Depths::read(&mut turn).await?);
     for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, &answers).await?) {

@@ -58,7 +58,7 @@ pub(super) async fn announce(node: &Node, ids: &[EventId]) -> Result<(), Service
     if log.state_of(follower::STATE.to_owned()).await?.is_none() {
         return Ok(());
     }
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     let slices = slices(node).await?;
     if ids.is_empty() && slices.is_empty() {
         return Ok(());

@@ -56,7 +56,7 @@ async fn begin(
     let question = question(query, last_record)?;
     let end = relay.node.store.log().end().await;
     let settings = Settings {
-        epoch: end.map_err(Reason::error)?.epoch(),
+        epoch: end.map_err(|error| Reason::failure(&error))?.epoch(),
         is_live: question["live"] == true,
         stall: relay.limits.stall_timeout(),
     };

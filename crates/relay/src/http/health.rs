@@ -31,6 +31,7 @@ use crate::{
     node::Node,
     services::{ServiceError, leader::leader, retention::Timeline, status},
     text::duration,
+    warning::Warning,
 };
 
 /// The time after which a store that does not answer counts as failing.
@@ -48,6 +49,7 @@ const READ_LOG: &str = "the relay's log names the cause";
 #[derive(Default)]
 pub(crate) struct Health {
     obstacle: Cached<Option<Obstacle>>,
+    obstacle_warning: Warning,
     report: Cached<Vec<Finding>>,
     quarantine: QuarantineCheck,
     /// The clock at the last report, and its last step.
@@ -69,10 +71,18 @@ impl Health {
             match timeout(TIMEOUT, store.check_writable()).await {
                 Ok(Ok(())) => None,
                 Ok(Err(Error::DiskFull)) => Some(Obstacle::Full),
-                _ => Some(Obstacle::Other),
+                Ok(Err(error)) => Some(self.log_obstacle(&error.to_string())),
+                Err(_) => Some(self.log_obstacle("the store has not answered in time")),
             }
         };
         self.obstacle.get(|_| ask).await
+    }
+
+    fn log_obstacle(&self, error: &str) -> Obstacle {
+        if self.obstacle_warning.is_due(std::time::Instant::now()) {
+            tracing::warn!(error, "no event can be stored");
+        }
+        Obstacle::Other
     }
 
     async fn writes(&self, node: &Node) -> Finding {

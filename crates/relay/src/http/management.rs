@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     node::ChangeError,
+    reason::STORE_FAILED,
     settings::{Action, Call, Change, METHODS, Operator, Settings, Subject, Value},
 };
 
@@ -63,7 +64,11 @@ pub(super) async fn call(site: &Site, request: Request) -> Response {
 async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, String)> {
     let (node, (parts, body)) = (&site.node, request.into_parts());
     let refuse = |status| move |error: String| (status, error);
-    let failed = |error: esker_coord_api::Error| (StatusCode::SERVICE_UNAVAILABLE, error.report());
+    // Any key gets this far, so the cause goes only to the log.
+    let failed = |error: esker_coord_api::Error| {
+        tracing::warn!(error = error.report(), "a management call failed");
+        (StatusCode::SERVICE_UNAVAILABLE, STORE_FAILED.to_owned())
+    };
     let body = to_bytes(body, CALL_MAX).await;
     let body = body.map_err(|_| format!("the request is too large: the limit is {CALL_MAX} bytes"));
     let body = body.map_err(refuse(StatusCode::PAYLOAD_TOO_LARGE))?;

@@ -42,6 +42,8 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
         &relay.slow_queries.count,
         overflows,
     );
+    let is_leader = u8::from(site.services.leadership.is_leading());
+    MetricFamily::new(&mut text, "esker_leader", "1 if this node is the leader.").sample(&[], is_leader);
     levels(&mut text, &findings, peer.is_inside);
     for panel in &site.surface.panels {
         panel.metrics(&mut text, peer.is_inside);
@@ -86,6 +88,7 @@ fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overf
         ("clients_disconnected_idle_total", &counters.idle, "Clients that were idle for too long."),
         ("clients_disconnected_violation_total", &counters.violations, "Clients that violated the protocol."),
         ("clients_disconnected_memory_total", &counters.over_memory, "Clients that held the most memory when the budget was exceeded."),
+        ("clients_disconnected_store_total", &counters.cut_off, "Clients of a relay that could not reach its store."),
     ] {
         MetricFamily::new(text, &format!("esker_{name}"), help).sample(&[], counter.get());
     }

@@ -195,7 +195,7 @@ pub(super) struct Edit<'n> {
 impl<'n> Edit<'n> {
     pub(super) async fn begin(node: &'n Node) -> Result<Self, TurnError> {
         Ok(Self {
-            turn: node.begin().await?,
+            turn: node.begin_short().await?,
             usage: usage(node).await?,
             unreferenced: unreferenced(node).await?,
             owners: BTreeMap::new(),

@@ -247,7 +247,7 @@ async fn check_records(
     });
     let mut problems: Vec<_> = damaged.collect();
     for name in expected.damaged.iter().filter(|_| how.sets_aside) {
-        let mut turn = node.begin().await?;
+        let mut turn = node.begin_short().await?;
         catalog::save(&mut turn, &catalog::loss(&name[FILES.len()..], None), Some(&true)).await?;
         turn.save_state(name, None).await?;
         turn.commit().await?;
@@ -256,7 +256,7 @@ async fn check_records(
         return Ok(problems);
     }
     let mut turn = if how.repairs {
-        Some(node.begin().await?)
+        Some(node.begin_short().await?)
     } else {
         None
     };

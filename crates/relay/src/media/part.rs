@@ -100,7 +100,7 @@ async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
     let bytes_of = |record: &[u8]| serde_json::from_slice(record).ok().map(|file: File| file.name);
     let mut records = Records::new(&*source.store, ALL);
     while let Some(page) = records.next().await? {
-        let mut turn = target.begin().await?;
+        let mut turn = target.begin_short().await?;
         for (name, record) in page.into_iter().filter(|(name, _)| name != UNREFERENCED) {
             let own = turn.state(&name).await?;
             if own.as_ref() != Some(&record) {

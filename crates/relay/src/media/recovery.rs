@@ -135,7 +135,7 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
     }
     let mut records = Records::new(&*restore.previous.store, TOMBSTONES);
     while let Some(page) = records.next().await? {
-        let mut turn = restore.node.begin().await?;
+        let mut turn = restore.node.begin_short().await?;
         for (name, record) in page {
             if restore.node.blob::<i64>(&name).await? < serde_json::from_slice::<i64>(&record).ok() {
                 turn.save_state(&name, Some(record)).await?;

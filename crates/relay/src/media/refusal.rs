@@ -171,10 +171,7 @@ impl From<TurnError> for Refusal {
         );
         match error {
             TurnError::Events(esker_events_api::Error::DiskFull) => Self::NO_SPACE,
-            _ => Self::new(
-                Reason::Unavailable,
-                "the relay's store has failed; try again later",
-            ),
+            _ => Self::new(Reason::Unavailable, crate::reason::STORE_FAILED),
         }
     }
 }

@@ -70,7 +70,7 @@ impl Node {
         &self,
         decide: impl FnOnce(&Settings) -> Result<Vec<Record>, String>,
     ) -> Result<i64, ChangeError> {
-        let mut turn = self.begin().await?;
+        let mut turn = self.begin_short().await?;
         let mut draft = SettingsDraft::begin(self, &mut turn).await?;
         let records = decide(&draft.after).map_err(ChangeError::Invalid)?;
         draft.add(records.clone());

@@ -82,7 +82,7 @@ pub(crate) trait VisibilityRule: Send + Sync {
     fn may_gain_by_auth(&self, viewer: &Viewer, filter: &Filter) -> bool;
 }
 
-/// The reason why an event is not admitted. Its text is that of the `OK`.
+/// The reason why an event is not admitted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdmissionError {
     /// The rules refuse the event.
@@ -92,7 +92,7 @@ pub(crate) enum AdmissionError {
     #[error("{0}")]
     Damaged(Reason),
     /// The store has failed, so another attempt may pass.
-    #[error("{}", Reason::error(.0))]
+    #[error("{}", Reason::error(&.0.to_string()))]
     Store(Error),
 }
 

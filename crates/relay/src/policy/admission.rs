@@ -77,7 +77,7 @@ pub(super) fn waiver(
         match withdraws(&node, &event).await {
             Ok(true) => Verdict::Accept,
             Ok(false) => refused,
-            Err(error) => Verdict::refuse(Refusal::Other, Reason::error(error)),
+            Err(error) => Verdict::refuse(Refusal::Other, Reason::failure(&error)),
         }
     }))
 }

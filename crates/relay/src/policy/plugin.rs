@@ -273,7 +273,7 @@ impl Reply {
                 Ok(filters) => ReadVerdict::Narrow(filters),
                 Err(error) => {
                     let detail = format!("the relay's read policy returned an invalid filter: {error}");
-                    ReadVerdict::Refuse(Reason::error(detail).into())
+                    ReadVerdict::Refuse(Reason::error(&detail).into())
                 }
             },
             // A shadow rejection pretends to accept an event. A read has no event, so it is refused openly.

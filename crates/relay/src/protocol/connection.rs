@@ -24,6 +24,9 @@ const OVER_MEMORY: &str = "the relay is low on memory, and this connection was a
 /// The reason for which a connection from a blocked address is closed.
 const BLOCKED: &str = "this IP address is blocked";
 
+/// The reason for which all connections are closed when the store cannot be reached.
+const CUT_OFF: &str = "the relay cannot reach its store";
+
 /// Serves a connection until it has ended.
 ///
 /// Reading, writing and answering queries share one task. So the end of one ends the others, and an idle
@@ -51,9 +54,9 @@ pub(crate) async fn run(
     let is_open = tokio::select! {
         is_open = async { repoll(pin!(exchange(&relay, &session, &mut source, &mut sink))).await } => is_open,
         () = relay.reached(Phase::Ended) => false,
-        () = follow_settings(&relay, &session, address) => {
-            session.outbound().abort(1008, BLOCKED);
-            matches!(timeout(relay.limits.close_timeout(), sink.close(1008, BLOCKED)).await, Ok(Ok(())))
+        (code, reason) = dismissal(&relay, &session, address) => {
+            session.outbound().abort(code, reason);
+            matches!(timeout(relay.limits.close_timeout(), sink.close(code, reason)).await, Ok(Ok(())))
         }
         () = account.revoked() => {
             relay.node.counters.over_memory.increment();
@@ -67,6 +70,17 @@ pub(crate) async fn run(
     if is_open {
         // A peer that does not answer the close frame in time is disconnected anyway.
         let _ = timeout(relay.limits.close_timeout(), source.discard_rest()).await;
+    }
+}
+
+/// Waits until the relay may no longer serve this client, and returns the code and the reason of the close frame.
+async fn dismissal(relay: &Relay, session: &Session, address: IpAddr) -> (u16, &'static str) {
+    tokio::select! {
+        () = follow_settings(relay, session, address) => (1008, BLOCKED),
+        () = relay.cut_off.notified() => {
+            relay.node.counters.cut_off.increment();
+            (1013, CUT_OFF)
+        }
     }
 }
 

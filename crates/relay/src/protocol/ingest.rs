@@ -29,6 +29,7 @@ use std::{
     sync::atomic::Ordering::Relaxed,
     task::{Context, Waker},
     thread,
+    time::Instant,
 };
 
 use esker_events_api::{Clock, Outcome, Rejection, admission, audience};
@@ -296,7 +297,8 @@ impl Shared {
                 let (failed, waiting): (Vec<_>, _) = parsed.into_iter().partition(decided);
                 for Checked { incoming, event, .. } in failed {
                     self.node.counters.events_failed.increment();
-                    incoming.answer(event.id(), false, &Reason::error(&error));
+                    log_failure(&self.node, &error.to_string());
+                    incoming.answer(event.id(), false, &Reason::failure(&error));
                 }
                 return waiting;
             }
@@ -517,8 +519,23 @@ async fn answer_batch(node: &Node, batch: Vec<Accepted>, results: Vec<Handled>) 
 
 fn answer(node: &Node, incoming: IncomingEvent, event: &Event, outcome: &Outcome) {
     count_outcome(node, &incoming, event, outcome);
-    let (accepted, message) = outcome.reply();
-    incoming.answer(event.id(), accepted, &Reason::parse(message));
+    if let Outcome::Failed(cause) = outcome {
+        log_failure(node, cause);
+    }
+    let (is_accepted, reason) = Reason::of_outcome(outcome);
+    incoming.answer(event.id(), is_accepted, &reason);
+}
+
+/// Logs why an event was not stored, which its client is not told.
+fn log_failure(node: &Node, error: &str) {
+    let counters = &node.counters;
+    if counters.insert_warning.is_due(Instant::now()) {
+        tracing::warn!(
+            error,
+            failed = counters.events_failed.get(),
+            "an event could not be stored"
+        );
+    }
 }
 
 fn refuse(node: &Node, incoming: IncomingEvent, event: &Event, refusal: Refusal, reason: &Reason) {

@@ -29,7 +29,7 @@ use crate::{
     net::transport::websocket::DeflatePool,
     node::Node,
     policy::{Policies, Policy, ReadPolicy},
-    protocol::Relay,
+    protocol::{Relay, store_watch},
     services::{self, Service, Services, activity::Activity, leader::Leadership},
     settings::{Fixed, Rules, Settings},
     state,
@@ -190,6 +190,7 @@ impl Builder {
             #[cfg(feature = "serve-tls")]
             tls: None,
             memory,
+            store_check_interval: store_watch::INTERVAL,
         })
     }
 
@@ -270,7 +271,7 @@ impl Builder {
             features::extensions(&self.hooks),
         );
         let room_services = community::services(&node);
-        let handlers = Handlers::new(&node, [community::handlers(), self.handlers].concat());
+        let handlers = Handlers::new(&node, community::handlers(), self.handlers);
         let hook_panel = HookPanel::new(&self.hooks);
         let hook_services = hooks::services(&handlers, self.hooks, &self.connector)?;
         let own_policies = [vec![handlers.policy()], community::policies(&node)].concat();

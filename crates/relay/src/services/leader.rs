@@ -1,6 +1,9 @@
 //! The node that does the work of which there is one for all nodes of a store.
 
-use std::net::SocketAddr;
+use std::{
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use esker_coord_api::internal::inspect_without_streams;
 use esker_coord_api::{BoxFuture, Error, Inspection, Lock, Outcome, Store};
@@ -20,6 +23,23 @@ pub(crate) struct Leadership {
     store: Store,
     /// The name of this node.
     owner: String,
+    is_leading: AtomicBool,
+}
+
+/// Marks a node as the leader until it is dropped.
+struct Leading<'l>(&'l AtomicBool);
+
+impl<'l> Leading<'l> {
+    fn new(is_leading: &'l AtomicBool) -> Self {
+        is_leading.store(true, Relaxed);
+        Self(is_leading)
+    }
+}
+
+impl Drop for Leading<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Relaxed);
+    }
 }
 
 impl Leadership {
@@ -29,6 +49,7 @@ impl Leadership {
         Self {
             store,
             owner: format!("{place} {}", hex::encode(&random::<8>())),
+            is_leading: AtomicBool::new(false),
         }
     }
 
@@ -36,9 +57,15 @@ impl Leadership {
         &self.owner
     }
 
+    /// Returns `true` while this node does the leader's work. It does not ask the store (RELAY-213).
+    pub(crate) fn is_leading(&self) -> bool {
+        self.is_leading.load(Relaxed)
+    }
+
     /// Does some work as the leader, as soon as no other node leads. The lock stays until [`resign`](Self::resign).
     pub(crate) async fn once<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         let lock = self.store.wait_for_lock(LOCK, &self.owner, TTL).await?;
+        let _leading = Leading::new(&self.is_leading);
         tokio::select! {
             done = work => Ok(done),
             lost = lock.keep(TTL) => lost.and(Err(Error::database("lost the leader lock", Outcome::Unknown))),
@@ -114,7 +141,7 @@ mod tests {
         for (seconds, expected) in [(0, false), (TTL - 1, false), (1, true)] {
             clock.advance(seconds);
             assert!(leading.as_mut().now_or_never().is_none());
-            assert_eq!(leads.get(), expected);
+            assert_eq!((leads.get(), node.is_leading()), (expected, expected));
         }
     }
 }

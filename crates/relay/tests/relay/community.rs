@@ -36,7 +36,7 @@ mod hooks;
 mod joining;
 mod members;
 mod model;
-mod nodes;
+pub(crate) mod nodes;
 mod operating;
 mod person;
 mod privacy;

@@ -23,6 +23,7 @@ mod mirrors;
 mod model;
 mod once;
 mod order;
+mod outages;
 mod plugins;
 mod policies;
 mod proxies;

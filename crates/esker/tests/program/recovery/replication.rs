@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use esker_testing::postgres::Server;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{ask, folder, health, notes, offer};
 use crate::support::{Client, Relay, Running, lines, until, wait_for_line};
@@ -88,4 +88,41 @@ async fn store_k11_a_replica_that_is_promoted_beside_its_primary_is_left_out() {
         "{found:?}"
     );
     wait_for_line(&mut relay.stderr, "not a physical standby");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_210_health_checks_and_doctor_fail_while_commits_wait_for_a_standby() {
+    let primary = Server::start();
+    let standby = primary.standby();
+    let store = format!("{}?silence_timeout=1s", primary.admin());
+    let folder = folder(&format!("store = '{store}'\nsearch.enabled = false"));
+    let mut relay = Relay::start(&folder, &[]);
+    let answers = |relay: &Relay, status: &str| {
+        let has_status = |path| {
+            relay
+                .request(&format!("GET {path} HTTP/1.1\r\nConnection: close"), "")
+                .starts_with(status)
+        };
+        has_status("/healthz") && has_status("/readyz")
+    };
+    let fail_over = || {
+        let report: Value = serde_json::from_str(&folder.run(&["doctor", "--json"]).stdout).unwrap();
+        let mut checks = report["checks"].as_array().unwrap().iter();
+        checks.find(|check| check["check"] == "fail-over").unwrap()["status"].clone()
+    };
+
+    offer(&relay, &notes("first", 1)).await;
+    primary.ask("ALTER SYSTEM SET synchronous_standby_names = '*'");
+    primary.ask("SELECT pg_reload_conf()");
+    until(async || primary.ask("SELECT sync_state FROM pg_stat_replication") == "sync").await;
+    assert_eq!(fail_over(), "ok");
+
+    standby.stop("fast");
+    until(async || answers(&relay, "HTTP/1.1 503")).await;
+    wait_for_line(&mut relay.stderr, "no synchronous standby");
+    assert_eq!(fail_over(), "problem");
+
+    standby.start_again();
+    until(async || answers(&relay, "HTTP/1.1 200")).await;
 }

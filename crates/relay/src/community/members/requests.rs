@@ -69,9 +69,11 @@ pub(super) async fn invite_for(
             entries.push(InviteRecord::Invite(invite.clone()));
             Ok(entries.into_iter().map(Record::from).collect())
         };
-        node.change_in_turn(decide).await.map_err(Reason::error)?;
+        node.change_in_turn(decide)
+            .await
+            .map_err(|error| Reason::failure(&error))?;
     }
-    let signer = node.signer().await.map_err(Reason::error)?;
+    let signer = node.signer().await.map_err(|error| Reason::failure(&error))?;
     Ok(Some(signer.sign(
         INVITE,
         &[vec!["-"], vec!["claim", &invite.code]],

@@ -216,6 +216,9 @@ impl Policy for AnswerRules {
             };
             match decided {
                 Ok(()) => Verdict::Accept,
+                Err(AdmissionError::Store(error)) => {
+                    Verdict::refuse(Refusal::Policy, Reason::failure(&error))
+                }
                 Err(error) => Verdict::refuse(Refusal::Policy, error.to_string()),
             }
         }))

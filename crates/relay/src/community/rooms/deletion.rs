@@ -17,7 +17,7 @@ const NOT_UNDOABLE: &str = "no deleted room has this id, or the room is already 
 
 /// Brings back a deleted room with its description, members, codes and events.
 pub(crate) async fn undelete(node: &Node, id: &str) -> Result<(), ChangeError> {
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
     let Some(room) = draft.get(id).filter(|room| room.undoable_since().is_some()) else {
         return Err(ChangeError::Invalid(NOT_UNDOABLE.into()));
@@ -94,7 +94,7 @@ pub(crate) async fn purge(node: &Node, id: &str) -> Result<(), ChangeError> {
 
 /// Returns `false` if the room has no deletion to make final. `expired` is the time of a deletion that no operator has purged.
 pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Result<bool, ChangeError> {
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
     let room = draft.get(id).unwrap_or_default();
     let since = room.undoable_since();

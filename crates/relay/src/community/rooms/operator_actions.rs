@@ -36,7 +36,7 @@ async fn act(node: &Node, id: &str, kind: u16, mut tags: Tags) -> Result<(), Cha
         .await?
         .keys()
         .sign(kind, node.clock.now(), &tags, "");
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     match handler::handle_own(node, &mut turn, event)
         .await
         .map_err(Error::Engine)?
@@ -84,7 +84,7 @@ pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
         act(node, id, DELETE_ROOM, Tags::new()).await?;
         return deletion::finalize(node, id, None).await.map(drop);
     }
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
     let mut about = draft.get(id).unwrap_or_default().about.clone();
     if !about.is_deleted {
@@ -126,7 +126,7 @@ pub(crate) async fn adopt(
     admin: PublicKey,
     is_public: bool,
 ) -> Result<(), ChangeError> {
-    let mut turn = node.begin().await?;
+    let mut turn = node.begin_short().await?;
     check_orphaned(node, id).await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
     let flags = [Flag::Private, Flag::Restricted, Flag::Closed]

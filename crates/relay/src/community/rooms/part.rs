@@ -52,7 +52,7 @@ impl Part for Rooms {
             self.read(node).await?;
             let mut problems = Vec::from_iter(self.check_records(node, repair).await?);
             for part in self.all().chunks(AT_ONCE) {
-                let mut turn = node.begin().await?;
+                let mut turn = node.begin_short().await?;
                 let mut draft = RoomDraft::begin(node, &mut turn).await?;
                 for (id, _) in part {
                     draft.touch(id);
@@ -138,7 +138,7 @@ impl Part for Rooms {
             rooms.retain(|(_, room)| leavers(room, vanished, now).next().is_some());
             for part in rooms.chunks(AT_ONCE) {
                 let mut edits = Edits::new();
-                let mut turn = node.begin().await?;
+                let mut turn = node.begin_short().await?;
                 let mut draft = RoomDraft::begin(node, &mut turn).await?;
                 for (id, _) in part {
                     edits.extend(leavers(draft.touch(id), vanished, now).map(|edit| (id.clone(), edit)));
@@ -196,7 +196,7 @@ impl Rooms {
             names.concat()
         );
         if repair {
-            let mut turn = node.begin().await?;
+            let mut turn = node.begin_short().await?;
             let mut draft = RoomDraft::begin(node, &mut turn).await?;
             let own = node.signer().await?.public_key();
             let ids = closed.iter().map(|(id, _)| &**id);

@@ -202,7 +202,7 @@ impl Policy for TimelineReferences {
             let reason = match previous.look_up(&id, &room, author, missing).await {
                 Ok(true) => return Verdict::Accept,
                 Ok(false) => Reason::invalid("a `previous` tag names an event that this relay does not have"),
-                Err(error) => Reason::error(error),
+                Err(error) => Reason::failure(&error),
             };
             Verdict::refuse(Refusal::Policy, reason)
         }))

@@ -16,7 +16,7 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
     let mut rooms = node.part::<Rooms>().all();
     rooms.retain(|(_, room)| !room.about.is_deleted && !room.is_damaged);
     for part in rooms.chunks(AT_ONCE) {
-        let mut turn = node.begin().await?;
+        let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         for (id, _) in part {
             draft.touch(id);

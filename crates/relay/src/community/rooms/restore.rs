@@ -105,7 +105,7 @@ fn grants(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Edit> {
 /// Commits edits with their notices and lists.
 async fn store(node: &Node, edits: &[(String, Edit)]) -> Result<(), ServiceError> {
     for part in edits.chunks(AT_ONCE).map(<[_]>::to_vec) {
-        let mut turn = node.begin().await?;
+        let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         let record = draft.edit(part.clone());
         let notices = draft.confirm(&part, &record);

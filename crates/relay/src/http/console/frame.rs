@@ -44,6 +44,14 @@ pub(crate) type Page = Result<Response, Failed>;
 /// An error of a store.
 pub(crate) struct Failed(String);
 
+impl Failed {
+    /// Keeps the cause from someone who is not known to be an operator (RELAY-212).
+    pub(super) fn hidden(error: impl std::error::Error) -> Self {
+        tracing::warn!(%error, "a sign-in could not be checked");
+        Self("the relay's log names the cause".to_owned())
+    }
+}
+
 impl<E: std::error::Error> From<E> for Failed {
     fn from(error: E) -> Self {
         Self(error.to_string())

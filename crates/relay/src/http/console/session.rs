@@ -51,7 +51,7 @@ pub(super) async fn operator(site: &Site, parts: &Parts) -> Result<Operator, Box
     }
     for token in tokens(&parts.headers) {
         let checked = check(site, token, NAME).await;
-        if let Some((operator, _)) = checked.map_err(|error| Failed::from(error).into_response())? {
+        if let Some((operator, _)) = checked.map_err(|error| Failed::hidden(error).into_response())? {
             return Ok(operator);
         }
     }
@@ -204,7 +204,7 @@ pub(super) async fn sign_in(State(site): State<Arc<Site>>, request: Request) -> 
         Err(error) => return refuse(&error),
     };
     let operator = Operator::Key(signed.key);
-    node.read_changes().await?;
+    node.read_changes().await.map_err(Failed::hidden)?;
     if let Err(error) = node.settings().may(operator, Action::Look) {
         return refuse(&error);
     }
@@ -221,7 +221,7 @@ pub(super) async fn open_link(
     headers: HeaderMap,
 ) -> Page {
     let token = field(query.unwrap_or_default().as_bytes(), TOKEN);
-    if let Some((operator, id)) = check(&site, &token, TOKEN).await?
+    if let Some((operator, id)) = check(&site, &token, TOKEN).await.map_err(Failed::hidden)?
         && site.node.use_token(id).await?
     {
         return begin(&site, operator, &headers).await;

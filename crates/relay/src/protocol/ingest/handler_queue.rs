@@ -9,10 +9,15 @@ use std::{
 };
 
 use esker_events_api::Outcome;
+use esker_nostr::EventFields as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{Accepted, answer_batch, insert};
-use crate::handlers::{Handled, Handlers, Incoming, blamed};
+use super::{Accepted, answer_batch, count_outcome, insert};
+use crate::{
+    handlers::{Handled, HandlerError, Handlers, Incoming, blamed},
+    node::Node,
+    reason::Reason,
+};
 
 /// The most events without a handler that are inserted together.
 const PLAIN_BATCH: usize = 1024;
@@ -122,12 +127,24 @@ async fn handle(handlers: &Handlers, handler: usize, batch: Vec<Accepted>) {
                     vec![Handled::Inserted(refused.outcome.clone())]
                 }
                 None => {
-                    let error = esker_coord_api::with_sources(&*error);
-                    tracing::warn!(error, events = part.len(), "a write turn failed");
-                    vec![Handled::Inserted(Outcome::Failed(error)); part.len()]
+                    fail(node, part, &error);
+                    continue;
                 }
             },
         };
         answer_batch(node, part, results).await;
+    }
+}
+
+/// Answers the events of a turn that has failed. Clients see a handler's own errors, but not the database's.
+fn fail(node: &Node, events: Vec<Accepted>, error: &HandlerError) {
+    let reason = Reason::failure(&**error);
+    let error = esker_coord_api::with_sources(&**error);
+    tracing::warn!(error, events = events.len(), "a write turn failed");
+
+    let outcome = Outcome::Failed(error);
+    for Accepted { incoming, event } in events {
+        count_outcome(node, &incoming, &event, &outcome);
+        incoming.answer(event.id(), false, &reason);
     }
 }

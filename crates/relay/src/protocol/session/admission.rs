@@ -143,7 +143,7 @@ impl Session {
             return Ok(false);
         }
         let is_shut_out = self.visibility().is_shut_out(filters).await;
-        is_shut_out.map_err(Reason::error)
+        is_shut_out.map_err(|error| Reason::failure(&error))
     }
 
     /// Checks that nothing was revoked while a request waited.

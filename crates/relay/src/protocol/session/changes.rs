@@ -142,7 +142,7 @@ impl Session {
                     }
                     Refusal::Failed(error) => {
                         self.note_failure(&error);
-                        self.send_changes_error(subscription.id(), &Reason::error(error));
+                        self.send_changes_error(subscription.id(), &Reason::failure(&error));
                     }
                 }
             }

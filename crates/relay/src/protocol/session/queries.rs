@@ -310,7 +310,7 @@ impl Session {
 
     fn failed(&self, id: &str, error: &Error) {
         self.note_failure(error);
-        self.send(&RelayMessage::Closed(id, Reason::error(error).message()));
+        self.send(&RelayMessage::Closed(id, Reason::failure(error).message()));
     }
 
     /// Counts and logs a query that failed.

@@ -305,7 +305,7 @@ impl Session {
             }
             Refusal::Failed(error) => {
                 self.note_failure(error);
-                self.send_neg_err(id, &Reason::error(error));
+                self.send_neg_err(id, &Reason::failure(error));
             }
         }
     }

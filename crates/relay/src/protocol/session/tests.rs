@@ -44,7 +44,7 @@ fn session_with_read_policies(store: &Arc<MemoryStore>, read_policies: Vec<Arc<d
     );
     let policies = Arc::new(Policies::new(&node, Vec::new()));
     let relay = Relay::start(
-        &crate::handlers::Handlers::new(&node, Vec::new()),
+        &crate::handlers::Handlers::new(&node, Vec::new(), Vec::new()),
         policies,
         read_policies,
         Budget::new(1 << 30),

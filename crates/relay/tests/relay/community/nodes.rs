@@ -152,7 +152,7 @@ impl Nodes {
     }
 }
 
-fn database_with_tables() -> Database {
+pub(crate) fn database_with_tables() -> Database {
     let database = Database::from_template("relay", async |url: &str| {
         let (events, _coordination) = open(url).await;
         events.close().await;
@@ -160,7 +160,7 @@ fn database_with_tables() -> Database {
     database.with_new_event_log()
 }
 
-pub(super) async fn open(url: &str) -> (Arc<dyn EventStore>, Store) {
+pub(crate) async fn open(url: &str) -> (Arc<dyn EventStore>, Store) {
     let preset = Preset::from(Settings {
         search: false,
         ..Settings::relay("wss://relay.example")

@@ -1,0 +1,225 @@
+//! A relay whose PostgreSQL server cannot be reached (RELAY-211 to 214).
+
+use std::{sync::Arc, time::Duration};
+
+use esker_db_api::BoxFuture;
+use esker_nostr::{Event, EventFields as _};
+use esker_relay::{
+    Builder, Config, Handled, Handler, HandlerError, Incoming, Node, Server, Turn,
+    internal::with_store_check_interval,
+};
+use esker_testing::{postgres::Database, wire::Wire};
+use serde_json::json;
+
+use crate::{
+    administration::call_as,
+    community::nodes::{database_with_tables, open},
+    support::{Raw, TestRelay, config, note, sign, until},
+};
+
+/// Starts a relay behind a wire. The wire's URL has two hosts, so that errors name them.
+async fn start(database: &Database, builder: Builder, check_interval: Duration) -> (TestRelay, Wire) {
+    let wire = Wire::to(&database.url());
+    let (user, rest) = wire.url().rsplit_once('@').unwrap();
+    let (host, _) = rest.split_once('/').unwrap();
+    let (events, coordination) = open(&format!("{user}@{host},{rest}")).await;
+    let config = Config {
+        coordination: Some(coordination),
+        ..config()
+    };
+
+    let builder = builder.config(config).rules(|rules| rules.has_members = true);
+    let mut server = builder.build(Arc::clone(&events)).unwrap();
+    with_store_check_interval(&mut server, check_interval);
+    (TestRelay::run(server, events), wire)
+}
+
+const NEVER: Duration = Duration::from_hours(1);
+
+/// A request to join, which a built-in handler answers.
+const JOIN: u16 = 28_934;
+
+async fn get(relay: &TestRelay, path: &str) -> String {
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
+        relay.address
+    );
+    let mut raw = Raw::open(relay).await;
+    let mut answer = raw.request(&request).await;
+    tokio::io::AsyncReadExt::read_to_string(&mut raw.0, &mut answer)
+        .await
+        .unwrap();
+    answer
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_211_a_relay_that_is_cut_off_closes_its_subscribers() {
+    let database = database_with_tables();
+    for fault in [Wire::cut, Wire::stall] {
+        let (relay, wire) = start(&database, Server::builder(), Duration::from_millis(100)).await;
+        let mut client = relay.connect().await;
+        assert!(client.req("live", r#"{"kinds":[1]}"#).await.is_empty());
+
+        fault(&wire);
+        let close = client.closed().await;
+        assert_eq!(
+            (u16::from(close.code), &*close.reason),
+            (1013, "the relay cannot reach its store")
+        );
+
+        wire.cut();
+        wire.mend();
+        let metrics = get(&relay, "/metrics").await;
+        assert!(
+            metrics.contains("\nesker_clients_disconnected_store_total 1\n"),
+            "{metrics}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_212_strangers_do_not_learn_the_databases_hosts() {
+    let database = database_with_tables();
+    let (relay, wire) = start(
+        &database,
+        Server::builder().rules(|rules| rules.has_rooms = true),
+        NEVER,
+    )
+    .await;
+    let mut client = relay.connect().await;
+    wire.cut();
+    let cause = async || relay.store.log().end().await.unwrap_err().to_string();
+    until(async || cause().await.contains("127.0.0.1:")).await;
+
+    let mut answers = vec![client.publish(&sign(1, JOIN, &[vec!["claim", "x"]], "")).await.1];
+    for (request, verb) in [
+        (json!(["REQ", "a", {"kinds": [1]}]), "CLOSED"),
+        (json!(["COUNT", "b", {"kinds": [1]}]), "CLOSED"),
+        (json!(["NEG-OPEN", "c", {"kinds": [1]}, "6100000200"]), "NEG-ERR"),
+        (json!(["CHANGES", "d", {"kinds": [1]}]), "CHANGES"),
+    ] {
+        client.send(&request).await;
+        answers.push(client.skip_to(verb).await.to_string());
+    }
+    answers.push(get(&relay, "/changes").await);
+    answers.push(
+        call_as(7, &relay, "supportedmethods", json!([]))
+            .await
+            .1
+            .to_string(),
+    );
+    for answer in answers {
+        assert!(
+            answer.contains("the relay's store has failed; try again later"),
+            "{answer}"
+        );
+    }
+
+    let sign_in = get(&relay, "/admin/session?token=x").await;
+    assert!(
+        sign_in.contains("names the cause") && !sign_in.contains("Postgres"),
+        "{sign_in}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_212_a_failed_insert_tells_its_client_nothing_about_the_database() {
+    let database = database_with_tables();
+    let wire = Wire::to(&database.url());
+    let relay = TestRelay::with_config(config(), open(wire.url()).await.0);
+    let mut client = relay.connect().await;
+    let refuse = "ALTER TABLE esker.events ADD CHECK (kind <> 1)";
+    database.client().await.batch_execute(refuse).await.unwrap();
+
+    let hidden = "error: the relay's store has failed; try again later";
+    assert_eq!(
+        client.publish(&note(1, 0, "refused")).await,
+        (false, hidden.into())
+    );
+    wire.cut();
+    assert_eq!(
+        client.publish(&note(1, 0, "cut off")).await,
+        (false, hidden.into())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_213_a_metric_says_which_node_leads() {
+    let database = database_with_tables();
+    let has = async |relay: &TestRelay, value: u8| {
+        get(relay, "/metrics")
+            .await
+            .contains(&format!("\nesker_leader {value}\n"))
+    };
+
+    let (mut first, _wire) = start(&database, Server::builder(), NEVER).await;
+    until(async || has(&first, 1).await).await;
+    let (second, _other_wire) = start(&database, Server::builder(), NEVER).await;
+    assert!(has(&second, 0).await);
+    first.stop();
+    until(async || has(&second, 1).await).await;
+}
+
+/// An application's handler.
+struct Tickets;
+
+const TICKET: u16 = 7_777;
+
+impl Handler for Tickets {
+    fn wants(&self, _: &Node, event: &Event) -> bool {
+        event.kind() == TICKET
+    }
+
+    fn handle<'a>(
+        &'a self,
+        _: &'a Node,
+        _: &'a mut Turn<'_>,
+        _: &'a [Incoming],
+    ) -> BoxFuture<'a, Result<Vec<Handled>, HandlerError>> {
+        Box::pin(async { Ok(vec![Handled::Accepted("".into())]) })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_214_only_the_turns_of_an_application_have_the_long_limit() {
+    let database = database_with_tables();
+    let wire = Wire::to(&database.url());
+    let (events, coordination) = open(wire.url()).await;
+    let config = Config {
+        coordination: Some(coordination),
+        ..config()
+    };
+    let builder = Server::builder().config(config).handler(Tickets);
+    let server = builder
+        .rules(|rules| rules.has_rooms = true)
+        .build(Arc::clone(&events))
+        .unwrap();
+    let node = Arc::clone(server.node());
+    let relay = TestRelay::run(server, events);
+    let mut client = relay.connect().await;
+
+    // A transaction's first limit is part of its `BEGIN`, and a longer one follows as a request of its own.
+    let lengthened = || {
+        let sent = wire.take_round_trips().concat();
+        let requests = sent.split('\0').filter(|request| !request.contains("BEGIN"));
+        requests
+            .filter(|request| request.contains("idle_in_transaction_session_timeout = 30000"))
+            .count()
+    };
+    lengthened();
+
+    assert_eq!(
+        client.publish(&sign(1, 9007, &[vec!["h", "room"]], "")).await,
+        (true, String::new())
+    );
+    assert_eq!(lengthened(), 0);
+    assert!(client.publish(&sign(1, TICKET, &[], "")).await.0);
+    assert_eq!(lengthened(), 1);
+    node.begin().await.unwrap().commit().await.unwrap();
+    assert_eq!(lengthened(), 1);
+}
