@@ -134,7 +134,7 @@ mod tests {
             });
         assert_eq!(
             (SCHEMA.upgrades.len(), sum),
-            (18, 5_947_250_624_211_845_926),
+            (18, 15_621_395_135_840_502_491),
             "functions.sql has changed: add an upgrade, which drops the functions whose arguments or results changed"
         );
     }

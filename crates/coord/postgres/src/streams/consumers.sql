@@ -43,6 +43,8 @@ BEGIN
         RAISE EXCEPTION 'the new offset must be above the old one' USING ERRCODE = 'invalid_parameter_value';
     END IF;
 
+    PERFORM {schema}.watch_client();
+
     -- Reading the offset also locks the consumer. A plain `save_offset` does not wait for that lock, but for the row's.
     saved := {schema}.get_offset(stream, consumer);
     IF saved = old_offset THEN

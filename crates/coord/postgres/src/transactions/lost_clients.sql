@@ -1,5 +1,5 @@
--- Lets the server end this transaction within 30 seconds if its client's host dies (CJ-61). The transaction has locked a job,
--- and claims skip locked jobs. A host that lives answers the keepalives, however long the transaction is idle.
+-- Lets the server end this transaction within 30 seconds if its client's host dies (CJ-61). The transaction has locked a job
+-- or a consumer, which no other worker can take over. A host that lives answers the keepalives, however long the transaction is idle.
 --
 -- Keepalives pause while an answer is unacknowledged, and `tcp_user_timeout` covers that case. Other systems than Linux would
 -- log each attempt to set it.

@@ -31,10 +31,16 @@ async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() 
         .await
         .unwrap()
         .get(0);
+    store.stream("orders").unwrap().publish("tea").await.unwrap();
     let before = limits(&client).await;
 
     for (settings, call, expected) in [
         ("", format!("ack_job({id}, {token})"), "10 2 30000 0"),
+        (
+            "",
+            "advance_offset('orders', 'totals', 0, 1)".to_owned(),
+            "10 2 30000 0",
+        ),
         (
             "",
             format!("save_step({id}, {token}, 'book', '1'::text)"),
