@@ -58,7 +58,7 @@ const NOTIFY: &str = "SELECT pg_notify($1, $2)::text";
 const SAVE_OFFSET: &str = "SELECT row_to_json(s)::text \
     FROM {schema}.save_consumer($1, $2, $3, $4::bigint, $5::bigint, $6::bigint) s";
 
-const GET_OFFSET: &str = "SELECT {schema}.lock_offset($1, $2, $3)::text";
+const GET_OFFSET: &str = "SELECT {schema}.lock_offset($1, $2, $3)::text FROM {schema}.watch_client()";
 
 const READ: &str = "SELECT coalesce(json_agg(json_build_object('offset', e.event_offset, 'created_at', e.created_at, \
         'key', e.key, 'payload', encode(e.payload, 'hex'))), '[]')::text \

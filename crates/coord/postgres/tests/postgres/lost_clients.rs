@@ -61,6 +61,13 @@ async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() 
     }
 
     let mut transaction = client.transaction().await.unwrap();
+    let mut effects = store.join(&mut transaction).unwrap();
+    effects.advance_offset("orders", "totals", 0, 1).await.unwrap();
+    drop(effects);
+    assert_eq!(limits(&transaction).await, "10 2 30000 0");
+    transaction.rollback().await.unwrap();
+
+    let mut transaction = client.transaction().await.unwrap();
     assert!(
         job.ack_in(&mut store.join(&mut transaction).unwrap())
             .await
