@@ -29,6 +29,12 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "full_matrix: runs with `./test --rest`, and not in the plain run")
 
 
+@pytest.fixture(autouse=True)
+def hide_missing_tools(monkeypatch):
+    """The full program would warn that this variable looks like a misspelt configuration key."""
+    monkeypatch.delenv("ESKER_TEST_MISSING", raising=False)
+
+
 def pytest_runtest_setup(item):
     """A test that needs Node has the word `node` or `js` in its name, its file's name or its parameters."""
     if MISSING_TOOLS & {"Node", "C++"} and {"node", "js"} & set(re.findall("[a-z]+", item.nodeid)):

@@ -154,8 +154,6 @@ def start_app(world, **settings):
 
 
 def configure(world, *flags):
-    # The full program would warn that this variable of ./test looks like a misspelt configuration key.
-    world.environment.pop("ESKER_TEST_MISSING", None)
     return world.run(PROGRAM, "--store", world.url, "queue", "configure", "mails", *flags, check=True).stderr
 
 

@@ -767,4 +767,12 @@ async fn ci_22_pages_and_metrics_stay_bounded_beside_many_streams_consumers_and_
         .map(|(metric, value)| format!("esker_consumer_{metric}{first} {value}\n"));
     let metrics = browser.sees("", &lines.each_ref().map(String::as_str)).await;
     assert_eq!(metrics.matches("esker_consumer_lag_events{").count(), 100);
+
+    let (_, alerts) = include_str!("../../../../packaging/alerts.yml")
+        .split_once("name: esker-jobs")
+        .unwrap();
+    let words = alerts.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    for name in words.filter(|word| word.starts_with("esker_")) {
+        assert!(metrics.contains(&format!("# HELP {name} ")), "{name}");
+    }
 }

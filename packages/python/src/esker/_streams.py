@@ -73,6 +73,8 @@ class _StreamCalls:
     def publish(self, stream: str, payload: Any, *, key: str | None = None, connection: Any = None) -> int:
         """Appends an event to a stream, and returns its offset."""
         body = {"stream": stream, "payload": payload, "key": key}
+        if connection is None:
+            return int(self._write("publish", body))
         return int(self._do(connection, "publish", body, _sql.publish(stream, payload, key)))
 
     async def apublish(self, stream: str, payload: Any, *, key: str | None = None, connection: Any = None) -> int:
