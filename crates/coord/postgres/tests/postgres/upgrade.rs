@@ -185,7 +185,7 @@ async fn db_59_roles_get_their_rights_on_the_tables_that_an_upgrade_adds() {
     let with_other_rights = "SELECT relname::text FROM pg_class
         WHERE relnamespace = 'esker'::regnamespace AND relkind = 'r' AND NOT (
             has_table_privilege('public', oid, 'SELECT') AND has_table_privilege('public', oid, 'INSERT')
-            AND NOT has_table_privilege('public', oid, 'DELETE'))";
+            AND NOT has_table_privilege('public', oid, 'UPDATE'))";
     let tables = client.query(with_other_rights, &[]).await.unwrap();
     let tables: Vec<String> = tables.iter().map(|row| row.get(0)).collect();
     assert_eq!(tables, [""; 0]);

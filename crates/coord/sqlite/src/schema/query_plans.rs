@@ -166,6 +166,7 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         "SCAN esker_streams USING",
         "SCAN esker_schedules USING",
         "SCAN CONSTANT ROW",
+        "CORRELATED SCALAR SUBQUERY",
     ];
     for statement in [
         dead::DELETE_OLD,
