@@ -83,8 +83,10 @@ pub(super) fn check_expiries(entries: &[Entry]) -> Result<(), Breach> {
     for (claim, (timeout, renewals)) in open {
         let position = renewals[renewals.len() - 1];
         let last_sign = &entries[position];
-        // The last renewal may have arrived after its worker had given up, so the term before it counts too.
-        let term = entries[renewals[renewals.len().saturating_sub(2)]].time..last_sign.time + timeout;
+        // The last renewal and its retries may have been unconfirmed when the worker gave up, so the term before them counts too.
+        let times = renewals.iter().map(|renewal| entries[*renewal].time);
+        let earlier = times.rev().find(|time| *time + timeout / 4 <= last_sign.time);
+        let term = earlier.unwrap_or(entries[renewals[0]].time)..last_sign.time + timeout;
         if cancelled.contains(&claim.job) || was_hindered(entries, last_sign.process, &term, timeout) {
             continue;
         }
