@@ -67,7 +67,7 @@ class Cluster:
         for statement in from_manual("roles.sql").splitlines()[1:]:
             self.query("postgres", statement)
         # A client with a list of hosts gives up at a standby that lacks its database.
-        lagging = "SELECT FROM pg_stat_replication WHERE replay_lsn < pg_current_wal_flush_lsn()"
+        lagging = "SELECT pid FROM pg_stat_replication WHERE replay_lsn < pg_current_wal_flush_lsn()"
         wait_until("the standbys have the databases", lambda: not self.query("postgres", lagging))
         self.query("app", "CREATE TABLE effects (number bigint, at float8); GRANT ALL ON effects TO app")
         for name in RELAYS:

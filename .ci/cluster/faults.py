@@ -65,7 +65,7 @@ def standbys_killed(cluster: Cluster) -> Iterator[None]:
 
 def relay_in_write(name: str, fail: HostFault) -> Injection:
     """The relay fails while it queues for the writers' lock, so it then gets the lock and cannot release it."""
-    waiting = f"SELECT FROM pg_stat_activity WHERE application_name = '{name}' AND wait_event_type = 'Lock'"
+    waiting = f"SELECT pid FROM pg_stat_activity WHERE application_name = '{name}' AND wait_event_type = 'Lock'"
 
     @contextmanager
     def inject(cluster: Cluster) -> Iterator[None]:
@@ -116,6 +116,7 @@ FAULTS = {
     "standby-frozen": Fault(server("synchronous", Host.frozen), outage=30, job_delay=45),
     "standby-cut-off": Fault(server("synchronous", Host.cut_off), outage=30, job_delay=45),
     "standbys-killed": Fault(standbys_killed, lasts=15, victims=ALL_WRITES, must_stall="relay1 write", job_delay=45),
+    # Each relay fails once, so one of these faults hits the leader.
     "relay-killed": Fault(relay_in_write("relay2", Host.killed), victims=("relay2",)),
     # `silence_timeout` is 5.
     "relay-frozen": Fault(

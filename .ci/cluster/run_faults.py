@@ -9,7 +9,7 @@ import verdicts
 from deployment import RELAYS, Cluster
 from faults import FAULTS, Fault
 from hosts import LOGS, Failure, wait_until
-from traffic import Subscriber, Traffic
+from traffic import TRY_AGAIN_LATER, Subscriber, Traffic
 from verdicts import Period
 
 
@@ -48,7 +48,11 @@ def apply(fault: Fault, cluster: Cluster, traffic: Traffic) -> list[str]:
                 wait_until("the jobs are done", lambda: jobs_are_done(cluster, traffic, injected + fault.lasts))
             if relay := fault.closes_subscribers_of:
                 remaining = injected + 70 - time.monotonic()
-                wait_until(f"{relay} closes its subscriber", lambda: subscribers[relay].close_code == 1013, remaining)
+                wait_until(
+                    f"{relay} closes its subscriber",
+                    lambda: subscribers[relay].close_code == TRY_AGAIN_LATER,
+                    remaining,
+                )
         except Failure as failure:
             problems.append(str(failure))
     repaired = time.monotonic()

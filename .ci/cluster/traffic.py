@@ -21,6 +21,10 @@ GENERATOR = "79be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
 ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 CHALLENGE_TAG = hashlib.sha256(b"BIP0340/challenge").digest()
 
+# Debian 12's client takes this close code for a protocol error.
+TRY_AGAIN_LATER = 1013
+websocket._abnf.VALID_CLOSE_STATUS += (TRY_AGAIN_LATER,)
+
 PAUSE = 0.5
 CONNECTION_ERRORS = (OSError, websocket.WebSocketException)
 
@@ -97,12 +101,11 @@ class Subscriber:
     def _receive(self) -> None:
         with suppress(*CONNECTION_ERRORS):
             opcode, data = self._socket.recv_data()
-            while opcode != websocket.ABNF.OPCODE_CLOSE and (message := json.loads(data))[0] != "CLOSED":
-                if message[0] == "EVENT":
+            while opcode != websocket.ABNF.OPCODE_CLOSE:
+                if (message := json.loads(data))[0] == "EVENT":
                     self.received.add(message[2]["id"])
                 opcode, data = self._socket.recv_data()
-            if opcode == websocket.ABNF.OPCODE_CLOSE:
-                self.close_code = int.from_bytes(data[:2])
+            self.close_code = int.from_bytes(data[:2])
         self.has_ended = True
 
     def close(self) -> None:
@@ -124,11 +127,14 @@ class Traffic:
 
         # A visitor gives up soon and lets HAProxy choose again. The relays' own clients wait for every late `OK`.
         self.probes = {"visitor": Probe(partial(self._publish, "ws://proxy", 3)), "enqueue": Probe(self._enqueue)}
+        self.new_writes: dict[str, Probe] = {}
+        """These give up soon too, so they tell whether a relay stores any event while one write hangs."""
         self.health_checks: dict[tuple[str, str], Probe] = {}
         for relay in RELAYS:
             url = f"ws://{relay}:{RELAY_PORT}"
             self.probes[f"{relay} write"] = Probe(partial(self._publish, url, 120))
             self.probes[f"{relay} read"] = Probe(partial(self._read, url))
+            self.new_writes[relay] = Probe(partial(self._publish, url, 3), pause=1)
             for path in ("/healthz", "/readyz"):
                 self.health_checks[relay, path] = Probe(partial(self._is_healthy, relay, path), pause=1)
 

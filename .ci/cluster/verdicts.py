@@ -5,11 +5,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from deployment import Cluster
-from faults import UNNOTICED, Fault
+from faults import Fault
 from traffic import Traffic
 
 # A victim must work this soon after its fault has ended.
 RECOVERY = 20
+# A longer time between two successes of a client is a stall.
+STALL = 3
 # A health check may disagree with the writes this close to the start or the end of an outage.
 HEALTH_LAG = 5
 
@@ -28,15 +30,15 @@ def outages(fault: Fault, traffic: Traffic, period: Period) -> Iterator[str]:
         limit = RECOVERY if is_victim else fault.limit(client)
         if outage > limit:
             yield f"{client} was down for {outage:.1f} s{' after the repair' * is_victim}; the limit is {limit} s"
-    if fault.must_stall and traffic.probes[fault.must_stall].outage(period.began, period.ended) < 3:
+    if fault.must_stall and traffic.probes[fault.must_stall].outage(period.began, period.ended) < STALL:
         yield f"the fault has missed: {fault.must_stall} did not wait"
 
 
 def health_checks(traffic: Traffic, period: Period) -> Iterator[str]:
     """A relay must fail its checks while it cannot write, and pass them while it can."""
     for (relay, path), probe in traffic.health_checks.items():
-        gaps = traffic.probes[f"{relay} write"].gaps(period.began - 2 * HEALTH_LAG, period.ended)
-        stalls = [(first, last) for first, last in gaps if last - first > UNNOTICED / 2]
+        gaps = traffic.new_writes[relay].gaps(period.began - 2 * HEALTH_LAG, period.ended)
+        stalls = [(first, last) for first, last in gaps if last - first > STALL]
         wrong: dict[bool, list[str]] = {True: [], False: []}
         for check in probe.attempts:
             if check.began < period.began or check.ended > period.ended:
