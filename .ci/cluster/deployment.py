@@ -130,7 +130,7 @@ class Cluster:
             return False
 
     def has_all_relays(self) -> bool:
-        return all(get(name, RELAY_PORT, "/readyz")[0] == 200 for name in RELAYS) and len(self.leaders()) == 1
+        return all(get(name, RELAY_PORT, "/readyz")[0] == 200 for name in RELAYS)
 
     def switch_over(self) -> None:
         primary, standby = self.server("primary"), self.server("synchronous")

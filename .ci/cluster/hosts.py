@@ -55,6 +55,9 @@ class Host:
         self._environment = {key: os.environ[key] for key in ("PATH", "PYTHONPATH", "ESKER_PROGRAM")} | environment
         self._start()
 
+    def has_exited(self) -> bool:
+        return self._service.poll() is not None
+
     @contextmanager
     def killed(self) -> Iterator[None]:
         """All processes die at once. The kernel lives on, and resets their connections."""
@@ -93,10 +96,16 @@ class Host:
         self.is_faulty = False
 
     def _start(self) -> None:
+        # In this process's group, a frozen host would get SIGHUP and SIGCONT when the group becomes an orphan.
         with (LOGS / f"{self.name}.log").open("a") as log:
-            command = ["ip", "netns", "exec", self.name, *self._command]
-            subprocess.Popen(
-                command, env=self._environment, cwd=self.disk, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            self._service = subprocess.Popen(
+                ["ip", "netns", "exec", self.name, *self._command],
+                env=self._environment,
+                cwd=self.disk,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
             )
 
     def _signal(self, number: signal.Signals) -> None:

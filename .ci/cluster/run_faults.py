@@ -27,7 +27,11 @@ def jobs_are_done(cluster: Cluster, traffic: Traffic, enqueued_before: float) ->
 
 def wait_for_recovery(cluster: Cluster, traffic: Traffic) -> None:
     wait_until("Patroni has a primary and two standbys", cluster.has_all_servers)
-    wait_until("the relays are ready, and one leads", cluster.has_all_relays)
+    wait_until("the relays are ready", cluster.has_all_relays)
+    ready = time.monotonic()
+    wait_until("one relay leads", lambda: len(cluster.leaders()) == 1)
+    if (waited := time.monotonic() - ready) > 1:
+        print(f"  a relay took the lead {waited:.0f} s after all were ready")
     now = time.monotonic()
     wait_until("all clients work", lambda: clients_work(traffic, now))
 
@@ -80,6 +84,7 @@ def apply(fault: Fault, cluster: Cluster, traffic: Traffic) -> list[str]:
     print(f"  repaired after {repaired - began:.0f} s; longest waits in s: {', '.join(outages)}, job {delay:.1f}")
     return [
         *problems,
+        *(f"the service on {name} has exited" for name, host in cluster.hosts.items() if host.has_exited()),
         *verdicts.outages(fault, traffic, period),
         *verdicts.health_checks(traffic, period),
         *verdicts.losses(cluster, traffic, period),
