@@ -77,7 +77,9 @@ class Cluster:
         wait_until("the relays are ready", self.has_all_relays)
 
     def _start_patroni(self, host: Host) -> None:
-        (host.disk / "config.yml").write_text(from_manual("/etc/patroni/config.yml").replace("db1", host.name))
+        # A real watchdog would reset the machine that runs this test.
+        configuration = from_manual("/etc/patroni/config.yml").replace("mode: required", 'mode: "off"')
+        (host.disk / "config.yml").write_text(configuration.replace("db1", host.name))
         shutil.chown(host.disk, "postgres")
         programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parent
         script = """

@@ -109,7 +109,10 @@ FAULTS = {
     # Patroni's `ttl` is 20. The promotion, the choice of a synchronous standby and HAProxy's check follow.
     "primary-killed": Fault(server("primary", Host.killed), outage=35, job_delay=50),
     # Without HAProxy to close it, a connection waits for the operation timeout of 40, or `tcp_user_timeout` of 30.
-    "primary-frozen": Fault(server("primary", Host.frozen), outage=35, outage_with_host_list=50, job_delay=60),
+    # The manual requires a watchdog, because a Patroni that wakes can take the leadership back.
+    "primary-frozen": Fault(
+        server("primary", Host.frozen_until_reset), outage=35, outage_with_host_list=50, job_delay=60
+    ),
     "primary-cut-off": Fault(server("primary", Host.cut_off), outage=35, outage_with_host_list=45, job_delay=60),
     "standby-killed": Fault(server("synchronous", Host.killed), outage=10, job_delay=15),
     # Patroni chooses the other standby when this one's `ttl` has passed.

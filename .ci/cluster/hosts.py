@@ -76,6 +76,14 @@ class Host:
             self._signal(signal.SIGCONT)
 
     @contextmanager
+    def frozen_until_reset(self) -> Iterator[None]:
+        """The processes never wake, as on a machine with a watchdog."""
+        with self.frozen():
+            yield
+            self._signal(signal.SIGKILL)
+        self._start()
+
+    @contextmanager
     def cut_off(self) -> Iterator[None]:
         """All packets to and from the other hosts vanish. The test's own clients still reach the host."""
         with self._faulty(), dropping([f"ip saddr {self.address}", f"ip daddr {self.address}"]):
