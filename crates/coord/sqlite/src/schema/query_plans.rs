@@ -166,7 +166,6 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         "SCAN esker_streams USING",
         "SCAN esker_schedules USING",
         "SCAN CONSTANT ROW",
-        "CORRELATED SCALAR SUBQUERY",
     ];
     for statement in [
         dead::DELETE_OLD,
@@ -231,7 +230,9 @@ fn cq_08_no_other_statement_scans_or_sorts_a_table_that_grows() {
         streams::SAVE,
     ] {
         let plan = plan_of(&conn, statement);
-        for step in plan.split("; ").filter(|step| !step.is_empty()) {
+        // A subquery's heading is followed by its own steps.
+        let steps = plan.split("; ").filter(|step| !step.contains(" SUBQUERY "));
+        for step in steps.filter(|step| !step.is_empty()) {
             let is_small = small.iter().any(|table| step.starts_with(table));
             assert!(step.starts_with("SEARCH ") || is_small, "{statement}: {plan}");
         }
