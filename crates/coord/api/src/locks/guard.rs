@@ -142,7 +142,7 @@ pub struct LockGuard {
     renewal: Option<AbortHandle>,
 }
 
-/// What a guard shares with its renewal.
+/// The state that a guard shares with its renewal task.
 struct Held {
     lock: Lock,
     lease: Lease,
@@ -241,7 +241,7 @@ impl LockGuard {
         self.held.loss.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Returns the receiver of the store's answer, which is closed if there is no certain one.
+    /// Returns a receiver for the store's answer. It closes without one if the outcome is unknown.
     fn begin_release(&mut self) -> oneshot::Receiver<bool> {
         let (sender, answer) = oneshot::channel();
         let Some(renewal) = self.renewal.take() else {

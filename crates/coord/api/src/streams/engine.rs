@@ -44,7 +44,7 @@ pub trait StreamEngine: Send + Sync {
     ) -> BoxFuture<'_, Result<Vec<ConsumerStatus>>>;
 }
 
-/// What the store has about a consumer.
+/// The stored state of a consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StoredConsumer {
     /// Its saved offset.

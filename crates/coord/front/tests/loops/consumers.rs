@@ -191,7 +191,7 @@ fn cs_13_a_consumer_follows_a_seek_while_it_is_idle_busy_or_backing_off() {
         stream.seek("c", 0).await.unwrap();
         assert_eq!(replica.after(0).await, ["[1, 2]", "[1, 2]"]);
 
-        // The refused save is no failure.
+        // A refused save does not count as a failure.
         stream.publish("slow").await.unwrap();
         assert_eq!(replica.after(1).await, ["[3]"]);
         stream.seek("c", 0).await.unwrap();

@@ -27,7 +27,7 @@ const NOT_SAVED: &str = "the handler has returned, but its batch is not saved, s
 const LOCK_LOST: &str = "the batch was interrupted, because its worker could not renew the consumer's lock; \
     on SQLite, keep each transaction shorter than half of the consumer's ttl";
 
-/// What a consumer does after a batch.
+/// A consumer's next step after a batch.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
     Continue,
@@ -38,7 +38,7 @@ pub(super) enum Step {
     },
 }
 
-/// What one replica knows about its consumer.
+/// One replica's view of its consumer's progress.
 pub(super) struct Progress<'a> {
     consumer: &'a Consumer,
     /// The stored offset, as it was last read.
