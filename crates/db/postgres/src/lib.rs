@@ -104,7 +104,7 @@ pub mod internal {
         migrator::Migrator,
         sessions::is_behind_pooler,
         silence::was_too_slow,
-        standbys::check_standbys,
-        transaction::{Mode, begin_with_queries, hold_longer},
+        standbys::{check_standbys, health_limit},
+        transaction::{Mode, begin_short_waiting, begin_with_queries, hold_longer},
     };
 }

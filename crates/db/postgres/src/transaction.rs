@@ -1,6 +1,6 @@
 //! A transaction that its caller holds across awaits (CT-01 to CT-05).
 
-use std::{collections::BTreeSet, mem, sync::Arc};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use deadpool_postgres::ClientWrapper;
 use esker_db_api::Channel;
@@ -36,6 +36,8 @@ pub struct HeldTransaction {
     connection: Option<Object>,
     /// Only a short transaction has them.
     pings: Option<Pings>,
+    /// The time after which the server ends it, if this process sends nothing.
+    idle_limit: Duration,
     /// Released after the connection.
     permit: Option<OwnedSemaphorePermit>,
     wakes: BTreeSet<Channel>,
@@ -69,12 +71,20 @@ pub async fn begin_with_queries(
     HeldTransaction::begin_with_queries(database.shared(), mode, settings, None, queries).await
 }
 
+/// Begins a short transaction that may wait for a held one, and so must not use the pool's reserved connections.
+pub async fn begin_short_waiting(database: &Database) -> Result<HeldTransaction, Error> {
+    let shared = database.shared();
+    let permit = shared.connections.permit_to_wait(shared.connections.deadline());
+    HeldTransaction::begin(shared, Mode::Short, "", Some(permit.await?)).await
+}
+
 /// Gives a short transaction the limits of one that an application holds. It does not wait for the server.
 pub fn hold_longer(transaction: &mut HeldTransaction) {
     let (Some(_pings), Some(connection)) = (transaction.pings.take(), &transaction.connection) else {
         return;
     };
     let limits = transaction.shared.connections.silence();
+    transaction.idle_limit = limits.held;
     // The first poll queues the statements. If the connection has failed, the next call says so.
     let _pending = connection
         .batch_execute(&limits.for_held(connection.limits_unread))
@@ -108,6 +118,7 @@ impl HeldTransaction {
                 shared: shared.clone(),
                 connection: None,
                 pings: None,
+                idle_limit: shared.options.idle_transaction,
                 permit,
                 wakes: BTreeSet::new(),
             };
@@ -155,6 +166,7 @@ impl HeldTransaction {
                 connection.client.clone(),
                 limits,
             ));
+            self.idle_limit = limits.short;
             limits.for_short()
         } else {
             limits.for_held(connection.limits_unread)
@@ -364,7 +376,7 @@ impl HeldTransaction {
 
     fn ended(&self) -> Error {
         Error::Ended {
-            idle: self.shared.options.idle_transaction,
+            idle: self.idle_limit,
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn follow(writer: Weak<Writer>, mut wakes: WakeReceiver, interv
 impl Writer {
     /// Tells the observers of everything that was committed so far.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
-        let seen = *self.known_offset.lock().await;
+        let seen = *self.lock_known_offset().await;
         let mut state = log::state(&self.database).await?;
         if state.end.offset() < seen && !self.database.is_standby() {
             fail_over::resume(&self.database, seen).await?;
@@ -37,7 +37,7 @@ impl Writer {
         let newest = state.end.offset();
         loop {
             // The lock is released after each page, so that this process's writes can run in between.
-            let mut known = self.known_offset.lock().await;
+            let mut known = self.lock_known_offset().await;
             if *known >= newest {
                 return Ok(());
             }
@@ -60,6 +60,7 @@ impl Writer {
         }
 
         *known = next.up_to;
+        self.note_progress();
         self.update_caches(next.after, next.up_to, &next.changes);
         self.call_observers(&next.changes);
         Ok(())

@@ -399,6 +399,7 @@ impl EventStore for PostgresStore {
             let rows = self.database().read(trial, &[]).await.map_err(error)?;
             let row = log::only_row(&rows).map_err(error)?;
             self.writer.check_secret(row.get(0)).map_err(error)?;
+            self.writer.check_turn().await.map_err(error)?;
 
             let waits_for_standby: bool = row.get(1);
             let confirmed_at = *self

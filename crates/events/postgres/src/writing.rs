@@ -13,6 +13,7 @@ mod batch;
 pub(crate) mod caller_turn;
 pub(crate) mod facts;
 mod insert;
+mod lost_turns;
 pub(crate) mod quarantine_rows;
 mod removals;
 mod slow_writers;
@@ -39,10 +40,9 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio_postgres::Row;
 
 pub(crate) use self::insert::Insert;
-use self::{batch::Batch, facts::FactsQuery};
+use self::{batch::Batch, facts::FactsQuery, lost_turns::TurnWatch};
 use crate::{
-    BY_INDEX, fail_over, heads::HeadCache, log::only_row, observers, queries::VersionRequest,
-    replicas::Replicas, sums,
+    fail_over, heads::HeadCache, log::only_row, observers, queries::VersionRequest, replicas::Replicas, sums,
 };
 
 /// The state that a store's writes and queries share.
@@ -69,7 +69,8 @@ pub(crate) struct Writer {
     pub(crate) observers: RwLock<Vec<Observer>>,
     /// The newest offset that was delivered to the observers. A write turn holds this lock from before it
     /// begins until its changes are delivered, so that observers see commits in order.
-    pub(crate) known_offset: Mutex<i64>,
+    known_offset: Mutex<i64>,
+    watch: TurnWatch,
     /// The runs of [id sums](crate::sums) that the last write made too large. The next write splits them.
     large_runs: RwLock<Vec<RunStart>>,
 }
@@ -130,6 +131,7 @@ impl Writer {
             secret,
             observers: RwLock::default(),
             known_offset: Mutex::new(newest_offset),
+            watch: TurnWatch::new(),
             large_runs: RwLock::default(),
         }
     }
@@ -145,9 +147,10 @@ impl Writer {
         let mut queries = vec![(LOCK, &[][..])];
         queries.extend(facts.as_ref().map(|(sql, parameters)| (*sql, &parameters[..])));
 
-        let known_offset = self.known_offset.lock().await;
+        let known_offset = self.lock_known_offset().await;
         let (mut transaction, log, first_facts) = loop {
-            let (transaction, answers) = begin_with_queries(&self.database, mode, BY_INDEX, &queries).await?;
+            let begun = begin_with_queries(&self.database, mode, &self.watch.settings, &queries);
+            let (transaction, answers) = begun.await?;
             let mut answers = answers.into_iter();
             let log = only_row(&answers.next().unwrap_or_default())?.clone();
             self.check_secret(log.get(3))?;
@@ -317,6 +320,7 @@ impl<'w, T> WriteTurn<'w, T> {
 
     /// Announces a commit to other processes, the caches and the observers.
     async fn committed(mut self) {
+        self.writer.note_progress();
         self.writer
             .replicated
             .fetch_max(self.batch.newest_offset, Relaxed);

@@ -228,6 +228,52 @@ async fn store_w17_a_writer_whose_upload_is_too_slow_repeats_it_and_succeeds() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_w18_a_store_is_not_writable_while_its_write_waits_on_a_silent_connection() {
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = Arc::new(open_behind(&wire, &database, "300ms").await);
+
+    // Only the connection of this upload freezes.
+    wire.interrupt_uploads(100_000, UploadFault::Freeze);
+    let writer = Arc::clone(&store);
+    let inserting = tokio::spawn(async move { writer.insert(article(1, 300_000)).await });
+    poll_while!(store.check_writable().await.is_ok(), sleep(MOMENT).await);
+    assert!(!inserting.is_finished());
+    assert_eq!(store.count(Arc::from([Filter::default()])).await.unwrap(), 0);
+
+    wire.interrupt_uploads(usize::MAX, UploadFault::Freeze);
+    wire.cut();
+    wire.mend();
+    inserting.await.unwrap();
+    poll_while!(store.check_writable().await.is_err(), sleep(MOMENT).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_w18_a_store_stays_writable_while_its_write_waits_for_another_writer() {
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = Arc::new(open_behind(&wire, &database, "300ms").await);
+    let (other, watcher) = (database.client().await, database.client().await);
+    let has_waited = "SELECT FROM pg_stat_activity WHERE datname = current_database() \
+        AND wait_event_type = 'Lock' AND xact_start < now() - interval '400ms'";
+
+    let lock = "BEGIN; SELECT FROM esker.event_log FOR UPDATE";
+    other.batch_execute(lock).await.unwrap();
+    let writer = Arc::clone(&store);
+    let inserting = tokio::spawn(async move { writer.insert(article(1, 10)).await });
+    poll_while!(
+        watcher.query(has_waited, &[]).await.unwrap().is_empty(),
+        sleep(MOMENT).await
+    );
+    store.check_writable().await.unwrap();
+
+    other.batch_execute("ROLLBACK").await.unwrap();
+    inserting.await.unwrap();
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn store_l09_only_a_process_that_has_seen_lost_events_warns() {

@@ -4,7 +4,7 @@ use esker_coord_api::{
     Controls, Gate, Name, QueueSettings, Rate, channels,
     internal::{JobExtras, Owners, SettingOwners, SettingsEdit, settings_from_options, settings_to_options},
 };
-use esker_db_postgres::Database;
+use esker_db_postgres::{Database, internal::begin_short_waiting};
 use tokio_postgres::{Row, types::Type};
 
 use crate::Error;
@@ -21,7 +21,7 @@ pub(crate) async fn edit(
     queue: &Name,
     edit: &SettingsEdit,
 ) -> Result<QueueSettings, Error> {
-    let mut transaction = database.begin().await?;
+    let mut transaction = begin_short_waiting(database).await?;
     let name = (&queue.as_str() as _, Type::TEXT);
     transaction.query(LOCK, std::slice::from_ref(&name)).await?;
     let rows = transaction.query(GATES, std::slice::from_ref(&name)).await?;

@@ -133,6 +133,8 @@ async fn db_39_a_forgotten_short_transaction_ends_although_its_process_lives() {
     timeout(MAX_WAIT, handle.write(LOCK, &[])).await.unwrap().unwrap();
     let error = forgotten.query("SELECT", &[]).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Aborted);
+    let error = forgotten.query("SELECT", &[]).await.unwrap_err();
+    assert!(error.to_string().contains("longer than 300ms"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,83 @@
+//! Tells a write turn whose connection has gone silent from one that is only slow (STORE-W18).
+//!
+//! A turn on a silent connection stops all writes of this process until a timeout, while other connections may work. Time alone
+//! does not reveal that: a turn may also wait for another writer, or for its caller. So each turn marks its transaction with an
+//! advisory lock. A turn is lost if it makes no progress, and the server knows no transaction with the mark.
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    sync::{Mutex, PoisonError},
+    time::Instant,
+};
+
+use esker_db_postgres::{Error, Outcome, internal::health_limit};
+use tokio::sync::MutexGuard;
+use tokio_postgres::types::Type;
+
+use super::Writer;
+use crate::BY_INDEX;
+
+const FIND_MARK: &str =
+    "SELECT FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint << 32 | objid::bigint = $1";
+
+/// What a health check knows about the turns of one handle.
+pub(super) struct TurnWatch {
+    mark: i64,
+    /// The statements that begin each turn's transaction.
+    pub(super) settings: String,
+    last_progress: Mutex<Instant>,
+}
+
+impl TurnWatch {
+    pub(super) fn new() -> Self {
+        let mark = (RandomState::new().hash_one(()) >> 1).cast_signed();
+        Self {
+            mark,
+            settings: format!("{BY_INDEX}; SELECT pg_advisory_xact_lock_shared({mark})"),
+            last_progress: Mutex::new(Instant::now()),
+        }
+    }
+}
+
+impl Writer {
+    /// Waits for this process's other turns and deliveries, and returns the newest delivered offset.
+    pub(crate) async fn lock_known_offset(&self) -> MutexGuard<'_, i64> {
+        let known_offset = self.known_offset.lock().await;
+        self.note_progress();
+        known_offset
+    }
+
+    pub(crate) fn note_progress(&self) {
+        let last_progress = self.watch.last_progress.lock();
+        *last_progress.unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    /// Fails if this process's writes wait for a turn or a delivery that the server is not working on.
+    pub(crate) async fn check_turn(&self) -> Result<(), Error> {
+        let limit = health_limit(&self.database);
+        let is_stalled = || {
+            let last_progress = *self
+                .watch
+                .last_progress
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            last_progress.elapsed() >= limit && self.known_offset.try_lock().is_err()
+        };
+        if !is_stalled() {
+            return Ok(());
+        }
+
+        let marked = self
+            .database
+            .read(FIND_MARK, &[(&self.watch.mark, Type::INT8)])
+            .await?;
+        // The turn may have ended while the server looked for it.
+        if marked.is_empty() && is_stalled() {
+            return Err(Error::Timeout {
+                after: limit,
+                outcome: Outcome::Aborted,
+            });
+        }
+        Ok(())
+    }
+}
