@@ -100,11 +100,11 @@ pub use transaction::HeldTransaction;
 pub mod internal {
     pub use crate::{
         advice::{MIGRATE_ADVICE, grant_advice},
-        liveness::ping_idle_connections,
+        liveness::{ping_idle_connections, read_promptly},
         migrator::Migrator,
         sessions::is_behind_pooler,
         silence::was_too_slow,
-        standbys::{check_standbys, health_limit},
+        standbys::{check_standbys, patience},
         transaction::{Mode, begin_short_waiting, begin_with_queries, hold_longer},
     };
 }

@@ -1,18 +1,21 @@
-//! Pings a pooled connection that has been idle, before a statement is sent on it. Only a coordination store with
-//! its own pool enables this (DB-38).
+//! Finds pooled connections that have gone silent, for example because a gateway has forgotten them.
 //!
-//! A frozen process, such as a serverless function, does not notice that its connections are closed. A write
-//! that fails on such a connection cannot be retried, because the same error can follow a commit.
+//! - A coordination store with its own pool pings a connection that has been idle, before it sends a statement (DB-38).
+//!   A frozen process, such as a serverless function, does not notice that its connections are closed. A write
+//!   that fails on such a connection cannot be retried, because the same error can follow a commit.
+//! - A short read needs no ping, because it can be [repeated](read_promptly) (DB-66).
+//!
+//! Connections usually go silent together, so one timeout discards all others. A call then does not wait for each in turn.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
-use tokio::time::timeout;
-use tokio_postgres::Client;
+use tokio::time::{Instant, timeout};
+use tokio_postgres::{Client, Row};
 
-use crate::Database;
+use crate::{Database, Error, Parameter, Planner, standbys::patience};
 
 /// A connection that was used more recently needs no ping, so a busy pool makes no extra round trips.
 const PING_AFTER: Duration = Duration::from_millis(500);
@@ -26,11 +29,32 @@ pub fn ping_idle_connections(database: &Database) {
     manager.liveness.is_enabled.store(true, Relaxed);
 }
 
+/// Runs a read that takes the server almost no time, and that other work queues behind. If it gets no answer
+/// within a few seconds, it is repeated on a new connection, with the rest of the operation's time.
+pub async fn read_promptly(
+    database: &Database,
+    planner: Planner,
+    template: &str,
+    parameters: &[Parameter<'_>],
+) -> Result<Vec<Row>, Error> {
+    let connections = &database.shared().connections;
+    let deadline = connections.deadline();
+    let first = database.read_planned(planner, patience(database), template, parameters);
+    let first = first.await;
+
+    let left = deadline.saturating_duration_since(Instant::now());
+    if !matches!(first, Err(Error::Timeout { .. })) || left.is_zero() {
+        return first;
+    }
+    connections.pool.manager().liveness.note_silence();
+    Box::pin(database.read_planned(planner, left, template, parameters)).await
+}
+
 /// Decides whether the connections of one pool can still be used.
 #[derive(Default)]
 pub(crate) struct Liveness {
     is_enabled: AtomicBool,
-    unanswered_pings: AtomicU64,
+    silences: AtomicU64,
 }
 
 /// The moment at which a connection was last taken from its pool.
@@ -38,30 +62,32 @@ pub(crate) struct Liveness {
 pub(crate) struct Checkout {
     /// This is the wall clock, because the monotonic clock stands still while a machine is suspended.
     time: SystemTime,
-    unanswered_pings: u64,
+    silences: u64,
 }
 
 impl Liveness {
     pub(crate) fn checkout(&self) -> Checkout {
         Checkout {
             time: SystemTime::now(),
-            unanswered_pings: self.unanswered_pings.load(Relaxed),
+            silences: self.silences.load(Relaxed),
         }
     }
 
+    fn note_silence(&self) {
+        self.silences.fetch_add(1, Relaxed);
+    }
+
     pub(crate) async fn is_alive(&self, client: &Client, last: Checkout) -> bool {
+        if last.silences != self.silences.load(Relaxed) {
+            return false;
+        }
         if !self.is_enabled.load(Relaxed) || last.time.elapsed().is_ok_and(|idle| idle < PING_AFTER) {
             return true;
         }
 
-        // One timeout discards all idle connections, so that a call does not wait for each in turn.
-        if last.unanswered_pings != self.unanswered_pings.load(Relaxed) {
-            return false;
-        }
-
         // The ping is the protocol's `Sync` message, which runs no statement.
         let Ok(answer) = Box::pin(timeout(PING_TIMEOUT, client.check_connection())).await else {
-            self.unanswered_pings.fetch_add(1, Relaxed);
+            self.note_silence();
             return false;
         };
         answer.is_ok()

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use esker_db_postgres::{Database, Error, Planner};
+use esker_db_postgres::{Database, Error, Planner, internal::read_promptly};
 use esker_events_api::{
     KindStats, Stats,
     audience::{Half, created_at},
@@ -79,14 +79,7 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
         "SELECT x.seq, x.json, x.checksum, {{schema}}.waits_for_standby() FROM unnest($1) p (value) CROSS JOIN LATERAL {WITH_ID} x"
     );
     let keys: Vec<i64> = ids.iter().map(|id| id_order(*id)).collect();
-    let rows = database
-        .read_planned(
-            Planner::ByIndex,
-            Duration::MAX,
-            &sql,
-            &[(&keys, Type::INT8_ARRAY)],
-        )
-        .await?;
+    let rows = read_promptly(database, Planner::ByIndex, &sql, &[(&keys, Type::INT8_ARRAY)]).await?;
     let newest = rows
         .iter()
         .filter(|row| row.get(3))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use esker_db_postgres::{Database, Error, HeldTransaction, Planner};
+use esker_db_postgres::{Database, Error, HeldTransaction, Planner, internal::read_promptly};
 use esker_events_api::{
     Accepted, Change, Gap, LogPage, LogPosition, PageLimits, Reason, Removal, damage::Damage,
 };
@@ -88,7 +88,7 @@ impl State {
 
 /// Runs a query of the log's only row.
 pub(crate) async fn read_row(database: &Database, sql: &str) -> Result<Vec<Row>, Error> {
-    database.read_planned(Planner::Any, Duration::MAX, sql, &[]).await
+    read_promptly(database, Planner::Any, sql, &[]).await
 }
 
 /// Returns the single row of a query of `event_log`.

@@ -274,6 +274,56 @@ async fn store_w18_a_store_stays_writable_while_its_write_waits_for_another_writ
     inserting.await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_66_a_store_replaces_connections_that_have_gone_silent() {
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = open_behind(&wire, &database, "300ms").await;
+    let note = event(1, 1, &[]);
+    store.insert(Arc::clone(&note)).await;
+
+    let silence_several_connections = async || {
+        let (first, second) = (store.database().begin().await, store.database().begin().await);
+        for transaction in [first, second] {
+            transaction.unwrap().rollback().await.unwrap();
+        }
+        wire.stall();
+        wire.mend();
+    };
+    silence_several_connections().await;
+    assert_eq!(store.contains(vec![note.id()]).await.unwrap(), [true]);
+    assert_eq!(store.insert(event(1, 2, &[])).await, Outcome::Stored);
+
+    let by_id: Arc<[Filter]> = Arc::from([Filter::default().ids([note.id()])]);
+    // The first query begins to follow the log, and the second fills the caches.
+    for _ in 0..2 {
+        store.query(Arc::clone(&by_id)).await.unwrap();
+    }
+    silence_several_connections().await;
+    assert_eq!(store.query(by_id).await.unwrap(), [note.json().clone()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_66_a_look_for_duplicates_that_is_only_slow_succeeds() {
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = open_behind(&wire, &database, "100ms").await;
+    let (other, watcher) = (database.client().await, database.client().await);
+    let has_waited = "SELECT FROM pg_stat_activity WHERE datname = current_database() \
+        AND wait_event_type = 'Lock' AND query_start < now() - interval '400ms'";
+
+    other.batch_execute("BEGIN; LOCK esker.events").await.unwrap();
+    let looking = tokio::spawn(async move { store.contains(vec![event(1, 1, &[]).id()]).await });
+    poll_while!(
+        !looking.is_finished() && watcher.query(has_waited, &[]).await.unwrap().is_empty(),
+        sleep(MOMENT).await
+    );
+    other.batch_execute("ROLLBACK").await.unwrap();
+    assert_eq!(looking.await.unwrap().unwrap(), [false]);
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn store_l09_only_a_process_that_has_seen_lost_events_warns() {

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use esker_db_postgres::{Error, Outcome, internal::health_limit};
+use esker_db_postgres::{Error, Outcome, internal::patience};
 use tokio::sync::MutexGuard;
 use tokio_postgres::types::Type;
 
@@ -54,7 +54,7 @@ impl Writer {
 
     /// Fails if this process's writes wait for a turn or a delivery that the server is not working on.
     pub(crate) async fn check_turn(&self) -> Result<(), Error> {
-        let limit = health_limit(&self.database);
+        let limit = patience(&self.database);
         let is_stalled = || {
             let last_progress = *self
                 .watch
