@@ -115,6 +115,8 @@ pub(crate) struct HeadRequest {
     pub(crate) from: SortKey,
     pub(crate) since: i64,
     pub(crate) limit: usize,
+    /// True if each path has at most one event, and neither the limit nor `since` leaves one out.
+    pub(crate) wants_every_event: bool,
 }
 
 impl HeadRequest {
@@ -490,6 +492,7 @@ mod tests {
             from: (i64::MAX, i64::MAX),
             since: 0,
             limit: 10,
+            wants_every_event: false,
         }];
         for (change, holds) in [
             (accepted(note(2, 6)), true),
@@ -556,6 +559,7 @@ mod tests {
             from: (500, 0),
             since: 0,
             limit: 500,
+            wants_every_event: false,
         };
         let (_, merged) = heads.merge(&[request(), request()]);
         assert!(matches!(&merged[..], [Ok(keys), Err(CacheMiss::Unsuited)] if keys[..] == head.keys[..]));

@@ -38,7 +38,10 @@ use esker_events_api::{
 };
 use esker_nostr::{Canonical, EventFields, Filter};
 
-pub(crate) use self::{source::Source, store_version::VersionRequest};
+pub(crate) use self::{
+    source::Source,
+    store_version::{RouteRequest, VersionRequest},
+};
 use crate::{
     heads::{EXHAUSTED, HeadRequest, SortKey, sort_key},
     parameters::Parameters,

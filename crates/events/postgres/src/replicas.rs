@@ -11,15 +11,15 @@ use std::{
 };
 
 use esker_db_api::{Backoff, Counter};
-use esker_db_postgres::{Database, Error, Options};
+use esker_db_postgres::{Database, Error, Options, Planner};
 use futures_util::future::{Either, select};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use tokio_postgres::Row;
+use tokio_postgres::{Row, types::Type};
 
-use crate::{BY_INDEX, log, parameters::Parameters, writing::Writer};
+use crate::{log, parameters::Parameters, writing::Writer};
 
 /// The time between two health checks of a replica.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -119,19 +119,19 @@ impl Replica {
             return None;
         }
 
-        // The URL may lead to another server by now. A division by zero then fails the transaction.
-        let End {
-            epoch,
-            offset,
-            resumed_at,
-        } = needed;
-        let guard = database.sql(&format!(
-            "{BY_INDEX}; SELECT 1 / count(*) FROM {{schema}}.event_log WHERE epoch # tableoid::bigint = '{epoch}' \
-             AND last_offset >= {offset} AND resumed_at = {resumed_at} AND pg_is_in_recovery()"
-        ));
+        // The URL may lead to another server by now. A division by zero then fails the statement, before it reads anything.
+        let mut parameters = parameters.list();
+        let [epoch, offset, resumed_at] = [&needed.epoch, &needed.offset, &needed.resumed_at].map(|value| {
+            parameters.push((value, Type::INT8));
+            format!("${}", parameters.len())
+        });
+        let guarded = format!(
+            "SELECT * FROM ({sql}) guarded WHERE 1 = (SELECT 1 / count(*) FROM {{schema}}.event_log \
+             WHERE epoch # tableoid::bigint = {epoch} AND last_offset >= {offset} AND resumed_at = {resumed_at} \
+             AND pg_is_in_recovery())"
+        );
 
-        let parameters = parameters.list();
-        let rows = pin!(database.read_with(&guard, limit, sql, &parameters));
+        let rows = pin!(database.read_planned(Planner::ByIndex, limit, &guarded, &parameters));
         let is_down = pin!(async { changes.wait_for(Option::is_none).await.is_ok() });
         match select(rows, is_down).await {
             // The primary would be no faster.

@@ -42,7 +42,13 @@ use tokio_postgres::Row;
 pub(crate) use self::insert::Insert;
 use self::{batch::Batch, facts::FactsQuery, lost_turns::TurnWatch};
 use crate::{
-    fail_over, heads::HeadCache, log::only_row, observers, queries::VersionRequest, replicas::Replicas, sums,
+    fail_over,
+    heads::HeadCache,
+    log::only_row,
+    observers,
+    queries::{RouteRequest, VersionRequest},
+    replicas::Replicas,
+    sums,
 };
 
 /// The state that a store's writes and queries share.
@@ -62,6 +68,7 @@ pub(crate) struct Writer {
     pub(crate) has_audiences: AtomicBool,
     pub(crate) heads: HeadCache,
     pub(crate) version_requests: Batcher<VersionRequest>,
+    pub(crate) route_requests: Batcher<RouteRequest>,
     /// False without memory for heads, and on a read-only server other than a standby.
     pub(crate) uses_heads: bool,
     /// Held by the query that brings the head cache up to date, so that others do not repeat its work.
@@ -123,6 +130,7 @@ impl Writer {
             has_audiences: AtomicBool::new(false),
             heads: HeadCache::new(head_bytes, secret),
             version_requests: Batcher::new(&database),
+            route_requests: Batcher::new(&database),
             uses_heads: head_bytes > 0 && (!is_read_only || database.is_standby()),
             catching_up: Mutex::default(),
             database,

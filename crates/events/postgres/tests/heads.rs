@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use esker_events_api::{
     Check, EventStore, Filters, Options, Query,
@@ -286,4 +286,40 @@ async fn store_f08_long_texts_among_short_ones_keep_their_places() {
     store.insert_batch(notes.clone()).await;
     let found = store.query([of_authors(1, 1)].into()).await.unwrap();
     assert!(found.iter().eq(notes.iter().rev().map(|note| note.json())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_f19_a_first_query_for_ids_or_profiles_takes_one_statement() {
+    let (database, notes) = (Database::new(), notes());
+    let profiles: Vec<_> = (0..30).map(|author| event(author, 0, 1)).collect();
+    let writer = relay(&database, 0).await;
+    writer.insert_batch([&notes[..60], &profiles].concat()).await;
+
+    let quiet = DatabaseOptions {
+        safety_interval: Duration::from_hours(1),
+        ..DatabaseOptions::default()
+    };
+    let reader = PostgresStore::open(&database.url(), Options::default(), quiet)
+        .await
+        .unwrap();
+    // This begins to follow the log.
+    reader.query([of_authors(1, 7)].into()).await.unwrap();
+
+    // The fewest of several tries leave out the statements of background tasks.
+    let mut fewest = [u64::MAX; 2];
+    for (notes, profiles) in notes[..60].chunks(10).zip(profiles.chunks(5)) {
+        let by_id = Filter::default().ids(notes.iter().map(|note| note.id()));
+        let by_author = Filter::default()
+            .authors(profiles.iter().map(|profile| profile.pubkey()))
+            .kinds([0]);
+        for (fewest, filter) in fewest.iter_mut().zip([by_id, by_author]) {
+            let filters: Filters = [filter].into();
+            let before = reader.database().stats().statements;
+            let found = reader.query(filters.clone()).await.unwrap();
+            *fewest = (reader.database().stats().statements - before).min(*fewest);
+            assert_eq!(found, writer.query(filters).await.unwrap());
+        }
+    }
+    assert_eq!(fewest, [1, 1]);
 }

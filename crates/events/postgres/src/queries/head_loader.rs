@@ -36,6 +36,10 @@ const MOST_ROWS: usize = 100_000;
 /// The most keys of a head.
 const MAX_DEPTH: usize = 1_100;
 
+/// The most bytes of text that one read of heads may bring along, and the most for one event.
+const MOST_TEXT_BYTES: usize = 2 << 20;
+const LONGEST_TEXT: usize = 128 << 10;
+
 /// The most changes that a query reads from the log itself. If the cache is further behind, the query
 /// bypasses it.
 const MOST_CHANGES: i64 = 64;
@@ -106,6 +110,8 @@ struct HeadRead<'p> {
     end: SortKey,
     /// True if one search reads all kinds of a tag.
     is_by_tag: bool,
+    /// True if the statement also reads the events' texts, which saves the query a second search for each.
+    has_texts: bool,
 }
 
 impl<'p> HeadRead<'p> {
@@ -127,6 +133,7 @@ impl<'p> HeadRead<'p> {
                     depth: request.limit,
                     end: EXHAUSTED,
                     is_by_tag: false,
+                    has_texts: false,
                 },
                 Err(CacheMiss::Unknown(paths)) => {
                     // The first statement has loaded the rare tags, so the remaining ones share the limit.
@@ -141,6 +148,7 @@ impl<'p> HeadRead<'p> {
                         depth: (4 * request.limit / sharing.max(1)).max(2).min(request.limit),
                         end: EXHAUSTED,
                         is_by_tag: has_kinds_of_tags && is_first && paths.len() >= MANY_PATHS,
+                        has_texts: request.wants_every_event,
                     }
                 }
                 Err(CacheMiss::Short { depth, .. }) if *depth > MAX_DEPTH => return None,
@@ -152,6 +160,7 @@ impl<'p> HeadRead<'p> {
                         .min(*depth),
                     end: *end,
                     is_by_tag: false,
+                    has_texts: false,
                 },
             });
         }
@@ -178,7 +187,10 @@ impl<'p> HeadRead<'p> {
         } else if self.is_of_lists() {
             head_statements::of_lists(self.paths, self.depth, self.end, parameters)
         } else {
-            head_statements::of_paths(self.paths, self.depth, self.end, parameters)
+            let longest_text = self
+                .has_texts
+                .then(|| LONGEST_TEXT.min(MOST_TEXT_BYTES / self.paths.len().max(1)));
+            head_statements::of_paths(self.paths, self.depth, self.end, longest_text, parameters)
         }
     }
 
@@ -273,6 +285,22 @@ async fn read(
 
     for (read, row) in reads.iter().zip(&rows) {
         read.keep(&writer.heads, now, row);
+        if read.has_texts {
+            keep_texts(writer, row);
+        }
     }
     Ok(Some(now))
+}
+
+/// Puts the texts in a row of the server's answer into the event cache, where the query finds them next.
+fn keep_texts(Writer { recent, damage, .. }: &Writer, row: &Row) {
+    let texts: Vec<Option<&[u8]>> = row.get::<_, Option<_>>(9).unwrap_or_default();
+    let expirations: Vec<Option<i64>> = row.get::<_, Option<_>>(10).unwrap_or_default();
+    let checksums: Vec<Option<i32>> = row.get::<_, Option<_>>(11).unwrap_or_default();
+
+    for (((key, json), expires), checksum) in read_keys(row, 4).zip(texts).zip(expirations).zip(checksums) {
+        if let Some(json) = json.filter(|json| damage.passes(key.seq, json, checksum.map(i64::from))) {
+            recent.keep_copy(key, json, expires);
+        }
+    }
 }

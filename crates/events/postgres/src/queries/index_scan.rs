@@ -18,7 +18,7 @@ use crate::{
     rows::{AT_ADDRESS, WITH_ID},
 };
 
-/// An index, and the values to look up in it.
+/// An index, and the values to look up in it, in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum IndexScan {
     /// All events, by time.
@@ -138,6 +138,16 @@ impl IndexScan {
         if let Self::Lists(tags, kinds) = self {
             let lists = lists(tags, kinds.as_deref(), range, &limit, parameters);
             return format!("{lists} {order} LIMIT {limit}");
+        }
+        if let Self::Addresses(addresses) = self {
+            // Most combinations of an author and a name do not exist, and one search for all is twice as fast.
+            let addresses = parameters.bigints(addresses.clone());
+            let [time, id_order, since] =
+                [range.from.0, range.from.1, range.since].map(|bound| parameters.bigint(bound));
+            return format!(
+                "SELECT time, id_order, seq FROM (SELECT * FROM {EVENTS} WHERE address = ANY ({addresses}) OFFSET 0) x \
+                 WHERE (time, id_order) <= ({time}, {id_order}) AND time >= {since} {order} LIMIT {limit}"
+            );
         }
         let Some((paths, condition)) = self.paths(parameters) else {
             let rows = self.rows("true", range, parameters);
@@ -327,8 +337,8 @@ impl IndexScan {
         let rows = all.rows_with(", x.author", &condition, range, parameters);
         let last = all.rows(&format!("{condition} AND f.found < {limit}"), range, parameters);
         let authors = parameters.bigints(authors.clone());
-        // Postgres hashes the subquery's values. `IS TRUE` keeps it from planning a join instead.
-        let is_picked = format!("(author IN (SELECT unnest({authors}))) IS TRUE");
+        // `width_bucket` is a binary search. Building a hash table of the authors would take longer than most scans.
+        let is_picked = format!("(author = ({authors})[width_bucket(author, {authors})]) IS TRUE");
 
         Some(format!(
             "WITH RECURSIVE picked (done, since, times, id_orders, seqs, time, id_order) AS (\
@@ -371,6 +381,7 @@ impl IndexScan {
             from,
             since,
             limit,
+            wants_every_event: self.has_one_event_per_path() && self.count_paths() < limit && since <= 0,
         })
     }
 

@@ -101,6 +101,7 @@ async fn check_scans(events: &str) {
         (IndexScan::Kinds(vec![1]), &[kind]),
         (IndexScan::Kinds(vec![1, 7]), &[kind]),
         (IndexScan::Authors(vec![0], Some(vec![1])), &[author]),
+        (IndexScan::Authors(vec![0], Some(vec![0, 3])), &[author]),
         (IndexScan::Authors(vec![7], None), &[author]),
         (IndexScan::Authors(many.clone(), Some(vec![1])), &[author, kind]),
         (
@@ -120,8 +121,9 @@ async fn check_scans(events: &str) {
             }
             let mut parameters = Parameters::default();
             if let Some(merge) = scan.head_request(range, limit) {
+                let longest_text = merge.wants_every_event.then_some(100);
                 statements.push((
-                    of_paths(&merge.paths(), limit, (100, 0), &mut parameters),
+                    of_paths(&merge.paths(), limit, (100, 0), longest_text, &mut parameters),
                     parameters,
                 ));
             }

@@ -6,6 +6,7 @@ use esker_db_postgres::{Error, HeldTransaction, Planner};
 use esker_events_api::keys::Key;
 use tokio_postgres::Row;
 
+use super::RouteRequest;
 use crate::{
     log,
     parameters::Parameters,
@@ -117,22 +118,13 @@ impl Pool<'_> {
             return Ok(());
         }
 
-        let now = format!(
-            "SELECT epoch # tableoid::bigint, last_offset, {GENERATION}, (timeline <> {{schema}}.timeline()) IS TRUE, resumed_at \
-             FROM {{schema}}.event_log"
-        );
-        let rows = log::read_row(&self.writer.database, &now).await?;
-        let now = log::only_row(&rows)?;
-        let end = End {
-            epoch: now.get(0),
-            offset: now.get(1),
-            resumed_at: now.get(4),
-        };
-
+        let now = self.writer.route_requests.submit(RouteRequest).await?;
         // Until the offsets have jumped after a fail-over, a replica may be ahead with commits that were
         // lost.
-        let replica = self.writer.replicas.next().filter(|_| !now.get::<_, bool>(3));
-        self.route = replica.map_or(Route::Primary, |replica| Route::Replica(replica, end, now.get(2)));
+        let replica = self.writer.replicas.next().filter(|_| !now.has_new_timeline);
+        self.route = replica.map_or(Route::Primary, |replica| {
+            Route::Replica(replica, now.end, now.generation)
+        });
         Ok(())
     }
 

@@ -1,10 +1,10 @@
-//! Reads the store's version from the primary, to validate cached heads. Concurrent queries share one
-//! statement. It starts after each of them has asked, so none gets a stale answer.
+//! Reads the store's version from the primary, to validate cached heads and to choose a replica. Concurrent
+//! queries share one statement. It starts after each of them has asked, so none gets a stale answer.
 
 use esker_db_postgres::{Call, Database, Error};
 
 use super::source::GENERATION;
-use crate::{heads::StoreVersion, log};
+use crate::{heads::StoreVersion, log, replicas::End};
 
 /// A request for the current version. The answer is `None` if no generation has begun.
 pub(crate) struct VersionRequest;
@@ -30,5 +30,48 @@ impl Call for VersionRequest {
                 .map(|generation| StoreVersion { generation, offset });
             calls.len()
         ])
+    }
+}
+
+/// A request for what a replica must have, to answer a query in the primary's place.
+pub(crate) struct RouteRequest;
+
+/// The answer to a [`RouteRequest`].
+#[derive(Clone, Copy)]
+pub(crate) struct PrimaryState {
+    pub(super) end: End,
+    /// `None` if no generation has begun.
+    pub(super) generation: Option<i64>,
+    /// True between a fail-over and the jump of the offsets.
+    pub(super) has_new_timeline: bool,
+}
+
+impl Call for RouteRequest {
+    type Answer = PrimaryState;
+
+    const IN_FLIGHT: usize = 1;
+
+    fn weight(&self) -> usize {
+        0
+    }
+
+    async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<PrimaryState>, Error> {
+        let sql = format!(
+            "SELECT epoch # tableoid::bigint, last_offset, resumed_at, {GENERATION}, \
+             (timeline <> {{schema}}.timeline()) IS TRUE FROM {{schema}}.event_log"
+        );
+        let rows = log::read_row(database, &sql).await?;
+        let row = log::only_row(&rows)?;
+
+        let state = PrimaryState {
+            end: End {
+                epoch: row.get(0),
+                offset: row.get(1),
+                resumed_at: row.get(2),
+            },
+            generation: row.get(3),
+            has_new_timeline: row.get(4),
+        };
+        Ok(vec![state; calls.len()])
     }
 }
