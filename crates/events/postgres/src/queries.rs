@@ -89,6 +89,8 @@ pub(crate) struct QueryExecutor<'w> {
     expired_by: Option<i64>,
     /// The candidates to read for each event that is wanted. It grows while few of them match.
     overfetch: usize,
+    /// Further candidates to read. The first round reads none.
+    spare: usize,
     /// Multiplies the limits further, without a bound. It grows while so many candidates share one sort key
     /// that a round cannot get past them.
     tie_factor: usize,
@@ -101,6 +103,8 @@ pub(crate) struct QueryExecutor<'w> {
 
 /// The most candidates that a statement finds for a filter, unless they all share a sort key.
 const MAX_CANDIDATES: usize = 2048;
+/// A round that makes up for a few missing events reads this many more, or the next would have to make up for its misses.
+const SPARE_CANDIDATES: usize = 8;
 /// The most bytes of JSON that a round asks for.
 const MAX_BYTES: usize = 4 << 20;
 /// To compare a filter's plans, the server counts at most this many rows of each scan.
@@ -128,6 +132,7 @@ impl<'w> QueryExecutor<'w> {
             reach: Reaches::default(),
             writer,
             expired_by,
+            spare: 0,
             tie_factor: 1,
             tries_feed_scan: true,
             // A standby cannot read the generation, without which no head can be validated.
@@ -170,6 +175,8 @@ impl<'w> QueryExecutor<'w> {
             self.overfetch = self.overfetch.saturating_mul(4).min(MAX_CANDIDATES);
         }
 
+        self.spare = SPARE_CANDIDATES;
+
         // A stuck feed scan needs no higher limit, because the next round scans by author instead.
         let is_stuck = round.more && self.progress.after == before && !self.tries_feed_scan;
         self.tries_feed_scan &= !round.more || round.events.len() >= wanted.events;
@@ -210,7 +217,10 @@ impl<'w> QueryExecutor<'w> {
 
             let remaining = usize::try_from(self.progress.remaining[index]).unwrap_or(usize::MAX);
             // The extra candidate shows whether the result continues.
-            let limit = self.scaled(wanted.events.min(remaining), MAX_CANDIDATES) + 1;
+            let limit = self.scaled(
+                wanted.events.min(remaining).saturating_add(self.spare),
+                MAX_CANDIDATES,
+            ) + 1;
 
             for &half in self.halves(index) {
                 let Some(range) = range.within(half) else { continue };
@@ -346,7 +356,7 @@ impl<'w> QueryExecutor<'w> {
         keys: &[Key],
         wanted: RoundLimits,
     ) -> Result<Vec<Option<Stored>>, Error> {
-        let most = self.scaled(wanted.events, MAX_CANDIDATES) + 1;
+        let most = self.scaled(wanted.events.saturating_add(self.spare), MAX_CANDIDATES) + 1;
         let keys = &keys[..keys.len().min(most)];
         texts::of(self.writer, source, keys, self.scaled(wanted.bytes, MAX_BYTES)).await
     }

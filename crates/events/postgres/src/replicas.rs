@@ -233,3 +233,52 @@ async fn end_of(database: &Database) -> Result<(End, bool), Error> {
     };
     Ok((end, row.get(3)))
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_testing::postgres::Server;
+
+    use super::*;
+    use crate::SCHEMA;
+
+    /// Reads from a server that has passed the last check, but may have changed since.
+    async fn can_read(database: &Database, needed: End, sql: &str) -> bool {
+        let replica = Replica {
+            database: watch::Sender::new(Some(database.clone())),
+            reached: AtomicI64::new(i64::MAX),
+            missed: AtomicI64::new(0),
+        };
+        let rows = replica
+            .read(needed, Duration::MAX, sql, &Parameters::default())
+            .await;
+        rows.transpose().unwrap().is_some()
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs PostgreSQL"]
+    async fn store_k11_each_statement_checks_that_its_server_has_the_primarys_log() {
+        let server = Server::start();
+        let primary = Database::open(&server.admin(), Options::default(), &[SCHEMA])
+            .await
+            .unwrap();
+        let standby_server = server.standby();
+        let standby = Database::open(&standby_server.admin(), Options::default(), &[])
+            .await
+            .unwrap();
+        let (end, _) = end_of(&primary).await.unwrap();
+
+        // An empty answer from the wrong server would pass for a removed event.
+        for sql in ["SELECT 1", "SELECT seq FROM {schema}.events WHERE seq = 7"] {
+            assert!(can_read(&standby, end, sql).await);
+            assert!(!can_read(&primary, end, sql).await);
+
+            let mut others = [end; 3];
+            others[0].epoch ^= 1;
+            others[1].offset += 1;
+            others[2].resumed_at += 1;
+            for other in others {
+                assert!(!can_read(&standby, other, sql).await, "{other:?}");
+            }
+        }
+    }
+}
