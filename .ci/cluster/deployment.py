@@ -114,6 +114,8 @@ class Cluster:
         return [self.hosts[name] for name in SERVERS if get(name, PATRONI_PORT, f"/{role}")[0] == 200]
 
     def server(self, role: str) -> Host:
+        # After a fault, Patroni may be changing the synchronous standby.
+        wait_until(f"one server is {role}", lambda: len(self.servers_that_are(role)) == 1)
         [host] = self.servers_that_are(role)
         return host
 

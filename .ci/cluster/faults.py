@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 
 from deployment import RELAYS, WITH_HOST_LIST, WORKERS, Cluster
-from hosts import Host, dropping, wait_until
+from hosts import Failure, Host, dropping, wait_until
 
 Injection = Callable[[Cluster], AbstractContextManager[None]]
 HostFault = Callable[[Host], AbstractContextManager[None]]
@@ -98,7 +98,10 @@ def worker_in_transaction(name: str, fail: HostFault) -> Injection:
 
 def connections_dropped(cluster: Cluster) -> AbstractContextManager[None]:
     """A firewall forgets the open connections of all relays and workers to the database. New ones work."""
-    return dropping([match for name in RELAYS + WORKERS for match in cluster.hosts[name].connections_to(5432)])
+    connections = [cluster.hosts[name].connections_to(5432) for name in RELAYS + WORKERS]
+    if not all(connections):
+        raise Failure("the fault would miss: a relay or a worker has no connection to drop")
+    return dropping([match for matches in connections for match in matches])
 
 
 ALL_WRITES = ("visitor", "enqueue", "relay1 write", "relay2 write", "relay3 write")
@@ -137,7 +140,8 @@ FAULTS = {
     "worker-killed": Fault(worker_in_transaction("worker1", Host.killed), job_delay=20),
     "worker-frozen": Fault(worker_in_transaction("worker1", Host.frozen), job_delay=50),
     "worker-cut-off": Fault(worker_in_transaction("worker2", Host.cut_off), job_delay=39),
-    "connections-dropped": Fault(connections_dropped, outage=45, job_delay=60, must_stall="relay1 write"),
+    # A short read is repeated after 3. A write that was under way waits for `tcp_user_timeout`.
+    "connections-dropped": Fault(connections_dropped, outage=45, job_delay=60),
     # This outlasts Patroni's `ttl`, so only `failsafe_mode` keeps the primary.
     "etcd-frozen": Fault(host("etcd", Host.frozen), lasts=25),
     "haproxy-killed": Fault(host("proxy", Host.killed), victims=BEHIND_PROXY, job_delay=30),

@@ -24,7 +24,7 @@
 //! In `queries/`:
 //!
 //! - `plan.rs` chooses the index scans of a filter, and `index_scan.rs` writes them in SQL.
-//! - `store_version.rs` asks for the newest offset, which validates the caches.
+//! - `store_version.rs` asks for the newest offset, which validates the caches and the replicas.
 //! - `head_loader.rs` reads missing heads with the SQL of `head_statements.rs`, and `texts.rs` missing texts.
 //! - `counting.rs` and `index_only.rs` answer from index rows alone.
 
