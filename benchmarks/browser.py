@@ -1,13 +1,11 @@
 #!/usr/bin/env python3
 """Measures a relay with a million events as a browser sees it, and rewrites those tables and the chart."""
 
-import json
 import shlex
 import sys
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import chart
 import harness
@@ -29,18 +27,14 @@ class Comparison:
     corpus: Path
     peers: dict[str, Relay]
 
-    def bench(self, relay: Relay, *arguments: object) -> Any:
-        command = [self.store.program, "bench", *arguments, "--url", relay.url, "--json"]
-        return json.loads(harness.run(*command, cwd=self.store.folder))
-
     def queries(self) -> Table:
         """Sends newly drawn filters, with and without compression."""
         command = ["query", "--corpus", self.corpus, *(f"--peer={peer.url}" for peer in self.peers.values())]
         with harness.serve(self.store) as relay:
             # This fills the caches with the results of other filters.
-            self.bench(relay, *command, "--fresh=1")
-            compressed = self.bench(relay, *command, "--fresh=2", "--browser")["shapes"]
-            plain = self.bench(relay, *command, "--fresh=3")["shapes"]
+            self.store.bench(relay, *command, "--fresh=1")
+            compressed = self.store.bench(relay, *command, "--fresh=2", "--browser")["shapes"]
+            plain = self.store.bench(relay, *command, "--fresh=3")["shapes"]
         table = Table("p50, ms")
         for mode, runs in {"compressed": compressed, "plain": plain}.items():
             for run in runs:
@@ -58,7 +52,7 @@ class Comparison:
         # New notes would change the answers of later rounds, and of one relay more than of the other.
         app = ["app", "--browser", "--corpus", self.corpus, "--notes=0", f"--seconds={seconds}"]
         columns = {name: self.store.run("bench", *app, *flags) for name, flags in SET_UPS.items()}
-        columns |= {name: self.bench(peer, *app, "--pid", peer.pid) for name, peer in self.peers.items()}
+        columns |= {name: self.store.bench(peer, *app, "--pid", peer.pid) for name, peer in self.peers.items()}
         for column, figures in columns.items():
             table.add(chart.SCREENS, column, figures["together"]["screens_per_second"])
             table.add("first screen of one user, p50, ms", column, figures["alone"]["p50_ms"])
@@ -70,7 +64,9 @@ class Comparison:
         with harness.serve(self.store) as own:
             for number in range(ROUNDS + 1):
                 for column, relay in {"Esker": own, **self.peers}.items():
-                    figures = self.bench(relay, "ingest", f"--events={events}", f"--seed={2 + number}", "--end=now")
+                    figures = self.store.bench(
+                        relay, "ingest", f"--events={events}", f"--seed={2 + number}", "--end=now"
+                    )
                     if figures["accepted"] < 0.95 * events:
                         sys.exit(f"{column} refused too many events; raise its limits: {figures['refused']}")
                     relay.wait_until_idle()

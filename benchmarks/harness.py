@@ -101,6 +101,10 @@ class Store:
     def run(self, *arguments: object) -> Any:
         return json.loads(run(self.program, *arguments, "--store", self.url, "--json", cwd=self.folder))
 
+    def bench(self, relay: "Relay", *arguments: object) -> Any:
+        """Runs a benchmark against a running relay."""
+        return json.loads(run(self.program, "bench", *arguments, "--url", relay.url, "--json", cwd=self.folder))
+
     def seconds(self, *arguments: object) -> float:
         """Runs a command, and returns its duration."""
         start = time.monotonic()
@@ -199,8 +203,8 @@ def postgres_version() -> str:
 
 
 @contextmanager
-def postgres(parent: Path, *settings: str) -> Iterator[str]:
-    """Starts a server with these settings, and yields its URL without a database."""
+def postgres(parent: Path, *settings: str, standby_of: str | None = None) -> Iterator[str]:
+    """Starts a server with these settings, and yields its URL without a database. It can be another's standby."""
     with scratch(parent) as folder, socket.socket() as probe:
         # PostgreSQL refuses to run as root.
         as_user = []
@@ -210,8 +214,12 @@ def postgres(parent: Path, *settings: str) -> Iterator[str]:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
         probe.close()
-        initdb = [*as_user, postgres_program("initdb"), "-D", "data"]
-        run(*initdb, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", cwd=folder)
+        if standby_of:
+            backup = [*as_user, postgres_program("pg_basebackup"), "-D", "data"]
+            run(*backup, "--dbname", standby_of, "--write-recovery-conf", "--checkpoint=fast", cwd=folder)
+        else:
+            initdb = [*as_user, postgres_program("initdb"), "-D", "data"]
+            run(*initdb, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", cwd=folder)
         control = [*as_user, postgres_program("pg_ctl"), "-D", "data"]
         own = (f"port={port}", "listen_addresses=127.0.0.1", "unix_socket_directories=")
         flags = " ".join(f"-c {setting}" for setting in (*own, *settings))
@@ -220,6 +228,28 @@ def postgres(parent: Path, *settings: str) -> Iterator[str]:
             yield f"postgres://postgres@127.0.0.1:{port}"
         finally:
             run(*control, "stop", "-m", "immediate", cwd=folder)
+
+
+def server_cpu_ms(server: str) -> float:
+    """The CPU time of a PostgreSQL server's processes, including those that have ended."""
+    ask = [str(postgres_program("psql")), "-XAtc", "SELECT pg_read_file('postmaster.pid')", server]
+    pid = int(subprocess.check_output(ask, env=ENVIRONMENT).split()[0])
+    while True:
+        # A process may end between these reads.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            ended = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[13:15]
+            running = map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
+            return cpu_ms([pid, *running]) + 1000 * sum(map(int, ended)) / os.sysconf("SC_CLK_TCK")
+
+
+def wait_for_idle_server(server: str) -> None:
+    """Waits for the end of the queries that a relay makes after its start, and of vacuums."""
+    for _ in range(200):
+        before = server_cpu_ms(server)
+        time.sleep(3)
+        if server_cpu_ms(server) - before < 50:
+            return
+    sys.exit("the PostgreSQL server is still busy after ten minutes")
 
 
 def is_listening(url: str) -> bool:

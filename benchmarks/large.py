@@ -6,9 +6,10 @@ import subprocess
 import sys
 from collections import deque
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 import harness
 import pages
@@ -17,6 +18,7 @@ from harness import POSTGRES, SQLITE, Store
 from pages import Table
 
 PARTS = 10
+ROUNDS = 3
 NEWEST = "newest.jsonl"
 NO_SEARCH = ("-s", "search.enabled=false")
 ENGINES = {"sqlite": SQLITE, "postgres": POSTGRES}
@@ -54,23 +56,38 @@ def fill(store: Store, events: int) -> list[float]:
     return rates
 
 
-def compare_screens(table: Table, engine: str, stores: dict[int, Store], seconds: float) -> None:
-    """Measures first screens on stores of these sizes in turns, and on the largest SQLite file without the cache."""
+def add_screens(table: Table, row: str, figures: Any) -> None:
+    table.add(row, "first screens/s", figures["together"]["screens_per_second"])
+    table.add(row, "the relay's CPU time per screen, ms", figures["together"]["relay_cpu_ms"])
 
-    def add(row: str, store: Store) -> None:
-        figures = store.run("bench", "app", "--corpus", NEWEST, f"--seconds={seconds}", *NO_SEARCH)["together"]
-        table.add(row, "first screens/s", figures["screens_per_second"])
-        table.add(row, "the relay's CPU time per screen, ms", figures["relay_cpu_ms"])
 
+def screens_on_sqlite(stores: dict[int, Store], seconds: float) -> Table:
+    """Measures first screens on stores of these sizes in turns, and on the largest without the system's cache."""
+    table = Table()
+    app = ("bench", "app", "--corpus", NEWEST, f"--seconds={seconds}", *NO_SEARCH)
     with harness.cached(*(store.folder for store in stores.values())):
-        for _ in range(3):
+        for _ in range(ROUNDS):
             for events, store in stores.items():
-                add(f"{events:,} events", store)
-    if engine == SQLITE:
-        largest = stores[max(stores)]
-        with (largest.folder / largest.url).open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        add("the same, starting with an empty system cache", largest)
+                add_screens(table, f"{events:,} events", store.run(*app))
+
+    largest = stores[max(stores)]
+    with (largest.folder / largest.url).open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    add_screens(table, "the same, starting with an empty system cache", largest.run(*app))
+    return table
+
+
+def screens_on_postgres(stores: dict[int, Store], seconds: float) -> Table:
+    """Measures first screens on stores of these sizes in turns, after as many rounds that fill the server's buffers."""
+    warm_up, table = Table(), Table()
+    with ExitStack() as stack:
+        relays = {events: stack.enter_context(harness.serve(store, *NO_SEARCH)) for events, store in stores.items()}
+        harness.wait_for_idle_server(stores[max(stores)].url)
+        for results in [warm_up] * ROUNDS + [table] * ROUNDS:
+            for events, store in stores.items():
+                app = ("app", "--corpus", NEWEST, f"--seconds={seconds}", "--pid", relays[events].pid)
+                add_screens(results, f"{events:,} events", store.bench(relays[events], *app))
+    return table
 
 
 def measure(table: Table, latencies: Table, engine: str, store: Store, events: int) -> None:
@@ -97,7 +114,7 @@ def main() -> None:
     for engine in engines:
         table = Table()
         latencies = Table("p50, ms")
-        growth = Table()
+        screens = screens_on_postgres if engine == POSTGRES else screens_on_sqlite
         with (
             harness.postgres(args.folder, *SERVER_SETTINGS) if engine == POSTGRES else nullcontext() as server,
             harness.new_store(program, args.folder, server) as store,
@@ -107,7 +124,7 @@ def main() -> None:
             rates = fill(store, args.events)
             table.add("import, first tenth, events/s", engine, rates[0])
             table.add("import, last tenth, events/s", engine, rates[-1])
-            compare_screens(growth, engine, {args.events // 10: small, args.events: store}, args.seconds)
+            growth = screens({args.events // 10: small, args.events: store}, args.seconds)
             measure(table, latencies, engine, store, args.events)
         versions = f"Esker {harness.run(program, '--version').split()[-1]}"
         if engine == POSTGRES:
