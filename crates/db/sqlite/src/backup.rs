@@ -17,8 +17,9 @@ use crate::{
     busy_timeout::LOCK_POLL,
     epoch,
     files::{index_path, log_path},
-    integrity, log_mark,
+    integrity,
     open::{Location, open_reader, page_size},
+    pairing::mark,
     path_check,
     scrub::Pages,
     system,
@@ -127,7 +128,7 @@ impl Unfinished {
                 pages.scrub(0..usize::MAX)?;
             }
             file.seek(SeekFrom::End(0))?;
-            file.write_all(&log_mark::OF_BACKUP)?;
+            file.write_all(&mark::OF_BACKUP)?;
             file.sync_all()
         };
         let file = OpenOptions::new().read(true).write(true).open(&self.0);

@@ -31,6 +31,25 @@ pub(crate) fn run(conn: &Connection, database: &Path, mode: CheckpointMode) -> R
     })
 }
 
+/// Runs a checkpoint that the writer can make up for later. Only a failed flush is an error.
+pub(crate) fn try_copy(conn: &Connection, database: &Path) -> Result<(), Error> {
+    match run(conn, database, CheckpointMode::PASSIVE) {
+        Err(error @ Error::Flush { .. }) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the same numbers as [`run`], but copies nothing. Fails if the connection has no log.
+pub(crate) fn progress(conn: &Connection) -> rusqlite::Result<(u32, u32)> {
+    conn.prepare_cached("PRAGMA wal_checkpoint(NOOP)")?
+        .query_one([], |row| Ok((row.get(1)?, row.get(2)?)))
+}
+
+/// Returns `true` if the database file has every commit of the log.
+pub(crate) fn is_complete(conn: &Connection) -> bool {
+    progress(conn).is_ok_and(|(frames, copied)| frames == copied)
+}
+
 /// The error for a call in which SQLite could not flush a file.
 pub(crate) fn failed_flush(cause: &rusqlite::Error, file: &Path) -> Option<Error> {
     let code = extended_code(*cause.sqlite_error()?);

@@ -14,8 +14,9 @@ use rusqlite::{Connection, OpenFlags, wal::CheckpointMode};
 use tokio::sync::oneshot;
 
 use crate::{
-    Database, Error, Savepoint, Snapshot, checkpoint, integrity, log_mark,
+    Database, Error, Savepoint, Snapshot, checkpoint, integrity,
     open::{connect, page_size},
+    savepoint::write_header,
     scrub,
     shared::Shared,
     system::{self, lock_holders},
@@ -155,14 +156,14 @@ fn erase(shared: &Shared) -> Result<bool, Error> {
         };
         locker.execute_batch("BEGIN IMMEDIATE")?;
         shared.check_files()?;
-        if log_mark::copy_log(&copier, shared) {
+        if shared.copy_log(&copier) {
             next = None;
             if let Some(mut pages) = scrub::Pages::of(&file).map_err(failed)? {
                 pages.scrub(first..first + SCRUBBED).map_err(failed)?;
                 next = Some(first + SCRUBBED).filter(|next| *next <= pages.count);
                 // Other connections then drop their cached pages, which they could write back.
                 if pages.has_changed {
-                    log_mark::write_header(&locker)?;
+                    write_header(&locker)?;
                 }
             }
             progress_at = Instant::now();

@@ -15,10 +15,11 @@ use crate::{
     Error, HeldTransaction, Options, Savepoint, Schema, Snapshot, Stats, backup, epoch,
     files::log_path,
     handle::Handle,
-    log_mark,
+    integrity,
     open::file_path,
     read::read,
     requests::Request,
+    savepoint::write_header,
     shared::Shared,
     space, wakes, watcher,
     write::{CommitMode, new_write, write},
@@ -213,7 +214,7 @@ impl Database {
         if !shared.is_failing.load(Relaxed) {
             return Ok(());
         }
-        self.write(|savepoint| Ok(log_mark::write_header(savepoint.connection())?))
+        self.write(|savepoint| Ok(write_header(savepoint.connection())?))
             .await
     }
 
@@ -288,13 +289,19 @@ pub fn is_writer_blocked(database: &Database) -> bool {
     database.shared().is_writer_blocked()
 }
 
-/// Fails if this read-only handle's file lacks its write-ahead log, so that opening it for writing would fail (DB-02).
+/// Fails if this read-only handle's file lacks its write-ahead log, so that opening it for writing would fail (DB-62).
 pub fn ensure_log_present(database: &Database) -> Result<(), Error> {
     let shared = database.shared();
     if shared.location.lacks_log && !shared.options.accept_missing_log {
         return Err(Error::MissingLog(shared.location.path.clone()));
     }
     Ok(())
+}
+
+/// The first problem in the structure of the file's tables and indexes, if it has one.
+pub async fn find_damage(database: &Database) -> Result<Option<String>, Error> {
+    let check = |snapshot: &mut Snapshot<'_>| Ok(integrity::check_tables(snapshot.connection())?);
+    database.read(Duration::MAX, check).await
 }
 
 impl fmt::Debug for Database {

@@ -70,17 +70,18 @@ pub enum Error {
     #[error("{0} was restored while the store was open; open the store again")]
     Restored(PathBuf),
     /// The database file was copied without its write-ahead log, or the log was removed, so the newest writes are missing
-    /// (DB-02).
+    /// (DB-62).
     #[error(
         "the newest writes to {0} are missing: it was copied while in use, or its write-ahead log ({0}-wal) \
-         was removed. Copy it with `esker backup` or after its processes have stopped, or restore the log. \
-         To use it as it is, open it once with `accept_missing_log`"
+         was removed. Copy it again with `esker backup`, or put the log back. To use it as it is, run \
+         `esker restore --in-place --store {0}`, or open it once with `accept_missing_log`"
     )]
     MissingLog(PathBuf),
-    /// The file is a backup that was put in the place of another, whose log is still there (DB-08). Nothing was changed.
+    /// The write-ahead log does not continue the database file (DB-60). Nothing was changed.
     #[error(
-        "{0} is a backup, but {0}-wal belongs to the file that it replaced: remove {0}-wal and {0}-shm, and \
-         open the store again"
+        "{0}-wal does not continue {0}: it is from another moment or another store, so nothing was changed. \
+         If {0} is a backup, or was copied after its processes had stopped, remove {0}-wal and {0}-shm. \
+         Otherwise copy the store again with `esker backup`"
     )]
     ForeignLog(PathBuf),
     /// Another process has opened the file by another name, or its log was removed (DB-08). Two logs would damage the file.

@@ -6,10 +6,13 @@
 //!
 //! The check reads metadata only. Closing a descriptor of the database file or of the index would drop SQLite's locks.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use crate::{
-    log_mark,
+    pairing::mark,
     system::{Identity, identity},
 };
 
@@ -36,7 +39,7 @@ impl Files {
         });
         Self {
             list: files.collect(),
-            was_backup: log_mark::is_of_backup(log_mark::size(database)),
+            was_backup: mark::is_of_backup(size(database)),
         }
     }
 
@@ -70,8 +73,7 @@ impl Files {
         let is_database = self.list[0].path == file.path;
         // Wine extends a file one byte too far and then truncates it, so a new log mark briefly looks like a backup's.
         // It opens no file meanwhile, so the second read has the final size.
-        let is_backup =
-            || log_mark::is_of_backup(found.size) && log_mark::is_of_backup(log_mark::size(&file.path));
+        let is_backup = || mark::is_of_backup(found.size) && mark::is_of_backup(size(&file.path));
         found.id == file.id && (!is_database || self.was_backup || !is_backup())
     }
 }
@@ -91,6 +93,11 @@ pub(crate) fn index_path(database: &Path) -> PathBuf {
     with_suffix(database, "-shm")
 }
 
+/// The size of a file, or 0 if there is none.
+pub(crate) fn size(file: &Path) -> u64 {
+    fs::metadata(file).map_or(0, |found| found.len())
+}
+
 /// The path of a database file with a suffix appended.
 pub fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
     let mut path = database.as_os_str().to_owned();
@@ -106,7 +113,7 @@ mod tests {
     fn db_01_a_log_mark_that_is_being_added_is_not_taken_for_a_backup() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.db");
-        let database = std::fs::File::create(&path).unwrap();
+        let database = fs::File::create(&path).unwrap();
         database.set_len(4096).unwrap();
         let files = Files::of(&path);
 

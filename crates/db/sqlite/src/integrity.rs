@@ -23,10 +23,14 @@ pub(crate) fn needs_application(error: &rusqlite::Error) -> bool {
 /// The first problem of the file, if it has one.
 pub(crate) fn check_file(conn: &Connection) -> rusqlite::Result<Option<String>> {
     match conn.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)) {
-        Ok(problem) => return Ok((problem != "ok").then_some(problem)),
-        Err(error) if needs_application(&error) => {}
-        Err(error) => return Err(error),
+        Ok(problem) => Ok((problem != "ok").then_some(problem)),
+        Err(error) if needs_application(&error) => check_tables(conn),
+        Err(error) => Err(error),
     }
+}
+
+/// The first problem of any table or index.
+pub(crate) fn check_tables(conn: &Connection) -> rusqlite::Result<Option<String>> {
     for table in texts(conn, TABLES, [])? {
         if let Some(problem) = check_table(conn, &table)?.into_iter().next() {
             return Ok(Some(problem));

@@ -45,7 +45,7 @@
 //! - `readers.rs`: the pool of readers.
 //! - `wal.rs`: checkpoints of the write-ahead log. `wal/copier.rs`: checkpoints during a bulk load.
 //! - `watcher.rs` and `wakes.rs` detect the commits of other processes.
-//! - `files.rs` and `log_mark.rs` detect lost files and incomplete copies, and `history.rs` a store that has gone back.
+//! - `files.rs` detects lost files, `pairing.rs` a missing or foreign log, and `history.rs` a store that has gone back.
 //! - `backup.rs`: online backups. `compact.rs` returns free space to the file system. Both use `scrub.rs`.
 
 pub use rusqlite;
@@ -90,9 +90,9 @@ mod flusher;
 mod history;
 mod integrity;
 mod library;
-mod log_mark;
 mod open;
 mod pacer;
+mod pairing;
 mod path_check;
 mod schema;
 mod scrub;
@@ -122,7 +122,9 @@ pub use stats::Stats;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::{
-        database::{ensure_log_present, is_writer_blocked, try_read, write_alone, write_unflushed},
+        database::{
+            ensure_log_present, find_damage, is_writer_blocked, try_read, write_alone, write_unflushed,
+        },
         files::{store_files, with_suffix},
         history::{SCHEMA as HISTORY, jump, note_path, store_id},
         read_only::{is_backup, open_for_reading, open_sparing_backup},

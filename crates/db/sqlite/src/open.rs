@@ -13,17 +13,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, config::DbConfig, wal::CheckpointMode};
+use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, config::DbConfig};
 
 use crate::{
     Error, Options, Schema, Synchronous,
     busy_timeout::{BusyTimeout, LOCK_POLL},
     checkpoint, damaged_log, epoch,
-    files::{Files, log_path},
+    files::{Files, log_path, size},
     filesystem,
     history::{self, Sign},
-    library, log_mark,
+    library,
     options::PAGE_SIZE,
+    pairing::{self, LogState, Stamper, mark, stamp},
     path_check, schema,
     stats::Counters,
     system::{self, lock_holders},
@@ -41,6 +42,7 @@ pub(crate) struct WriterConnection {
     /// Set by each commit that added pages to the log.
     pub(crate) logged: Arc<AtomicBool>,
     pub(crate) busy_timeout: BusyTimeout,
+    pub(crate) stamper: Stamper,
 }
 
 impl WriterConnection {
@@ -62,6 +64,7 @@ impl WriterConnection {
         }))?;
 
         Ok(Self {
+            stamper: Stamper::new(&conn),
             conn,
             may_commit,
             logged,
@@ -82,7 +85,7 @@ pub(crate) struct Location {
     /// True if SQLite may assume that the file never changes. It then needs neither the log nor its index,
     /// which it cannot create on a read-only file system.
     immutable: bool,
-    /// True if the file was opened read-only although the log with its newest commits is missing (DB-02).
+    /// True if the file was opened read-only although the log with its newest commits is missing (DB-62).
     pub(crate) lacks_log: bool,
 }
 
@@ -91,28 +94,6 @@ pub(crate) struct Opened {
     pub(crate) writer: WriterConnection,
     pub(crate) location: Location,
     pub(crate) files: Files,
-}
-
-/// The state of the log before the first connection changes it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum LogState {
-    Missing,
-    /// A process has the store open, or may have.
-    InUse,
-    /// The last process exited without closing the store.
-    Abandoned,
-}
-
-impl LogState {
-    fn of(database: &Path) -> Self {
-        if !log_path(database).exists() {
-            Self::Missing
-        } else if lock_holders::has_any(database) {
-            Self::InUse
-        } else {
-            Self::Abandoned
-        }
-    }
 }
 
 /// The absolute path of the file, which stays right when the process changes its working folder.
@@ -154,7 +135,9 @@ pub(crate) fn open(
     library::check(rusqlite::version_number())?;
     path_check::check(&path)?;
     filesystem::check(&path)?;
-    check_log(&path, options)?;
+    check_name(&path, options)?;
+    let log = LogState::of(&path);
+    pairing::check_log(&path, log)?;
 
     let mut location = Location {
         path,
@@ -162,9 +145,8 @@ pub(crate) fn open(
         lacks_log: false,
     };
     let opened = if options.read_only {
-        open_read_only(&mut location, options, schemas, counters)
+        open_read_only(&mut location, options, schemas, counters, log)
     } else {
-        let log = LogState::of(&location.path);
         // SQLite gives the log the file's permissions. If the file cannot be created, SQLite fails too, and
         // `path_check::explain` finds the reason.
         let is_new = system::create_private(&location.path).is_ok();
@@ -193,9 +175,9 @@ pub(crate) fn open(
     })
 }
 
-/// Refuses a log that belongs to another file, and a file whose log is elsewhere, because a process has opened it by another
-/// name (DB-08). SQLite would mix their pages.
-fn check_log(path: &Path, options: &Options) -> Result<(), Error> {
+/// Refuses a file whose log is elsewhere, because a process has opened it by another name (DB-08). SQLite would mix
+/// the pages of two logs.
+fn check_name(path: &Path, options: &Options) -> Result<(), Error> {
     // Linux takes 10 ms or more to list its locks, which is longer than the rest of an open.
     if lock_holders::ARE_KNOWN && !options.read_only && matches!(is_closed_everywhere(path), Ok(true)) {
         return Ok(());
@@ -210,10 +192,6 @@ fn check_log(path: &Path, options: &Options) -> Result<(), Error> {
         }
         sleep(LOCK_POLL);
     }
-
-    if log_mark::has_foreign_log(path) {
-        return Err(Error::ForeignLog(path.to_owned()));
-    }
     Ok(())
 }
 
@@ -222,8 +200,8 @@ fn check_log(path: &Path, options: &Options) -> Result<(), Error> {
 /// In WAL mode, every connection holds a shared lock on the file. In exclusive locking mode, SQLite locks
 /// the file before it creates the log, so it fails without a trace if there is another connection.
 fn is_closed_everywhere(path: &Path) -> rusqlite::Result<bool> {
-    let size = log_mark::size(path);
-    if size == 0 || log_mark::is_in(size) || log_mark::is_of_backup(size) || log_path(path).exists() {
+    let size = size(path);
+    if size == 0 || mark::is_in(size) || mark::is_of_backup(size) || log_path(path).exists() {
         return Ok(false);
     }
 
@@ -251,12 +229,17 @@ fn open_writable(
     let mut sign = None;
     loop {
         let prepared = inspect(&conn, &location.path, options, log, &mut sign)
-            .and_then(|()| prepare_file(&mut conn, &location.path, options, &schemas, sign));
+            .and_then(|()| prepare_file(&mut conn, &location.path, options, &schemas, sign))
+            .and_then(|()| stamp_found_file(&conn, &location.path, log, sign));
         match prepared {
             // SQLite does not wait where that could cause a deadlock, for example when two processes change the journal
             // mode.
             Err(Error::Busy) if began.elapsed() < options.busy_timeout => sleep(LOCK_POLL),
-            done => break done?,
+            Err(error) => {
+                spare_log(&conn, &location.path, log);
+                return Err(error);
+            }
+            Ok(()) => break,
         }
     }
 
@@ -266,15 +249,22 @@ fn open_writable(
     WriterConnection::new(conn, busy_timeout, counters)
 }
 
+/// Keeps the evidence in the log after a failed open. The empty log beside an incomplete copy is not kept.
+fn spare_log(conn: &Connection, path: &Path, log: LogState) {
+    if matches!(pairing::lacks_log(conn, path, log), Ok(false)) {
+        pairing::spare_unstamped_log(conn, path);
+    }
+}
+
 /// Opens a file for reading only (DB-07).
 fn open_read_only(
     location: &mut Location,
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
+    log: LogState,
 ) -> Result<WriterConnection, Error> {
-    let log_bytes = log_mark::size(&log_path(&location.path));
-    let log = LogState::of(&location.path);
+    let log_bytes = size(&log_path(&location.path));
 
     let conn = match connect_and_check(location, options, schemas, log) {
         // SQLite cannot create the log or its index here. Without a log, it needs neither.
@@ -299,12 +289,7 @@ fn connect_and_check(
     check_owner(&conn, &location.path, options)?;
 
     let path = &location.path;
-    if log == LogState::Abandoned && log_mark::is_stale(&conn, path) {
-        // Without the log, the next writer would mistake the file for an incomplete copy.
-        checkpoint::keep_log(&conn);
-    }
-
-    location.lacks_log = log == LogState::Missing && log_mark::lacks_log(&conn, path)?;
+    location.lacks_log = pairing::lacks_log(&conn, path, log)?;
     if location.lacks_log {
         warn_of_missing_log(path);
     } else if log == LogState::Abandoned && damaged_log::has_lost_commits(&conn, path) {
@@ -315,7 +300,7 @@ fn connect_and_check(
         Sign::Note.warn(path);
     }
 
-    schema::check(&conn, schemas)?;
+    schema::check(&conn, schemas).inspect_err(|_| spare_log(&conn, path, log))?;
     Ok(conn)
 }
 
@@ -345,6 +330,13 @@ pub(crate) fn connect(location: &Location, flags: OpenFlags, options: &Options) 
     // On macOS, a plain `fsync` leaves the data in the drive's cache. Other systems ignore this (CX-08).
     conn.pragma_update(None, "fullfsync", true)?;
     Ok(conn)
+}
+
+/// Opens a connection that ignores the log, and neither locks nor changes anything. Unlike a plain descriptor, it can
+/// be closed: SQLite defers that while other connections of this process have locks on the file.
+pub(crate) fn connect_to_file_alone(path: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+    Connection::open_with_flags(immutable_uri(path), flags)
 }
 
 fn immutable_uri(path: &Path) -> String {
@@ -403,24 +395,23 @@ fn inspect(
         return Err(Error::NotWritable(path.to_owned()));
     }
 
-    if log == LogState::Missing && log_mark::lacks_log(conn, path)? {
+    if pairing::lacks_log(conn, path, log)? {
         if !options.accept_missing_log {
             return Err(Error::MissingLog(path.to_owned()));
         }
         warn_of_missing_log(path);
         *sign = Some(Sign::MissingLog);
-        log_mark::remove(conn, path)?;
     } else if log == LogState::Abandoned && damaged_log::has_lost_commits(conn, path) {
         *sign = Some(Sign::DamagedLog);
     } else if history::exists(conn)? && !has_wal_mode(conn)? {
         *sign = Some(Sign::Copy);
-    } else if log_mark::is_of_backup(log_mark::size(path)) && matches!(epoch::read(conn), Ok(None)) {
+    } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
         *sign = Some(Sign::Backup);
     }
 
     // After a failed flush, the system's cache has frames that the disk lacks. No commit may follow them.
     if log == LogState::Abandoned || log == LogState::InUse && !lock_holders::ARE_KNOWN {
-        log_mark::try_copy(conn, path, CheckpointMode::PASSIVE)?;
+        checkpoint::try_copy(conn, path)?;
     }
     Ok(())
 }
@@ -467,14 +458,21 @@ fn prepare_file(
     }
 
     schema::migrate(conn, path, options.adopt, schemas)?;
-    history::resume(conn, path, sign)?;
+    history::resume(conn, path, sign)
+}
 
-    // This removes the mark of a backup, unless a reader is in the way.
-    if log_mark::is_of_backup(log_mark::size(path)) {
-        log_mark::write_header(conn)?;
-        log_mark::try_copy(conn, path, CheckpointMode::PASSIVE)?;
+/// Stamps a file that was restored or recovered. The checkpoint also removes any mark, unless a reader is in the way.
+fn stamp_found_file(conn: &Connection, path: &Path, log: LogState, sign: Option<Sign>) -> Result<(), Error> {
+    let is_recovered = log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
+    if !is_recovered && sign.is_none() && !mark::is_of_backup(size(path)) {
+        return Ok(());
     }
-    Ok(())
+
+    // The store must also open on a full disk.
+    if let Err(error @ Error::Flush { .. }) = stamp::commit(conn, path) {
+        return Err(error);
+    }
+    checkpoint::try_copy(conn, path)
 }
 
 #[cfg(test)]

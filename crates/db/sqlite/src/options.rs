@@ -50,7 +50,7 @@ pub struct Options {
     pub wal_limit: u64,
     /// The time without commits after which the log is copied to the database file (DB-02). Default 1 s.
     pub idle_checkpoint: Duration,
-    /// Opens a file whose write-ahead log is missing (DB-02). The writes that only the log had are lost then. Default
+    /// Opens a file whose write-ahead log is missing (DB-62). The writes that only the log had are lost then. Default
     /// `false`.
     pub accept_missing_log: bool,
     /// Adds Esker's tables to another program's database, such as that of your application (CJ-05). Later opens do not need

@@ -2,14 +2,14 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read as _},
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 
 use tracing::subscriber::{NoSubscriber, with_default};
 
-use crate::{Database, Error, Options, Schema, system};
+use crate::{Database, Error, Options, Schema, pairing, system};
 
 /// The latest copy. A command that opens a backup twice then needs the disk space only once.
 static LATEST_COPY: Mutex<Weak<TemporaryCopy>> = Mutex::new(Weak::new());
@@ -17,13 +17,7 @@ static LATEST_COPY: Mutex<Weak<TemporaryCopy>> = Mutex::new(Weak::new());
 /// Returns `true` for a SQLite file that is not in WAL mode: a backup, or the result of `VACUUM INTO`. The first open for
 /// writing turns such a file into a live store.
 pub fn is_backup(path: &Path) -> bool {
-    /// The byte of the header that is 2 in WAL mode, and 1 otherwise.
-    const WRITE_VERSION: usize = 18;
-    let mut header = [0; WRITE_VERSION + 1];
-    path.is_file()
-        && File::open(path).is_ok_and(|file| system::keep_open(file).read_exact(&mut header).is_ok())
-        && header.starts_with(b"SQLite format 3\0")
-        && header[WRITE_VERSION] == 1
+    path.is_file() && pairing::needs_no_log(path)
 }
 
 /// Opens a file read-only. Tables that are missing or old are brought up to date as by [`open_sparing_backup`].

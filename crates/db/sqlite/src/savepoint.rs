@@ -143,6 +143,12 @@ pub(crate) fn data_version(conn: &Connection) -> rusqlite::Result<i64> {
         .query_one([], |row| row.get(0))
 }
 
+/// Writes the header of the database without changing it.
+pub(crate) fn write_header(conn: &Connection) -> rusqlite::Result<()> {
+    let version: i32 = conn.query_row("PRAGMA user_version", [], |row| row.get(0))?;
+    conn.pragma_update(None, "user_version", version)
+}
+
 /// Rolls back the transaction, if one is open. SQLite ends it even where this reports an error.
 pub(crate) fn roll_back(conn: &Connection) {
     if !conn.is_autocommit()

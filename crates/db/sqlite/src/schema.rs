@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use esker_db_api::internal::versions::{self, Need, Versions};
-use rusqlite::{Connection, Transaction, TransactionBehavior, wal::CheckpointMode};
+use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use crate::{Error, epoch, history, integrity, log_mark, system::lock_holders, wakes};
+use crate::{Error, checkpoint, epoch, history, integrity, pairing::stamp, system::lock_holders, wakes};
 
 /// `ESKR` in ASCII, the file's `application_id`.
 const APPLICATION_ID: i32 = 0x4553_4B52;
@@ -128,9 +128,10 @@ pub(crate) fn migrate(
     if !epoch::is_left(&tx)? {
         epoch::choose(&tx)?;
     }
+    stamp::add(&tx, path)?;
     tx.commit().map_err(Error::of_commit)?;
     // From now on, a copy of the file alone has the tables. If this fails, the writer does it later.
-    log_mark::try_copy(conn, path, CheckpointMode::PASSIVE)?;
+    checkpoint::try_copy(conn, path)?;
     let path = path.display();
     if is_new {
         tracing::info!(%path, adopted = adopt, "a new store was created");

@@ -180,6 +180,13 @@ impl Shared {
         self.watch(checkpoint::run(conn, &self.location.path, mode))
     }
 
+    /// Copies as much of the log as possible without waiting. Returns `true` if the database file then has every
+    /// commit.
+    pub(crate) fn copy_log(&self, conn: &Connection) -> bool {
+        let done = self.checkpoint(conn, CheckpointMode::PASSIVE);
+        done.is_ok_and(|(pages, copied)| pages == copied)
+    }
+
     pub(crate) fn spawn(
         &self,
         name: String,

@@ -21,9 +21,11 @@ use std::{
 use rusqlite::wal::CheckpointMode;
 
 use crate::{
-    Error, Options, checkpoint, log_mark,
+    Error, Options, checkpoint,
+    files::size,
     open::WriterConnection,
     options::PAGE_SIZE,
+    pairing::{mark, stamp_before_checkpoint},
     shared::Shared,
     system::{self, lock_holders},
     wal::{copier::Copier, other_writers::OtherWriters},
@@ -99,7 +101,7 @@ impl Checkpoints {
         this
     }
 
-    /// Notes that the database file may lack a commit, or has the log mark.
+    /// Notes that the database file may lack a commit.
     pub(crate) fn note_commit(&mut self) {
         self.copy_after(self.idle);
     }
@@ -146,7 +148,8 @@ impl Checkpoints {
     /// (DB-02).
     pub(crate) fn copy(&mut self, db: &WriterConnection, shared: &Shared) {
         self.copier = None;
-        if log_mark::copy_log(&db.conn, shared) && Self::clear_stale_mark(db, shared) {
+        let is_stamped = stamp_before_checkpoint(db, shared);
+        if shared.copy_log(&db.conn) && is_stamped && !mark::is_in(size(&shared.location.path)) {
             // The next commit begins the log anew.
             shared.counters.wal_pages.set(0);
             self.copy_at = None;
@@ -154,19 +157,6 @@ impl Checkpoints {
             // A reader needs the old pages, or another process writes or copies the log now.
             self.copy_after((2 * self.pause).min(LONGEST_PAUSE));
         }
-    }
-
-    /// Removes a log mark that a failed commit or a killed process has left. Returns `true` if the file has
-    /// no mark afterwards.
-    fn clear_stale_mark(db: &WriterConnection, shared: &Shared) -> bool {
-        let is_marked = || log_mark::is_in(log_mark::size(&shared.location.path));
-        if is_marked() {
-            db.busy_timeout.set(Duration::ZERO);
-            db.allow_commit();
-            drop(shared.watch(log_mark::remove(&db.conn, &shared.location.path)));
-            db.busy_timeout.set(shared.options.busy_timeout);
-        }
-        !is_marked()
     }
 
     /// Restarts the log if it has reached its limit and no reader prevents it. The limit is small while the disk has little
@@ -216,6 +206,7 @@ impl Checkpoints {
     }
 
     fn restart(&mut self, db: &WriterConnection, shared: &Shared) {
+        stamp_before_checkpoint(db, shared);
         db.busy_timeout.set(WAIT.min(self.busy_timeout));
         let restarted = shared
             .checkpoint(&db.conn, CheckpointMode::PASSIVE)
@@ -284,7 +275,7 @@ fn bulk_load_limit(shared: &Shared) -> Option<u64> {
         return None;
     }
     let free = system::disk(path).map_or(0, |disk| disk.free);
-    Some((log_mark::size(path) / 16).min(free / 4).min(MAX_BULK_LOAD_BYTES) / u64::from(PAGE_SIZE))
+    Some((size(path) / 16).min(free / 4).min(MAX_BULK_LOAD_BYTES) / u64::from(PAGE_SIZE))
 }
 
 fn warn(error: &Error, pages: u64, shared: &Shared) {

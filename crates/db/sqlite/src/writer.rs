@@ -34,9 +34,9 @@ use crate::{
     checkpoint,
     flusher::Flusher,
     history::History,
-    log_mark::LogMark,
     open::WriterConnection,
     pacer::Pacer,
+    pairing::{self, CommitEvidence},
     requests::{Begin, HeldCall, HeldCalls, Request},
     savepoint::{data_version, execute, roll_back},
     shared::Shared,
@@ -77,7 +77,7 @@ pub(crate) struct Writer {
     data_version: i64,
     /// The data version and SQLite's counter of changed rows at the last commit that needed a flush.
     last_commit: Option<(i64, u64)>,
-    log_mark: LogMark,
+    evidence: CommitEvidence,
     history: History,
     /// Other processes count as writing until then.
     contended_until: Option<Instant>,
@@ -115,7 +115,7 @@ impl Writer {
             lone_commits: 0,
             data_version: 0,
             last_commit: None,
-            log_mark: LogMark::default(),
+            evidence: CommitEvidence::default(),
             history,
             contended_until: None,
             yields_until: None,
@@ -148,11 +148,16 @@ impl Writer {
         self.shared.readers.close(self.shared.options.readers);
         self.shared.watcher.join();
 
+        let location = &self.shared.location;
         if self.shared.options.read_only {
+            if !location.lacks_log {
+                pairing::spare_unstamped_log(&self.db.conn, &location.path);
+            }
             return;
         }
         if self.shared.check_files().is_ok() && self.history.update(&self.db.conn, &self.shared).is_ok() {
             self.checkpoints.copy(&self.db, &self.shared);
+            pairing::spare_log_of_stale_mark(&self.db.conn, &location.path);
         }
         if self.shared.check_intact().is_err() {
             self.checkpoints.end(&self.db, &self.shared);
@@ -349,8 +354,8 @@ impl Writer {
         self.shared.check_intact()?;
         let conn = &self.db.conn;
         roll_back(conn);
-        self.log_mark
-            .before_begin(conn, &self.shared, self.checkpoints.is_copying());
+        self.evidence
+            .before_begin(&self.db, &self.shared, self.checkpoints.is_copying());
 
         self.shared.awaits_lock.store(true, Relaxed);
         let locked = self.pacer.begin(conn);
@@ -367,7 +372,7 @@ impl Writer {
             }
 
             self.data_version = version;
-            self.log_mark.after_begin(conn, version);
+            self.evidence.after_begin(conn, version);
             Ok(self.growth.check(conn, &self.shared)?)
         });
         begun.inspect_err(|_| roll_back(conn))
@@ -378,13 +383,11 @@ impl Writer {
         let conn = &self.db.conn;
         let committed = self.shared.check_files().and_then(|database_size| {
             let wake = after.wakes.write(conn, self.shared.origin)?;
-            if self.log_mark.before_commit(conn, database_size) {
-                self.checkpoints.note_commit();
-            }
-
             self.db.allow_commit();
+            let commit = || execute(conn, "COMMIT");
+            let committed = self.evidence.commit(conn, &self.shared, database_size, commit);
             // SQLite flushes the header of a restarted log.
-            execute(conn, "COMMIT").map_err(|cause| {
+            committed.map_err(|cause| {
                 match checkpoint::failed_flush(&cause, &self.shared.location.path) {
                     Some(error) => self.shared.stop(error),
                     None => Error::of_commit(cause),
@@ -393,7 +396,7 @@ impl Writer {
 
             // A transaction that wrote nothing still needs a flush if it may have read another process's
             // unflushed commit (DB-31).
-            let state = (self.data_version, conn.total_changes());
+            let state = (self.data_version, self.db.stamper.other_changes(conn));
             if needs_flush && (self.last_commit.replace(state) != Some(state) || self.db.logged.load(Relaxed))
             {
                 self.shared.flushes.take_ticket();
@@ -427,7 +430,7 @@ impl Writer {
     /// Logs when the disk becomes full, and when a commit shows that there is space again.
     fn note_disk_full(&mut self, full: bool) {
         self.shared.is_failing.store(full, Relaxed);
-        let changes = self.db.conn.total_changes();
+        let changes = self.db.stamper.other_changes(&self.db.conn);
         if full {
             if !self.disk_full {
                 tracing::warn!(

@@ -131,11 +131,11 @@ mod processes {
         });
         hold_until_copied.await.unwrap();
 
-        // The log begins anew, and the file is marked as incomplete again (DB-02).
+        // The log begins anew, and the file is marked as incomplete again (DB-63).
         esker_testing::poll_while!(db.stats().checkpoints < 2, insert(1).await);
         insert(1).await;
         assert!(db.stats().wal_pages < LIMIT);
-        assert_eq!(size(&path) % 4096, 1);
+        assert_eq!(size(&path) % 4096, 513);
     }
 
     #[tokio::test]

@@ -11,8 +11,10 @@ use esker_backup::{
     uploads::mirror,
 };
 use esker_coord::Location;
+use esker_db_sqlite::internal::{ensure_log_present, find_damage};
 use esker_relay::internal::{Relay, accept_access, jump, merge, rotate_sessions};
 use serde_json::json;
+use tracing::subscriber::{NoSubscriber, with_default};
 
 use crate::{
     administration::{self, events},
@@ -262,6 +264,10 @@ async fn in_place(
     previous: Option<&Location>,
     mode: RestoreMode,
 ) -> anyhow::Result<RestoreReport> {
+    let mut config = config.clone();
+    config.sqlite.accept_missing_log |= is_older_copy(&config).await?;
+    let config = &config;
+
     let mut report = RestoreReport::default();
     if previous.is_none()
         && JobDatabase::find(config, &store::configured(config)?)
@@ -289,6 +295,32 @@ async fn in_place(
     rotate_sessions(&restored.1).await?;
     target.close().await;
     Ok(report)
+}
+
+/// Returns `true` for a SQLite file that lacks its write-ahead log. Fails unless it is a whole earlier state (DB-62).
+async fn is_older_copy(config: &Config) -> anyhow::Result<bool> {
+    let location = store::configured(config)?;
+    // The next open repeats any warning or error.
+    let Ok(database) = with_default(NoSubscriber::new(), || store::open_whole(config, location)) else {
+        return Ok(false);
+    };
+
+    let lacks_log = ensure_log_present(&database).is_err();
+    let damage = if lacks_log {
+        find_damage(&database).await
+    } else {
+        Ok(None)
+    };
+    database.close().await;
+
+    if let Some(problem) = damage? {
+        bail!(
+            "{} is damaged without its write-ahead log ({problem}), and was not changed: copy the store again \
+             with `esker backup`, or put the log back",
+            database.path().display()
+        );
+    }
+    Ok(lacks_log)
 }
 
 async fn replace(

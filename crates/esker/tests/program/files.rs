@@ -68,7 +68,7 @@ async fn db_01_a_relay_whose_log_is_removed_ends_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn db_02_a_copy_of_a_busy_store_can_be_read_and_is_not_served() {
+async fn db_62_a_copy_of_a_busy_store_can_be_read_and_is_not_served() {
     let folder = Folder::new();
     let relay = Relay::start(&folder, &[]);
     let mut client = Client::connect(&relay).await;
@@ -123,7 +123,7 @@ fn db_07_reading_commands_work_where_nothing_can_be_written() {
 }
 
 #[test]
-fn db_02_an_incomplete_copy_in_a_read_only_folder_is_read_with_a_warning() {
+fn db_62_an_incomplete_copy_in_a_read_only_folder_is_read_with_a_warning() {
     let folder = Folder::new();
     store_one(&folder);
     let whole = fs::read(folder.path("esker.db")).unwrap();
@@ -147,7 +147,7 @@ fn db_02_an_incomplete_copy_in_a_read_only_folder_is_read_with_a_warning() {
 }
 
 #[test]
-fn db_02_check_fails_for_an_incomplete_copy_unless_its_loss_is_accepted() {
+fn db_62_check_fails_for_an_incomplete_copy_unless_its_loss_is_accepted() {
     let relay_folder = Folder::new();
     store_one(&relay_folder);
     let jobs_folder = Folder::new();
@@ -169,9 +169,53 @@ fn db_02_check_fails_for_an_incomplete_copy_unless_its_loss_is_accepted() {
 }
 
 #[test]
-fn db_02_a_crash_between_the_mark_and_its_commit_is_not_taken_for_a_missing_log() {
-    // A crashed writer leaves a log without a commit. An empty one may be a reader's.
-    for (log_bytes, opens) in [(0, false), (32, true), (9000, true)] {
+fn db_62_the_command_in_the_error_restores_a_whole_copy_and_refuses_a_damaged_one() {
+    let relay_folder = Folder::new();
+    store_one(&relay_folder);
+    relay_folder.ok(&["queue", "enqueue", "emails", "{}"]);
+    let jobs_folder = Folder::new();
+    jobs_folder.ok(&["queue", "enqueue", "emails", "{}"]);
+
+    for folder in [relay_folder, jobs_folder] {
+        let mut copy = [&folder.read("esker.db")[..], &[0; 513]].concat();
+        folder.write("copy.db", &copy);
+        let enqueue = ["queue", "enqueue", "emails", "{}", "--store", "copy.db"];
+        let refused = folder.run(&enqueue);
+        let mut quoted = refused.stderr.split('`');
+        let command = quoted
+            .find_map(|text| text.strip_prefix("esker restore "))
+            .unwrap();
+        let restore: Vec<_> = ["restore"].into_iter().chain(command.split(' ')).collect();
+
+        folder.ok(&[&restore[..], &["--dry-run"]].concat());
+        assert!(folder.read("copy.db") == copy);
+        let restored = folder.run(&restore);
+        assert_eq!(restored.code, Some(0), "{restored:?}");
+        assert!(
+            restored.stdout.contains("offsets and fences jump ahead"),
+            "{restored:?}"
+        );
+        folder.ok(&enqueue);
+        folder.ok(&["check", "--store", "copy.db"]);
+
+        // The pages of the jobs are not those that opening reads.
+        let jobs = copy
+            .chunks_mut(4096)
+            .filter(|page| page.windows(6).any(|text| text == b"emails"));
+        jobs.for_each(|page| page.fill(0));
+        folder.write("copy.db", &copy);
+        let refused = folder.run(&restore);
+        assert!(
+            refused.stderr.contains("is damaged without its write-ahead log"),
+            "{refused:?}"
+        );
+        assert!(refused.code == Some(1) && folder.read("copy.db") == copy);
+    }
+}
+
+#[test]
+fn db_61_a_crash_of_an_older_release_between_its_mark_and_its_commit_is_not_a_missing_log() {
+    for log_bytes in [0, 32, 9000] {
         let folder = Folder::new();
         store_one(&folder);
         folder.write("esker.db", [&folder.read("esker.db")[..], &[0]].concat());
@@ -180,7 +224,7 @@ fn db_02_a_crash_between_the_mark_and_its_commit_is_not_taken_for_a_missing_log(
         assert_eq!(folder.ok(&["count"]).trim(), "1");
         for command in [&["check"][..], &["delete", "{\"kinds\":[9]}"], &["check"]] {
             let done = folder.run(command);
-            assert_eq!(done.code == Some(0), opens, "{log_bytes} bytes: {done:?}");
+            assert_eq!(done.code, Some(0), "{log_bytes} bytes: {done:?}");
         }
     }
 }

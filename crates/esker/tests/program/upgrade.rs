@@ -113,7 +113,7 @@ fn store_k04_a_command_creates_only_the_tables_that_it_uses() {
     folder.ok(&["queue", "enqueue", "mails", "ada", "--store", "queues.db"]);
     let tables = |name: &str| {
         let file = Connection::open(folder.path(name)).unwrap();
-        let components = "SELECT group_concat(component) FROM esker_schema";
+        let components = "SELECT group_concat(component) FROM esker_schema WHERE component NOT GLOB 'log *'";
         file.query_row(components, [], |row| row.get::<_, String>(0))
             .unwrap()
     };

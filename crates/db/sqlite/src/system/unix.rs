@@ -1,12 +1,20 @@
 //! The calls that Linux and macOS share.
 
 pub(crate) use std::fs::canonicalize;
-use std::{fs::File, io, mem::ManuallyDrop, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io,
+    mem::ManuallyDrop,
+    os::unix::fs::FileExt as _,
+    path::Path,
+    sync::{Mutex, PoisonError},
+};
 
 pub(crate) use esker_support::files::{copy_access as share_access, flush_name};
 use rustix::fs::{Access as Mode, CWD, RenameFlags, StatVfsMountFlags, access, renameat_with, statvfs};
 
-use super::{Access, Disk};
+use super::{Access, Disk, file_id};
 
 /// The file system that has this path. Fails if the path does not exist.
 pub fn disk(path: &Path) -> io::Result<Disk> {
@@ -34,6 +42,21 @@ pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
 /// Opens a file only to flush it. On macOS, the standard library flushes with `F_FULLFSYNC`.
 pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
     File::open(file)
+}
+
+/// Reads the first bytes of a database file. Closing the descriptor would drop SQLite's locks, so the process keeps
+/// one for each file.
+pub(crate) fn read_header(database: &Path, header: &mut [u8]) -> io::Result<()> {
+    static KEPT: Mutex<BTreeMap<(u64, u64), ManuallyDrop<File>>> = Mutex::new(BTreeMap::new());
+    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(file) = kept.get(&file_id(&fs::metadata(database)?)) {
+        return file.read_exact_at(header, 0);
+    }
+
+    let file = keep_open(File::open(database)?);
+    let read = file.read_exact_at(header, 0);
+    kept.insert(file_id(&file.metadata()?), file);
+    read
 }
 
 /// Wraps a descriptor of a database file or its `-shm`, which must never be closed: that would drop SQLite's locks.

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, Metadata, OpenOptions},
-    io,
+    io::{self, Read as _},
     path::{Component, Path, Prefix},
 };
 
@@ -55,6 +55,11 @@ pub(super) fn rename_exclusively(from: &Path, to: &Path) -> io::Result<()> {
 /// Opens a file only to flush it. `FlushFileBuffers` needs write access.
 pub(crate) fn open_for_flush(file: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).open(file)
+}
+
+/// Reads the first bytes of a database file.
+pub(crate) fn read_header(database: &Path, header: &mut [u8]) -> io::Result<()> {
+    File::open(database)?.read_exact(header)
 }
 
 /// Returns the handle as it is, because closing it drops no lock of another handle.

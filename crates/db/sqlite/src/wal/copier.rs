@@ -7,7 +7,7 @@ use std::{
 
 use rusqlite::OpenFlags;
 
-use crate::{Error, checkpoint, log_mark, open::connect, savepoint::data_version, shared::Shared};
+use crate::{Error, checkpoint, open::connect, savepoint::data_version, shared::Shared};
 
 /// One copy, which waits for nobody. Its drop waits for its end.
 pub(super) struct Copier(Option<JoinHandle<bool>>);
@@ -45,6 +45,6 @@ fn spawn(shared: &Arc<Shared>) -> Result<JoinHandle<bool>, Error> {
     let of_copier = Arc::clone(shared);
     thread::Builder::new()
         .name("esker-copier".to_owned())
-        .spawn(move || log_mark::copy_log(&conn, &of_copier))
+        .spawn(move || of_copier.copy_log(&conn))
         .map_err(|error| Error::io(&shared.location.path, error))
 }

@@ -12,11 +12,11 @@ use rusqlite::wal::CheckpointMode;
 
 use super::{Checkpoints, WAIT, warn};
 use crate::{
-    Error,
-    files::log_path,
-    log_mark,
+    Error, checkpoint,
+    files::{log_path, size},
     open::{WriterConnection, page_size},
     options::PAGE_SIZE,
+    pairing::stamp_before_checkpoint,
     savepoint::data_version,
     shared::Shared,
 };
@@ -68,6 +68,10 @@ impl OtherWriters {
     /// Lets the next commit begin the log anew.
     fn reset(&mut self, db: &WriterConnection, shared: &Shared, mode: CheckpointMode) -> Result<(), Error> {
         let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
+        // A repeated attempt adds no stamp, or a long read would let the stamps fill the log.
+        if self.copied.is_none() {
+            stamp_before_checkpoint(db, shared);
+        }
         let (frames, copied) = checkpoint(CheckpointMode::PASSIVE)?;
         // Without progress, a long read is in the way, and waiting for it would only block writers (DB-03).
         let is_stuck = self.copied.replace(copied) == Some(copied);
@@ -94,7 +98,7 @@ impl Checkpoints {
         if !self.others.is_pending {
             return;
         }
-        let pages = log_mark::size(&log_path(&shared.location.path)) / u64::from(PAGE_SIZE);
+        let pages = size(&log_path(&shared.location.path)) / u64::from(PAGE_SIZE);
         let Some(mode) = self.due_reset(db, pages).filter(|_| shared.check_files().is_ok()) else {
             self.others.is_pending = false;
             return;
@@ -130,9 +134,7 @@ impl Checkpoints {
 
 /// The pages that the next commit would come after. It restarts a log that was copied completely.
 fn pages_in_use(db: &WriterConnection) -> rusqlite::Result<u64> {
-    let (frames, copied): (u32, u32) = db.conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| {
-        Ok((row.get(1)?, row.get(2)?))
-    })?;
+    let (frames, copied) = checkpoint::progress(&db.conn)?;
     if frames == copied {
         return Ok(0);
     }

@@ -112,7 +112,7 @@ async fn db_01_a_log_that_another_process_began_is_left_alone() {
 }
 
 #[tokio::test]
-async fn db_02_a_copy_without_the_log_is_refused_unless_its_loss_is_accepted() {
+async fn db_62_a_copy_without_the_log_is_refused_unless_its_loss_is_accepted() {
     let fx = busy();
     write_note(&fx.db, 1).await.unwrap();
     let path = copy(&fx, "copy.db");
@@ -159,26 +159,17 @@ async fn db_02_a_copy_of_an_idle_or_closed_store_is_complete() {
 }
 
 #[tokio::test]
-async fn db_02_a_failed_commit_leaves_no_mark() {
-    let fail = async |db: &Database| {
-        let failed = db.write(|tx| {
-            tx.connection().execute("INSERT INTO child VALUES (1)", [])?;
-            Ok::<_, Error>(())
-        });
-        assert!(failed.await.is_err(), "the child has no parent");
-    };
+async fn db_61_a_failed_commit_leaves_no_mark() {
     let fx = busy();
-    fail(&fx.db).await;
-    assert!(matches!(open(&copy(&fx, "copy.db")), Err(Error::MissingLog(_))));
-    fx.db.close().await;
-    open(&fx.path()).unwrap().close().await;
-
-    let idle = Fixture::with(Options {
-        idle_checkpoint: Duration::from_millis(1),
-        ..Options::default()
+    let failed = fx.db.write(|tx| {
+        tx.connection().execute("INSERT INTO child VALUES (1)", [])?;
+        Ok::<_, Error>(())
     });
-    fail(&idle.db).await;
-    poll_while!(open(&copy(&idle, "copy.db")).is_err());
+    assert!(failed.await.is_err(), "the child has no parent");
+    open(&copy(&fx, "copy.db")).unwrap().close().await;
+
+    write_note(&fx.db, 1).await.unwrap();
+    assert!(matches!(open(&copy(&fx, "later.db")), Err(Error::MissingLog(_))));
 }
 
 #[tokio::test]
@@ -202,7 +193,7 @@ async fn db_02_other_programs_may_close_or_copy_the_store() {
 }
 
 #[tokio::test]
-async fn db_02_the_mark_does_not_disturb_sqlite() {
+async fn db_63_the_mark_does_not_disturb_sqlite() {
     let fx = Fixture::with(Options {
         idle_checkpoint: HOUR,
         wal_limit: 16 * 4096,
@@ -220,7 +211,7 @@ async fn db_02_the_mark_does_not_disturb_sqlite() {
         fx.db.write(|_| Ok::<_, Error>(())).await.unwrap();
         assert_eq!(
             fs::metadata(fx.path()).unwrap().len() % 4096,
-            u64::from(fx.db.stats().wal_pages > 0)
+            513 * u64::from(fx.db.stats().wal_pages > 0)
         );
         if n % 50 == 0 {
             assert_intact(&fx.path());
@@ -232,7 +223,7 @@ async fn db_02_the_mark_does_not_disturb_sqlite() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn db_02_the_mark_damages_no_page_that_another_handle_copies() {
+async fn db_63_the_mark_damages_no_page_that_another_handle_copies() {
     let options = || Options {
         idle_checkpoint: Duration::from_nanos(1),
         ..Options::default()
@@ -465,7 +456,7 @@ async fn db_07_a_store_can_be_opened_for_reading_only() {
 }
 
 #[tokio::test]
-async fn db_08_a_backup_refuses_the_log_of_the_file_that_it_replaces() {
+async fn db_60_a_backup_refuses_the_log_of_the_file_that_it_replaces() {
     let fx = busy();
     write_note(&fx.db, 1).await.unwrap();
     let backup = fx.folder.path().join("backup.db");

@@ -13,6 +13,8 @@ mod flushing;
 mod held;
 mod open;
 mod pacer;
+mod pairing;
+mod pairing_model;
 mod processes;
 mod readers;
 mod support;

@@ -60,8 +60,8 @@ async fn store_k04_upgrades_run_once_each_and_in_order() {
     open(&path, &[V1]).unwrap().close().await;
     for _ in 0..2 {
         let db = open(&path, &[V2, NOTES]).unwrap();
-        let versions =
-            "SELECT group_concat(component || version) FROM esker_schema WHERE component != 'epoch'";
+        let versions = "SELECT group_concat(component || version) FROM esker_schema \
+            WHERE component != 'epoch' AND component NOT GLOB 'log *'";
         assert_eq!(
             text(&db, versions).await,
             "Text(\"history1,notes1,things2,wakes2\")"

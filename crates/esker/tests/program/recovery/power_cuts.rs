@@ -116,8 +116,6 @@ async fn losses(durability: &str, fault: &str, file: &str, step: usize) -> Vec<S
             (disk.after_power_cut(None), promised.clone()),
             (disk.after_power_cut(Some(number)), promised.clone()),
         ];
-        // A log that never got a byte to the disk looks like a removed one (DB-02).
-        let is_log_empty = cuts[1].0.read("esker.db-wal").is_empty();
         // A supervisor starts it again, with the system's cache as it is.
         let relay = Relay::of(disk.esker(&SERVE, "")).unwrap();
         promised.extend(work(&relay, "again", 4).await);
@@ -128,8 +126,8 @@ async fn losses(durability: &str, fault: &str, file: &str, step: usize) -> Vec<S
                 losses.push(format!("{fault}, cut {index}: {count} of {}", promised.len()));
             }
         }
-        let accept = format!("sqlite.accept_missing_log={is_log_empty}");
-        cuts[1].0.ok(&["check", "--no-verify", "--set", &accept]);
+        // DB-61
+        cuts[1].0.ok(&["check", "--no-verify"]);
     }
     losses
 }

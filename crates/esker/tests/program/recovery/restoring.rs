@@ -390,7 +390,7 @@ fn relay_105_a_merge_brings_back_deleted_events_from_the_backup_of_an_older_vers
 }
 
 #[tokio::test]
-async fn db_08_a_backup_that_an_app_has_opened_first_opens_with_its_commits() {
+async fn db_61_a_backup_that_an_app_has_opened_first_opens_with_its_commits() {
     let folder = Folder::new();
     folder.ok(&["queue", "enqueue", "mail", "{}"]);
     folder.ok(&["backup", "saved.db"]);

@@ -1,0 +1,167 @@
+//! The stamp: one row of `esker_schema`, named `log stamp ID PREVIOUS SALT`. Older releases ignore it.
+//!
+//! The salt is that of the log in which the stamp was made. So a plain search of the log's pages finds the
+//! stamps that were made there. It finds neither a restored stamp, nor an imitation in stored content, whose author
+//! cannot know the salt.
+
+use std::{collections::HashSet, io, path::Path};
+
+use rusqlite::{Connection, OptionalExtension as _, Transaction, TransactionBehavior, params};
+
+use super::log::{self, Log};
+use crate::{Error, checkpoint, open::connect_to_file_alone};
+
+const PREFIX: &str = "log stamp ";
+
+const READ: &str = "SELECT component, version FROM esker_schema WHERE component GLOB 'log stamp *'";
+const DELETE: &str = "DELETE FROM esker_schema WHERE component GLOB 'log stamp *'";
+const INSERT: &str = "INSERT INTO esker_schema (component, version) VALUES (?1, ?2)";
+
+/// The id of a file that has never been stamped.
+const UNSTAMPED: u64 = 0;
+
+#[derive(Clone, Copy)]
+struct Stamp {
+    id: u64,
+    previous: u64,
+    salt: u64,
+}
+
+impl Stamp {
+    /// Parses the start of these bytes.
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let fields = bytes.strip_prefix(PREFIX.as_bytes())?;
+        let field = |index: usize| {
+            let digits = fields.get(17 * index..)?.get(..16)?;
+            u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+        };
+        Some(Self {
+            id: field(0)?,
+            previous: field(1)?,
+            salt: field(2)?,
+        })
+    }
+
+    /// Replaces the stamp. The row ends with the id again, which reveals a page that a power cut has torn.
+    fn store(self, conn: &Connection) -> rusqlite::Result<()> {
+        let name = format!(
+            "{PREFIX}{:016x} {:016x} {:016x}",
+            self.id, self.previous, self.salt
+        );
+        conn.execute(DELETE, [])?;
+        conn.execute(INSERT, params![name, self.id.cast_signed()])
+            .map(drop)
+    }
+}
+
+/// The stamps in a page that were made in the log with this salt.
+fn made_in(page: &[u8], salt: u64) -> impl Iterator<Item = Stamp> {
+    let starts = (0..page.len()).filter(|start| page[*start] == PREFIX.as_bytes()[0]);
+    starts
+        .filter_map(|start| Stamp::parse(&page[start..]))
+        .filter(move |stamp| stamp.salt == salt)
+}
+
+/// The id of the stored stamp, or `None` if its row is damaged.
+fn read(conn: &Connection) -> rusqlite::Result<Option<u64>> {
+    let id = conn.query_row(READ, [], |row| {
+        let repeated = row.get::<_, i64>(1)?.cast_unsigned();
+        let stamp = Stamp::parse(row.get_ref(0)?.as_bytes()?);
+        Ok(stamp.map(|stamp| stamp.id).filter(|id| *id == repeated))
+    });
+    Ok(id.optional()?.unwrap_or(Some(UNSTAMPED)))
+}
+
+/// Makes a stamp as the last change of the open transaction. Returns the salt of the log that gets the commit.
+pub(crate) fn add(conn: &Connection, database: &Path) -> rusqlite::Result<Option<u64>> {
+    let mut stamp = Stamp {
+        // All such ids take eight bytes, so the row never needs more space.
+        id: fastrand::u64(1 << 62..1 << 63),
+        previous: read(conn)?.unwrap_or(UNSTAMPED),
+        salt: 0,
+    };
+
+    // SQLite may restart the log when it writes a transaction's first page. After that, the salt is final.
+    stamp.store(conn)?;
+    conn.cache_flush()?;
+    let salt = log::salt(database);
+
+    // This page is the commit's last frame.
+    stamp.salt = salt.unwrap_or(0);
+    stamp.store(conn)?;
+    Ok(salt)
+}
+
+/// Makes a stamp in a transaction of its own.
+pub(crate) fn commit(conn: &Connection, database: &Path) -> Result<(), Error> {
+    let committed = Transaction::new_unchecked(conn, TransactionBehavior::Immediate).and_then(|tx| {
+        add(&tx, database)?;
+        tx.commit()
+    });
+    committed.map_err(|cause| checkpoint::failed_flush(&cause, database).unwrap_or_else(|| cause.into()))
+}
+
+/// Returns `true` if this frame of the log has one of the log's stamps.
+pub(super) fn is_in_frame(database: &Path, frame: u32) -> bool {
+    Log::open(database).is_some_and(|log| {
+        let salt = log.salt;
+        log.into_page(frame)
+            .is_ok_and(|page| made_in(&page, salt).next().is_some())
+    })
+}
+
+/// Returns `true` only with proof that the log does not continue the database file.
+pub(super) fn contradicts_log(database: &Path) -> bool {
+    let (Some(id), Some(mut log)) = (of_file_alone(database), Log::open(database)) else {
+        return false;
+    };
+
+    // If the store is in use after all, a checkpoint or a restart may have come between the reads.
+    excludes(&mut log, id).unwrap_or(false)
+        && of_file_alone(database) == Some(id)
+        && log::salt(database) == Some(log.salt)
+}
+
+/// The stamp in the database file, without its log. An interrupted checkpoint can leave it unreadable.
+fn of_file_alone(database: &Path) -> Option<u64> {
+    let conn = connect_to_file_alone(database).ok()?;
+    let check: String = conn
+        .query_row("PRAGMA quick_check(esker_schema)", [], |row| row.get(0))
+        .ok()?;
+    read(&conn).ok()?.filter(|_| check == "ok")
+}
+
+/// Returns `true` if a file that this log continues cannot have the stamp `id`.
+fn excludes(log: &mut Log, id: u64) -> io::Result<bool> {
+    let salt = log.salt;
+    let mut ids = HashSet::new();
+    let mut pages_with_stamps = HashSet::new();
+    let mut pages_of_other_commits = HashSet::<u32>::new();
+    let mut smallest_size = u32::MAX;
+
+    // The frames after the last commit do not count.
+    let (mut pages, mut stamps) = (Vec::new(), Vec::new());
+    while let Some(frame) = log.next_frame()? {
+        pages.push(frame.page_number);
+        stamps.extend(made_in(frame.page, salt).map(|stamp| (frame.page_number, stamp)));
+        let Some(size) = frame.commit_size else { continue };
+
+        let known = ids.len();
+        for (page, stamp) in stamps.drain(..) {
+            if stamp.id == id || stamp.previous == id {
+                return Ok(false);
+            }
+            ids.insert(stamp.id);
+            pages_with_stamps.insert(page);
+        }
+        if ids.len() == known {
+            pages_of_other_commits.extend(&pages);
+        }
+        pages.clear();
+        smallest_size = smallest_size.min(size);
+    }
+
+    // Another program may have replaced or removed the row, for example by restoring a backup into the open store.
+    let is_undisturbed = |page: &u32| *page <= smallest_size && !pages_of_other_commits.contains(page);
+    Ok(!ids.is_empty() && pages_with_stamps.iter().all(is_undisturbed))
+}

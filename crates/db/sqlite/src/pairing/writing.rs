@@ -1,0 +1,164 @@
+//! Decides when the writer adds the mark and the stamps.
+
+use std::{
+    cell::Cell,
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
+
+use rusqlite::{Connection, OpenFlags};
+
+use super::{is_stamp_due, log, mark, stamp};
+use crate::{
+    checkpoint,
+    files::size,
+    open::{WriterConnection, connect},
+    savepoint::data_version,
+    shared::Shared,
+};
+
+/// The time between two attempts to copy the log for the mark.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Adds the mark and a stamp to those of a writer's commits that need them.
+#[derive(Default)]
+pub(crate) struct CommitEvidence {
+    /// The data version at which the database file had every commit, and no mark.
+    complete_at: Option<i64>,
+    /// The earliest time for the next attempt, if the log could not be copied completely.
+    retry_at: Option<Instant>,
+    /// The data version and the number of changed rows when the transaction began.
+    began_at: (i64, u64),
+    /// The salt of the last log in which a commit of this writer has made a stamp.
+    stamped_log: Option<u64>,
+    /// The data version at which the present log was known to be that one.
+    stamped_at: Option<i64>,
+}
+
+impl CommitEvidence {
+    /// The mark can be added only after a complete checkpoint. If it is missing, this copies whatever is left of the
+    /// log, unless that is being copied already. Usually nothing is left.
+    pub(crate) fn before_begin(&mut self, db: &WriterConnection, shared: &Shared, is_copying: bool) {
+        self.complete_at = None;
+        if is_copying || mark::is_in(size(&shared.location.path)) {
+            return;
+        }
+
+        // After a complete checkpoint, any commit may have restarted the log.
+        self.stamped_at = None;
+        let version = data_version(&db.conn).ok();
+        let now = Instant::now();
+        if checkpoint::is_complete(&db.conn) {
+            self.complete_at = version;
+        } else if self.retry_at.is_none_or(|at| at <= now) {
+            stamp_before_checkpoint(db, shared);
+            let is_complete = shared.copy_log(&db.conn);
+            self.complete_at = version.filter(|_| is_complete);
+            self.retry_at = (!is_complete).then(|| now + RETRY_INTERVAL);
+        }
+    }
+
+    /// Notes the data version of the transaction that has begun. Other processes may have committed meanwhile.
+    pub(crate) fn after_begin(&mut self, conn: &Connection, data_version: i64) {
+        self.began_at = (data_version, conn.total_changes());
+    }
+
+    /// Runs `commit`, with the stamp before it and the mark after it if they are due. `size` is that of the database file.
+    pub(crate) fn commit(
+        &mut self,
+        conn: &Connection,
+        shared: &Shared,
+        size: u64,
+        commit: impl FnOnce() -> rusqlite::Result<()>,
+    ) -> rusqlite::Result<()> {
+        let (version, changes) = self.began_at;
+        if changes == conn.total_changes() {
+            return commit();
+        }
+
+        let database = &shared.location.path;
+        let is_first = self.complete_at == Some(version);
+        let is_stamped = !is_first
+            && (self.stamped_at == Some(version)
+                || self.stamped_log.is_some() && self.stamped_log == log::salt(database));
+        let stamped_log = if is_stamped {
+            self.stamped_log
+        } else {
+            stamp::add(conn, database)?
+        };
+
+        let blocker = is_first.then(|| block_checkpoints(shared)).flatten();
+        commit()?;
+        (self.stamped_log, self.stamped_at) = (stamped_log, Some(version));
+        if blocker.is_some() {
+            mark::add(conn, size);
+        }
+        Ok(())
+    }
+}
+
+/// Begins a read. Until it is dropped, no checkpoint in any process can copy a later commit.
+fn block_checkpoints(shared: &Shared) -> Option<Connection> {
+    let reader = connect(
+        &shared.location,
+        OpenFlags::SQLITE_OPEN_READ_ONLY,
+        &shared.options,
+    )
+    .ok()?;
+    reader.execute_batch("BEGIN").ok()?;
+    data_version(&reader).ok()?;
+    Some(reader)
+}
+
+/// What a connection remembers of the stamps before its checkpoints.
+pub(crate) struct Stamper {
+    /// The rows that these stamps have changed.
+    changes: Cell<u64>,
+    /// The data version and the number of changed rows when no stamp was due.
+    stamped_at: Cell<(Option<i64>, u64)>,
+}
+
+impl Stamper {
+    pub(crate) fn new(conn: &Connection) -> Self {
+        Self {
+            changes: Cell::new(0),
+            stamped_at: Cell::new((data_version(conn).ok(), conn.total_changes())),
+        }
+    }
+
+    /// The number of rows that the connection has changed, without these stamps.
+    pub(crate) fn other_changes(&self, conn: &Connection) -> u64 {
+        conn.total_changes() - self.changes.get()
+    }
+}
+
+/// Ends the log with a stamp, unless it has one there. Returns `false` if that fails, for example because another
+/// process has the write lock. The checkpoint is right without it.
+pub(crate) fn stamp_before_checkpoint(db: &WriterConnection, shared: &Shared) -> bool {
+    let (conn, stamper, database) = (&db.conn, &db.stamper, &shared.location.path);
+    let state = (data_version(conn).ok(), stamper.other_changes(conn));
+    // A log that was truncated no longer shows whether it had later commits.
+    let was_truncated = stamper.stamped_at.get() != state && matches!(checkpoint::progress(conn), Ok((0, _)));
+
+    if was_truncated || is_stamp_due(conn, database) {
+        if shared.check_files().is_err() {
+            return false;
+        }
+
+        db.busy_timeout.set(Duration::ZERO);
+        db.allow_commit();
+        let committed = shared.watch(stamp::commit(conn, database));
+        db.may_commit.store(false, Relaxed);
+        db.busy_timeout.set(shared.options.busy_timeout);
+
+        // Nobody waits for this commit, so it must not cause a flush (DB-31).
+        db.logged.store(false, Relaxed);
+        stamper.changes.set(conn.total_changes() - state.1);
+        if committed.is_err() {
+            return false;
+        }
+    }
+
+    stamper.stamped_at.set(state);
+    true
+}

@@ -1,0 +1,216 @@
+//! Particular pairs of a database file and a log, which the generated ones in `pairing_model.rs` lack.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use esker_db_sqlite::{
+    Database, Error, Options,
+    internal::with_suffix,
+    rusqlite::{Connection, MAIN_DB},
+};
+
+use crate::support::{Fixture, NOTES, notes, write_note};
+
+/// A store with one note, which is only in the log.
+async fn busy() -> Fixture {
+    let fx = Fixture::with(Options {
+        idle_checkpoint: Duration::from_hours(1),
+        ..Options::default()
+    });
+    write_note(&fx.db, 1).await.unwrap();
+    fx
+}
+
+fn copy_path(fx: &Fixture) -> PathBuf {
+    fx.folder.path().join("copy.db")
+}
+
+/// Copies the database file in another process, because closing it in this one would drop SQLite's locks.
+fn copy_file(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg(from).arg(to).status().unwrap().success());
+}
+
+fn copy_log(from: &Path, to: &Path) {
+    fs::copy(with_suffix(from, "-wal"), with_suffix(to, "-wal")).unwrap();
+}
+
+/// Copies the files as a crash would leave them.
+fn crashed(fx: &Fixture) -> PathBuf {
+    copy_file(&fx.path(), &copy_path(fx));
+    copy_log(&fx.path(), &copy_path(fx));
+    copy_path(fx)
+}
+
+async fn opens(path: &Path) -> bool {
+    match Database::open(path, Options::default(), &[NOTES]) {
+        Err(Error::ForeignLog(_)) => false,
+        opened => {
+            opened.unwrap().close().await;
+            true
+        }
+    }
+}
+
+#[tokio::test]
+async fn db_60_the_log_of_another_store_is_refused() {
+    let (fx, other) = (busy().await, busy().await);
+    let copy = crashed(&fx);
+    copy_log(&other.path(), &copy);
+    assert!(!opens(&copy).await);
+}
+
+#[tokio::test]
+async fn db_60_the_file_of_a_stopped_store_is_complete_once_its_earlier_log_is_removed() {
+    let fx = busy().await;
+    let copy = crashed(&fx);
+    write_note(&fx.db, 2).await.unwrap();
+    fx.db.close().await;
+    copy_file(&fx.path(), &copy);
+    assert!(!opens(&copy).await);
+
+    fs::remove_file(with_suffix(&copy, "-wal")).unwrap();
+    assert!(opens(&copy).await);
+    assert_eq!(notes(&copy), [1, 2]);
+}
+
+#[cfg(all(target_os = "linux", not(esker_portable)))]
+#[tokio::test]
+async fn db_60_a_copy_by_sqlite_refuses_any_log() {
+    let fx = busy().await;
+    let copy = copy_path(&fx);
+    let app = Connection::open(fx.path()).unwrap();
+    app.execute("VACUUM INTO ?1", [copy.to_str().unwrap()]).unwrap();
+    copy_log(&fx.path(), &copy);
+    assert!(!opens(&copy).await);
+}
+
+#[tokio::test]
+async fn db_61_an_app_may_restore_a_backup_into_the_open_store() {
+    for is_restored_first in [false, true] {
+        let fx = busy().await;
+        let backup = fx.folder.path().join("backup.db");
+        assert!(fx.db.back_up(&backup, |_| true).await.unwrap());
+        write_note(&fx.db, 2).await.unwrap();
+        fx.db.close().await;
+
+        // The restored stamp is older than the file's.
+        let mut app = Connection::open(fx.path()).unwrap();
+        let options = Options {
+            idle_checkpoint: Duration::from_hours(1),
+            ..Options::default()
+        };
+        let db = Database::open(&fx.path(), options, &[NOTES]).unwrap();
+        let reader = Connection::open(fx.path()).unwrap();
+        let expected: &[i64] = if is_restored_first {
+            reader.execute_batch("BEGIN; SELECT count(*) FROM note").unwrap();
+            app.restore(MAIN_DB, &backup, None::<fn(_)>).unwrap();
+            write_note(&db, 3).await.unwrap();
+            &[1, 3]
+        } else {
+            write_note(&db, 3).await.unwrap();
+            app.restore(MAIN_DB, &backup, None::<fn(_)>).unwrap();
+            app.execute_batch("PRAGMA wal_checkpoint").unwrap();
+            &[1]
+        };
+
+        let copy = crashed(&fx);
+        assert!(opens(&copy).await);
+        assert_eq!(notes(&copy), expected);
+    }
+}
+
+#[tokio::test]
+async fn db_61_stored_content_cannot_imitate_a_stamp() {
+    let fx = busy().await;
+    let app = Connection::open(fx.path()).unwrap();
+    let imitate =
+        "INSERT INTO note SELECT 2, CAST(component AS BLOB) FROM esker_schema WHERE component GLOB 'log *'";
+    assert_eq!(app.execute(imitate, []), Ok(1));
+    app.execute("INSERT INTO parent VALUES (1)", []).unwrap();
+    fx.db.close().await;
+
+    // This is the only commit of a new log, and its page has an earlier stamp's text.
+    app.execute("INSERT INTO note (n) VALUES (3)", []).unwrap();
+    assert!(opens(&crashed(&fx)).await);
+}
+
+#[tokio::test]
+async fn db_61_a_stamp_that_a_power_cut_has_torn_refuses_no_log() {
+    let fx = busy().await;
+    let copy = crashed(&fx);
+    let mut file = fs::read(&copy).unwrap();
+    let stamp = file.windows(10).position(|text| text == b"log stamp ").unwrap();
+    file[stamp + 10..][..8].fill(b'7');
+    fs::write(&copy, file).unwrap();
+    assert!(opens(&copy).await);
+    assert_eq!(notes(&copy), [1]);
+}
+
+#[tokio::test]
+async fn db_61_a_power_cut_may_keep_the_mark_and_take_its_commit() {
+    let fx = busy().await;
+    let copy = crashed(&fx);
+    let log = with_suffix(&copy, "-wal");
+    fs::write(&log, &fs::read(&log).unwrap()[..32]).unwrap();
+
+    // Neither a reader nor a failed open removes the log.
+    let reading = Options {
+        read_only: true,
+        ..Options::default()
+    };
+    Database::open(&copy, reading, &[NOTES]).unwrap().close().await;
+    let broken = esker_db_sqlite::Schema {
+        upgrades: &["not SQL"],
+        ..NOTES
+    };
+    let failed = Database::open(&copy, Options::default(), &[broken]);
+    assert!(matches!(failed, Err(Error::Migration { .. })));
+
+    for _ in 0..2 {
+        assert!(opens(&copy).await);
+    }
+    assert!(!log.exists());
+}
+
+#[tokio::test]
+async fn db_63_only_the_first_commit_to_a_log_and_its_checkpoint_write_a_stamp() {
+    let fx = busy().await;
+    let app = Connection::open(fx.path()).unwrap();
+    let stamp = || -> String {
+        let read = "SELECT component FROM esker_schema WHERE component GLOB 'log stamp *'";
+        app.query_one(read, [], |row| row.get(0)).unwrap()
+    };
+
+    let first = stamp();
+    for n in 2..6 {
+        write_note(&fx.db, n).await.unwrap();
+        app.execute("INSERT INTO note (n) VALUES (?1)", [-n]).unwrap();
+    }
+    assert_eq!(stamp(), first);
+    fx.db.close().await;
+    let last = stamp();
+    assert_ne!(last, first);
+
+    assert!(opens(&fx.path()).await);
+    assert_eq!(stamp(), last);
+}
+
+#[tokio::test]
+async fn db_31_the_stamp_before_a_checkpoint_causes_no_flush_for_a_write_that_changes_nothing() {
+    let fx = Fixture::with(Options {
+        wal_limit: 16 * 4096,
+        idle_checkpoint: Duration::from_hours(1),
+        ..Options::default()
+    });
+    for n in 0..40 {
+        write_note(&fx.db, n).await.unwrap();
+        let flushes = fx.db.stats().flushes;
+        fx.db.write(|_| Ok::<_, Error>(())).await.unwrap();
+        assert_eq!(fx.db.stats().flushes, flushes);
+    }
+    assert!(fx.db.stats().checkpoints > 0);
+}
