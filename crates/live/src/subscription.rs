@@ -189,6 +189,15 @@ impl Subscription {
         self.done(&RelayMessage::EoseBeforeAuth(&self.id, completeness), None)
     }
 
+    /// Ends the stored part of a successor whose client has its `EOSE` already.
+    pub fn stored_done_without_eose(&self) {
+        let mut state = self.lock();
+        if state.phase == Phase::Stored && !state.replaced {
+            state.phase = Phase::Live;
+            self.send_held(&mut state);
+        }
+    }
+
     /// Ends the stored part of a subscription to changes, which has read the log up to this offset.
     pub fn changes_done(&self, end: i64) -> bool {
         self.done(&RelayMessage::ChangesEnd(&self.id, end), Some(end))

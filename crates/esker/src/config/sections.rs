@@ -78,6 +78,8 @@ pub(crate) struct Policy {
     pub(crate) auth_to_read: bool,
     pub(crate) auth_to_write: bool,
     pub(crate) auth_on_demand: bool,
+    pub(crate) auth_wait_ms: u32,
+    pub(crate) eose_hints: bool,
     pub(crate) pow_bits: u32,
     #[serde(deserialize_with = "fields::optional")]
     pub(crate) created_at_behind_secs: Option<u32>,

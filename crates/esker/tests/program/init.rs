@@ -191,19 +191,15 @@ async fn relay_70_a_community_is_for_those_who_join_with_an_invite() {
 #[test]
 fn relay_70_the_recipes_of_the_manual_are_what_init_writes() {
     let manual = include_str!("../../../../docs/relay/recipes.md");
+    // The first block of the page has the keys of every recipe.
+    let first_block = |text: &str| text.split("```").nth(1).unwrap().replacen("toml\n", "", 1);
     for purpose in ["public", "personal", "family", "inbox", "community"] {
         let folder = Folder::new();
         assert_eq!(init(&folder, &[purpose]).code, Some(0));
         let written = String::from_utf8(folder.read("esker.toml")).unwrap();
         let rules: toml::Table = written[written.find("[policy]").unwrap()..].parse().unwrap();
         let (_, recipe) = manual.split_once(&format!("esker init {purpose}")).unwrap();
-        let recipe = recipe
-            .split("```toml\n")
-            .nth(1)
-            .unwrap()
-            .split("```")
-            .next()
-            .unwrap();
+        let recipe = first_block(recipe).replace("[policy]\n", &first_block(manual));
         assert_eq!(recipe.parse::<toml::Table>().unwrap(), rules, "{purpose}");
     }
 }

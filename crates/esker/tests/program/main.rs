@@ -6,6 +6,7 @@ mod bench;
 mod bots;
 mod checking;
 mod child_processes;
+mod client_libraries;
 mod community;
 mod configuration;
 mod console;

@@ -1,4 +1,4 @@
-//! What the recipes of `esker init` mean for Marmot's clients, and for readers who do not sign in (RELAY-206, 207).
+//! What the recipes of `esker init` mean for Marmot's clients, and for readers who do not sign in (RELAY-206, 207, 215).
 
 use esker_coord::Clock;
 use esker_nostr::Keys;
@@ -78,5 +78,16 @@ async fn relay_207_a_sync_with_a_key_gets_its_private_events() {
         target.write("me.key", "11".repeat(32));
         target.ok(&["sync", "--key-file", "me.key", &relay.url, &filter.to_string()]);
         assert_eq!(target.ok(&["export"]).lines().count(), 1, "{filter}");
+    }
+}
+
+#[tokio::test]
+async fn relay_215_each_recipe_sends_the_plain_eose_that_nostrify_and_nostr_fetch_need() {
+    for purpose in ["public", "personal", "family", "inbox", "community"] {
+        let folder = init(purpose);
+        let relay = Relay::start(&folder, &[]);
+        let mut client = Client::connect_as(&relay, &Keys::from_seed(OPERATOR)).await;
+        let end = client.ask(r#"["REQ","s",{"kinds":[1]}]"#).await;
+        assert_eq!(end, json!(["EOSE", "s"]), "{purpose}");
     }
 }

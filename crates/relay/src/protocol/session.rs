@@ -5,10 +5,11 @@
 //! 1. [`admission`] checks its filters, and narrows them to what the client may read.
 //! 2. [`Session::subscribe`] registers them with the dispatcher, which delivers live events. This comes
 //!    before the first read, so that no event falls between the stored ones and the live ones.
-//! 3. [`queries`] reads the stored events page by page, and sends `EOSE`.
+//! 3. [`queries`] reads the stored events page by page, and [`eose`] ends them.
 
 mod admission;
 mod changes;
+mod eose;
 mod filters;
 mod queries;
 mod reconciliation;
@@ -30,6 +31,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use self::{
     admission::Admitted,
+    eose::{AuthWait, PrivatePart},
     queries::{Count, CountPart, PendingRead},
 };
 use super::{Relay, authentication::authenticate, fair_queue::Share, ingest::Publisher, reply};
@@ -81,6 +83,7 @@ struct State {
     signer_revocations: u32,
     /// The memory of the replies that read plugins have cached for the client.
     plugin_reply_memory: Option<Charge>,
+    auth_wait: AuthWait,
     ended: bool,
 }
 
@@ -94,6 +97,8 @@ struct OpenSubscription {
     is_to_changes: bool,
     /// True if it needs no right to read (RELAY-175).
     is_for_signer: bool,
+    /// Set if it was opened without a key, and an `AUTH` adds its private events (RELAY-216).
+    private_part: Option<PrivatePart>,
 }
 
 impl Session {
@@ -160,7 +165,12 @@ impl Session {
             }
             ClientMessage::Changes { id, query } => self.changes(&id, query).await,
             ClientMessage::Close(id) => self.close(&id),
-            ClientMessage::Auth(raw) => self.auth(raw),
+            ClientMessage::Auth(raw) => {
+                self.auth(raw);
+                if self.client.has_key() {
+                    self.add_private_parts().await;
+                }
+            }
             ClientMessage::NegOpen { id, filter, message } => self.neg_open(&id, *filter, message).await,
             ClientMessage::NegMsg { id, message } => self.neg_msg(&id, message),
             ClientMessage::NegClose(id) => self.neg_close(&id),
@@ -230,14 +240,7 @@ impl Session {
             });
         }
 
-        let max = group
-            .and_then(|group| group.limit_max)
-            .unwrap_or(limits.limit_max);
-        if settings.rules.has_rooms {
-            filters::widen_for_rooms(&mut filters, max);
-        }
-        filters::clamp(&mut filters, limits.limit_default, max);
-
+        self.set_limits(&settings, group, &mut filters);
         let bytes = filters::bytes(&filters);
         let query = Selection::new(filters.into(), self.page_limits(), limits.limit_extra);
         let filters = Arc::clone(query.filters());
@@ -250,6 +253,18 @@ impl Session {
         };
         self.subscribe(subscription, admitted, group, &filters, bytes, read)
             .await
+    }
+
+    /// Gives each filter of a `REQ` the `limit` that the relay will use.
+    fn set_limits(&self, settings: &Settings, group: Option<&Group>, filters: &mut [Filter]) {
+        let limits = &self.relay.limits;
+        let max = group
+            .and_then(|group| group.limit_max)
+            .unwrap_or(limits.limit_max);
+        if settings.rules.has_rooms {
+            filters::widen_for_rooms(filters, max);
+        }
+        filters::clamp(filters, limits.limit_default, max);
     }
 
     /// Opens a subscription, and queues the read of its stored events.
@@ -300,10 +315,13 @@ impl Session {
                 self.relay.node.counters.subscriptions_open.decrement();
             }
 
-            let (mut open, ready) = self.register(subscription, filters, bytes, replaced, permit);
+            let (mut open, ready) = self.register(subscription, filters, bytes, replaced, Some(permit));
             let read = read(Arc::clone(&open.subscription), ready);
             open.is_to_changes = matches!(read, PendingRead::Changes(_));
             open.is_for_signer = admitted.is_for_signer;
+            if !open.is_to_changes {
+                open.private_part = self.private_part(admitted, filters);
+            }
             state.open.insert(id.into(), open);
             state.reads.push_back(read);
         }
@@ -362,7 +380,7 @@ impl Session {
         filters: &Filters,
         bytes: usize,
         replaced: Option<OpenSubscription>,
-        permit: OwnedSemaphorePermit,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> (OpenSubscription, Option<oneshot::Receiver<()>>) {
         let dispatcher = &self.relay.dispatcher;
         let filters = Arc::clone(filters);
@@ -397,6 +415,7 @@ impl Session {
             registration,
             is_to_changes: false,
             is_for_signer: false,
+            private_part: None,
         };
         (open, ready)
     }

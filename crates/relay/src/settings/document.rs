@@ -59,7 +59,7 @@ impl Settings {
             (50, fixed.has_search),
             (59, guards_gift_wraps),
             (62, self.rules.info.has_url()),
-            (67, fixed.limits.limit_extra > 0),
+            (67, self.rules.eose_hints && fixed.limits.limit_extra > 0),
             (70, true),
             (77, fixed.limits.reconciliations > 0),
             (78, self.guards_app_data()),

@@ -33,6 +33,11 @@ pub struct Rules {
     /// Sends the challenge (NIP-42) only when a request needs a key, instead of when a client connects. It has no effect
     /// with [`has_rooms`](Self::has_rooms) (RELAY-207).
     pub auth_on_demand: bool,
+    /// How long an `EOSE` waits for an anonymous client's `AUTH` if its request also asks for private events, in milliseconds.
+    /// Unless this is 0, the default, an `AUTH` adds those events to the open request (RELAY-216).
+    pub auth_wait_ms: u32,
+    /// Adds the hints of NIP-67 to `EOSE`. Some client libraries discard such a message (RELAY-215). Default `true`.
+    pub eose_hints: bool,
     /// Lets any client exchange the messages of remote signers (NIP-46) and wallets (NIP-47), even on a closed relay (RELAY-175).
     pub signers_and_wallets: bool,
     /// The number of those messages per minute from one IP address, or 0 for no limit. No other rate limit counts them. Default 1,200.
@@ -114,6 +119,8 @@ impl Default for Rules {
             accept_replies: false,
             accept_group_messages: false,
             auth_on_demand: false,
+            auth_wait_ms: 0,
+            eose_hints: true,
             signers_and_wallets: false,
             signer_events_per_minute: 1200,
             stranger_events_per_minute: 0,

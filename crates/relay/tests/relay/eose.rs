@@ -7,7 +7,10 @@ use esker_relay::Limits;
 use esker_testing::random::Random;
 use serde_json::{Value, json};
 
-use crate::support::{Client, NOW, TestRelay, id, note};
+use crate::{
+    authentication::with_keys,
+    support::{Client, NOW, TestRelay, id, key, note},
+};
 
 /// Sends a REQ, and returns the events up to EOSE and EOSE itself.
 async fn page(client: &mut Client, filters: &str) -> (Vec<Value>, Value) {
@@ -139,5 +142,41 @@ async fn relay_13_a_client_that_continues_with_until_misses_nothing() {
                 assert_eq!(found, all, "seed {seed}, limit {limit}, {below} below");
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn relay_215_without_hints_an_authenticated_client_gets_no_further_challenge() {
+    for (has_hints, first) in [(true, "AUTH"), (false, "EOSE")] {
+        let relay = TestRelay::with_rules(move |rules| rules.eose_hints = has_hints);
+        let mut client = with_keys(&relay, &[1]).await;
+        let of_another = json!({ "kinds": [1, 4], "authors": [key(2)] });
+        assert_eq!(page(&mut client, &of_another.to_string()).await.1[0], first);
+    }
+}
+
+#[tokio::test]
+async fn relay_215_without_hints_every_eose_is_plain_and_a_challenge_still_comes_first() {
+    let plain = json!(["EOSE", "s"]);
+    for auth_wait_ms in [0, 1] {
+        let relay = TestRelay::with_rules(move |rules| {
+            rules.eose_hints = false;
+            rules.auth_on_demand = true;
+            rules.auth_wait_ms = auth_wait_ms;
+        });
+        relay
+            .store(&[note(1, 0, ""), note(1, 1, "a"), note(1, 1, "b"), note(1, 2, "")])
+            .await;
+        let mut client = relay.connect_at_once().await;
+
+        // The last second is still completed.
+        for (filter, count) in [("{}", 4), (r#"{"limit":2}"#, 3)] {
+            let (events, eose) = page(&mut client, filter).await;
+            assert_eq!((events.len(), &eose), (count, &plain), "{filter}");
+        }
+
+        let (events, challenge) = page(&mut client, r#"{"kinds":[1,1059]}"#).await;
+        assert_eq!((events.len(), &challenge[0]), (4, &json!("AUTH")));
+        assert_eq!(client.hear().await, plain);
     }
 }

@@ -17,6 +17,7 @@ mod gated;
 mod groups;
 mod hosts;
 mod http;
+mod late_keys;
 mod memory;
 mod messages;
 mod mirrors;

@@ -7,6 +7,14 @@ use esker_nostr::{PublicKey, nip19::npub, text::printable_json};
 
 use crate::{commands::admin::reachable, config::Config, location, public_url::PublicUrl};
 
+/// The lines of `[policy]` that every recipe has, so that the popular client libraries work.
+const CLIENT_RULES: &str = "\
+# Send EOSE without the hints of NIP-67, which some clients cannot read.
+eose_hints = false
+# Wait for a client to authenticate if it asks for public and private events together.
+auth_wait_ms = 1000
+";
+
 /// The keys that a new file takes over from the one that it replaces.
 const INHERITED_KEYS: [&str; 6] = [
     "store",
@@ -250,7 +258,7 @@ impl Recipe {
             );
             text += "]\n";
         }
-        text + self.purpose.rules()
+        text + CLIENT_RULES + self.purpose.rules()
     }
 }
 

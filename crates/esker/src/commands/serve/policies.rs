@@ -29,6 +29,8 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.accept_replies = config.policy.accept_replies;
     rules.accept_group_messages = config.policy.accept_group_messages;
     rules.auth_on_demand = config.policy.auth_on_demand;
+    rules.auth_wait_ms = config.policy.auth_wait_ms;
+    rules.eose_hints = config.policy.eose_hints;
     rules.signers_and_wallets = config.policy.signers_and_wallets;
     rules.signer_events_per_minute = config.policy.signer_events_per_minute;
     rules.stranger_events_per_minute = config.policy.stranger_events_per_minute;

@@ -113,6 +113,22 @@ pub(super) fn keys(defaults: &Rules) -> Vec<Key> {
         )
         .reloaded(),
         integer(
+            "policy.auth_wait_ms",
+            defaults.auth_wait_ms.into(),
+            (0, 60_000),
+            "How long `EOSE` waits for a client to authenticate if its request asks for both public and private \
+             events, in milliseconds. Authentication then adds the private events to the open request. With 0, \
+             the client must send the request again.",
+        )
+        .reloaded(),
+        bool(
+            "policy.eose_hints",
+            defaults.eose_hints,
+            "Say in `EOSE` whether more events match (NIP-67). Clients built on Nostrify or nostr-fetch discard \
+             such a message, so their queries never end.",
+        )
+        .reloaded(),
+        integer(
             "policy.pow_bits",
             defaults.demands.pow_bits.into(),
             (0, 256),

@@ -9,14 +9,13 @@ use std::{
 use esker_events_api::{Detail, Error, PageLimits, Progress, Query, Selection};
 use esker_live::{Charge, Room, Subscription};
 use esker_nostr::{DistinctAuthors, Filter, Reader, RelayMessage};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout_at};
 
 use super::{Session, admission::Admitted, changes::ChangesRead, reconciliation::Reconciliation};
 use crate::{
     net::yield_budget::{YIELD_AFTER, YieldBudget},
     protocol::query_permits::QueryPermit,
     reason::Reason,
-    settings::may_gain_by_auth,
 };
 
 /// The part of the connection's yield budget that one page uses.
@@ -125,10 +124,17 @@ impl Session {
         loop {
             budget.yield_if_spent().await;
 
-            let Some(read) = self.lock().reads.pop_front() else {
+            let (auth_wait_end, read) = {
+                let mut state = self.lock();
+                (self.check_auth_wait(&mut state), state.reads.pop_front())
+            };
+            let Some(read) = read else {
                 // Waiting lets other tasks run. A yield on top of it would needlessly wake another thread.
                 budget = YieldBudget::default();
-                self.work.notified().await;
+                match auth_wait_end {
+                    Some(end) => _ = timeout_at(end, self.work.notified()).await,
+                    None => self.work.notified().await,
+                }
                 continue;
             };
 
@@ -231,21 +237,6 @@ impl Session {
                 });
             }
             Err(error) => self.query_failed(subscription, &error),
-        }
-    }
-
-    /// Sends EOSE. If it hints at AUTH, the challenge comes first (RELAY-13).
-    fn end_stored(&self, subscription: &Subscription, query: &Selection) {
-        let of_rooms = |filter| self.relay.node.guards_events() && self.visibility().may_gain_by_auth(filter);
-        if query
-            .filters()
-            .iter()
-            .any(|filter| may_gain_by_auth(filter) || of_rooms(filter))
-        {
-            self.client.send_challenge(&self.outbound);
-            subscription.stored_done_before_auth(query.completeness());
-        } else {
-            subscription.stored_done(query.completeness());
         }
     }
 

@@ -308,3 +308,11 @@ fn relay_09_the_document_says_what_the_decisions_are() {
         (&json!("Harbour"), None)
     );
 }
+
+#[test]
+fn relay_215_nip_67_is_listed_only_with_hints() {
+    for has_hints in [true, false] {
+        let nips = settings(|rules| rules.eose_hints = has_hints).nips();
+        assert_eq!(nips.contains(&67), has_hints);
+    }
+}
