@@ -12,6 +12,7 @@ mod render;
 pub(crate) mod sections;
 mod spelling;
 mod values;
+mod wide_groups;
 
 pub(crate) use foreign::translate;
 pub(crate) use keys::is_reloaded;

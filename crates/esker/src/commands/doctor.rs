@@ -80,6 +80,9 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     findings.extend(outbound_proxy::check(config).await);
 
     findings.extend(retention(config));
+    for (warning, remedy) in config.wide_group_warnings() {
+        findings.push(Check("group").warning(warning).remedy(remedy));
+    }
     findings.push(machine::open_files(config, process.as_ref()));
     findings.push(FreeSpace::of(config, &store).check());
     findings.push(clock::check(skew));

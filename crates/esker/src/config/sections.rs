@@ -334,6 +334,8 @@ pub(crate) enum Permission {
     #[serde(rename = "")]
     Unset,
     Allow,
+    /// They may write, but are not allowed authors.
+    Only,
     Deny,
 }
 

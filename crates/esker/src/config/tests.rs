@@ -505,3 +505,36 @@ fn relay_50_values_that_contradict_each_other_are_refused() {
         assert_eq!(conflicts(text), "", "{text}");
     }
 }
+
+#[test]
+fn relay_220_a_group_that_may_only_write_needs_its_own_name() {
+    for (write, other_name, is_refused) in [("only", "a", true), ("only", "b", false), ("allow", "a", false)]
+    {
+        let text = format!("[[group]]\nname = 'a'\nwrite = '{write}'\n[[group]]\nname = '{other_name}'");
+        let mut problems = Problems::default();
+        read(&text).0.check_conflicts(&mut problems);
+        assert_eq!(problems.0.concat().contains("its own name"), is_refused, "{text}");
+    }
+}
+
+#[test]
+fn relay_221_a_group_is_too_wide_if_it_has_follows_and_there_is_more_to_gain_than_writing() {
+    let key = "ab".repeat(32);
+    for (setting, members, rights) in [
+        (
+            "policy.readers = 'allowed'",
+            "follows_of",
+            Some("read this closed relay"),
+        ),
+        ("media.enabled = true", "follows_of", Some("upload files")),
+        ("media.enabled = true", "authors", None),
+        ("policy.writers = 'allowed'", "follows_of", None),
+    ] {
+        let text = format!("{setting}\n[[group]]\nname = 'a'\nwrite = 'allow'\n{members} = '{key}'");
+        let warnings = read(&text).0.wide_group_warnings();
+        let found = warnings
+            .first()
+            .and_then(|(warning, _)| warning.split(" may also ").nth(1));
+        assert_eq!(found, rights, "{text}");
+    }
+}

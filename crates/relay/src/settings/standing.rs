@@ -10,6 +10,8 @@ pub(super) enum Standing {
     Member,
     /// An allowed author or an operator whose group may not write.
     Reader,
+    /// A stranger whose group may publish its own events, and nothing else.
+    Writer,
     /// Nothing is decided about the key.
     Stranger,
     /// Its group may not write.
@@ -23,7 +25,9 @@ impl Settings {
         if self.ban_of(key).is_some() {
             return Standing::Banned;
         }
-        let writes = self.group_of(&[*key]).and_then(|group| group.writes);
+        let group = self.group_of(&[*key]);
+        let only_writes = group.is_some_and(|group| self.rules.write_only_groups.contains(&group.name));
+        let writes = group.filter(|_| !only_writes).and_then(|group| group.writes);
         if self.stored.allows(Target::Author(*key)) == Some(true) || writes == Some(true) {
             return Standing::Member;
         }
@@ -35,6 +39,7 @@ impl Settings {
         match (is_operator || has(&list.allowed, key), writes.is_none()) {
             (true, true) => Standing::Member,
             (true, false) => Standing::Reader,
+            (false, true) if only_writes => Standing::Writer,
             (false, true) => Standing::Stranger,
             (false, false) => Standing::Excluded,
         }

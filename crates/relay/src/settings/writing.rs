@@ -1,4 +1,4 @@
-//! May this client write this event? (RELAY-25, 26, 36, 38, 39, 206)
+//! May this client write this event? (RELAY-25, 26, 36, 38, 39, 206, 220)
 
 use esker_nostr::{Event, EventFields, PublicKey, kind};
 
@@ -180,8 +180,13 @@ impl Settings {
             return blocked(AUTHOR_DENIED);
         }
 
-        match self.standing(&writer) {
-            Standing::Member => return Ok(()),
+        let standing = match self.standing(&writer) {
+            // A right to write does not make the relay that key's inbox.
+            Standing::Writer if author != writer => Standing::Stranger,
+            standing => standing,
+        };
+        match standing {
+            Standing::Member | Standing::Writer => return Ok(()),
             Standing::Stranger if !self.limits_writers() || self.own_key == Some(author) => return Ok(()),
             Standing::Stranger if keys.is_some() && self.is_open_kind(event.kind()) => return Ok(()),
             // The room refuses this unless the author is in it.

@@ -23,6 +23,11 @@ pub(crate) fn rules(config: &Config) -> Rules {
     rules.operators.clone_from(&config.relay.operators);
     rules.lists = lists(config);
     rules.groups = groups(config);
+    let write_only = config
+        .groups
+        .iter()
+        .filter(|group| group.write == Permission::Only);
+    rules.write_only_groups = write_only.map(|group| group.name.clone()).collect();
     rules.demands = demands(config);
     rules.retention = retention(config);
     rules.only_allowed_read = config.policy.readers == Audience::Allowed;
@@ -73,7 +78,7 @@ pub(crate) fn groups(config: &Config) -> Vec<Group> {
         follows_of: table.follows_of.iter().copied().collect(),
         steps: table.steps,
         writes: match table.write {
-            Permission::Unset => None,
+            Permission::Unset | Permission::Only => None,
             Permission::Allow => Some(true),
             Permission::Deny => Some(false),
         },

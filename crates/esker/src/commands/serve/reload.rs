@@ -20,6 +20,7 @@ pub(super) fn on_hangup(
     let mut hangups = Hangups::listen()?;
     let mut mark = peers::mark(&started, address);
     warn_of_peers(&started);
+    warn_of_wide_groups(&started);
     tokio::spawn(async move {
         let mut current = started.clone();
         while hangups.recv().await.is_some() {
@@ -47,11 +48,18 @@ pub(super) fn on_hangup(
                 .clone_from(&new.policy.allowed_authors);
             drop(std::mem::replace(&mut mark, peers::mark(&effective, address)));
             warn_of_peers(&effective);
+            warn_of_wide_groups(&new);
             report(&started, &current, &new);
             current = new;
         }
     });
     Ok(())
+}
+
+fn warn_of_wide_groups(config: &Config) {
+    for (warning, remedy) in config.wide_group_warnings() {
+        tracing::warn!("{warning}; {remedy}");
+    }
 }
 
 fn warn_of_peers(config: &Config) {

@@ -150,9 +150,10 @@ const GROUP: &[Key] = &[
     choice(
         "write",
         "",
-        &["", "allow", "deny"],
-        "Whether authors in the group may write, overriding the lists in `[policy]`. If unset, those lists \
-         apply.",
+        &["", "allow", "only", "deny"],
+        "Whether authors in the group may write. `only` lets them publish their own events, and nothing else. \
+         `allow` makes them allowed authors, who also read a closed relay and upload files. `allow` and `deny` \
+         override the lists in `[policy]`. If unset, those lists apply.",
     ),
     integer(
         "events_per_minute",

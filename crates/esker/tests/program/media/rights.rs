@@ -4,12 +4,13 @@ use std::{io::Write as _, net::TcpStream};
 
 use esker_coord::Clock;
 use esker_nostr::{Keys, kind};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
-    ANN, Answer, BEN, PICTURE, STRANGER, ask, begin, get, hash, key, serve, stored, token, token_with, upload,
+    ANN, Answer, BEN, OPERATOR, PICTURE, STRANGER, ask, begin, configured, get, hash, key, serve, stored,
+    token, token_with, upload,
 };
-use crate::support::{Client, Folder, Relay, until};
+use crate::support::{Client, Folder, Relay, lines, until, wait_for_line};
 
 /// Begins uploads of the picture, and returns when the relay waits for all their bodies.
 async fn running(folder: &Folder, relay: &Relay, person: u64, count: usize) -> Vec<TcpStream> {
@@ -157,4 +158,51 @@ fn relay_149_only_a_present_operator_sees_files_in_the_console() {
 
     folder.ok(&["role", "revoke", &moderator, "moderator"]);
     assert_eq!(access(&cookie), [false; 2]);
+}
+
+/// A closed relay with a picture, whose operator follows the stranger and has a group of those.
+fn with_friends(write: &str) -> (Folder, Relay) {
+    let operator = key(OPERATOR);
+    let folder = configured(&format!(
+        "policy.readers = 'allowed'\n[[group]]\nname = 'friends'\nfollows_of = '{operator}'\nwrite = '{write}'"
+    ));
+    let contacts = Keys::from_seed(OPERATOR).sign(3, 1, &[vec!["p", &key(STRANGER)]], "");
+    folder.write("contacts.jsonl", lines([&contacts]));
+    folder.ok(&["import", "contacts.jsonl"]);
+
+    let relay = Relay::start(&folder, &[]);
+    assert_eq!(upload(&relay, OPERATOR, PICTURE).status, 201);
+    (folder, relay)
+}
+
+#[tokio::test]
+async fn relay_220_a_group_that_may_only_write_reads_and_uploads_nothing() {
+    for (write, answer, statuses) in [("allow", "EVENT", [200, 200]), ("only", "CLOSED", [403, 403])] {
+        let (_folder, relay) = with_friends(write);
+        let friend = Keys::from_seed(STRANGER);
+        let mut client = Client::connect_as(&relay, &friend).await;
+        let note = friend.sign(1, Clock::system().now(), &[] as &[Vec<&str>], "hello");
+        assert_eq!(client.offer(&note).await, Ok(()), "{write}");
+
+        client.send(&json!(["REQ", "all", {}])).await;
+        assert_eq!(client.next().await.unwrap()[0], answer, "{write}");
+        let read = get(&relay, Some(STRANGER), PICTURE).status;
+        assert_eq!(
+            [read, upload(&relay, STRANGER, PICTURE).status],
+            statuses,
+            "{write}"
+        );
+    }
+}
+
+#[test]
+fn relay_221_doctor_and_the_log_warn_of_a_group_that_opens_the_relay_to_follows() {
+    for (write, warns) in [("allow", true), ("only", false)] {
+        let (folder, mut relay) = with_friends(write);
+        let report = folder.run(&["doctor", "--set", &format!("listen={}", relay.address())]);
+        assert_eq!(report.stdout.contains("write = \"only\""), warns, "{report:?}");
+        if warns {
+            wait_for_line(&mut relay.stderr, "write = \"only\"");
+        }
+    }
 }

@@ -89,6 +89,38 @@ fn relay_25_lists_decide_by_owner_and_kind() {
 }
 
 #[test]
+fn relay_220_a_group_that_may_only_write_gains_no_other_right() {
+    let family = settings(|rules| {
+        rules.only_allowed_read = true;
+        rules.accept_replies = true;
+        rules.lists.authors.allowed = keys(&[1]);
+        rules.lists.authors.denied = keys(&[3]);
+        rules.groups = vec![group(&[1, 2, 3, 4, 5, OWNER], Some(true))];
+        rules.write_only_groups = vec!["friends".into()];
+    });
+    let family = family.with([ban(Subject::Author, &key(4)), allow(Subject::Author, &key(5))]);
+
+    let people = [1, 2, 3, 4, 5, 6, OWNER];
+    assert_eq!(
+        writers(&family, people),
+        [true, true, false, false, true, false, true]
+    );
+    let members = [true, false, false, false, true, false, true];
+    assert_eq!(
+        people.map(|person| family.may_read(&[key(person)], &[]).is_ok()),
+        members
+    );
+    assert_eq!(people.map(|person| family.is_member(&key(person))), members);
+
+    // Nobody writes in its name: not by a tag, a gift wrap or a one-time key.
+    for (person, expected) in [(1, ""), (2, "blocked")] {
+        assert_eq!(prefix(&family, &[6], &event(6, 1, 0, &[person])), expected);
+        assert_eq!(prefix(&family, &[6], &event(6, 1059, 0, &[person])), expected);
+        assert_eq!(prefix(&family, &[person], &event(6, 445, 0, &[])), expected);
+    }
+}
+
+#[test]
 fn relay_27_operators_decide_before_groups_and_groups_before_lists() {
     let mut settings = settings(|rules| {
         rules.lists.authors.allowed = keys(&[4, 5]);
