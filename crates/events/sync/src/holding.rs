@@ -17,13 +17,13 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::{
     Synchronisation,
-    ancestry::{Ancestry, ExposureTest},
+    ancestry::{Ancestry, ExposureTest, names_room},
     deletions,
     peer::Peer,
     receiver::BatchResult,
     refusal::{Cause, Refusal},
     side_reader::{ReadError, SideReader},
-    source::{SourceInspector, document::DocumentFetcher},
+    source::{SourceInspector, document::DocumentFetcher, room_events::RoomSighting},
 };
 
 /// The most ids of one request.
@@ -55,6 +55,8 @@ pub struct HoldCriteria {
     /// Declines the events of rooms that pass this test, and their replies, unless the relay serves them
     /// anonymously. `None` declines nothing.
     pub is_exposed: Option<ExposureTest>,
+    /// Checks deletion requests even without `is_exposed`, for a store whose readers are not all in its private rooms.
+    pub checks_deletions: bool,
     /// The store in which to find ancestors and the targets of deletions, if the synchronisation only has a
     /// public view of it.
     pub whole_store: Option<Arc<dyn EventStore>>,
@@ -66,6 +68,7 @@ pub type HoldRule = Arc<dyn Fn() -> HoldCriteria + Send + Sync>;
 /// The state of a synchronisation that holds replies.
 pub(crate) struct ReplyHoldState {
     rule: HoldRule,
+    pub(crate) sighting: RoomSighting,
     reader: Option<Arc<Mutex<AnonymousReader>>>,
     inspector: Option<Arc<Mutex<SourceInspector>>>,
 }
@@ -85,6 +88,7 @@ impl Synchronisation<'_> {
     pub fn holding_replies(mut self, rule: HoldRule) -> Self {
         self.holding = Some(ReplyHoldState {
             rule,
+            sighting: RoomSighting::default(),
             reader: None,
             inspector: None,
         });
@@ -110,12 +114,13 @@ impl Synchronisation<'_> {
         if holding.reader.is_none() && self.peer.has_used_keys {
             holding.reader = Some(Arc::new(Mutex::new(AnonymousReader::beside(&self.peer))));
             holding.inspector = self.fetch_document.clone().map(|fetch| {
-                let inspector = SourceInspector::beside(&self.peer, self.clock.clone(), fetch);
+                let inspector =
+                    SourceInspector::beside(&self.peer, self.clock.clone(), fetch, holding.sighting.clone());
                 Arc::new(Mutex::new(inspector))
             });
         }
 
-        let needs_reader = criteria.by_source || criteria.is_exposed.is_some();
+        let needs_reader = criteria.by_source || criteria.checks_deletions || criteria.is_exposed.is_some();
         let reader = holding.reader.clone().filter(|_| needs_reader);
         ReplyMarker {
             criteria,
@@ -128,7 +133,7 @@ impl Synchronisation<'_> {
 impl ReplyMarker {
     /// Returns `true` if it may apply deletion requests itself, for which earlier batches must be committed.
     pub(crate) fn applies_deletions(&self) -> bool {
-        self.reader.is_some() && self.criteria.is_exposed.is_some()
+        self.reader.is_some() && (self.criteria.checks_deletions || self.criteria.is_exposed.is_some())
     }
 
     /// Returns the events to store, and records the others in `result`.
@@ -153,19 +158,12 @@ impl ReplyMarker {
             let ancestry = Ancestry::load(store, &events, is_exposed).await?;
             unconfirmed.retain(|id| !ancestry.is_outside_rooms(*id));
             for event in &mut events {
-                if event.kind() == kind::DELETION
-                    && let Some(room) = ancestry.room_of_targets(event)
-                {
-                    let in_room = event.with_audience(room, None, false);
-                    if !is_exposed(&in_room) {
-                        *event = Arc::new(in_room);
-                        continue;
-                    }
-                }
-                if ancestry.exposes(event, is_exposed) {
+                if !move_into_room(event, &ancestry, is_exposed) && ancestry.exposes(event, is_exposed) {
                     exposed.insert(event.id());
                 }
             }
+        } else if self.criteria.checks_deletions {
+            exposed = Box::pin(sort_deletions(store, &mut events)).await?;
         }
         unconfirmed.extend(exposed.iter().copied());
 
@@ -205,6 +203,42 @@ impl ReplyMarker {
         }
         Ok(kept)
     }
+}
+
+/// Puts a deletion request into the private room that has all its targets, and returns whether there is one.
+fn move_into_room(event: &mut Arc<Event>, ancestry: &Ancestry, is_exposed: &ExposureTest) -> bool {
+    if event.kind() == kind::DELETION
+        && let Some(room) = ancestry.room_of_targets(event)
+    {
+        let in_room = event.with_audience(room, None, false);
+        if !is_exposed(&in_room) {
+            *event = Arc::new(in_room);
+            return true;
+        }
+    }
+    false
+}
+
+/// Puts deletion requests into their rooms, in a store that strangers cannot read. Returns the ids of the other
+/// requests that may belong to a private room (RELAY-223).
+async fn sort_deletions(
+    store: &dyn EventStore,
+    events: &mut [Arc<Event>],
+) -> Result<HashSet<EventId>, StoreError> {
+    let mut doubtful = HashSet::new();
+    let is_untagged_request = |event: &Event| event.kind() == kind::DELETION && !names_room(event);
+    if !events.iter().any(|event| is_untagged_request(event)) {
+        return Ok(doubtful);
+    }
+
+    let is_exposed: ExposureTest = Arc::new(|_| false);
+    let ancestry = Ancestry::load(store, events, &is_exposed).await?;
+    for request in events.iter_mut().filter(|event| is_untagged_request(event)) {
+        if !move_into_room(request, &ancestry, &is_exposed) && ancestry.exposes(request, &is_exposed) {
+            doubtful.insert(request.id());
+        }
+    }
+    Ok(doubtful)
 }
 
 /// The ids of the unmarked replies that may lack a parent in the store.

@@ -70,6 +70,9 @@ impl Synchronisation<'_> {
         if kind::is_ephemeral(event.kind()) && (event.verify().is_err() || !self.ephemeral.add(event.id())) {
             return Ok(());
         }
+        if let Some(holding) = &self.holding {
+            holding.sighting.note(&event);
+        }
         if self.is_unrelated_deletion(&event).await? {
             return Ok(());
         }

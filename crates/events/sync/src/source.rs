@@ -2,9 +2,10 @@
 //!
 //! A closed relay hides all its events from strangers, so the anonymous check in `holding` cannot tell them
 //! apart. If the relay has no rooms, only its copies of other relays' rooms can be private, and `threads`
-//! finds those.
+//! finds those. If it has such a copy, any missing event may have been part of the room (RELAY-222).
 
 pub(crate) mod document;
+pub(crate) mod room_events;
 mod threads;
 
 use std::{collections::HashSet, io, sync::Arc, time::Duration};
@@ -13,7 +14,10 @@ use esker_events_api::{Clock, Error as StoreError, EventStore};
 use esker_nostr::{Event, EventId, Filter};
 use tokio::time::Instant;
 
-use self::document::DocumentFetcher;
+use self::{
+    document::DocumentFetcher,
+    room_events::{RoomEventSearch, RoomSighting},
+};
 use crate::{
     peer::Peer,
     side_reader::{ReadError, SideReader},
@@ -41,6 +45,7 @@ pub(crate) enum InspectionError {
 pub(crate) struct SourceInspector {
     fetch_document: DocumentFetcher,
     reader: SideReader,
+    room_events: RoomEventSearch,
     /// The time until which the last document, which listed no rooms, is trusted.
     document_valid_until: Instant,
     /// The end of the pause that follows a sign of rooms or a failure.
@@ -51,10 +56,16 @@ pub(crate) struct SourceInspector {
 }
 
 impl SourceInspector {
-    pub(crate) fn beside(peer: &Peer, clock: Clock, fetch_document: DocumentFetcher) -> Self {
+    pub(crate) fn beside(
+        peer: &Peer,
+        clock: Clock,
+        fetch_document: DocumentFetcher,
+        sighting: RoomSighting,
+    ) -> Self {
         Self {
             fetch_document,
             reader: SideReader::authenticated(peer, clock),
+            room_events: RoomEventSearch::new(sighting),
             document_valid_until: Instant::now(),
             paused_until: Instant::now(),
             was_without_rooms: false,
@@ -101,7 +112,8 @@ impl SourceInspector {
     ) -> Result<(), InspectionError> {
         self.was_without_rooms = !self.has_rooms().await?;
         if self.was_without_rooms {
-            threads::remove_ordinary(store, &mut self.reader, batch, suspects).await?;
+            let has_room_events = self.room_events.finds_any(&mut self.reader).await?;
+            threads::remove_ordinary(store, &mut self.reader, batch, suspects, has_room_events).await?;
         } else {
             self.pause();
         }

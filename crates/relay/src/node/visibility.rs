@@ -127,7 +127,7 @@ impl Node {
         }
     }
 
-    /// The rule by which mirrors and syncs hold replies, and decline private events unless they include those (RELAY-154, 155, 194).
+    /// The rule by which mirrors and syncs hold replies, and decline private events unless they include those (RELAY-154, 155, 194, 223).
     pub(crate) fn hold_rule(self: &Arc<Self>, includes_private: bool) -> HoldRule {
         let node = Arc::clone(self);
         Arc::new(move || HoldCriteria {
@@ -135,6 +135,7 @@ impl Node {
             by_source: node.extensions.visibility.is_active(&node.settings()),
             is_exposed: (!includes_private && !node.settings().limits_readers())
                 .then(|| node.exposure_test()),
+            checks_deletions: !includes_private && node.extensions.visibility.is_active(&node.settings()),
             whole_store: Some(Arc::clone(&node.store)),
         })
     }

@@ -22,7 +22,8 @@ const IF_OPEN: &str = "any reader of this relay can fetch them. To prevent that,
                        \"allowed\"`, or remove them with `esker delete`";
 const IF_CLOSED: &str = "this relay keeps them from strangers, but all of its allowed authors can fetch them";
 const IF_ROOMS: &str = "it has events of rooms. Nobody sees those whose room does not exist here, until you run `esker room adopt` \
-                        with the id in their `h` tags";
+                        with the id in their `h` tags. Without that tag, deletion requests and comments on deleted events can be \
+                        public here; `esker copy` and backups keep them private";
 
 /// Finds the warnings of one import. Each is given once.
 pub(crate) struct Privacy {

@@ -4,7 +4,7 @@ use esker_nostr::{Event, EventFields as _};
 use serde_json::{Value, json};
 
 use super::{community, fill, keys, sign};
-use crate::support::{Client, Folder, Relay, until};
+use crate::support::{Client, Folder, Relay, lines, until};
 
 const MESSAGES: &str = r#"{"kinds":[9,1111]}"#;
 const CLOSED: &str = "policy.readers = 'allowed'";
@@ -253,4 +253,90 @@ async fn relay_195_an_ephemeral_reply_to_a_private_event_must_name_its_room() {
     let public_reply = sign(1, 20_001, &[&format!("e {}", public.id())]);
     let wallet_response = sign(1, 23_195, &[&by_id, &format!("p {}", keys(2).public())]);
     offer(&relay, &[public_reply, wallet_response]).await;
+}
+
+/// Starts a closed relay without rooms that has these events. The key 2 may read it.
+fn start_copy(folder: &Folder, events: &[Event]) -> Relay {
+    let member = keys(2).public();
+    configure(folder, &format!("{CLOSED}\npolicy.allowed_authors = '{member}'"));
+    folder.write("events.jsonl", lines(events));
+    folder.ok(&["import", "events.jsonl"]);
+    Relay::start(folder, &[])
+}
+
+#[tokio::test]
+async fn relay_222_a_copy_of_a_room_without_its_metadata_publishes_no_comment_on_a_deleted_event() {
+    let note = sign(1, 1, &[]);
+    let deleted = sign(1, 30_023, &["h pond", "d news"]);
+    let comments = [reply_to(&note, "t public"), reply_to(&deleted, "K 30023")];
+
+    // Marmot's group messages have an `h` tag too, but belong to no room.
+    for (kind, left_out) in [(11, 1), (445, 0)] {
+        let source_folder = Folder::new();
+        let others = [note.clone(), sign(1, kind, &["h pond"])];
+        let source = start_copy(&source_folder, &[others, comments.clone()].concat());
+        let open = Folder::new();
+        configure(&open, "");
+        let done = open.run(&["sync", "--key-file", "member.key", &source.url, MESSAGES]);
+        assert_eq!(stored(&open), [1, 1 - left_out], "{kind}: {done:?}");
+        assert_eq!(done.code == Some(3), left_out == 1, "{kind}: {done:?}");
+
+        let host = Folder::new();
+        configure(&host, &format!("{CLOSED}\nrooms.enabled = true"));
+        sync(&host, &source, &[], 0);
+        let held = host.json(&["room", "held"]);
+        assert_eq!(held.as_array().unwrap().len(), left_out, "{kind}: {held}");
+    }
+}
+
+#[tokio::test]
+async fn relay_223_a_community_shows_no_deletion_request_of_a_private_room_to_its_other_members() {
+    let source_folder = community("");
+    let source = Relay::start(&source_folder, &[]);
+    fill(&source).await;
+    let targets = [
+        sign(2, 9, &["h pond"]),
+        sign(2, 9, &["h pond"]),
+        sign(2, 9, &["h pond"]),
+        sign(2, 1, &[]),
+    ];
+    offer(&source, &targets[..2]).await;
+
+    let readers = format!("['{}', '{}']", keys(2).public(), keys(9).public());
+    let settings = format!("{CLOSED}\npolicy.allowed_authors = {readers}\nrooms.enabled = true");
+    let [synced, mirrored] = [Folder::new(), Folder::new()];
+    for host in [&synced, &mirrored] {
+        configure(host, &settings);
+        host.ok(&["room", "move-in", &source.url, "pond", "--key-file", "member.key"]);
+    }
+
+    // The hosts have the targets of the first request, some of the second, and none of the others.
+    offer(&source, &targets[2..]).await;
+    let [copied, also_copied, never_copied, public] = targets.map(|event| format!("e {}", event.id()));
+    let requests = [
+        sign(2, 5, &[&copied]),
+        sign(2, 5, &[&also_copied, &never_copied]),
+        sign(2, 5, &[&never_copied]),
+        sign(2, 5, &[&public]),
+    ];
+    offer(&source, &requests).await;
+
+    let (url, filter) = (&source.url, r#"{"kinds":[5]}"#);
+    synced.ok(&["sync", "--key-file", "member.key", url, filter]);
+    let mirror = format!("[[mirror]]\nurl = '{url}'\nfilter = '{filter}'\nkey_file = 'member.key'");
+    configure(&mirrored, &format!("{settings}\n{mirror}"));
+
+    for (host, has_mirror) in [(&synced, false), (&mirrored, true)] {
+        let relay = Relay::start(host, &[]);
+        let up_to_date = format!(r#"esker_mirror_up_to_date{{mirror="1",url="{url}"}} 1"#);
+        until(async || !has_mirror || relay.has_metric(&up_to_date)).await;
+
+        for (reader, expected) in [(9, 1), (2, 2)] {
+            let mut client = Client::connect_as(&relay, &keys(reader)).await;
+            let found = client.count(json!({ "kinds": [5] })).await;
+            assert_eq!(found, expected, "reader {reader}, mirror {has_mirror}");
+        }
+        // Only the message of `fill` is left.
+        assert_eq!(stored(host), [0, 1]);
+    }
 }

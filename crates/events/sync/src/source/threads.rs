@@ -48,17 +48,20 @@ struct ThreadGraph {
     found: HashSet<Reference>,
     /// The events of rooms, and the references that could not be looked up.
     private: HashSet<Reference>,
-    /// Each event that names a kind that rooms use, with a parent. It is private if that parent is missing.
+    /// Each event that is private if a parent is missing, with that parent.
     required_parents: Vec<(EventId, Reference)>,
+    /// True if that holds for all events, and not only for those that name a kind that rooms use.
+    requires_all_parents: bool,
 }
 
 /// Leaves only these among the suspects: a room's events, orphans that name a kind that rooms use, and the
-/// descendants of both.
+/// descendants of both. If the relay has events of a room, orphans of any kind stay too.
 pub(super) async fn remove_ordinary(
     store: &dyn EventStore,
     reader: &mut SideReader,
     batch: &[Arc<Event>],
     suspects: &mut HashSet<EventId>,
+    has_room_events: bool,
 ) -> Result<(), InspectionError> {
     let batch: HashMap<_, _> = batch
         .iter()
@@ -66,6 +69,7 @@ pub(super) async fn remove_ordinary(
         .collect();
     let mut graph = ThreadGraph {
         pending: suspects.iter().copied().map(Reference::Id).collect(),
+        requires_all_parents: has_room_events,
         ..ThreadGraph::default()
     };
 
@@ -86,8 +90,11 @@ pub(super) async fn remove_ordinary(
         }
     }
 
-    let removed = removed_in_public(store, graph.missing_required_parents()).await?;
-    graph.found.extend(removed.into_iter().map(Reference::Id));
+    // An event of a room may have been public here before that room became private.
+    if !has_room_events {
+        let removed = removed_in_public(store, graph.missing_required_parents()).await?;
+        graph.found.extend(removed.into_iter().map(Reference::Id));
+    }
 
     let private = graph.into_private();
     suspects.retain(|id| private.contains(&Reference::Id(*id)));
@@ -109,12 +116,12 @@ impl ThreadGraph {
             return;
         }
 
-        let names_room_kind = held::names_room_kind(event);
+        let requires_parents = self.requires_all_parents || held::names_room_kind(event);
         let parents = audience::targets([event]);
         let by_id = parents.ids.into_iter().map(Reference::Id);
         let by_address = parents.addresses.into_iter().map(Reference::Address);
         for parent in by_id.chain(by_address) {
-            if names_room_kind {
+            if requires_parents {
                 self.required_parents.push((event.id(), parent.clone()));
             }
             if !self.dependents.contains_key(&parent) {

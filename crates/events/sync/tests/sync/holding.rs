@@ -31,8 +31,7 @@ async fn download(auth: Auth, anonymous: ScriptedRelay) -> (Status, u64) {
     let criteria = HoldCriteria {
         by_kind: true,
         by_source: true,
-        is_exposed: None,
-        whole_store: None,
+        ..HoldCriteria::default()
     };
     Box::pin(download_with(&pair, anonymous, criteria)).await
 }
@@ -113,10 +112,9 @@ async fn copy(here: &[Event], there: &[Event], anonymous: ScriptedRelay, has_roo
     pair.add_here(here).await;
     pair.add_there(there);
     let criteria = HoldCriteria {
-        by_kind: false,
         by_source: has_rooms,
-        whole_store: None,
         is_exposed: Some(Arc::new(|_: &Event| true)),
+        ..HoldCriteria::default()
     };
     let (status, held_replies) = Box::pin(download_with(&pair, anonymous, criteria)).await;
     assert_eq!(held_replies, 0);

@@ -1,4 +1,4 @@
-//! Downloads with a key from a relay that is closed to strangers (RELAY-196, 198).
+//! Downloads with a key from a relay that is closed to strangers (RELAY-196, 198, 222).
 
 use std::{
     io,
@@ -6,11 +6,12 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
+    time::Duration,
 };
 
 use esker_events_api::audience::{Lacking, held};
 use esker_events_sync::{Connection, Direction, Status, Synchronisation, internal::HoldCriteria};
-use esker_nostr::{Event, EventFields as _, Filter, Keys};
+use esker_nostr::{Event, EventFields as _, Filter, Keys, testing::unsigned};
 use esker_testing::relay::{Auth, Fault, Script, ScriptedRelay};
 
 use crate::support::{Mirror, NOW, Pair, script};
@@ -124,8 +125,8 @@ async fn relay_196_a_check_that_is_refused_or_anonymous_exempts_nothing() {
 
 /// Adds threads to the source and the store. Returns the ordinary reactions, and the number of those that may be private.
 async fn add_threads(pair: &Pair) -> (Vec<Event>, u64) {
-    let mut ordinary = ["k 1", "k 8", "K 13"].map(orphan).to_vec();
-    let mut private = ["k 9", "k 10", "K 11", "k 12"].map(orphan).to_vec();
+    let mut ordinary = vec![sign(7, &[])];
+    let mut private = vec![orphan("k 1")];
 
     for (reactions, tag) in [(&mut ordinary, "t open"), (&mut private, "h pond")] {
         let thread = sign(11, &[tag]);
@@ -145,6 +146,15 @@ async fn add_threads(pair: &Pair) -> (Vec<Event>, u64) {
         pair.add_here(&[local_message]).await;
     }
     (ordinary, private.len() as u64)
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_an_orphan_is_private_only_if_it_names_a_kind_that_rooms_use() {
+    let pair = closed_source(Script::default());
+    pair.add_there(&["k 1", "k 8", "K 13", "k 9", "k 10", "K 11", "k 12"].map(orphan));
+
+    let status = fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+    assert_eq!((status.figures.stored, status.declined_events()), (3, 4));
 }
 
 #[tokio::test(start_paused = true)]
@@ -267,5 +277,87 @@ async fn relay_194_a_hidden_answer_to_a_deleted_comment_is_published_only_from_a
         let status = fetch_reactions(&mut download(&pair, document).holding_replies(Arc::new(rule))).await;
         assert_eq!(status.figures.stored, stored, "{document:?}");
         assert_eq!(held::count(&*pair.store, 100).await.unwrap(), 0);
+    }
+}
+
+/// Events without tags, one in each second before the events of [`sign`].
+fn history(kind: u16, count: i64) -> Vec<Event> {
+    let event = |age| {
+        unsigned(
+            Keys::from_seed(3).public(),
+            kind,
+            NOW - 2 - age,
+            &[] as &[Vec<&str>],
+            "",
+        )
+    };
+    (0..count).map(event).collect()
+}
+
+/// An event with an `h` tag that is older than all others.
+fn old_room_event(kind: u16) -> Event {
+    Keys::from_seed(3).sign(kind, NOW - 100_000, &[vec!["h", "pond"]], "")
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_any_event_of_a_room_makes_orphans_private_but_marmots_do_not() {
+    for limits in [
+        Script::default(),
+        script(|script| script.cap = Some(2)),
+        script(|script| script.most_limit = Some(100)),
+    ] {
+        for (kind, stored) in [(9, 0), (9000, 0), (1, 0), (30_023, 0), (445, 1), (62, 1)] {
+            let pair = closed_source(limits.clone());
+            pair.add_there(&[history(9, 5), history(1, 5)].concat());
+            pair.add_there(&[orphan("k 1"), old_room_event(kind)]);
+
+            let status = fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+            assert_eq!(status.figures.stored, stored, "{kind} {limits:?}");
+            assert_eq!(status.declined_events(), 1 - stored, "{kind} {limits:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_the_search_is_bounded_but_covers_the_kinds_of_rooms_and_all_that_the_sync_receives() {
+    // Each of the 100 requests for all kinds gets at most one new event.
+    for (kind, newer_notes, stored) in [(1, 40, 0), (1, 100, 1), (9, 100, 0), (7, 100, 0)] {
+        let pair = closed_source(script(|script| script.cap = Some(1)));
+        pair.add_there(&history(1, newer_notes));
+        pair.add_there(&[old_room_event(kind)]);
+        let mut sync = download(&pair, NO_ROOMS);
+        fetch_reactions(&mut sync).await;
+
+        pair.add_there(&[orphan("k 1")]);
+        let status = fetch_reactions(&mut sync).await;
+        assert_eq!(status.figures.stored, stored, "{kind} {newer_notes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_a_source_that_refuses_to_list_the_kinds_of_rooms_may_have_them() {
+    let pair = closed_source(script(|script| script.most_values = Some(3)));
+    let note = sign(1, &[]);
+    pair.add_there(&[orphan("k 1"), sign(7, &[&parent_tag(&note)]), note]);
+
+    let status = fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+    assert_eq!((status.figures.stored, status.declined_events()), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_a_mirror_notices_a_copy_that_arrives_outside_its_filter() {
+    for (kind, pause) in [(9, Duration::ZERO), (1, Duration::from_hours(1))] {
+        let pair = closed_source(Script::default());
+        pair.add_there(&[orphan("t first")]);
+        let mut mirror = Mirror::start(download(&pair, NO_ROOMS), Filter::default().kinds([7]));
+        mirror
+            .reaches(|status| status.is_up_to_date() && status.figures.stored == 1)
+            .await;
+
+        pair.add_there(&[old_room_event(kind)]);
+        tokio::time::sleep(pause).await;
+        pair.add_there(&[orphan("t second")]);
+        let status = mirror.reaches(|status| status.figures.received == 2).await;
+        assert_eq!(status.figures.stored, 1, "{kind}");
     }
 }
