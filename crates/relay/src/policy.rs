@@ -195,9 +195,10 @@ impl Policies {
     /// Lists the relay's own policies before the added ones.
     pub(crate) fn new(node: &Arc<Node>, added: Vec<Arc<dyn Policy>>) -> Self {
         let url_is_known = node.settings().rules.info.has_url();
+        let urls = node.settings().rules.info.all_urls();
         let own: [Arc<dyn Policy>; 7] = [
             Arc::new(ProtectedEvents),
-            Arc::new(HonourableVanishRequests { url_is_known }),
+            Arc::new(HonourableVanishRequests { url_is_known, urls }),
             Arc::new(Admission(Stage::BeforeSignature, Arc::clone(node))),
             Arc::new(Admission(Stage::AfterSignature, Arc::clone(node))),
             Arc::new(signers::rate(Arc::clone(node))),

@@ -3,6 +3,7 @@
 mod access;
 mod copy;
 mod grants;
+mod ignored_requests;
 mod quarantine;
 mod restore;
 mod restrictions;
@@ -36,7 +37,10 @@ use crate::{
 
 /// The leader carries out requests to vanish, records the access rules, and gives the records of older releases their checksums.
 pub(crate) fn services() -> [Service; 3] {
-    let migration = Service::on_leader("migration", async |node| settings::seal_old_records(&node).await);
+    let migration = Service::on_leader("migration", async |node| {
+        ignored_requests::carry_out(&node).await?;
+        settings::seal_old_records(&node).await
+    });
     [vanish::service(), migration, access::service()]
 }
 

@@ -65,7 +65,7 @@ impl Url {
     }
 
     /// The path, which is empty for `/`.
-    pub(crate) fn path(&self) -> &str {
+    pub fn path(&self) -> &str {
         &self.path
     }
 
@@ -94,6 +94,11 @@ impl Url {
     pub(crate) fn for_clients(&self) -> String {
         let scheme = if self.is_encrypted { "wss" } else { "ws" };
         format!("{scheme}://{}{}", self.authority, self.path)
+    }
+
+    /// The same URL with and without encryption, which a proxy may add.
+    pub(crate) fn with_both_schemes(&self) -> [String; 2] {
+        ["wss", "ws"].map(|scheme| format!("{scheme}://{}{}", self.authority, self.path))
     }
 
     /// The URL of the relay's pages, which are at the root of its server.

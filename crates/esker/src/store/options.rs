@@ -21,7 +21,7 @@ const PAGE_BYTES: u64 = 4096;
 /// The rules of every event store.
 pub(crate) fn events(config: &Config, purpose: Purpose) -> Options {
     Options {
-        relay_url: config.relay.url.clone(),
+        relay_url: Some(config.info().all_urls()).filter(|urls| !urls.is_empty()),
         hide_expired: config.events.hide_expired,
         revocable_deletions: config.events.revocable_deletions,
         query_budget: if purpose == Purpose::Serving {

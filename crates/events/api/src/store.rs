@@ -20,6 +20,7 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The relay URL that vanish requests may name (STORE-D06). Without one, only `ALL_RELAYS` is honoured.
+    /// If the relay has several URLs, separate them with spaces (STORE-D09).
     pub relay_url: Option<String>,
     /// Hides expired events before the sweep removes them (STORE-W05).
     pub hide_expired: bool,

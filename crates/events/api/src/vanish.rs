@@ -5,14 +5,15 @@ use esker_nostr::{Event, EventFields, PublicKey, kind};
 /// The tag value that addresses every relay.
 const ALL_RELAYS: &str = "ALL_RELAYS";
 
-/// True if a vanish request addresses this store (STORE-D06): a `relay` tag contains its URL, compared after
-/// [`normalise`], or `ALL_RELAYS`. False for every other kind.
+/// True if a vanish request addresses this store (STORE-D06): a `relay` tag contains one of its URLs, compared after
+/// [`normalise`], or `ALL_RELAYS`. Spaces separate the URLs in `relay_url`. False for every other kind.
 pub fn honours(request: &Event, relay_url: Option<&str>) -> bool {
     if request.kind() != kind::VANISH {
         return false;
     }
-    let own = relay_url.map(normalise).filter(|url| !url.is_empty());
-    names_all_relays(request) || own.is_some_and(|own| relays(request).any(|relay| own == normalise(relay)))
+    let urls = relay_url.unwrap_or_default().split_whitespace();
+    let own: Vec<String> = urls.map(normalise).collect();
+    names_all_relays(request) || relays(request).any(|relay| own.contains(&normalise(relay)))
 }
 
 /// True if a vanish request by `author` at `until` removes an event with this owner and `created_at` that was

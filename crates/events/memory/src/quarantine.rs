@@ -142,4 +142,12 @@ impl Quarantine for MemoryStore {
         let is_owned = |_, event: &Event| vanish::removes((owner, until), event.owner(), event.created_at());
         done(self.read(|rows| rows.cases.select(is_owned).next().is_some()))
     }
+
+    fn honoured_requests(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
+        let is_honoured = |event: &Event| vanish::honours(event, self.options.relay_url.as_deref());
+        done(self.read(|rows| {
+            let requests = rows.all().into_iter().filter(|(_, event)| is_honoured(event));
+            requests.map(|(offset, _)| offset).collect()
+        }))
+    }
 }

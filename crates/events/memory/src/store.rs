@@ -23,7 +23,7 @@ use crate::rows::Rows;
 
 /// An event store in memory. Clones of the `Arc` share it; when the last is dropped its events are gone.
 pub struct MemoryStore {
-    options: Options,
+    pub(crate) options: Options,
     /// The number of this store's log.
     epoch: u64,
     /// `None` once the store is closed.

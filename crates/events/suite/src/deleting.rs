@@ -321,6 +321,26 @@ pub async fn store_d06_a_request_acts_for_this_relay_or_all(world: World) {
     }
 }
 
+pub async fn store_d09_a_request_may_name_any_url_of_the_store(world: World) {
+    let urls = format!("{RELAY} WS://Other.example:80/");
+    for (named, acts) in [
+        (RELAY, true),
+        ("ws://other.example", true),
+        ("wss://other.example", false),
+        (&*urls, false),
+    ] {
+        let world = world
+            .open_with(|options| options.relay_url = Some(urls.clone()))
+            .await;
+        let old = note(ALICE, 1, "old");
+        world.put([&old, &vanish(ALICE, 10, &[named])]).await;
+        assert_eq!(!world.contains(&old).await, acts, "{named}");
+
+        let late = world.submit(&note(ALICE, 5, "late")).await;
+        assert_eq!(late, if acts { VANISHED } else { Outcome::Stored }, "{named}");
+    }
+}
+
 pub async fn store_d07_a_request_deletes_and_blocks_everything_up_to_its_own_second(world: World) {
     let gone: Vec<Arc<Event>> = vec![
         tagged(ALICE, 10, &[["t", "same second"]]),

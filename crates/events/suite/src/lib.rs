@@ -193,6 +193,7 @@ macro_rules! all_rules {
                 store_d05_a_deletion_reaches_neither_deletions_nor_vanish_requests,
                 store_d05_revocable_deletions_can_be_deleted,
                 store_d06_a_request_acts_for_this_relay_or_all,
+                store_d09_a_request_may_name_any_url_of_the_store,
                 store_d07_a_request_deletes_and_blocks_everything_up_to_its_own_second,
                 store_d07_the_newest_request_counts,
                 store_d07_a_request_blocks_as_long_as_it_is_stored,

@@ -253,9 +253,9 @@ impl Node {
 
     /// The keys that have vanished from this relay through some requests.
     pub(crate) fn vanished_by<'e>(&self, requests: impl Iterator<Item = &'e Event>) -> Vanished {
-        let settings = self.settings();
+        let urls = self.settings().rules.info.all_urls();
         let mut vanished = Vanished::new();
-        for request in requests.filter(|request| vanish::honours(request, Some(&settings.rules.info.url))) {
+        for request in requests.filter(|request| vanish::honours(request, Some(&urls))) {
             let until = vanished.entry(request.pubkey()).or_insert(i64::MIN);
             *until = request.created_at().max(*until);
         }

@@ -93,7 +93,7 @@ async fn withdraws(node: &Node, request: &Event) -> Result<bool, Error> {
 }
 
 fn is_honoured(node: &Node, request: &Event) -> bool {
-    vanish::honours(request, Some(&node.settings().rules.info.url))
+    vanish::honours(request, Some(&node.settings().rules.info.all_urls()))
 }
 
 /// True if a request withdraws a stored event.

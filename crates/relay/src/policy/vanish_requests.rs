@@ -8,11 +8,13 @@ use super::{Answer, OfferedEvent, Policy, Stage};
 use crate::{counters::Refusal, reason::Reason};
 
 /// Refuses a request to vanish that names no relay, and while the relay's own URL is unknown, also one that
-/// names URLs only (RELAY-16).
+/// names only URLs that the relay does not know as its own (RELAY-16).
 #[derive(Debug)]
 pub(super) struct HonourableVanishRequests {
     /// True if the relay's own URL is configured.
     pub(super) url_is_known: bool,
+    /// All URLs of the relay. It may have other URLs without its own.
+    pub(super) urls: String,
 }
 
 impl Policy for HonourableVanishRequests {
@@ -22,7 +24,7 @@ impl Policy for HonourableVanishRequests {
 
     fn check(&self, offered: &OfferedEvent<'_>) -> Answer {
         let event = offered.event;
-        if event.kind() != kind::VANISH || vanish::names_all_relays(event) {
+        if event.kind() != kind::VANISH || vanish::honours(event, Some(&self.urls)) {
             return Answer::ACCEPT;
         }
 

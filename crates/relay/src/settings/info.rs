@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::url::Url;
+
 /// The operator's description of the relay. Empty fields are omitted from the information document.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -10,9 +12,8 @@ pub struct Info {
     pub name: String,
     /// The relay's purpose.
     pub description: String,
-    /// The relay's public URL, the same as the store's [`relay_url`](esker_events_api::Options::relay_url). Clients
-    /// can connect only at its path, which defaults to `/`. Without a URL, a request to vanish must name
-    /// `ALL_RELAYS`.
+    /// The relay's public URL. Clients can connect only at its path, which defaults to `/`. Without a URL, a request
+    /// to vanish must name `ALL_RELAYS`. The store needs the URLs too: see [`all_urls`](Self::all_urls).
     pub url: String,
     /// Other URLs at which clients reach the relay.
     pub other_urls: Vec<String>,
@@ -54,6 +55,19 @@ impl Default for Info {
 }
 
 impl Info {
+    /// Returns every URL by which a request to vanish may name the relay, with `ws://` and with `wss://` (RELAY-224).
+    /// Set the store's [`relay_url`](esker_events_api::Options::relay_url) to this, unless it is empty.
+    pub fn all_urls(&self) -> String {
+        let mut all: Vec<String> = Vec::new();
+        for url in std::iter::once(&self.url).chain(&self.other_urls) {
+            all.extend(Url::parse(url).iter().flat_map(Url::with_both_schemes));
+            if !url.is_empty() && !all.contains(url) {
+                all.push(url.clone());
+            }
+        }
+        all.join(" ")
+    }
+
     /// True if the relay's own URL is known.
     pub(crate) fn has_url(&self) -> bool {
         !self.url.is_empty()

@@ -42,7 +42,7 @@ pub(super) fn keys(defaults: &Config) -> Vec<Key> {
             "",
             checks::websocket_urls,
             "Other URLs of the relay, such as an onion address. Clients can use them when \
-             they authenticate (NIP-42).",
+             they authenticate (NIP-42), and in requests to vanish (NIP-62).",
         ),
         text(
             "relay.name",

@@ -1,17 +1,21 @@
-//! Requests to vanish, and commands that do not know the relay's URL.
+//! Requests to vanish that name the relay's other URLs, and commands that do not know its URL.
 
-use esker_nostr::{Keys, kind};
+use esker_nostr::{Event, Keys, kind};
 use esker_testing::postgres::Database;
 
-use crate::support::{Folder, Relay, lines, note, words};
+use crate::support::{Client, Folder, Relay, lines, note, until, words};
 
 const TIME: i64 = 1_700_000_000;
 const WITH_URL: &str = "--set relay.url=wss://here.example";
+const WITH_OTHER_URL: &str = "--set relay.url=wss://main.example --set relay.other_urls=wss://here.example";
+
+fn request(author: u64, url: &str) -> Event {
+    Keys::from_seed(author).sign(kind::VANISH, TIME, &[vec!["relay", url]], "")
+}
 
 /// Author 1 vanishes from this relay, and author 2 from another.
 fn with_files() -> Folder {
     let folder = Folder::new();
-    let request = |author, url| Keys::from_seed(author).sign(kind::VANISH, TIME, &[vec!["relay", url]], "");
     let wrap = |from, to, content| {
         let recipient = Keys::from_seed(to).public().to_string();
         Keys::from_seed(from).sign(kind::GIFT_WRAP, TIME, &[vec!["p", &recipient]], content)
@@ -91,4 +95,85 @@ fn relay_152_a_restore_without_the_url_keeps_blocking() {
     folder.ok(&words("import notes.jsonl --store stranger.db"));
     folder.ok(&words("restore --merge esker.db --store stranger.db"));
     assert_eq!(folder.ok(&words("count --store stranger.db")), "7\n");
+}
+
+#[tokio::test]
+async fn relay_224_a_request_that_names_any_url_of_the_relay_deletes() {
+    let folder = Folder::new();
+    // Only the first author may write, so the others rely on the exception for requests that withdraw something.
+    let writer = Keys::from_seed(1).public();
+    let closed = format!("{WITH_OTHER_URL} --set policy.allowed_authors={writer}");
+    let cases = [
+        (1, "wss://here.example", true),
+        (2, "wss://HERE.example/", true),
+        (3, "ws://main.example", true),
+        (4, "wss://here.example/inbox", false),
+        (5, "wss://other.example", false),
+    ];
+    let notes = cases.map(|(author, ..)| note(author, TIME, ""));
+    folder.write("notes.jsonl", lines(&notes));
+    folder.ok(&["import", "notes.jsonl"]);
+
+    let relay = Relay::start(&folder, &words(&closed));
+    let mut client = Client::connect(&relay).await;
+    for (author, url, is_own) in cases {
+        assert_eq!(client.offer(&request(author, url)).await.is_ok(), is_own, "{url}");
+        let filter =
+            serde_json::json!({ "kinds": [1], "authors": [Keys::from_seed(author).public().to_string()] });
+        assert_eq!(client.count(filter).await, u64::from(!is_own), "{url}");
+    }
+}
+
+#[tokio::test]
+async fn relay_224_a_relay_with_only_other_urls_refuses_requests_that_it_cannot_place() {
+    let folder = Folder::new();
+    let relay = Relay::start(&folder, &["--set", "relay.other_urls=wss://here.example"]);
+    let mut client = Client::connect(&relay).await;
+    assert_eq!(client.offer(&request(1, "wss://here.example")).await, Ok(()));
+    assert!(client.offer(&note(1, TIME, "")).await.is_err());
+
+    let refusal = client.offer(&request(2, "wss://main.example")).await.unwrap_err();
+    assert!(refusal.contains("`relay.url`"), "{refusal}");
+}
+
+#[test]
+fn relay_224_an_import_and_a_sync_honour_the_other_urls() {
+    let source_folder = with_files();
+    source_folder.ok(&["import", "requests.jsonl"]);
+    let source = Relay::start(&source_folder, &[]);
+
+    for command in ["import requests.jsonl".to_owned(), format!("sync {}", source.url)] {
+        let folder = with_files();
+        folder.ok(&["import", "notes.jsonl"]);
+        folder.ok(&words(&format!("{command} {WITH_OTHER_URL}")));
+        assert_blocked(&folder, "esker.db");
+    }
+}
+
+async fn assert_carries_out_earlier_requests(store: &str) {
+    let folder = with_files();
+    let member = Keys::from_seed(1).public().to_string();
+    folder.ok(&words(&format!(
+        "import notes.jsonl requests.jsonl --store {store}"
+    )));
+    assert_eq!(folder.ok(&["count", "--store", store]), "7\n");
+
+    let relay = Relay::start(&folder, &words(&format!("--store {store} {WITH_OTHER_URL}")));
+    until(async || folder.ok(&["count", "--store", store]) == "5\n").await;
+    let filter = serde_json::json!({ "kinds": [62], "authors": [member] });
+    assert_eq!(Client::connect(&relay).await.count(filter).await, 1);
+    assert!(relay.stop().success());
+    assert_blocked(&folder, store);
+}
+
+#[tokio::test]
+async fn relay_225_the_leader_carries_out_a_request_that_was_stored_without_effect() {
+    assert_carries_out_earlier_requests("esker.db").await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn relay_225_the_leader_carries_out_a_request_that_was_stored_without_effect_on_postgres() {
+    let database = Database::new();
+    assert_carries_out_earlier_requests(&database.url()).await;
 }
