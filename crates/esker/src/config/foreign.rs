@@ -1,6 +1,7 @@
 //! The configurations of strfry, its router and nostr-rs-relay, translated. The result is never more open than the original,
 //! and every value that it does not keep is listed (RELAY-49).
 
+mod behaviour;
 mod mappings;
 mod router;
 mod strfry;
@@ -152,6 +153,10 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
             }
         }
         translator.translate_relay(&entries);
+        if unknown.is_none() {
+            translator.keep_behaviour(&entries);
+        }
+        translator.check_url();
     }
     let Translator {
         values,

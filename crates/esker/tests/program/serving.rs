@@ -127,11 +127,13 @@ fn the_configuration_of_another_relay_is_translated() {
     );
     let done = folder.run(&["import-config", "strfry.conf"]);
     assert_eq!(done.code, Some(0), "{done:?}");
-    assert_eq!(
-        done.stderr,
-        "the default of strfry: `relay.maxTagsPerFilter = 3` has no equivalent\n\
-         strfry.conf:5: `events.maxTagValSize = 5` has no equivalent\n"
-    );
+    for difference in [
+        "the default of strfry: `relay.maxTagsPerFilter = 3` has no equivalent\n",
+        "strfry.conf:5: `events.maxTagValSize = 5` has no equivalent\n",
+        "strfry.conf: `relay.url` is not set",
+    ] {
+        assert!(done.stderr.contains(difference), "{done:?}");
+    }
     folder.write("esker.toml", &done.stdout);
     let config = folder.ok(&["config"]);
     assert!(config.contains("listen = \"127.0.0.1:7777\""), "{config}");

@@ -43,8 +43,16 @@ pub(super) struct Relay {
     others: &'static [&'static str],
     /// Its address, its port and its operator's key, which depend on other values.
     pub(super) dependent: [&'static str; 3],
-    /// The defaults that differ from Esker's and restrict clients.
+    /// The setting with its public URL.
+    pub(super) url: &'static str,
+    /// The defaults that differ from Esker's, and that clients notice.
     pub(super) defaults: &'static [(&'static str, &'static str)],
+    /// Esker's keys, each with the value that matches behaviour for which this relay has no setting.
+    pub(super) fixed: &'static [(&'static str, &'static str)],
+    /// The differences to list if the file lacks a setting.
+    pub(super) if_absent: &'static [(&'static str, &'static str)],
+    /// The differences to list for every file.
+    pub(super) always: &'static [&'static str],
     /// The sections whose values count only with `enabled = true`.
     pub(super) optional: &'static [&'static str],
     /// The differences to list for a value: always, or if it is on or off.
@@ -150,6 +158,7 @@ pub(super) static STRFRY: Relay = Relay {
     ],
     others: &["relay.", "events."],
     dependent: ["relay.bind", "relay.port", "relay.info.pubkey"],
+    url: "relay.auth.serviceUrl",
     defaults: &[
         ("relay.bind", "127.0.0.1"),
         ("relay.port", "7777"),
@@ -163,7 +172,19 @@ pub(super) static STRFRY: Relay = Relay {
         ("relay.maxTagsPerFilter", "3"),
         ("relay.filterValidation.maxKindsPerFilter", "3"),
         ("events.rejectEventsOlderThanSeconds", "94608000"),
+        ("events.rejectEphemeralEventsOlderThanSeconds", "60"),
+        ("events.ephemeralEventsLifetimeSeconds", "300"),
+        ("relay.maxReqFilterSize", "200"),
+        ("relay.maxFilterLimitCount", "1000000"),
+        ("relay.maxPendingOutboundBytes", "33554432"),
     ],
+    fixed: &[("policy.auth_on_demand", "true"), ("limits.limit_extra", "0")],
+    if_absent: &[(
+        "relay.auth.restrictedReadKinds",
+        "strfry up to 1.1.1 serves private messages to everybody, but Esker only to their authenticated author and \
+         recipients; see `events.private_kinds`",
+    )],
+    always: &["strfry accepts clients at any path, but Esker only at that of `relay.url`"],
     optional: &["relay.filterValidation."],
     remarks: &[
         (
@@ -245,7 +266,10 @@ pub(super) static NOSTR_RS_RELAY: Relay = Relay {
             "authorization.pubkey_whitelist",
             Allowed("policy.allowed_authors", ("policy.writers", "allowed")),
         ),
-        ("authorization.nip42_auth", Nothing),
+        (
+            "authorization.nip42_auth",
+            Switch("policy.auth_on_demand", Some("true"), None),
+        ),
         (
             "authorization.nip42_dms",
             Switch("events.private_kinds", Some(""), Some("4, 44, 1059, 21059")),
@@ -269,14 +293,39 @@ pub(super) static NOSTR_RS_RELAY: Relay = Relay {
         "verified_users.",
     ],
     dependent: ["network.address", "network.port", "info.pubkey"],
+    url: "info.relay_url",
     defaults: &[
         ("network.address", "0.0.0.0"),
         ("network.port", "8080"),
         ("limits.max_event_bytes", "262144"),
         ("limits.max_ws_message_bytes", "262144"),
+        ("authorization.nip42_auth", "false"),
+    ],
+    fixed: &[("limits.limit_extra", "0")],
+    if_absent: &[
+        (
+            "authorization.nip42_dms",
+            "nostr-rs-relay serves private messages to everybody, but Esker only to their authenticated author and \
+             recipients; see `events.private_kinds`",
+        ),
+        (
+            "options.reject_future_seconds",
+            "nostr-rs-relay accepts events of any future date, but Esker only up to `limits.created_at_ahead_secs`",
+        ),
+    ],
+    always: &[
+        "nostr-rs-relay returns all matches of a filter, or 1,000 on PostgreSQL, but Esker only `limits.limit_default`, and \
+         `limits.limit_max` on request. Esker also has `limits.filters`, and allows `limits.subscriptions` instead of 32",
+        "Esker refuses unknown fields in filters, subscription ids of more than 64 characters, and protected events (NIP-70) \
+         unless their author has authenticated. It ignores delegations (NIP-26)",
     ],
     optional: &["pay_to_relay."],
     remarks: &[
+        (
+            "authorization.nip42_auth",
+            Some(false),
+            "has no equivalent: Esker asks a client to authenticate when a request needs a key",
+        ),
         (
             "database.data_directory",
             None,

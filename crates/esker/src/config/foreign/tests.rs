@@ -103,7 +103,58 @@ fn relay_83_a_configuration_opens_nothing_silently() {
     "#,
     );
     let (_, differences) = translated("authorization.nip42_dms = true\nnetwork.address = '0.0.0.0'");
-    assert_eq!(differences, "");
+    for part in ["any reader", "other machines connect"] {
+        assert!(!differences.contains(part), "{differences}");
+    }
+}
+
+#[test]
+fn relay_226_the_behaviour_that_a_file_leaves_out_is_kept_or_listed() {
+    check(
+        r#"
+        relay { port = 1 } | policy.auth_on_demand = true | strfry accepts clients at any path
+        relay { port = 1 } | limits.limit_extra = 0 | requests to vanish
+        relay { port = 1 } | limits.filters = 200 | `events.ephemeralEventsLifetimeSeconds = 300` has no
+        relay { port = 1 } | limits.outbound_bytes = 33554432 | `events.rejectEphemeralEventsOlderThanSeconds = 60` has no
+        relay { port = 1 } | events.private_kinds = "4,1059,21059" | serves private messages to everybody
+        relay { maxFilterLimit = 2000 } | limits.limit_default = 2000 | `relay.maxFilterLimitCount = 1000000` has no
+        relay { maxFilterLimit = 20 } | limits.limit_default = 20 |
+        info.name = "a" | policy.auth_on_demand = true | when a request needs a key
+        authorization.nip42_auth = true | policy.auth_on_demand = false | returns all matches
+        info.name = "a" | events.private_kinds = "4,1059,21059" | serves private messages to everybody
+        info.name = "a" | limits.created_at_ahead_secs = 900 | any future date
+        info.name = "a" | limits.limit_extra = 0 | protected events
+    "#,
+    );
+
+    for text in [
+        "relay { auth { restrictedReadKinds = '4, 1059' } }",
+        "authorization.nip42_dms = true\noptions.reject_future_seconds = 60",
+    ] {
+        let (_, differences) = translated(text);
+        assert!(!differences.contains("without `"), "{differences}");
+    }
+}
+
+#[test]
+fn relay_227_a_missing_or_doubtful_url_is_listed_with_its_effect() {
+    check(
+        r#"
+        relay { port = 1 } | relay.url = "" | `relay.auth.serviceUrl` gives no URL
+        relay { auth { serviceUrl = "" } } | relay.url = "" | no recipient can read private messages
+        relay { auth { serviceUrl = "relay.example" } } | relay.url = "" | `relay.url` is not set
+        info.name = "a" | relay.url = "" | `info.relay_url` gives no URL
+        info.relay_url = "wss://nostr.example.com/" | relay.url = "wss://nostr.example.com/" | placeholder
+        info.relay_url = "wss://a.example/nostr" | relay.url = "wss://a.example/nostr" | forward that path unchanged
+    "#,
+    );
+
+    let (_, differences) = translated("relay { auth { serviceUrl = 'wss://a.example/' } }");
+    for part in ["is not set", "placeholder", "forward that path"] {
+        assert!(!differences.contains(part), "{differences}");
+    }
+    let (_, differences) = translated("authorization.nip42_dms = false");
+    assert!(differences.ends_with("cannot authenticate"), "{differences}");
 }
 
 #[test]

@@ -1,0 +1,70 @@
+//! The behaviour of the other relay that its file does not spell out. It is kept, or listed as a difference (RELAY-226).
+
+use esker_relay::internal::Url;
+
+use super::{Entry, Origin, PRIVATE, Translator, mappings::STRFRY};
+
+/// The differences from both relays.
+const ALWAYS: [&str; 3] = [
+    "Esker adds hints to `EOSE` (NIP-67), and some client libraries then wait forever; see the manual's page on troubleshooting",
+    "Esker carries out requests to vanish (NIP-62), also those among the events that you import, and answers searches (NIP-50)",
+    "Esker has further limits, such as `limits.connections_per_ip`, `limits.idle_timeout_ms` and `events.query_secs`",
+];
+
+impl Translator<'_> {
+    /// Sets the keys with which clients see what they saw before, and lists what still differs.
+    pub(super) fn keep_behaviour(&mut self, entries: &[Entry]) {
+        let relay = self.relay;
+        for (key, value) in relay.fixed {
+            self.values
+                .set_text(key, value, Origin::Foreign(relay.name), &mut self.differences);
+        }
+
+        // strfry has one limit for filters with and without a `limit`.
+        if relay.name == STRFRY.name && self.values.is_chosen("limits.limit_max") {
+            let limit = self.values.integer("limits.limit_max").to_string();
+            let origin = self.values.setting("limits.limit_max").origin.clone();
+            self.values
+                .set_text("limits.limit_default", &limit, origin, &mut self.differences);
+        }
+
+        for (name, difference) in relay.if_absent {
+            if entries.iter().all(|entry| entry.name != *name) {
+                self.list(&format!("without `{name}`, {difference}"));
+            }
+        }
+        for difference in relay.always.iter().chain(&ALWAYS) {
+            self.list(difference);
+        }
+    }
+
+    /// Lists what follows from the relay's URL, on which Esker depends more than the other relays do.
+    pub(super) fn check_url(&mut self) {
+        let Some(url) = Url::websocket(self.values.text("relay.url")) else {
+            let effect = match self.values.text(PRIVATE) {
+                "" => String::new(),
+                kinds => format!(", so no recipient can read private messages (kinds {kinds})"),
+            };
+            let difference = format!(
+                "`relay.url` is not set, because `{}` gives no URL. Until you set it to the relay's public URL, \
+                 clients on other machines cannot authenticate{effect}",
+                self.relay.url
+            );
+            return self.list(&difference);
+        };
+
+        if url.pages().to_string().ends_with("//nostr.example.com") {
+            self.list("`relay.url` is the placeholder of the sample file; clients can authenticate only once it is the relay's public URL");
+        }
+        if !url.path().is_empty() {
+            self.list(
+                "clients connect at the path of `relay.url`, so a proxy must forward that path unchanged",
+            );
+        }
+    }
+
+    fn list(&mut self, difference: &str) {
+        let line = format!("{}: {difference}", self.path.display());
+        self.differences.0.push(line);
+    }
+}
