@@ -75,6 +75,9 @@ pub enum Error {
     /// A search has too many words (STORE-S04).
     #[error(transparent)]
     Search(#[from] TooManyWords),
+    /// The search index is still being built, and did not catch up within the query's time budget (STORE-S10).
+    #[error("the search index is being built; try again later")]
+    SearchNotReady,
     /// The peer in a reconciliation sent a message that could not be understood.
     #[error(transparent)]
     Negentropy(#[from] NegentropyError),

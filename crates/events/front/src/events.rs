@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use bytes::Bytes;
 use esker_events_api::{Clock, Error as StoreError, EventStore, Filters, Indexes, Outcome, Refused};
 use esker_live::{LiveQuery, Subscriber, internal::LiveStore};
-use esker_nostr::{Event, EventError, Filter};
+use esker_nostr::{Event, EventError, EventId, Filter};
 
 use crate::verify::verify_all;
 
@@ -147,6 +147,11 @@ impl Events {
             .map(Event::from_canonical)
             .collect::<Result<_, _>>();
         Ok(parsed.map_err(|error| StoreError::Engine(Box::new(error)))?)
+    }
+
+    /// Returns the event with this id, or `None` if a query would not find it.
+    pub async fn get(&self, id: EventId) -> Result<Option<Event>, Error> {
+        Ok(self.query([Filter::default().ids([id])]).await?.pop())
     }
 
     /// Like [`query`](Self::query), but returns each event's JSON as it is stored.

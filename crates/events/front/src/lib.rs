@@ -1,6 +1,6 @@
 //! A Nostr event store for apps.
 //!
-//! [`open()`] takes a path and creates the file if needed. The store enforces all the rules of the protocol: newer
+//! [`open_path`] takes a path and creates the file if needed. The store enforces all the rules of the protocol: newer
 //! versions replace older ones, deletion requests remove events, and expired events disappear. Several processes
 //! can use the store at the same time.
 //!
@@ -11,8 +11,7 @@
 //! # async fn main() -> Result<(), esker_events::Error> {
 //! # let folder = tempfile::tempdir().unwrap();
 //! # let path = folder.path().join("notes.db");
-//! # let path = path.to_str().unwrap();
-//! let events = esker_events::open(path).await?; // "notes.db", "memory:" or "postgres://…"
+//! let events = esker_events::open_path(path).await?; // `open` also takes "memory:" or "postgres://…".
 //!
 //! // Signatures are checked. The outcome says whether the event was stored.
 //! let ada = Keys::from_secret([7; 32]).expect("a valid key");
@@ -92,7 +91,7 @@ pub use esker_nostr::{
 pub use events::{Error, Events};
 #[cfg(feature = "sync")]
 pub use mirror::Mirror;
-pub use open::{open, open_with, search_folder};
+pub use open::{open, open_path, open_with, search_folder};
 pub use preset::{Preset, Settings};
 #[cfg(feature = "coord")]
 pub use {

@@ -1,6 +1,6 @@
 //! Opens a store on the engine that a URL names.
 
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,12 @@ pub async fn open(store: &str) -> Result<Events, Error> {
     open_with(store, Settings::client()).await
 }
 
+/// Opens the events of an app in a file, which is created if it is missing. Unlike [`open()`], this takes any path, and never
+/// reads it as a URL.
+pub async fn open_path(path: impl AsRef<Path>) -> Result<Events, Error> {
+    Preset::client().open_path(path).await
+}
+
 /// As [`open()`], with other settings.
 pub async fn open_with(store: &str, settings: Settings) -> Result<Events, Error> {
     Preset::from(settings).open(store).await
@@ -26,8 +32,18 @@ pub async fn open_with(store: &str, settings: Settings) -> Result<Events, Error>
 impl Preset {
     /// As [`open()`], with this preset.
     pub async fn open(self, store: &str) -> Result<Events, Error> {
+        self.open_location(locate(store)?).await
+    }
+
+    /// As [`open_path`], with this preset.
+    pub async fn open_path(self, path: impl AsRef<Path>) -> Result<Events, Error> {
+        // SQLite gives a special meaning to some relative paths, such as `:memory:`.
+        let path = absolute(path).map_err(|error| Error::Location(error.to_string()))?;
+        self.open_location(Location::Sqlite(path, String::new())).await
+    }
+
+    async fn open_location(self, location: Location) -> Result<Events, Error> {
         let options = self.settings.options.clone();
-        let location = locate(store)?;
         let events: Arc<dyn EventStore> = match &location {
             Location::Postgres(url) => open_postgres(url, options, true).await?,
             Location::Sqlite(path, of_url) => open_sqlite(path.clone(), of_url, &self).await?,

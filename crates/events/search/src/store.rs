@@ -149,9 +149,7 @@ impl SearchStore {
         match caught_up.await {
             Ok(Ok(snapshot)) => Ok(snapshot.clone().expect("it covers the log")),
             Ok(Err(_)) => Err(Error::Closed),
-            Err(_) => Err(Error::Engine(
-                "the search index is being built; try again later".into(),
-            )),
+            Err(_) => Err(Error::SearchNotReady),
         }
     }
 

@@ -4,7 +4,7 @@
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
-use esker_events_api::{CheckReport, EventStore, Filters, Finding, Options, Part};
+use esker_events_api::{CheckReport, Error, EventStore, Filters, Finding, Options, Part};
 use esker_events_memory::MemoryStore;
 use esker_events_search::{SearchStore, rebuild};
 use esker_nostr::{Event, Filter, Keys};
@@ -35,6 +35,20 @@ async fn store_s07_an_index_of_another_store_is_built_again() {
         assert_eq!(store.count(word()).await.unwrap(), events.unsigned_abs());
         store.close().await;
     }
+}
+
+#[tokio::test]
+async fn store_s10_a_search_that_outwaits_its_budget_has_its_own_error() {
+    // The index cannot catch up while another store holds its folder.
+    let folder = tempfile::tempdir().unwrap();
+    let holder = searching(&store(1).await, folder.path());
+    assert_eq!(holder.count(word()).await.unwrap(), 1);
+
+    let budget = Duration::from_millis(20);
+    let waiting = SearchStore::new(store(5).await, Some(folder.path().to_owned()), budget);
+    assert!(matches!(waiting.query(word()).await, Err(Error::SearchNotReady)));
+    assert!(matches!(waiting.count(word()).await, Err(Error::SearchNotReady)));
+    assert_eq!(waiting.count([Filter::default()].into()).await.unwrap(), 5);
 }
 
 #[tokio::test]

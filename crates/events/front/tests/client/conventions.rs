@@ -3,8 +3,8 @@
 use std::{collections::HashSet, fmt::Debug};
 
 use esker_events::{
-    Bytes, Error, Event, EventError, EventId, Filter, FilterError, Keys, NO_TAGS, PublicKey, SortedList, Tag,
-    TagCondition, api, nip19,
+    Bytes, Error, Event, EventError, EventFields as _, EventId, Filter, FilterError, Keys, NO_TAGS,
+    PublicKey, SortedList, Tag, TagCondition, api, nip19,
 };
 
 // The example key pair of NIP-19.
@@ -78,6 +78,18 @@ fn a_set_keeps_equal_events_once() {
     let note = |time| Keys::from_seed(1).sign(1, time, NO_TAGS, "");
     let parsed = Event::parse(note(1).json()).unwrap();
     assert_eq!(HashSet::from([note(1), parsed, note(2)]).len(), 2);
+}
+
+#[tokio::test]
+async fn an_event_is_found_by_its_id_until_it_is_replaced() {
+    let events = esker_events::open("memory:").await.unwrap();
+    let [old, new] = [1, 2].map(|time| Keys::from_seed(1).sign(0, time, NO_TAGS, "{}"));
+    events.insert(old.clone()).await.unwrap();
+    assert_eq!(events.get(old.id()).await.unwrap().as_ref(), Some(&old));
+    assert_eq!(events.get(new.id()).await.unwrap(), None);
+
+    events.insert(new).await.unwrap();
+    assert_eq!(events.get(old.id()).await.unwrap(), None);
 }
 
 #[test]

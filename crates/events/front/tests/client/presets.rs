@@ -1,6 +1,8 @@
 //! Presets, optional indexes and URLs, as an app uses them.
 
-use esker_events::{Filter, Keys, Preset, Update};
+use std::ffi::OsString;
+
+use esker_events::{Error, Filter, Keys, NO_TAGS, Outcome, Preset, Update};
 
 #[tokio::test]
 async fn store_i02_any_preset_opens_any_store_and_an_indexed_name_matches_stored_and_live_events() {
@@ -39,4 +41,30 @@ async fn store_i02_any_preset_opens_any_store_and_an_indexed_name_matches_stored
         let error = esker_events::open(&wrong).await.err().unwrap().to_string();
         assert!(error.contains(reason), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_path_is_never_read_as_a_url() {
+    let folder = tempfile::tempdir().unwrap();
+    let note = Keys::from_seed(1).sign(1, 1, NO_TAGS, "hello");
+    let mut names = vec![OsString::from("a%20b.db")];
+    #[cfg(target_os = "linux")]
+    names.extend([
+        "a.db?readers=3".into(),
+        std::os::unix::ffi::OsStringExt::from_vec(b"\xff.db".to_vec()),
+    ]);
+
+    for name in names {
+        let path = folder.path().join(name);
+        for outcome in [Outcome::Stored, Outcome::Duplicate] {
+            let events = esker_events::open_path(&path).await.unwrap();
+            assert_eq!(events.insert(note.clone()).await.unwrap(), outcome);
+            events.close().await;
+        }
+        assert!(path.is_file(), "{}", path.display());
+    }
+    assert!(matches!(
+        esker_events::open_path("").await,
+        Err(Error::Location(_))
+    ));
 }
