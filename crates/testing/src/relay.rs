@@ -1,5 +1,6 @@
 //! A Nostr relay whose limits and faults a test chooses. It shares no code with Esker's, and checks no signature.
 
+mod delay;
 mod script;
 mod session;
 
@@ -105,6 +106,11 @@ impl ScriptedRelay {
             .collect()
     }
 
+    /// The number of the first message that a function selects, as [`Script::faults`] counts them.
+    pub fn number_of(&self, is_selected: impl Fn(&Value) -> bool) -> Option<usize> {
+        Some(self.state().heard.iter().position(is_selected)? + 1)
+    }
+
     /// The stored events that were sent in answer to a `REQ` since the last call, with repetitions.
     pub fn take_served(&self) -> Vec<Arc<Value>> {
         std::mem::take(&mut self.state().served)
@@ -121,7 +127,8 @@ impl ScriptedRelay {
     /// A connection within this process, which works under tokio's paused clock. It awaits the WebSocket handshake.
     pub fn dial(&self) -> DuplexStream {
         let (client, server) = tokio::io::duplex(4 << 20);
-        self.accept(server);
+        let delay = self.state().script.delay;
+        self.accept(delay::delayed(server, delay));
         client
     }
 

@@ -9,6 +9,10 @@ use std::{collections::HashMap, time::Duration};
 pub struct Script {
     /// Its answer to `NEG-OPEN`.
     pub reconciliation: Reconciliation,
+    /// The time that it needs for that answer. It answers other messages meanwhile (strfry, with a large set).
+    pub reconciliation_delay: Duration,
+    /// The time that data takes in each direction of a connection from `dial`.
+    pub delay: Duration,
     /// The most events for a filter: the newest, without a word about the rest (all three).
     pub cap: Option<usize>,
     /// The cap also cuts the set behind a reconciliation (khatru on SQL).

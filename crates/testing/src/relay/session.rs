@@ -1,6 +1,11 @@
 //! One connection of a scripted relay.
 
-use std::{collections::HashMap, future::pending, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, VecDeque},
+    future::pending,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use negentropy::{Id, Negentropy, NegentropyStorageVector};
@@ -8,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::broadcast,
-    time::Instant,
+    time::{Instant, sleep_until},
 };
 use tokio_tungstenite::tungstenite::Message;
 
@@ -24,6 +29,8 @@ struct Session {
     subscriptions: HashMap<String, Value>,
     sets: HashMap<String, (NegentropyStorageVector, Instant)>,
     out: Vec<String>,
+    /// The answers that are not ready yet, each with its time.
+    slow: VecDeque<(Instant, String)>,
 }
 
 pub(super) async fn serve(
@@ -43,6 +50,7 @@ pub(super) async fn serve(
         subscriptions: HashMap::new(),
         sets: HashMap::new(),
         out: Vec::new(),
+        slow: VecDeque::new(),
     };
     if session.script.auth == Auth::ForPrivate {
         session.say(&json!(["AUTH", CHALLENGE]));
@@ -54,8 +62,13 @@ pub(super) async fn serve(
             }
             left -= 1;
         }
+        let ready_at = session.slow.front().map(|(time, _)| *time);
         let fault = tokio::select! {
             biased;
+            () = sleep_until(ready_at.unwrap_or_else(Instant::now)), if ready_at.is_some() => {
+                session.out.extend(session.slow.pop_front().map(|(_, text)| text));
+                None
+            }
             event = news.recv() => match event {
                 Ok(Some(event)) => session.pass_on(&event),
                 _ => return,
@@ -77,6 +90,13 @@ pub(super) async fn serve(
 impl Session {
     fn say(&mut self, message: &Value) {
         self.out.push(message.to_string());
+    }
+
+    /// Holds the last answer back for some time.
+    fn hold_answer(&mut self, delay: Duration) {
+        if let Some(text) = self.out.pop_if(|_| !delay.is_zero()) {
+            self.slow.push_back((Instant::now() + delay, text));
+        }
     }
 
     fn pass_on(&mut self, event: &Value) -> Option<Fault> {
@@ -139,7 +159,10 @@ impl Session {
                 "COUNT" => {
                     self.say(&json!(["COUNT", id, {"count": self.find(&message[2], usize::MAX).len()}]));
                 }
-                _ => self.open(&message),
+                _ => {
+                    self.open(&message);
+                    self.hold_answer(self.script.reconciliation_delay);
+                }
             },
         }
         None
