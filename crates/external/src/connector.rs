@@ -82,6 +82,14 @@ impl Connector {
         Destination::of(url).is_ok_and(|destination| self.proxy_for(&destination).is_some())
     }
 
+    /// Says what is wrong with an HTTP or WebSocket URL, if it names no server that this build can connect to.
+    pub fn check_url(url: &str) -> Result<(), &'static str> {
+        match Destination::of(url)?.address.host() {
+            None | Some("") => Err("its URL has no host"),
+            Some(_) => Ok(()),
+        }
+    }
+
     /// Connects to the server of an HTTP or WebSocket URL. The caller sets the time limit.
     pub async fn connect(&self, url: &str) -> Result<Connection, ConnectError> {
         let destination = Destination::of(url).map_err(|why| ConnectError::Unreachable(why.to_owned()))?;

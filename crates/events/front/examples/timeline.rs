@@ -56,7 +56,7 @@ pub(crate) async fn run(
         .client_mirror(relay)
         .download([notes])
         .upload([own_notes])
-        .start();
+        .try_start()?;
 
     loop {
         draw(render(&timeline, &mirror.status()));

@@ -81,7 +81,7 @@ pub use deprecated::{
 pub use esker_events_api::{EventStore, Indexes, Options, Outcome, Refused, Rejection};
 #[cfg(feature = "sync")]
 pub use esker_events_sync::{
-    ClientMirror, ClientMirrorBuilder, Direction, Figures, Phase, Status, Synchronisation, Tally,
+    ClientMirror, ClientMirrorBuilder, Delivery, Direction, Figures, Phase, Status, Synchronisation, Tally,
 };
 pub use esker_live::{FilterIndex, Lagged, LiveQuery, LiveResults, Subscriber, Update};
 pub use esker_nostr::{

@@ -21,12 +21,13 @@ impl Events {
     ///
     /// ```no_run
     /// # use esker_events::{Events, Filter, PublicKey};
-    /// # fn example(events: &Events, user: PublicKey) {
+    /// # fn example(events: &Events, user: PublicKey) -> Result<(), esker_events::Error> {
     /// let mirror = events
     ///     .client_mirror("wss://relay.example")
     ///     .download([Filter::default().kinds([1]).tag('t', ["geology"])])
     ///     .upload([Filter::default().kinds([1, 5]).authors([user])])
-    ///     .start();
+    ///     .try_start()?;
+    /// # Ok(())
     /// # }
     /// ```
     pub fn client_mirror(&self, relay: &str) -> ClientMirrorBuilder {

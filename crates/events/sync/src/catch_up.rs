@@ -7,8 +7,10 @@
 //! - A task stays on the stack until its events have gone to the receiver or the outbox. The work in
 //!   progress can therefore be dropped at any time, and only the tasks need saving.
 
+mod additions;
 mod fetching;
 mod paging;
+mod probe;
 mod rechecking;
 mod reconciliation;
 mod recovery;
@@ -16,6 +18,7 @@ mod result_caps;
 
 use std::{
     collections::{HashSet, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 
@@ -24,7 +27,7 @@ use esker_nostr::{Canonical, EventFields as _, EventId, Filter, SortedList};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use self::{reconciliation::Comparison, recovery::RelayLimits};
+use self::{probe::Probe, reconciliation::Comparison, recovery::RelayLimits};
 use crate::{Direction, Error, Failure, Progress, Seen, Synchronisation, outbox::RATE_LIMIT_BACKOFF, status};
 
 /// The events of one filter, in a range of time.
@@ -33,6 +36,10 @@ pub(crate) struct Task {
     pub(crate) filter: Filter,
     pub(crate) direction: Direction,
     pub(crate) purpose: Purpose,
+    /// The client's filter that the task serves. It is not saved, so it is unknown after a restart.
+    pub(crate) origin: Option<Arc<Filter>>,
+    /// True for the history of an added filter, until its first page was requested.
+    is_new_addition: bool,
     /// Set once reconciliation has failed for this task.
     by_pages: bool,
     /// True if the relay is known to have an event whose `created_at` is the filter's `until`.
@@ -59,6 +66,8 @@ impl Task {
             filter,
             direction,
             purpose: Purpose::Events,
+            origin: None,
+            is_new_addition: false,
             by_pages: false,
             has_last_second: false,
             page: None,
@@ -69,10 +78,24 @@ impl Task {
         Self { purpose, ..self }
     }
 
+    pub(crate) fn serving(self, origin: &Arc<Filter>) -> Self {
+        Self {
+            origin: Some(Arc::clone(origin)),
+            ..self
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.filter.matches_nothing()
+            || self.filter.until.is_some_and(|until| until < 0)
+            || self.filter.limit == Some(0)
+    }
+
     /// The same task with another filter.
     pub(crate) fn with(&self, filter: Filter) -> Self {
         Self {
             purpose: self.purpose,
+            origin: self.origin.clone(),
             by_pages: self.by_pages,
             ..Self::new(filter, self.direction)
         }
@@ -87,6 +110,9 @@ pub(crate) struct CatchUp {
     pub(crate) owes_upload: bool,
     pub(crate) possible_gaps: Vec<String>,
     limits: RelayLimits,
+    probe: Probe,
+    /// True if the last step read the first page of an addition, so that the current task is next.
+    has_served_addition: bool,
     /// The events that this pass has dealt with. Answers overlap by a second, and a step may be repeated.
     handled: Seen,
     /// The last 64 bits of each id that a dry run has listed. A dry run transfers nothing, so it may find
@@ -145,6 +171,8 @@ impl CatchUp {
             owes_upload: false,
             possible_gaps: Vec::new(),
             limits: RelayLimits::default(),
+            probe: Probe::default(),
+            has_served_addition: false,
             handled: Seen::default(),
             listed: HashSet::new(),
             attempts: RETRY,
@@ -169,6 +197,11 @@ impl CatchUp {
 
     pub(crate) fn is_done(&self) -> bool {
         self.tasks.is_empty() && !self.owes_upload
+    }
+
+    /// Lets the tasks find the events that were already dealt with again, because they may be needed again.
+    pub(crate) fn forget_handled(&mut self) {
+        self.handled = Seen::default();
     }
 
     /// Removes the current task if its last step has failed.
@@ -274,21 +307,17 @@ impl Synchronisation<'_> {
 
     /// Takes one step: at most a few requests.
     pub(crate) async fn catch_up_step(&mut self) -> Result<(), Failure> {
+        if let Some(index) = self.catch_up.addition_to_serve() {
+            return self.read_first_page(index).await;
+        }
+
         let Some(mut task) = self.catch_up.tasks.last().cloned() else {
             // A catch-up without tasks is unfinished only if it has postponed uploads.
             self.begin_pass(Direction::Up);
             return Ok(());
         };
         task.filter.since = task.filter.since.max((self.horizon)());
-
-        let is_private = |kinds: &SortedList<u16>| PRIVATE.iter().any(|kind| kinds.contains(kind));
-        if task.direction.downloads()
-            && self.peer.lacks_keys()
-            && task.filter.kinds.as_ref().is_some_and(is_private)
-        {
-            self.status.needs_key = true;
-            self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
-        }
+        self.check_for_missing_key(&task);
 
         let is_fetching = !self.catch_up.work.needed.is_empty() || !self.catch_up.work.asked.is_empty();
         match self.continue_task(&task, is_fetching).await {
@@ -300,6 +329,18 @@ impl Synchronisation<'_> {
                 Err(Failure::Challenged)
             }
             other => other,
+        }
+    }
+
+    /// Notes a possible gap if the relay may hide the events of a task from a client without keys.
+    fn check_for_missing_key(&mut self, task: &Task) {
+        let is_private = |kinds: &SortedList<u16>| PRIVATE.iter().any(|kind| kinds.contains(kind));
+        if task.direction.downloads()
+            && self.peer.lacks_keys()
+            && task.filter.kinds.as_ref().is_some_and(is_private)
+        {
+            self.status.needs_key = true;
+            self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
         }
     }
 
@@ -327,13 +368,12 @@ impl Synchronisation<'_> {
             }
             self.replace_task(next);
             Ok(())
-        } else if task.filter.matches_nothing()
-            || task.filter.until.is_some_and(|until| until < 0)
-            || task.filter.limit == Some(0)
-        {
+        } else if task.is_empty() {
             self.replace_task(Vec::new());
             Ok(())
         } else if let Purpose::DeletionLookup { since } = task.purpose {
+            // A request that was discarded before its target arrived must be read again.
+            self.catch_up.forget_handled();
             let next = self.expand_lookup(&task.filter, since).await?;
             self.replace_task(next);
             Ok(())
@@ -355,10 +395,15 @@ impl Synchronisation<'_> {
     }
 
     /// Replaces the current task with its successors, of which the last runs first.
-    fn replace_task(&mut self, next: Vec<Task>) {
+    fn replace_task(&mut self, mut next: Vec<Task>) {
         self.end_comparison();
         self.catch_up.work = TaskProgress::default();
-        self.catch_up.tasks.pop();
+        if let Some(finished) = self.catch_up.tasks.pop() {
+            for task in &mut next {
+                task.origin.clone_from(&finished.origin);
+            }
+            self.catch_up.probe.note_finished(finished);
+        }
         self.catch_up.tasks.extend(next);
         self.catch_up_made_progress();
     }

@@ -6,8 +6,10 @@
 
 mod checkpoint;
 mod deletions;
+pub(crate) mod delivery;
 pub(crate) mod handle;
 mod planning;
+pub(crate) mod reconnection;
 pub(crate) mod sets;
 
 use std::{
@@ -22,9 +24,11 @@ use esker_nostr::Filter;
 use tokio::sync::watch;
 
 pub(crate) use self::checkpoint::Checkpoint;
+use self::delivery::Deliveries;
 use crate::{
-    Direction, Error, Failure, Seen, Synchronisation, catch_up::Purpose, following::Following,
-    subscription::Subscription,
+    Direction, Error, Failure, Seen, Synchronisation,
+    catch_up::{Purpose, Task},
+    following::Following,
 };
 
 /// The most short connections in a row on which refused work is retried. It may be why the relay hangs up.
@@ -39,8 +43,9 @@ type ReplacedDownloads = Arc<Mutex<Vec<Vec<Filter>>>>;
 struct Settings {
     downloads: Vec<Filter>,
     uploads: Vec<Filter>,
-    /// The number of full comparisons that the app has asked for.
+    /// The numbers of full comparisons and of new connections that the app has asked for.
     comparisons: u64,
+    reconnections: u64,
 }
 
 /// The state of a client's mirror. Its download filters are the synchronisation's own filters.
@@ -49,6 +54,11 @@ pub(crate) struct Client {
     interval: Duration,
     settings: watch::Receiver<Settings>,
     replaced_downloads: ReplacedDownloads,
+    deliveries: Arc<Deliveries>,
+    /// The download filters that the subscriptions were last changed to.
+    pub(crate) subscribed: Vec<Filter>,
+    /// True if the subscriptions or the checkpoint may lag behind the download filters.
+    has_new_downloads: bool,
     /// The connections since the last one that lasted.
     pub(crate) short_connections: u32,
     /// The time from which the mirror sees all deletion requests for its filters.
@@ -74,6 +84,9 @@ impl Client {
             interval,
             settings,
             replaced_downloads: Arc::default(),
+            deliveries: Arc::default(),
+            subscribed: Vec::new(),
+            has_new_downloads: false,
             short_connections: 0,
             listening_since: None,
             discarded_authors: Seen::default(),
@@ -88,14 +101,21 @@ impl Client {
         }
     }
 
-    /// Prepares the subscriptions for some download filters and their deletions.
-    fn subscribe_to(&mut self, downloads: &[Filter]) -> Subscription {
-        if self.deletion_refusal.take().is_some() {
-            self.checkpoint.unchecked = Some((0, i64::MAX));
+    /// Returns the filters to subscribe to, for some download filters and their deletions.
+    fn subscribe_to(&mut self, downloads: &[Filter]) -> Vec<Filter> {
+        let deletion_filter = deletions::requests_for(downloads);
+        if deletion_filter != self.deletion_filter {
+            if self.deletion_refusal.take().is_some() {
+                self.checkpoint.unchecked = Some((0, i64::MAX));
+            }
+            self.listening_since = None;
+            self.deletion_filter = deletion_filter;
         }
-        self.listening_since = None;
-        self.deletion_filter = deletions::requests_for(downloads);
-        Subscription::new(self.deletion_filter.iter().chain(downloads).cloned().collect())
+        self.subscribed = downloads.to_vec();
+
+        let deletions = self.deletion_filter.iter();
+        let accepted = deletions.filter(|_| self.deletion_refusal.is_none());
+        accepted.chain(downloads).cloned().collect()
     }
 
     /// The reasons why events may be missing that no comparison can remove.
@@ -110,15 +130,18 @@ impl Client {
     }
 }
 
-/// Returns when the app has changed the settings. This is cancel safe.
-pub(crate) async fn settings_changed(client: Option<&Client>) {
+/// Returns when the app has changed the settings, or has begun to wait for a delivery. This is cancel safe.
+pub(crate) async fn called_by_app(client: Option<&Client>) {
+    let Some(client) = client else {
+        return pending().await;
+    };
+
     // Waiting on a clone leaves the change unseen, so that the next step applies it.
-    if let Some(client) = client
-        && client.settings.clone().changed().await.is_ok()
-    {
-        return;
+    let mut settings = client.settings.clone();
+    tokio::select! {
+        Ok(()) = settings.changed() => {}
+        () = client.deliveries.news.notified() => {}
     }
-    pending::<()>().await;
 }
 
 impl Synchronisation<'_> {
@@ -135,6 +158,13 @@ impl Synchronisation<'_> {
             .is_some_and(|client| client.settings.has_changed().unwrap_or(false))
     }
 
+    /// Returns `true` if the download filters have changed, and the subscriptions have yet to follow.
+    pub(crate) fn has_new_downloads(&self) -> bool {
+        self.client
+            .as_ref()
+            .is_some_and(|client| client.has_new_downloads)
+    }
+
     /// Tries again what the relay has refused on earlier connections, since its rules may have changed.
     pub(crate) fn retry_refused(&mut self) {
         let Some(client) = &mut self.client else { return };
@@ -144,7 +174,9 @@ impl Synchronisation<'_> {
         }
 
         if client.deletion_refusal.is_some() {
-            self.subscription = client.subscribe_to(&self.filters);
+            // The next change of the subscriptions finds that this filter is new.
+            client.deletion_filter = None;
+            client.has_new_downloads = true;
         }
         for id in self.uploads_to_retry() {
             self.outbox.add(id);
@@ -153,21 +185,49 @@ impl Synchronisation<'_> {
 
     /// Puts changed settings into force.
     pub(crate) async fn follow_settings(&mut self) -> Result<(), Failure> {
-        if !self.has_new_settings() {
-            return Ok(());
+        let has_new_settings = self.has_new_settings();
+        if has_new_settings {
+            let position = self.following.as_ref().and_then(Following::position);
+            self.apply_settings(position).await?;
         }
-        let position = self.following.as_ref().and_then(Following::position);
-        self.apply_settings(position).await?;
+        self.follow_probe();
+        self.change_subscriptions();
 
-        if self.peer.session.is_some() {
-            // This closes the old subscriptions, even if no request follows.
+        let has_closed = self.close_outdated_subscriptions();
+        if (has_new_settings || has_closed) && self.peer.session.is_some() {
+            // This sends the messages that close requests, even if no request follows.
             self.peer.send(Vec::new()).await?;
         }
         Ok(())
     }
 
-    /// Adapts the tasks, the subscriptions and the log reader to the settings. The checkpoint's uploads
-    /// are complete up to `position`.
+    /// Begins to adapt the subscriptions to new download filters, if it is their turn.
+    fn change_subscriptions(&mut self) {
+        if !self.has_new_downloads() {
+            return;
+        }
+        let has_other_work = self.has_due_step();
+        let may_change = self.subscription.may_change(has_other_work);
+        let Some(client) = self.client.as_mut().filter(|_| may_change) else {
+            return;
+        };
+
+        client.has_new_downloads = false;
+        self.subscription.change(client.subscribe_to(&self.filters));
+        if self.peer.session.is_none() {
+            return;
+        }
+
+        // History is fetched once its subscription is open, so that no event falls between the two. While the
+        // relay refuses subscriptions, the next poll covers that time.
+        self.close_gap_if_subscribed();
+        if self.subscription.refusal.is_some() {
+            self.plan_added_downloads();
+        }
+    }
+
+    /// Adapts the tasks and the log reader to the settings. The checkpoint's uploads are complete up to
+    /// `position`.
     pub(crate) async fn apply_settings(&mut self, position: Option<LogPosition>) -> Result<(), Error> {
         let position = match position {
             Some(position) => position,
@@ -185,6 +245,10 @@ impl Synchronisation<'_> {
                 .unwrap_or_else(PoisonError::into_inner);
             (settings.clone(), mem::take(&mut *replaced))
         };
+        let reconnects = self.peer.reconnect_requests.take();
+        if reconnects {
+            client.short_connections = 0;
+        }
         if mem::replace(&mut client.comparisons, settings.comparisons) != settings.comparisons {
             client.checkpoint.compared_at = None;
         }
@@ -207,50 +271,69 @@ impl Synchronisation<'_> {
         for downloads in replaced.iter().chain([&settings.downloads]) {
             client.checkpoint.forget_dropped(downloads);
         }
-        let has_new_downloads = !replaced.is_empty() || self.filters != settings.downloads;
-        if has_new_downloads {
+        if !replaced.is_empty() || self.filters != settings.downloads {
             self.filters = settings.downloads;
-            self.subscription = client.subscribe_to(&self.filters);
-            self.peer.unsubscribe();
+            client.has_new_downloads = true;
         }
+        // The end of a catch-up saves the checkpoint, which may have changed even if no task follows.
+        self.is_catching_up = true;
 
-        self.cancel_unwanted_tasks();
-        self.plan_uploads();
-        // Other downloads are planned when their subscriptions are open.
-        if has_new_downloads && self.filters.is_empty() && self.peer.session.is_some() {
-            self.plan_downloads();
+        if reconnects {
+            self.reconnect();
         }
+        self.cancel_unwanted_tasks();
+        self.plan_added_uploads();
         Ok(())
     }
 
-    /// Narrows the unfinished tasks to the current filters, and takes the rest out of the checkpoint.
-    fn cancel_unwanted_tasks(&mut self) {
-        self.restart_task();
-        let Some(client) = &mut self.client else { return };
+    /// Narrows the unfinished tasks to the current filters, and takes the rest out of the checkpoint. The other
+    /// tasks keep their progress.
+    pub(crate) fn cancel_unwanted_tasks(&mut self) {
+        if self
+            .catch_up
+            .tasks
+            .last()
+            .is_some_and(|task| !self.is_wanted(task))
+        {
+            self.restart_task();
+        }
 
         for task in mem::take(&mut self.catch_up.tasks) {
-            let is_upload = task.direction == Direction::Up;
-            let wanted = if is_upload { &client.uploads } else { &self.filters };
-            let is_wanted = match task.purpose {
-                Purpose::Deletions => !wanted.is_empty(),
-                Purpose::Events | Purpose::DeletionLookup { .. } => {
-                    sets::difference(&task.filter, wanted).is_empty()
-                }
-            };
-            if is_wanted {
+            let is_wanted = self.is_wanted(&task);
+            let Some(client) = self.client.as_mut().filter(|_| !is_wanted) else {
                 self.catch_up.tasks.push(task);
                 continue;
-            }
+            };
 
-            if is_upload {
-                client.checkpoint.restrict_uploads(wanted);
+            let origin = task.origin.as_deref();
+            let wanted = if task.direction == Direction::Up {
+                client.checkpoint.restrict_uploads(&client.uploads, origin);
+                &client.uploads
             } else {
-                client.checkpoint.restrict_downloads(wanted);
-            }
+                client.checkpoint.restrict_downloads(&self.filters, origin);
+                client.has_new_downloads = true;
+                &self.filters
+            };
             let pieces = sets::restrict(&task.filter, wanted);
             self.catch_up
                 .tasks
                 .extend(pieces.into_iter().map(|piece| task.with(piece)));
+        }
+    }
+
+    fn is_wanted(&self, task: &Task) -> bool {
+        let wanted = if task.direction == Direction::Up {
+            self.upload_filters()
+        } else {
+            &self.filters
+        };
+        let is_covered = |filter: &Filter| sets::difference(filter, wanted).is_empty();
+        match task.purpose {
+            Purpose::Deletions => !wanted.is_empty(),
+            // Once the task of a filter with a limit is under way, only its origin identifies it.
+            Purpose::Events | Purpose::DeletionLookup { .. } => {
+                is_covered(&task.filter) || task.origin.as_deref().is_some_and(is_covered)
+            }
         }
     }
 }

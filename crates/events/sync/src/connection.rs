@@ -151,6 +151,16 @@ impl Connection {
     }
 }
 
+/// Fails if no connection to this URL can ever succeed.
+pub(crate) fn check_url(url: &str) -> Result<(), Error> {
+    let checked = if url.starts_with("ws://") || url.starts_with("wss://") {
+        Connector::check_url(url)
+    } else {
+        Err("its URL must begin with wss:// or ws://")
+    };
+    checked.map_err(|reason| Error::InvalidUrl(reason.to_owned()))
+}
+
 /// Connects to the relay at this URL with a connector, which may have a proxy.
 async fn open_with(connector: &Connector, url: &str) -> Result<Connection, Error> {
     let stream = async {

@@ -18,6 +18,7 @@
 //!
 //! - `following` and `subscription`: what a mirror adds to a single run.
 //! - `client` plans the tasks of an app's mirror, whose filters differ by direction and can change.
+//!   It also serves the app's calls, such as waiting for a delivery.
 //! - `refusal` classifies a relay's refusal, and `narrowing` finds filters to ask for instead.
 //! - `holding` holds or declines the events that may be private, and `ancestry` finds the replies that may
 //!   belong to a room.
@@ -59,7 +60,10 @@ use esker_support::redact;
 pub use self::deprecated::{Mirror, MirrorState};
 use self::refusal::Refusal;
 pub use self::{
-    client::handle::{ClientMirror, ClientMirrorBuilder},
+    client::{
+        delivery::Delivery,
+        handle::{ClientMirror, ClientMirrorBuilder},
+    },
     connection::Connection,
     figures::Figures,
     seen::Seen,
@@ -119,6 +123,9 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
+    /// No relay can have this URL, for this reason.
+    #[error("the relay's address is invalid: {0}")]
+    InvalidUrl(String),
     /// The connection was lost, and every attempt to reconnect failed.
     #[error("{reason}; gave up after {CONNECT_ATTEMPTS} attempts to resume")]
     Lost {
@@ -157,6 +164,8 @@ enum Failure {
     Lost(String),
     /// The relay has sent a challenge (NIP-42), so its answers may differ after authentication.
     Challenged,
+    /// A client's app has asked for a new connection. The step is not to blame, so this counts as no attempt.
+    Interrupted,
     /// The relay has refused the request.
     Refused(Refusal),
     /// The store or the output failed.

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     Connection, Error, Failure,
     answer::{Answer, Hints},
+    client::reconnection::ReconnectRequests,
     connection::dialer,
     refusal::{Cause, Refusal},
 };
@@ -27,6 +28,10 @@ pub(crate) type Connect = Arc<dyn Fn() -> BoxFuture<'static, Result<Connection, 
 pub(crate) struct Peer {
     pub(crate) url: String,
     pub(crate) connect: Connect,
+    /// False if the caller has replaced `connect` with a function that need not use the URL.
+    pub(crate) dials_url: bool,
+    /// Ends any wait for the network when a client's app asks for a new connection.
+    pub(crate) reconnect_requests: ReconnectRequests,
     pub(crate) keys: Option<Keys>,
     /// True once any connection has sent an `AUTH`.
     pub(crate) has_used_keys: bool,
@@ -56,10 +61,13 @@ pub(crate) struct Session {
     notice: Option<String>,
     /// The messages that close earlier requests. They are sent with the next request.
     closing: Vec<String>,
-    /// The ids of the subscriptions for new events.
-    live: Vec<String>,
+    /// The ids and filters of the subscriptions for new events.
+    live: Vec<(String, Filter)>,
     /// The reason for which the relay has ended one of them.
     live_ended: Option<Refusal>,
+    /// The id of a reconciliation whose first answer is no longer awaited, and whether it has come since.
+    overdue: Option<String>,
+    has_late_answer: bool,
 }
 
 /// A part of the answer to a `REQ`.
@@ -85,6 +93,8 @@ impl Session {
             closing: Vec::new(),
             live: Vec::new(),
             live_ended: None,
+            overdue: None,
+            has_late_answer: false,
         }
     }
 
@@ -98,6 +108,8 @@ impl Peer {
         Self {
             url: url.to_owned(),
             connect: Arc::new(dialer(Connector::default(), url.to_owned())),
+            dials_url: true,
+            reconnect_requests: ReconnectRequests::default(),
             keys: None,
             has_used_keys: false,
             session: None,
@@ -130,17 +142,18 @@ impl Peer {
     /// Sends the messages of one request.
     pub(crate) async fn send(&mut self, messages: Vec<String>) -> Result<(), Failure> {
         self.sent_bytes = messages.iter().map(String::len).min().unwrap_or(0);
+        let requests = self.reconnect_requests.clone();
         let session = self.session()?;
         session.notice = None;
         let mut all = mem::take(&mut session.closing);
         all.extend(messages);
-        session.connection.send(all).await
+        requests.interrupt(session.connection.send(all)).await?
     }
 
     /// Queues the message that closes a request, to be sent with the next request.
     pub(crate) fn close_later(&mut self, verb: &str, id: &str) {
         if let Some(session) = &mut self.session {
-            session.closing.push(format!(r#"["{verb}","{id}"]"#));
+            session.closing.push(closing_message(verb, id));
         }
     }
 
@@ -192,11 +205,12 @@ impl Peer {
     /// Reads one message, and returns it unless it concerns the connection as a whole. This is cancel safe.
     pub(crate) async fn receive(&mut self) -> Result<Option<Answer>, Failure> {
         let has_keys = self.keys.is_some();
+        let requests = self.reconnect_requests.clone();
         let session = self.session()?;
-        let answer = session.connection.receive().await?;
+        let answer = requests.interrupt(session.connection.receive()).await??;
         let is_live = answer
             .request()
-            .is_some_and(|id| session.live.iter().any(|live| live == id));
+            .is_some_and(|id| session.live.iter().any(|(live, _)| live == id));
 
         match answer {
             Answer::Event(_, json) if is_live => {
@@ -209,6 +223,11 @@ impl Peer {
                 }
             }
             Answer::Closed(_, reason) if is_live => session.live_ended = Some(Refusal::of(reason)),
+            Answer::NegMsg(id, _) | Answer::Closed(id, _) if session.overdue.as_ref() == Some(&id) => {
+                session.overdue = None;
+                session.has_late_answer = true;
+                self.close_later("NEG-CLOSE", &id);
+            }
             Answer::Auth(challenge) => {
                 session.challenge = Some(challenge);
                 if has_keys && !session.has_authenticated {
@@ -253,7 +272,8 @@ impl Peer {
             && self.session()?.challenge.is_none()
             && Instant::now() < deadline
         {
-            if let Ok(Err(failure @ Failure::Lost(_))) = timeout_at(deadline, self.receive()).await {
+            let received = timeout_at(deadline, self.receive()).await;
+            if let Ok(Err(failure @ (Failure::Lost(_) | Failure::Interrupted))) = received {
                 return Err(failure);
             }
         }
@@ -349,8 +369,12 @@ impl Peer {
         }
     }
 
-    /// Subscribes to the new events of a filter.
+    /// Subscribes to the new events of a filter, unless this connection already has.
     pub(crate) async fn subscribe(&mut self, filter: &Filter) -> Result<(), Failure> {
+        if self.session()?.live.iter().any(|(_, live)| live == filter) {
+            return Ok(());
+        }
+
         // With a limit of 0, nostr-rs-relay sends no `EOSE`, and so no sign that it has agreed.
         let mut request = self.request(&filter.clone().limit(1)).await?;
         let deadline = Instant::now() + ANSWER_TIMEOUT;
@@ -367,17 +391,39 @@ impl Peer {
 
         // `request` has queued a `CLOSE`, but this subscription must stay open.
         let session = self.session()?;
-        session.closing.clear();
-        session.live.push(request.id);
+        let close = closing_message("CLOSE", &request.id);
+        session.closing.retain(|message| *message != close);
+        session.live.push((request.id, filter.clone()));
         Ok(())
     }
 
     /// Closes the subscriptions for new events.
     pub(crate) fn unsubscribe(&mut self) {
-        let live = self.session.as_mut().map(|session| mem::take(&mut session.live));
-        for id in live.unwrap_or_default() {
-            self.close_later("CLOSE", &id);
+        self.retain_subscriptions(|_| false);
+    }
+
+    /// Closes the subscriptions for new events whose filters are not needed.
+    pub(crate) fn retain_subscriptions(&mut self, is_needed: impl Fn(&Filter) -> bool) {
+        if let Some(session) = &mut self.session {
+            let unneeded = session.live.extract_if(.., |(_, filter)| !is_needed(filter));
+            session
+                .closing
+                .extend(unneeded.map(|(id, _)| closing_message("CLOSE", &id)));
         }
+    }
+
+    /// Watches for a late first answer of a reconciliation, which is then closed.
+    pub(crate) fn watch_overdue(&mut self, id: &str) {
+        if let Some(session) = &mut self.session {
+            session.overdue = Some(id.to_owned());
+        }
+    }
+
+    /// Returns `true` if that answer has come since the last call.
+    pub(crate) fn take_late_answer(&mut self) -> bool {
+        self.session
+            .as_mut()
+            .is_some_and(|session| mem::take(&mut session.has_late_answer))
     }
 
     /// The number of subscriptions for new events.
@@ -395,4 +441,8 @@ impl Peer {
         self.arrived_bytes = 0;
         mem::take(&mut self.arrived)
     }
+}
+
+fn closing_message(verb: &str, id: &str) -> String {
+    format!(r#"["{verb}","{id}"]"#)
 }

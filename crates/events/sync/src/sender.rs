@@ -7,7 +7,7 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use tokio::time::Instant;
 
 use crate::{
-    Failure, Synchronisation,
+    Delivery, Failure, Synchronisation,
     answer::Answer,
     outbox::RateLimitFeedback,
     peer::SHORT_TIMEOUT,
@@ -239,6 +239,7 @@ impl Synchronisation<'_> {
         if let Some(following) = &self.following {
             following.delivered.add(id);
         }
+        self.report_delivery(id, &Delivery::Accepted);
         self.status.figures.sent += 1;
         self.forget_refusal(id);
         self.made_progress();
@@ -297,6 +298,7 @@ impl Synchronisation<'_> {
         }
 
         self.outbox.remove(id);
+        self.report_delivery(id, &Delivery::Refused(reason.clone()));
         self.made_progress();
         if !self.forget_refusal(id) {
             let refused = &mut self.status.figures.refused;

@@ -91,7 +91,9 @@ impl SideReader {
                 }
                 Ok(Err(Failure::Lost(reason))) => reason,
                 Ok(Err(Failure::Final(error))) => error.to_string(),
-                Ok(Err(Failure::Challenged)) | Err(_) => "it did not answer in time".to_owned(),
+                Ok(Err(Failure::Challenged | Failure::Interrupted)) | Err(_) => {
+                    "it did not answer in time".to_owned()
+                }
             };
             self.disconnect();
 

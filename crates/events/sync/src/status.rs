@@ -47,7 +47,7 @@ pub enum Phase {
     CatchingUp,
     /// It has caught up. A mirror now transfers each new event.
     CaughtUp,
-    /// It has failed with this error, and tries again.
+    /// It has failed with this error, and tries again unless its URL is invalid.
     Interrupted(String),
 }
 

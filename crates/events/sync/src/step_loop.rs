@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    CONNECT_ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, client::settings_changed,
-    peer::Session,
+    CONNECT_ATTEMPTS, Error, Failure, Phase, Progress, Synchronisation, client::called_by_app,
+    connection::check_url, peer::Session,
 };
 
 /// The time without progress after which a single run ends, and reports what is left.
@@ -32,7 +32,8 @@ pub(crate) struct LoopTiming {
     progress_at: Instant,
     saved_at: Instant,
     reconnect: Backoff,
-    connect_at: Instant,
+    /// `None` if the URL is invalid, so that no attempt can succeed.
+    connect_at: Option<Instant>,
     connected_at: Instant,
     failed_connects: u32,
     /// True if the last step was an upload, so that sending and catching up can alternate.
@@ -52,7 +53,7 @@ impl LoopTiming {
             progress_at: now,
             saved_at: now,
             reconnect: RECONNECT,
-            connect_at: now,
+            connect_at: Some(now),
             connected_at: now,
             failed_connects: 0,
             has_sent_last: false,
@@ -82,10 +83,14 @@ impl Synchronisation<'_> {
     async fn step_loop(&mut self) -> Result<(), Error> {
         self.timing.progress_at = Instant::now();
         loop {
+            // These come first, so that the settings and events from before each call are known below.
+            let awaited = self.awaited_deliveries();
+
             self.take_live_events().await?;
             let applied = self.follow_settings().await;
             self.handle(applied).await?;
             self.follow_store().await?;
+            self.queue_awaited(awaited).await?;
 
             if self.is_catching_up && self.catch_up.is_done() {
                 self.store_arrived().await?;
@@ -143,10 +148,14 @@ impl Synchronisation<'_> {
         }
     }
 
+    pub(crate) fn has_due_step(&mut self) -> bool {
+        self.next_step().is_some_and(|(_, at)| at <= Instant::now())
+    }
+
     /// The step that is due first, and its time.
     fn next_step(&mut self) -> Option<(Step, Instant)> {
         if self.peer.session.is_none() {
-            return Some((Step::Connect, self.timing.connect_at));
+            return self.timing.connect_at.map(|at| (Step::Connect, at));
         }
 
         let now = Instant::now();
@@ -176,7 +185,9 @@ impl Synchronisation<'_> {
     }
 
     async fn take(&mut self, step: Step) -> Result<(), Failure> {
-        self.timing.has_sent_last = matches!(step, Step::Send);
+        if !matches!(step, Step::Subscribe) {
+            self.timing.has_sent_last = matches!(step, Step::Send);
+        }
         match step {
             Step::Connect => {
                 self.connect().await?;
@@ -187,7 +198,14 @@ impl Synchronisation<'_> {
             }
             Step::Subscribe => self.subscribe().await,
             Step::Send => self.send_batch().await,
-            Step::CatchUp => self.catch_up_step().await,
+            Step::CatchUp => {
+                self.catch_up_step().await?;
+                if self.client.is_some() {
+                    // A user waits for these events, so they do not wait for a full batch.
+                    self.begin_storing().await?;
+                }
+                Ok(())
+            }
         }
     }
 
@@ -207,7 +225,7 @@ impl Synchronisation<'_> {
         tokio::select! {
             () = sleep_until(until) => {}
             () = news => {}
-            () = settings_changed(self.client.as_deref()) => {}
+            () = called_by_app(self.client.as_deref()) => {}
             stored = self.receiver.next_stored() => self.count_stored(stored?)?,
             message = self.peer.receive(), if is_connected => {
                 message?;
@@ -246,7 +264,18 @@ impl Synchronisation<'_> {
     }
 
     async fn connect(&mut self) -> Result<(), Failure> {
-        match (self.peer.connect)().await {
+        if self.following.is_some()
+            && self.peer.dials_url
+            && let Err(error) = check_url(&self.peer.url)
+        {
+            tracing::error!(%error, "a mirror cannot connect, and does not retry");
+            self.timing.connect_at = None;
+            self.status.phase = Phase::Interrupted(error.to_string());
+            return Ok(());
+        }
+
+        let connecting = (self.peer.connect)();
+        match self.peer.reconnect_requests.interrupt(connecting).await? {
             Ok(connection) => {
                 self.peer.session = Some(Session::new(connection));
                 self.timing.connected_at = Instant::now();
@@ -282,18 +311,15 @@ impl Synchronisation<'_> {
         let was_stable = timing.connected_at.elapsed() > REPORT_INTERVAL;
         // A mirror's pass always makes progress, so progress resets the back-off only in a single run.
         let has_progressed = self.following.is_none() && timing.progress_at >= timing.connected_at;
-        if self.peer.session.take().is_some() && (was_stable || has_progressed) {
+        if self.peer.session.is_some() && (was_stable || has_progressed) {
             timing.reconnect.reset();
             if let Some(client) = &mut self.client {
                 client.short_connections = 0;
             }
         }
         let pause = timing.reconnect.pause();
-        timing.connect_at = Instant::now() + pause;
-
-        self.catch_up.lose_connection();
-        self.subscription.reopen();
-        self.outbox.lose_connection();
+        timing.connect_at = Some(Instant::now() + pause);
+        self.drop_connection();
 
         if self.following.is_some() {
             tracing::warn!(error = reason, "a mirror was interrupted; reconnecting");
@@ -302,6 +328,21 @@ impl Synchronisation<'_> {
         self.last_refusal = Some(reason.clone());
         self.status.phase = Phase::Interrupted(reason);
         Ok(())
+    }
+
+    /// Drops the connection, if there is one, and makes the next one due at once (SYNC-14).
+    pub(crate) fn reconnect(&mut self) {
+        self.drop_connection();
+        self.timing.reconnect.reset();
+        self.timing.connect_at = Some(Instant::now());
+        self.status.phase = Phase::CatchingUp;
+    }
+
+    fn drop_connection(&mut self) {
+        self.peer.session = None;
+        self.catch_up.lose_connection();
+        self.subscription.reopen();
+        self.outbox.lose_connection();
     }
 
     pub(crate) fn made_progress(&mut self) {
@@ -321,7 +362,8 @@ impl Synchronisation<'_> {
             .cloned()
             .chain(self.mirror_possible_gaps())
             .collect();
-        let is_listening = self.subscription.is_open() || self.subscription.refusal.is_some();
+        let is_listening =
+            (self.subscription.is_open() || self.subscription.refusal.is_some()) && !self.has_new_downloads();
 
         let status = &mut self.status;
         status.doubts = possible_gaps;
@@ -340,7 +382,8 @@ impl Synchronisation<'_> {
 
         let Some(watchers) = &self.watchers else { return };
         watchers.send_if_modified(|published| {
-            let is_outdated = self.status.phase == Phase::CaughtUp && self.has_new_settings();
+            let is_outdated = self.status.phase == Phase::CaughtUp && self.has_new_settings()
+                || self.peer.reconnect_requests.is_pending();
             let is_news = *published != self.status && !is_outdated;
             if is_news {
                 published.clone_from(&self.status);

@@ -1,6 +1,6 @@
 //! A mirror's subscription to the relay's new events. While the relay refuses one, the mirror polls instead.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use esker_events_api::Backoff;
 use esker_nostr::{Event, EventFields as _, Filter};
@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::{
     Error, Failure, Synchronisation,
+    client::sets,
     narrowing::narrow,
     refusal::{Cause, Refusal},
 };
@@ -20,32 +21,65 @@ const MAX_SUBSCRIPTIONS: usize = 16;
 const MAX_LOST_CONNECTIONS: u32 = 2;
 
 pub(crate) struct Subscription {
-    /// The filters that are yet to be subscribed to.
-    unopened: Vec<Filter>,
+    /// The parts that are yet to be subscribed to.
+    unopened: Vec<Part>,
     /// The time of the next attempt.
     from: Instant,
     opened: Instant,
     retry: Backoff,
     losses: u32,
-    /// The filters that the relay is thought to accept.
-    filters: Vec<Filter>,
+    /// The parts that the relay is thought to accept.
+    parts: Vec<Part>,
     /// True if the relay allows only one subscription, which the catch-up needs.
     yields: bool,
     /// The reason why there is no subscription.
     pub(crate) refusal: Option<String>,
+    /// The wanted filter whose subscription the relay has refused last.
+    refused: Option<Arc<Filter>>,
+    /// True from an interruption until all parts are open again. A change of filters is no interruption.
+    pub(crate) has_gap: bool,
+    /// True if the relay may still have subscriptions for earlier filters.
+    has_outdated: bool,
+    /// The start of the series of requests that is under way.
+    opening_since: Option<Instant>,
+    /// The time until which other work goes before the next change of filters.
+    rest_until: Instant,
+}
+
+/// The filter of one `REQ`.
+#[derive(Clone, PartialEq, Eq)]
+struct Part {
+    filter: Filter,
+    /// The same filter, or the one that was divided because the relay refused it.
+    wanted: Arc<Filter>,
+}
+
+impl Part {
+    fn whole(filter: Filter) -> Self {
+        Self {
+            wanted: Arc::new(filter.clone()),
+            filter,
+        }
+    }
 }
 
 impl Subscription {
     pub(crate) fn new(filters: Vec<Filter>) -> Self {
+        let parts: Vec<_> = filters.into_iter().map(Part::whole).collect();
         Self {
-            unopened: filters.clone(),
+            unopened: parts.clone(),
             from: Instant::now(),
             opened: Instant::now(),
             retry: RETRY,
             losses: 0,
             yields: false,
-            filters,
+            parts,
             refusal: None,
+            refused: None,
+            has_gap: true,
+            has_outdated: false,
+            opening_since: None,
+            rest_until: Instant::now(),
         }
     }
 
@@ -55,7 +89,56 @@ impl Subscription {
 
     /// Subscribes again as soon as possible.
     pub(crate) fn reopen(&mut self) {
-        self.unopened.clone_from(&self.filters);
+        self.unopened.clone_from(&self.parts);
+        self.has_gap = true;
+        self.opening_since = None;
+    }
+
+    /// Returns `true` if the filters may change now. One change is completed before the next, and other work
+    /// then gets as much time as it took. Frequent changes are thus combined, and starve nothing (SYNC-11).
+    pub(crate) fn may_change(&self, has_other_work: bool) -> bool {
+        let is_resting = has_other_work && Instant::now() < self.rest_until;
+        self.opening_since.is_none() && !is_resting
+    }
+
+    /// Replaces the wanted filters. Those that stay keep their subscriptions.
+    pub(crate) fn change(&mut self, wanted: Vec<Filter>) {
+        let parts_before = self.parts.len();
+        let is_refused_gone = self
+            .refused
+            .take_if(|refused| !wanted.iter().any(|filter| sets::may_overlap(filter, refused)))
+            .is_some();
+
+        self.parts.retain(|part| wanted.contains(&part.wanted));
+        self.unopened.retain(|part| wanted.contains(&part.wanted));
+        for filter in wanted {
+            if !self.parts.iter().any(|part| *part.wanted == filter) {
+                let part = Part::whole(filter);
+                self.unopened.push(part.clone());
+                self.parts.push(part);
+            }
+        }
+        self.has_outdated = true;
+
+        // Only asking for less can end a refusal. After any other change, the back-off continues.
+        if is_refused_gone || self.parts.len() < parts_before {
+            self.refusal = None;
+            self.yields = false;
+            self.retry.reset();
+            self.from = Instant::now();
+        }
+    }
+
+    /// Ends a series of requests, and leaves as much time to other work.
+    fn rest(&mut self) {
+        if let Some(began) = self.opening_since.take() {
+            self.rest_until = Instant::now() + began.elapsed();
+        }
+    }
+
+    fn back_off(&mut self, refusal: &Refusal) {
+        self.rest();
+        self.from = Instant::now() + self.retry.pause().max(refusal.wait.unwrap_or_default());
     }
 }
 
@@ -69,9 +152,10 @@ impl Synchronisation<'_> {
 
     /// Subscribes to the next filter.
     pub(crate) async fn subscribe(&mut self) -> Result<(), Failure> {
-        let Some(filter) = self.subscription.unopened.last().cloned() else {
+        let Some(part) = self.subscription.unopened.last().cloned() else {
             return Ok(());
         };
+        let filter = &part.filter;
 
         // The catch-up needs the relay's only subscription, so the mirror polls.
         if self.subscription.yields {
@@ -80,7 +164,8 @@ impl Synchronisation<'_> {
             return Ok(());
         }
 
-        let (refusal, result) = match self.peer.subscribe(&filter).await {
+        self.subscription.opening_since.get_or_insert_with(Instant::now);
+        let (refusal, result) = match self.peer.subscribe(filter).await {
             Ok(()) => {
                 self.finish_subscribing();
                 return Ok(());
@@ -107,30 +192,40 @@ impl Synchronisation<'_> {
         }
 
         let subscription = &mut self.subscription;
-        match narrow(&filter, &refusal, None)
-            .filter(|_| subscription.filters.len() < MAX_SUBSCRIPTIONS && refusal.cause != Cause::Rate)
+        match narrow(filter, &refusal, None)
+            .filter(|_| subscription.parts.len() < MAX_SUBSCRIPTIONS && refusal.cause != Cause::Rate)
         {
             Some(mut narrowed) => {
                 narrowed.filters.retain(|filter| !filter.matches_nothing());
-                subscription.filters.retain(|other| *other != filter);
+                let pieces = narrowed.filters.into_iter().map(|filter| Part {
+                    filter,
+                    wanted: Arc::clone(&part.wanted),
+                });
+                subscription.parts.retain(|other| *other != part);
                 subscription.unopened.pop();
-                subscription.filters.extend(narrowed.filters.iter().cloned());
-                subscription.unopened.extend(narrowed.filters);
-                if subscription.is_open() {
-                    self.plan_missed_events();
-                }
+                subscription.parts.extend(pieces.clone());
+                subscription.unopened.extend(pieces);
+                self.close_gap_if_subscribed();
             }
             // A client's feeds stay live even if the relay does not serve everybody's deletion requests.
             None if let Some(client) = &mut self.client
-                && client.deletion_filter.as_ref() == Some(&filter)
-                && !self.filters.contains(&filter)
+                && client.deletion_filter.as_ref() == Some(filter)
+                && !client.subscribed.contains(filter)
                 && matches!(refusal.cause, Cause::Auth | Cause::Size | Cause::Permanent) =>
             {
                 client.deletion_refusal = Some(refusal.text);
-                subscription.filters.retain(|other| *other != filter);
+                subscription.parts.retain(|other| *other != part);
                 self.finish_subscribing();
             }
+            // Only the changed filter waits for a rate limit. The others stay open.
+            None if !subscription.has_gap
+                && refusal.cause == Cause::Rate
+                && !refusal.is_about_subscriptions() =>
+            {
+                subscription.back_off(&refusal);
+            }
             None => {
+                subscription.refused = Some(Arc::clone(&part.wanted));
                 self.lose_subscription(&refusal);
                 // A poll would only use up more of the rate.
                 if refusal.cause != Cause::Rate || refusal.is_about_subscriptions() {
@@ -144,13 +239,47 @@ impl Synchronisation<'_> {
     /// Moves on to the next filter, or closes the gap after the last one.
     fn finish_subscribing(&mut self) {
         self.subscription.unopened.pop();
-        if self.subscription.is_open() {
-            // Each connection begins with the filters that work, so only the last one resets the count.
-            self.subscription.losses = 0;
-            self.subscription.refusal = None;
-            self.subscription.opened = Instant::now();
-            self.plan_missed_events();
+        self.close_gap_if_subscribed();
+    }
+
+    /// Plans to fetch what the new subscriptions have missed, if all are open.
+    pub(crate) fn close_gap_if_subscribed(&mut self) {
+        let subscription = &mut self.subscription;
+        if !subscription.is_open() {
+            return;
         }
+
+        // Each connection begins with the filters that work, so only the last one resets the count.
+        subscription.losses = 0;
+        subscription.refusal = None;
+        subscription.refused = None;
+
+        if subscription.has_gap {
+            subscription.opened = Instant::now();
+            subscription.opening_since = None;
+        } else {
+            subscription.retry.reset();
+            subscription.rest();
+        }
+        self.plan_missed_events();
+    }
+
+    /// Closes the subscriptions for earlier filters, and returns whether there were any. Each stays until its
+    /// successors are open, so that the events which both match have no gap.
+    pub(crate) fn close_outdated_subscriptions(&mut self) -> bool {
+        let subscription = &mut self.subscription;
+        if !subscription.has_outdated {
+            return false;
+        }
+        subscription.has_outdated = !subscription.is_open();
+
+        let before = self.peer.subscriptions();
+        self.peer.retain_subscriptions(|filter| {
+            let mut successors = subscription.unopened.iter();
+            subscription.parts.iter().any(|part| part.filter == *filter)
+                || successors.any(|part| sets::may_overlap(&part.filter, filter))
+        });
+        self.peer.subscriptions() < before
     }
 
     fn lose_subscription(&mut self, refusal: &Refusal) {
@@ -162,8 +291,8 @@ impl Synchronisation<'_> {
         if subscription.is_open() && subscription.opened.elapsed() > Duration::from_mins(1) {
             subscription.retry.reset();
         }
+        subscription.back_off(refusal);
         subscription.reopen();
-        subscription.from = Instant::now() + subscription.retry.pause().max(refusal.wait.unwrap_or_default());
         subscription.refusal = Some(reason);
     }
 

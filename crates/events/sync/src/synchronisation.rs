@@ -216,6 +216,7 @@ impl<'a> Synchronisation<'a> {
         connect: impl Fn() -> BoxFuture<'static, Result<Connection, Error>> + Send + Sync + 'static,
     ) -> Self {
         self.peer.connect = Arc::new(connect);
+        self.peer.dials_url = false;
         self
     }
 
@@ -306,6 +307,8 @@ impl<'a> Synchronisation<'a> {
             };
 
             self.receiver = Receiver::default();
+            // The connection is replaced anyway, and a pending request would keep the error out of the status.
+            self.peer.reconnect_requests.take();
             // Only the output can fail here, and it has just done so.
             let _ = span.in_scope(|| self.lose_connection(error.to_string()));
             self.publish_status();

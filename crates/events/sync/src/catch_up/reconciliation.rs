@@ -7,6 +7,7 @@ use esker_nostr::{
     Canonical, EventFields as _, EventId, Filter, SortedList, hex,
     negentropy::{self, Item, NegentropyError, Oldest, Role, Set, Step},
 };
+use tokio::time::timeout;
 
 use super::{CatchUp, Purpose, Task, result_caps::Method};
 use crate::{
@@ -21,7 +22,7 @@ const MAX_LOCAL_EVENTS: usize = 1_000_000;
 /// The most consecutive answers that may reveal no difference. The first few only locate the differences.
 const MAX_FRUITLESS_ROUNDS: u32 = 100;
 /// The time that a relay has for its first answer. Some ignore messages that they do not know.
-const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The oldest ids that are looked up to learn where the relay's events begin.
 const OLDEST_IDS_TO_LOOK_UP: usize = 10;
 
@@ -105,6 +106,7 @@ impl CatchUp {
     /// choose different events.
     pub(super) fn reconciles(&self, task: &Task) -> bool {
         self.limits.reconciles != Some(false)
+            && !self.probe.is_overdue()
             && !task.by_pages
             && task.purpose == Purpose::Events
             && task.filter.limit.is_none()
@@ -119,6 +121,10 @@ impl Synchronisation<'_> {
         let begun = self.begin_comparison_as(&id, task).await;
         if self.catch_up.work.comparison.is_none() && self.catch_up.limits.reconciles == Some(true) {
             self.peer.close_later("NEG-CLOSE", &id);
+        }
+        // An overdue answer is no refusal. The task stays, and the next step reads a page of it.
+        if self.catch_up.probe.is_overdue() {
+            return Ok(());
         }
         begun
     }
@@ -332,7 +338,11 @@ impl Synchronisation<'_> {
         let belongs = |answer: &Answer| {
             answer.request() == Some(id) && matches!(answer, Answer::NegMsg(..) | Answer::Closed(..))
         };
-        let Answer::NegMsg(_, message) = self.peer.answer(refusal_timeout, belongs).await? else {
+        let patience = self.probe_patience();
+        let Ok(answer) = timeout(patience, self.peer.answer(refusal_timeout, belongs)).await else {
+            return Err(self.leave_unanswered(id));
+        };
+        let Answer::NegMsg(_, message) = answer? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
         self.catch_up.limits.reconciles = Some(true);

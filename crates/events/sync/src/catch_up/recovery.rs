@@ -16,7 +16,7 @@ use crate::{
 /// The attempts of a step that makes no progress. They are enough to shrink a page to one event.
 const ATTEMPTS: u32 = 8;
 /// The attempts of a reconciliation, since pages can do its work too.
-const RECONCILIATION_ATTEMPTS: u32 = 3;
+pub(super) const RECONCILIATION_ATTEMPTS: u32 = 3;
 /// The number of consecutive refusals after which filters are no longer narrowed. Half as many bisections
 /// lead from all time to one second.
 const MAX_NARROWINGS: u32 = 80;
@@ -114,6 +114,7 @@ impl CatchUp {
             .filter(|reconciles| was_interrupted && !reconciles);
         *self = Self {
             not_before: self.not_before,
+            probe: self.probe.renewed(),
             limits: RelayLimits {
                 reconciles,
                 fatal_length: self.limits.fatal_length,

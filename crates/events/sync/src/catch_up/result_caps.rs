@@ -108,6 +108,7 @@ impl Synchronisation<'_> {
         {
             Ok(Answer::Count(_, count)) => Ok(count),
             Err(Failure::Refused(refusal)) if refusal.cause == Cause::Rate => Err(Failure::Refused(refusal)),
+            Err(Failure::Interrupted) => Err(Failure::Interrupted),
             answer => {
                 self.catch_up.limits.counts = false;
                 match answer {

@@ -1,6 +1,6 @@
 //! The filters that a client's mirror has already transferred. They are part of its sync position.
 
-use std::{mem, slice};
+use std::{mem, slice, sync::Arc};
 
 use esker_nostr::Filter;
 use serde::{Deserialize, Serialize};
@@ -31,10 +31,23 @@ pub(crate) struct Checkpoint {
 /// The requests that bring some download filters up to date.
 #[derive(Default)]
 pub(super) struct DownloadPlan {
-    /// Filters that need their whole history.
-    pub(super) added: Vec<Filter>,
+    pub(super) added: Vec<Addition>,
     /// Filters that were complete at the last contact.
     pub(super) resumed: Vec<Filter>,
+}
+
+/// A part of a filter that needs its whole history.
+pub(super) struct Addition {
+    pub(super) part: Filter,
+    pub(super) origin: Arc<Filter>,
+}
+
+fn additions(filter: &Filter, parts: Vec<Filter>) -> impl Iterator<Item = Addition> {
+    let origin = Arc::new(filter.clone());
+    parts.into_iter().map(move |part| Addition {
+        part,
+        origin: Arc::clone(&origin),
+    })
 }
 
 impl Checkpoint {
@@ -56,7 +69,7 @@ impl Checkpoint {
             if missing != slice::from_ref(filter) {
                 plan.resumed.push(filter.clone());
             }
-            plan.added.extend(missing);
+            plan.added.extend(additions(filter, missing));
         }
         plan
     }
@@ -71,29 +84,32 @@ impl Checkpoint {
     }
 
     /// Records the upload filters, and returns what they add. The caller must add tasks for that.
-    pub(super) fn cover_uploads(&mut self, wanted: &[Filter]) -> Vec<Filter> {
+    pub(super) fn cover_uploads(&mut self, wanted: &[Filter]) -> Vec<Addition> {
         let before = mem::replace(&mut self.uploaded, wanted.to_vec());
         wanted
             .iter()
-            .flat_map(|filter| sets::difference(filter, &before))
+            .flat_map(|filter| additions(filter, sets::difference(filter, &before)))
             .collect()
     }
 
-    /// Forgets all downloads outside these filters, because their tasks were cancelled.
-    pub(super) fn restrict_downloads(&mut self, wanted: &[Filter]) {
-        self.downloaded = restrict_all(&self.downloaded, wanted);
+    /// Forgets all downloads outside these filters, because a task with this origin was cancelled.
+    pub(super) fn restrict_downloads(&mut self, wanted: &[Filter], origin: Option<&Filter>) {
+        self.downloaded = restrict_all(&self.downloaded, wanted, origin);
     }
 
-    /// Forgets all uploads outside these filters, because their tasks were cancelled.
-    pub(super) fn restrict_uploads(&mut self, wanted: &[Filter]) {
-        self.uploaded = restrict_all(&self.uploaded, wanted);
+    /// Forgets all uploads outside these filters, because a task with this origin was cancelled.
+    pub(super) fn restrict_uploads(&mut self, wanted: &[Filter], origin: Option<&Filter>) {
+        self.uploaded = restrict_all(&self.uploaded, wanted, origin);
     }
 }
 
-/// Keeps only plain filters. The tasks of the others cannot be recognised once they are under way.
-fn restrict_all(filters: &[Filter], wanted: &[Filter]) -> Vec<Filter> {
-    let plain = filters.iter().filter(|filter| sets::is_plain(filter));
-    plain.flat_map(|filter| sets::restrict(filter, wanted)).collect()
+/// Only the task of a plain filter can be narrowed. Any other filter is forgotten if it may rely on the task.
+fn restrict_all(filters: &[Filter], wanted: &[Filter], origin: Option<&Filter>) -> Vec<Filter> {
+    let is_unrelated = |filter| origin.is_some_and(|origin| sets::intersection(filter, origin).is_none());
+    let kept = filters
+        .iter()
+        .filter(|filter| sets::is_plain(filter) || is_unrelated(filter));
+    kept.flat_map(|filter| sets::restrict(filter, wanted)).collect()
 }
 
 mod filters_as_text {

@@ -2,23 +2,26 @@
 
 use std::{
     fmt, mem,
+    pin::pin,
     sync::{Arc, PoisonError, Weak},
     time::Duration,
 };
 
 use esker_events_api::Indexes;
-use esker_nostr::{Filter, Keys};
-use tokio::{sync::watch, task::JoinSet};
+use esker_nostr::{EventId, Filter, Keys};
+use tokio::{sync::watch, task::JoinSet, time::sleep};
 
-use super::{Client, ReplacedDownloads, Settings, sets};
-use crate::{Direction, Phase, Status, Synchronisation};
+use super::{
+    Client, ReplacedDownloads, Settings, delivery::Deliveries, reconnection::ReconnectRequests, sets,
+};
+use crate::{Delivery, Direction, Error, Phase, Status, Synchronisation, connection::check_url};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_hours(24);
 const MIN_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The options of a [`ClientMirror`]. By default, it transfers nothing.
 #[derive(Debug)]
-#[must_use = "a mirror does nothing until you call `start`"]
+#[must_use = "a mirror does nothing until you call `try_start`"]
 pub struct ClientMirrorBuilder {
     synchronisation: Synchronisation<'static>,
     indexes: Indexes,
@@ -75,6 +78,20 @@ impl ClientMirrorBuilder {
 
     /// Starts the mirror in a background task. The call returns at once, even without a network.
     ///
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidUrl`] unless the relay's URL is a well-formed `wss://` or `ws://` URL.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a tokio runtime.
+    pub fn try_start(self) -> Result<ClientMirror, Error> {
+        check_url(&self.synchronisation.peer.url)?;
+        Ok(self.start())
+    }
+
+    /// Like [`try_start`](Self::try_start), but reports an invalid URL only in the mirror's status.
+    ///
     /// # Panics
     ///
     /// Panics outside a tokio runtime.
@@ -82,14 +99,17 @@ impl ClientMirrorBuilder {
         let (settings, changes) = watch::channel(self.settings);
         let (reporter, status) = watch::channel(Status::default());
         let mut synchronisation = self.synchronisation.reporting_to(reporter.clone());
+        synchronisation.peer.reconnect_requests = ReconnectRequests::new(changes.clone());
         let client = Client::new(self.name, self.interval, changes);
         let replaced_downloads = Arc::clone(&client.replaced_downloads);
+        let deliveries = Arc::clone(&client.deliveries);
         synchronisation.client = Some(Box::new(client));
 
         let reporter = Arc::new(reporter);
         let mut mirror = ClientMirror {
             settings,
             replaced_downloads,
+            deliveries,
             indexes: self.indexes,
             status,
             reporter: Arc::downgrade(&reporter),
@@ -116,6 +136,7 @@ impl ClientMirrorBuilder {
 pub struct ClientMirror {
     settings: watch::Sender<Settings>,
     replaced_downloads: ReplacedDownloads,
+    deliveries: Arc<Deliveries>,
     indexes: Indexes,
     status: watch::Receiver<Status>,
     /// The task owns the sender, so that the channel closes when the task ends.
@@ -126,7 +147,7 @@ pub struct ClientMirror {
 
 impl ClientMirror {
     /// Replaces the download filters, and fetches the history of what they add. An empty list downloads
-    /// nothing. Stored events stay in the store.
+    /// nothing. Stored events stay in the store, and the unchanged filters are not interrupted.
     pub fn set_downloads(&self, filters: impl IntoIterator<Item = Filter>) {
         let filters = prepare(filters, &self.indexes);
         self.change(|settings| {
@@ -152,19 +173,56 @@ impl ClientMirror {
         self.change(|settings| settings.comparisons += 1);
     }
 
+    /// Connects again at once, without waiting for the back-off. Call it when the network changes, or when the
+    /// user asks for a refresh. An open connection is replaced too, because it may be dead.
+    pub fn reconnect_now(&self) {
+        self.change(|settings| settings.reconnections += 1);
+    }
+
+    /// Waits until each of these events has a result, and returns the results in the same order. Insert the
+    /// events into the store first. Those without a result after `timeout` are [`Delivery::Pending`].
+    ///
+    /// An event that the relay has refused before, or accepted before this mirror started, is sent again to get
+    /// an answer. This method is cancel safe.
+    pub async fn wait_for_delivery(
+        &self,
+        ids: impl IntoIterator<Item = EventId>,
+        timeout: Duration,
+    ) -> Vec<Delivery> {
+        let receivers = self.deliveries.watch(&ids.into_iter().collect::<Vec<_>>());
+        let mut timed_out = pin!(sleep(timeout));
+
+        let mut results = Vec::new();
+        for receiver in receivers {
+            results.push(tokio::select! {
+                biased;
+                result = receiver => result.unwrap_or(Delivery::Pending),
+                () = &mut timed_out => Delivery::Pending,
+                () = self.settings.closed() => Delivery::Pending,
+            });
+        }
+        results
+    }
+
     /// Changes the settings under the lock of the status, so that "up to date" never refers to older ones.
     fn change(&self, edit: impl FnOnce(&mut Settings)) {
         let Some(reporter) = self.reporter.upgrade() else {
             return;
         };
         reporter.send_if_modified(|status| {
+            let mut reconnects = false;
             let has_changed = self.settings.send_if_modified(|settings| {
                 let before = settings.clone();
                 edit(settings);
+                reconnects = settings.reconnections != before.reconnections;
                 *settings != before
             });
 
-            let is_outdated = has_changed && status.phase == Phase::CaughtUp;
+            let is_outdated = match status.phase {
+                Phase::CatchingUp => false,
+                Phase::CaughtUp => has_changed,
+                Phase::Interrupted(_) => reconnects,
+            };
             if is_outdated {
                 status.phase = Phase::CatchingUp;
             }
@@ -172,7 +230,8 @@ impl ClientMirror {
         });
     }
 
-    /// Returns the latest status. It may not yet count an event that was just inserted.
+    /// Returns the latest status. It may not yet count an event that was just inserted, so use
+    /// [`wait_for_delivery`](Self::wait_for_delivery) to learn whether one was sent.
     pub fn status(&self) -> Status {
         self.status.borrow().clone()
     }

@@ -1,10 +1,14 @@
 //! Plans the tasks of a client's mirror: after a gap, for added filters, and for a full comparison.
 
-use std::{mem, slice};
+use std::{mem, slice, sync::Arc};
 
 use esker_nostr::{Filter, kind};
 
-use super::{Checkpoint, deletions, sets};
+use super::{
+    Checkpoint,
+    checkpoint::{Addition, DownloadPlan},
+    deletions, sets,
+};
 use crate::{
     Direction, Seen, Synchronisation,
     catch_up::{Purpose, Task},
@@ -26,6 +30,11 @@ const MAX_DOUBLINGS: u32 = 5;
 impl Synchronisation<'_> {
     /// Plans to fetch what the relay received while there was no subscription.
     pub(crate) fn close_client_gap(&mut self) {
+        if !self.subscription.has_gap {
+            return self.plan_added_downloads();
+        }
+        self.subscription.has_gap = !self.subscription.is_open();
+
         if let Some(client) = &mut self.client
             && client.checkpoint.was_locked_out
             && self.subscription.is_open()
@@ -81,14 +90,10 @@ impl Synchronisation<'_> {
             return;
         };
 
-        // A request that was discarded earlier must not count as handled.
-        self.restart_task();
         for filter in self.filters.clone() {
             let until = filter.until.unwrap_or(newest).min(newest);
-            self.add_task(deletions::lookup_task(
-                &not_before(filter, oldest).until(until),
-                0,
-            ));
+            let lookup = deletions::lookup_task(&not_before(filter.clone(), oldest).until(until), 0);
+            self.add_task(lookup.serving(&Arc::new(filter)));
         }
     }
 
@@ -133,54 +138,80 @@ impl Synchronisation<'_> {
         self.status.figures.invalid = 0;
         self.catch_up.start_over(false);
 
-        self.plan_uploads();
+        self.plan_added_uploads();
         self.plan_downloads();
     }
 
     /// Adds tasks for the stored events that only the new upload filters match. The log has the others.
-    pub(super) fn plan_uploads(&mut self) {
+    pub(crate) fn plan_added_uploads(&mut self) {
         let Some(client) = &mut self.client else { return };
-        for filter in client.checkpoint.cover_uploads(&client.uploads) {
-            self.add_task(Task::new(filter, Direction::Up));
+        for Addition { part, origin } in client.checkpoint.cover_uploads(&client.uploads) {
+            self.catch_up.forget_handled();
+            self.catch_up
+                .enqueue(Task::new(part, Direction::Up).serving(&origin));
         }
     }
 
+    /// Adds tasks for the history of what the download filters have gained. The rest has had no gap.
+    pub(super) fn plan_added_downloads(&mut self) {
+        for Addition { part, origin } in self.cover_downloads().added {
+            let lookup = deletions::lookup_task(&part, 0);
+            self.catch_up.forget_handled();
+            self.catch_up
+                .enqueue(Task::new(part, Direction::Down).serving(&origin));
+            self.catch_up.enqueue(lookup.serving(&origin));
+        }
+    }
+
+    /// Records the download filters in the checkpoint, as far as the subscriptions have followed them.
+    fn cover_downloads(&mut self) -> DownloadPlan {
+        let Some(client) = &mut self.client else {
+            return DownloadPlan::default();
+        };
+        client.listening_since.get_or_insert(self.clock.now());
+
+        let subscribed = |filter| sets::restrict(filter, &client.subscribed);
+        let filters: Vec<_> = self.filters.iter().flat_map(subscribed).collect();
+        client.checkpoint.cover_downloads(&filters)
+    }
+
     /// Adds tasks for what the download filters lack, which makes the present the time of the last contact.
-    pub(super) fn plan_downloads(&mut self) {
+    fn plan_downloads(&mut self) {
         self.restart_task();
-        let Some(client) = &mut self.client else { return };
+        let plan = self.cover_downloads();
+        let Some(client) = &self.client else { return };
         let now = self.clock.now();
         let contact = self.contact.replace(now).unwrap_or(now).min(now);
-        let plan = client.checkpoint.cover_downloads(&self.filters);
-        client.listening_since.get_or_insert(now);
         let serves_all_deletions = client.deletion_refusal.is_none();
 
         // The current task may be why the relay hung up. It stays first, because the progress of other tasks
         // would reset its count of attempts, and it would never be narrowed.
         let failing = self.catch_up.take_failing_task();
 
-        for filter in plan.added.into_iter().rev() {
-            self.add_task(deletions::lookup_task(&filter, 0));
-            self.add_task(Task::new(filter, Direction::Down));
+        for Addition { part, origin } in plan.added.into_iter().rev() {
+            self.add_task(deletions::lookup_task(&part, 0).serving(&origin));
+            self.add_task(Task::new(part, Direction::Down).serving(&origin));
         }
 
         for filter in plan.resumed.into_iter().rev() {
             let since = contact - OVERLAP;
+            let origin = Arc::new(filter.clone());
             if let Some(requests) = deletions::requests_for(slice::from_ref(&filter)) {
                 let are_few = requests.authors.is_some() || now - contact <= SHORT_GAP;
-                self.add_task(if !serves_all_deletions {
+                let task = if !serves_all_deletions {
                     deletions::lookup_task(&filter, 0)
                 } else if are_few {
                     deletions::request_task(not_before(requests, since))
                 } else {
                     deletions::lookup_task(&filter, since)
-                });
+                };
+                self.add_task(task.serving(&origin));
             }
             if let Some(gift_wraps) = gift_wraps_of(&filter) {
                 let gift_wraps = not_before(gift_wraps, since - GIFT_WRAP_BACKDATING);
-                self.add_task(Task::new(gift_wraps, Direction::Down));
+                self.add_task(Task::new(gift_wraps, Direction::Down).serving(&origin));
             }
-            self.add_task(Task::new(not_before(filter, since), Direction::Down));
+            self.add_task(Task::new(not_before(filter, since), Direction::Down).serving(&origin));
         }
         self.catch_up.tasks.extend(failing);
     }
@@ -189,9 +220,12 @@ impl Synchronisation<'_> {
     /// because they are kept only if their targets are stored.
     fn add_task(&mut self, task: Task) {
         let tasks = &mut self.catch_up.tasks;
+        // A cancelled task is narrowed only to plain filters, so others cannot rely on another filter's task.
+        let is_plain = task.origin.as_deref().is_none_or(sets::is_plain);
         let is_planned = tasks.iter().any(|other| {
             other.direction == task.direction
                 && other.purpose == task.purpose
+                && (is_plain || other.origin == task.origin)
                 && sets::contains(&other.filter, &task.filter)
         });
         match task.purpose {

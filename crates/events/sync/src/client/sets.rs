@@ -48,6 +48,11 @@ pub(super) fn intersection(a: &Filter, b: &Filter) -> Option<Filter> {
     (!common.matches_nothing()).then(|| normalise(common))
 }
 
+/// Returns `false` only if no event can match both filters.
+pub(crate) fn may_overlap(a: &Filter, b: &Filter) -> bool {
+    !is_plain(a) || !is_plain(b) || intersection(a, b).is_some()
+}
+
 /// The filters for the events that `filter` asks for and none of the `others` does.
 pub(super) fn difference(filter: &Filter, others: &[Filter]) -> Vec<Filter> {
     if filter.matches_nothing() || others.iter().any(|other| contains(other, filter)) {
@@ -79,7 +84,7 @@ pub(super) fn restrict(filter: &Filter, allowed: &[Filter]) -> Vec<Filter> {
 }
 
 /// Returns `true` if `outer` asks for every event that `inner` does.
-pub(super) fn contains(outer: &Filter, inner: &Filter) -> bool {
+pub(crate) fn contains(outer: &Filter, inner: &Filter) -> bool {
     intersection(inner, outer).as_ref() == Some(inner)
 }
 

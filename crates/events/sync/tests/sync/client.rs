@@ -1,6 +1,10 @@
 //! The mirror of a client. A sleep on the paused clock returns only when nothing else can happen first.
 
-use std::{collections::BTreeSet, slice};
+mod calls;
+mod changes;
+mod probing;
+
+use std::{collections::BTreeSet, slice, time::Duration};
 
 use esker_events_api::Indexes;
 use esker_events_sync::{
@@ -10,6 +14,7 @@ use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_testing::{
     random::Random,
     relay::{Auth, Fault, Oversize, Rate, Reconciliation},
+    thorough::scaled,
 };
 use tokio::time::{sleep, timeout};
 
@@ -63,6 +68,18 @@ fn served(pair: &Pair) -> usize {
     let events = pair.relay.take_served();
     let ids: BTreeSet<_> = events.iter().map(|event| event["id"].as_str()).collect();
     ids.len()
+}
+
+/// The ids of the events that the mirror has sent, with repetitions.
+fn uploaded(pair: &Pair) -> Vec<String> {
+    let messages = pair.relay.heard("EVENT");
+    let ids = messages.iter().map(|message| message[1]["id"].as_str().unwrap());
+    ids.map(str::to_owned).collect()
+}
+
+/// A number of milliseconds.
+const fn ms(milliseconds: u64) -> Duration {
+    Duration::from_millis(milliseconds)
 }
 
 async fn checkpoints(pair: &Pair) -> Vec<(String, Vec<u8>)> {
@@ -251,12 +268,15 @@ fn matching(events: &[Event], filters: &[Filter]) -> BTreeSet<String> {
 
 #[tokio::test(start_paused = true)]
 async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
-    for seed in 0..12 {
+    for seed in 0..scaled(12, 100) {
         for pair in both_sorts_of_relay() {
-            // The rate limit leaves tasks unfinished when the next change comes.
-            pair.relay
-                .change(|script| script.request_rate = Some(Rate::per_minute(8)));
+            // The rate limit and the delays leave tasks unfinished when the next change comes.
             let mut random = Random::new(seed);
+            pair.relay.change(|script| {
+                script.request_rate = random.once_in(2).then(|| Rate::per_minute(8));
+                script.delay = ms(random.pick(&[0, 150, 900]));
+                script.reconciliation_delay = ms(random.pick(&[0, 0, 6_000]));
+            });
             let mut old_events = |content: &str| -> Vec<Event> {
                 (-18..18)
                     .map(|n| random_event(&mut random, NOW - 9 * DAY + n / 4, content))
@@ -268,11 +288,15 @@ async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
             pair.add_here(&ours).await;
 
             let mut mirror = builder(&pair).start();
+            let mut sent_before_start = 0;
             for step in 0..10 {
                 let downloads = random_filters(&mut random);
                 let uploads = random_filters(&mut random);
                 if random.below(3) == 0 {
                     mirror.stop().await;
+                    // What was on its way still arrives.
+                    sleep(ms(1_000)).await;
+                    sent_before_start = uploaded(&pair).len();
                     pair.clock.advance(HOUR / 2);
                     mirror = builder(&pair).start();
                 }
@@ -280,13 +304,13 @@ async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
                 mirror.set_uploads(uploads.clone());
 
                 let remote_event = random_event(&mut random, pair.clock.now(), "theirs");
-                let local_event = random_event(&mut random, pair.clock.now(), "ours");
+                let local_event = random_event(&mut random, pair.clock.now(), &step.to_string());
                 pair.add_there(slice::from_ref(&remote_event));
                 pair.add_here(slice::from_ref(&local_event)).await;
                 theirs.push(remote_event);
                 ours.push(local_event.clone());
 
-                sleep(MINUTE / 3).await;
+                sleep(ms(random.pick(&[200, 2_500, 20_000]))).await;
                 let context = format!("seed {seed}, step {step}");
                 if random.below(2) == 0 {
                     reaches(&mut mirror, Status::is_up_to_date).await;
@@ -299,6 +323,9 @@ async fn sync_02_generated_changes_and_crashes_lose_nothing_and_leak_nothing() {
                 if !uploads.iter().any(|filter| filter.matches(&local_event)) {
                     assert!(!pair.there().contains(&local_event.id().to_string()), "{context}");
                 }
+
+                let sent = &uploaded(&pair)[sent_before_start..];
+                assert_eq!(sent.len(), BTreeSet::from_iter(sent).len(), "{context}");
             }
         }
     }

@@ -1,0 +1,71 @@
+//! The history of the filters that a client adds while its catch-up is busy (SYNC-12).
+//!
+//! An addition waits behind the other tasks, so that it interrupts none. Only its first page goes ahead,
+//! in turns with the current task, because the user is probably looking at it.
+
+use std::mem;
+
+use super::{CatchUp, Purpose, Task};
+use crate::{Failure, Synchronisation};
+
+/// The most events of the first page. Unlike a reconciliation, it also transfers those that are stored.
+const FIRST_PAGE: u64 = 500;
+
+impl CatchUp {
+    /// Adds a task behind all others.
+    pub(crate) fn enqueue(&mut self, mut task: Task) {
+        task.is_new_addition = task.direction.downloads()
+            && task.purpose == Purpose::Events
+            && !task.is_empty()
+            && self.limits.split_if_too_long(&task.filter).is_none();
+        self.tasks.insert(0, task);
+    }
+
+    /// The index of the addition whose first page is the next step, if it is not the current task's turn.
+    pub(super) fn addition_to_serve(&mut self) -> Option<usize> {
+        let (current, waiting) = self.tasks.split_last_mut()?;
+        current.is_new_addition = false;
+
+        // Progress elsewhere would reset the attempts of a failing task.
+        let may_go_ahead = !self.has_served_addition && self.attempts.taken() == 0;
+        let index = waiting
+            .iter()
+            .rposition(|task| may_go_ahead && task.is_new_addition);
+        self.has_served_addition = index.is_some();
+        index
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Reads the first page of a waiting task, and puts the rest in its place. After a failure, the whole task
+    /// waits for its turn, which knows how to recover.
+    pub(super) async fn read_first_page(&mut self, index: usize) -> Result<(), Failure> {
+        let catch_up = &mut self.catch_up;
+        catch_up.tasks[index].is_new_addition = false;
+        let task = Task {
+            page: Some(FIRST_PAGE.min(catch_up.limits.page)),
+            ..catch_up.tasks[index].clone()
+        };
+
+        // The page must not rely on the events that the current task has found, as that may be cancelled.
+        let work = mem::take(&mut catch_up.work);
+        let handled = mem::take(&mut catch_up.handled);
+        catch_up.tasks.push(task.clone());
+        self.check_for_missing_key(&task);
+        let read = self.read_page(&task).await;
+
+        let catch_up = &mut self.catch_up;
+        catch_up.tasks.pop();
+        catch_up.handled = handled;
+        if let Some(rest) = mem::replace(&mut catch_up.work, work).next {
+            let finished = catch_up.tasks.remove(index);
+            catch_up.tasks.splice(index..index, rest);
+            catch_up.probe.note_finished(finished);
+        }
+
+        match read {
+            Err(Failure::Refused(_)) => Ok(()),
+            other => other,
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Finds out whether a relay reconciles (NIP-77), without making a client's user wait (SYNC-15).
+//!
+//! A relay that ignores the first `NEG-OPEN`, the *probe*, cannot be told from a slow one. Once the answer is
+//! overdue, the catch-up goes on by pages. If the answer still comes, that work is repeated by reconciliation,
+//! which skips the stored events, and finds those that pages cannot reach.
+
+use std::{mem, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{Purpose, Task, reconciliation::FIRST_ANSWER_TIMEOUT, recovery::RECONCILIATION_ATTEMPTS};
+use crate::{
+    Failure, Synchronisation,
+    client::sets,
+    refusal::{Cause, Refusal},
+};
+
+/// The time after which the answer is overdue.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Probe {
+    /// True once the relay has answered late. Its answers are then awaited.
+    is_slow: bool,
+    /// The time at which an overdue answer on this connection is given up.
+    deadline: Option<Instant>,
+    /// The probes that were overdue since the last verdict. A lost connection takes its probe with it.
+    attempts: u32,
+    /// The tasks that have finished since the first of them, in their order.
+    finished: Vec<Task>,
+    /// The number of possible gaps before the first of them.
+    earlier_gaps: usize,
+}
+
+impl Probe {
+    /// The state without an open question.
+    pub(super) fn renewed(&self) -> Self {
+        Self {
+            is_slow: self.is_slow,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        self.deadline.is_some()
+    }
+
+    pub(super) fn note_finished(&mut self, task: Task) {
+        if self.attempts > 0 && !self.repeats(&task) {
+            self.finished.push(task);
+        }
+    }
+
+    /// Returns `true` if repeating the finished tasks also does this one.
+    fn repeats(&self, task: &Task) -> bool {
+        // The order of the other tasks matters, because deletions must follow their targets.
+        self.finished.iter().any(|finished| {
+            [finished.purpose, task.purpose] == [Purpose::Events; 2]
+                && finished.direction == task.direction
+                && sets::contains(&finished.filter, &task.filter)
+        })
+    }
+}
+
+impl Synchronisation<'_> {
+    /// The time after which the answer to a message of a reconciliation is overdue.
+    pub(super) fn probe_patience(&self) -> Duration {
+        let is_probe = self.catch_up.limits.reconciles.is_none() && !self.catch_up.probe.is_slow;
+        if is_probe && self.client.is_some() {
+            PATIENCE
+        } else {
+            Duration::MAX
+        }
+    }
+
+    /// Stops waiting for the first answer of a reconciliation, and returns the failure that ends its step.
+    pub(super) fn leave_unanswered(&mut self, id: &str) -> Failure {
+        self.peer.watch_overdue(id);
+
+        let probe = &mut self.catch_up.probe;
+        if probe.attempts == 0 {
+            probe.earlier_gaps = self.catch_up.possible_gaps.len();
+        }
+        probe.attempts += 1;
+        probe.deadline = Some(Instant::now() + FIRST_ANSWER_TIMEOUT.saturating_sub(PATIENCE));
+        Failure::Refused(Refusal::own(Cause::Transient, "it has not answered yet"))
+    }
+
+    /// Draws the conclusion from an overdue probe, once there is one.
+    pub(crate) fn follow_probe(&mut self) {
+        let has_late_answer = self.peer.take_late_answer();
+        let probe = &mut self.catch_up.probe;
+        let reconciles = &mut self.catch_up.limits.reconciles;
+        if probe.attempts == 0 {
+            return;
+        }
+
+        if has_late_answer || *reconciles == Some(true) {
+            probe.is_slow = true;
+            self.repeat_finished_tasks();
+            return;
+        }
+
+        let is_lost = self.peer.session.is_none();
+        let has_expired = probe.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        if has_expired || is_lost && probe.attempts >= RECONCILIATION_ATTEMPTS {
+            tracing::warn!("the relay ignores reconciliation (NIP-77), so its events are read page by page");
+            *reconciles = Some(false);
+        }
+
+        if *reconciles == Some(false) {
+            *probe = probe.renewed();
+        } else if is_lost {
+            probe.deadline = None;
+        }
+    }
+
+    fn repeat_finished_tasks(&mut self) {
+        self.restart_task();
+        let catch_up = &mut self.catch_up;
+        let renewed = catch_up.probe.renewed();
+        let probe = mem::replace(&mut catch_up.probe, renewed);
+
+        catch_up.possible_gaps.truncate(probe.earlier_gaps);
+        catch_up.tasks.retain(|task| !probe.repeats(task));
+        catch_up.tasks.extend(probe.finished.into_iter().rev());
+        // The filters may have changed since those tasks began.
+        self.cancel_unwanted_tasks();
+        self.plan_added_uploads();
+    }
+}

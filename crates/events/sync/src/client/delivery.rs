@@ -1,0 +1,163 @@
+//! Tells an app what became of the events that it waits for (SYNC-13).
+//!
+//! Only the relay's word counts as delivery. An awaited event without it enters the outbox, whatever the
+//! checkpoint says.
+
+use std::{
+    collections::HashMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use esker_events_api::Error as StoreError;
+use esker_nostr::{Event, EventFields as _, EventId, Filter};
+use tokio::sync::{Notify, oneshot};
+
+use crate::{Error, Seen, Synchronisation};
+
+/// The most awaited events that are read from the store at once.
+const EVENTS_PER_QUERY: usize = 100;
+
+/// What became of an event. See [`ClientMirror::wait_for_delivery`](crate::ClientMirror::wait_for_delivery).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Delivery {
+    /// The relay has accepted the event, or already had it.
+    Accepted,
+    /// The relay has refused the event for this reason, such as `blocked: members only`.
+    Refused(String),
+    /// No upload filter matches the event, so it is not sent.
+    Excluded,
+    /// The store does not have the event. It was never inserted, or is replaced, deleted, expired or ephemeral.
+    NotStored,
+    /// The time ran out, or the mirror has ended, before there was a result. The upload is not cancelled.
+    Pending,
+}
+
+/// The state that a mirror shares with the calls that wait for it.
+#[derive(Default)]
+pub(super) struct Deliveries {
+    state: Mutex<State>,
+    /// Signals a new call to the mirror.
+    pub(super) news: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of calls so far.
+    calls: u64,
+    waiters: HashMap<EventId, Vec<Waiter>>,
+    /// The latest events that the relay has accepted.
+    accepted: Seen,
+}
+
+struct Waiter {
+    call: u64,
+    result: oneshot::Sender<Delivery>,
+}
+
+/// The events for which the calls up to some moment wait.
+#[derive(Default)]
+pub(crate) struct Awaited {
+    ids: Vec<EventId>,
+    last_call: u64,
+}
+
+impl Deliveries {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a channel for the result of each event.
+    pub(super) fn watch(&self, ids: &[EventId]) -> Vec<oneshot::Receiver<Delivery>> {
+        let state = &mut *self.lock();
+        state.calls += 1;
+        state.waiters.retain(|_, waiters| {
+            waiters.retain(|waiter| !waiter.result.is_closed());
+            !waiters.is_empty()
+        });
+
+        let mut receivers = Vec::new();
+        for id in ids {
+            let (result, receiver) = oneshot::channel();
+            if state.accepted.has(*id) {
+                drop(result.send(Delivery::Accepted));
+            } else {
+                let call = state.calls;
+                state
+                    .waiters
+                    .entry(*id)
+                    .or_default()
+                    .push(Waiter { call, result });
+            }
+            receivers.push(receiver);
+        }
+        self.news.notify_one();
+        receivers
+    }
+
+    /// Gives the result of an event to the calls up to `last_call`.
+    fn settle(&self, id: EventId, delivery: &Delivery, last_call: u64) {
+        let mut state = self.lock();
+        if *delivery == Delivery::Accepted {
+            state.accepted.add(id);
+        }
+
+        let mut waiters = state.waiters.remove(&id).unwrap_or_default();
+        for waiter in waiters.extract_if(.., |waiter| waiter.call <= last_call) {
+            // The call may have timed out.
+            drop(waiter.result.send(delivery.clone()));
+        }
+        if !waiters.is_empty() {
+            state.waiters.insert(id, waiters);
+        }
+    }
+}
+
+impl Synchronisation<'_> {
+    /// Passes the relay's answer for an event to the calls that wait for it.
+    pub(crate) fn report_delivery(&self, id: EventId, delivery: &Delivery) {
+        if let Some(client) = &self.client {
+            client.deliveries.settle(id, delivery, u64::MAX);
+        }
+    }
+
+    pub(crate) fn awaited_deliveries(&self) -> Awaited {
+        let state = self.client.as_ref().map(|client| client.deliveries.lock());
+        state.map_or_else(Awaited::default, |state| Awaited {
+            ids: state.waiters.keys().copied().collect(),
+            last_call: state.calls,
+        })
+    }
+
+    /// Puts each awaited event into the outbox, or reports why it is not sent. This also covers the events that
+    /// have left the outbox without an answer.
+    pub(crate) async fn queue_awaited(&mut self, mut awaited: Awaited) -> Result<(), Error> {
+        let Some(client) = &self.client else { return Ok(()) };
+        awaited.ids.retain(|id| self.outbox.get(*id).is_none());
+
+        for ids in awaited.ids.chunks(EVENTS_PER_QUERY) {
+            let filter = Filter::default().ids(ids.iter().copied());
+            let mut stored = HashMap::new();
+            for json in self.store.query([filter].into()).await? {
+                let event =
+                    Event::from_canonical(json).map_err(|error| StoreError::Engine(Box::new(error)))?;
+                stored.insert(event.id(), event);
+            }
+
+            for id in ids {
+                let delivery = match stored.get(id) {
+                    None => Delivery::NotStored,
+                    Some(_) if self.is_from_relay(*id) => Delivery::Accepted,
+                    Some(event) if client.uploads.iter().any(|filter| filter.matches(event)) => {
+                        self.outbox.add(*id);
+                        continue;
+                    }
+                    Some(_) => Delivery::Excluded,
+                };
+                // A later call may follow an insert or a change of filters that this step has not seen.
+                client.deliveries.settle(*id, &delivery, awaited.last_call);
+            }
+        }
+        Ok(())
+    }
+}
