@@ -5,8 +5,7 @@ use esker_relay::internal::Url;
 use super::{Entry, Origin, PRIVATE, Translator, mappings::STRFRY};
 
 /// The differences from both relays.
-const ALWAYS: [&str; 3] = [
-    "Esker adds hints to `EOSE` (NIP-67), and some client libraries then wait forever; see the manual's page on troubleshooting",
+const ALWAYS: [&str; 2] = [
     "Esker carries out requests to vanish (NIP-62), also those among the events that you import, and answers searches (NIP-50)",
     "Esker has further limits, such as `limits.connections_per_ip`, `limits.idle_timeout_ms` and `events.query_secs`",
 ];

@@ -178,7 +178,11 @@ pub(super) static STRFRY: Relay = Relay {
         ("relay.maxFilterLimitCount", "1000000"),
         ("relay.maxPendingOutboundBytes", "33554432"),
     ],
-    fixed: &[("policy.auth_on_demand", "true"), ("limits.limit_extra", "0")],
+    fixed: &[
+        ("policy.auth_on_demand", "true"),
+        ("policy.eose_hints", "false"),
+        ("limits.limit_extra", "0"),
+    ],
     if_absent: &[(
         "relay.auth.restrictedReadKinds",
         "strfry up to 1.1.1 serves private messages to everybody, but Esker only to their authenticated author and \
@@ -301,7 +305,7 @@ pub(super) static NOSTR_RS_RELAY: Relay = Relay {
         ("limits.max_ws_message_bytes", "262144"),
         ("authorization.nip42_auth", "false"),
     ],
-    fixed: &[("limits.limit_extra", "0")],
+    fixed: &[("policy.eose_hints", "false"), ("limits.limit_extra", "0")],
     if_absent: &[
         (
             "authorization.nip42_dms",
