@@ -114,6 +114,7 @@ fn relay_226_the_behaviour_that_a_file_leaves_out_is_kept_or_listed() {
         r#"
         relay { port = 1 } | policy.auth_on_demand = true | strfry accepts clients at any path
         relay { port = 1 } | limits.limit_extra = 0 | requests to vanish
+        relay { port = 1 } | policy.eose_hints = false | requests to vanish
         relay { port = 1 } | limits.filters = 200 | `events.ephemeralEventsLifetimeSeconds = 300` has no
         relay { port = 1 } | limits.outbound_bytes = 33554432 | `events.rejectEphemeralEventsOlderThanSeconds = 60` has no
         relay { port = 1 } | events.private_kinds = "4,1059,21059" | serves private messages to everybody
@@ -124,6 +125,7 @@ fn relay_226_the_behaviour_that_a_file_leaves_out_is_kept_or_listed() {
         info.name = "a" | events.private_kinds = "4,1059,21059" | serves private messages to everybody
         info.name = "a" | limits.created_at_ahead_secs = 900 | any future date
         info.name = "a" | limits.limit_extra = 0 | protected events
+        info.name = "a" | policy.eose_hints = false | protected events
     "#,
     );
 
