@@ -10,7 +10,10 @@ use esker_events_api::{
 };
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_nostr::{Event, EventFields, Filter, Keys};
-use esker_testing::postgres::{Database, Server};
+use esker_testing::{
+    postgres::{Database, Server},
+    wire::Wire,
+};
 
 const MEMORY: u64 = 64 << 20;
 
@@ -322,4 +325,27 @@ async fn store_f19_a_first_query_for_ids_or_profiles_takes_one_statement() {
         }
     }
     assert_eq!(fewest, [1, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_f19_the_filters_of_a_query_share_one_limit_for_those_texts() {
+    let database = Database::new();
+    let long = |author| Arc::new(Keys::from_seed(author).sign::<&str>(0, 1, &[], &"x".repeat(100_000)));
+    let profiles: Vec<_> = (0..30).map(long).collect();
+    relay(&database, 0).await.insert_batch(profiles.clone()).await;
+    let by_id = |profile: &Arc<Event>| Filter::default().ids([profile.id()]);
+
+    // Twenty of these texts fit into 2 MiB.
+    for (count, needs_second) in [(20, false), (21, true)] {
+        let wire = Wire::to(&database.url());
+        let reader = PostgresStore::open(wire.url(), Options::default(), DatabaseOptions::default());
+        let reader = reader.await.unwrap();
+        wire.take_round_trips();
+
+        let found = reader.query(profiles[..count].iter().map(by_id).collect()).await;
+        assert_eq!(found.unwrap().len(), count);
+        let sent = wire.take_round_trips().concat();
+        assert_eq!(sent.contains("WHERE seq = ANY"), needs_second, "{count}");
+    }
 }

@@ -36,7 +36,7 @@ const MOST_ROWS: usize = 100_000;
 /// The most keys of a head.
 const MAX_DEPTH: usize = 1_100;
 
-/// The most bytes of text that one read of heads may bring along, and the most for one event.
+/// The most bytes of text that one statement for heads may bring along, and the most for one event.
 const MOST_TEXT_BYTES: usize = 2 << 20;
 const LONGEST_TEXT: usize = 128 << 10;
 
@@ -177,7 +177,7 @@ impl<'p> HeadRead<'p> {
         self.paths.first().is_some_and(|path| path.index == Index::Lists)
     }
 
-    fn statement(&self, parameters: &mut Parameters<'_>) -> String {
+    fn statement(&self, longest_text: usize, parameters: &mut Parameters<'_>) -> String {
         if self.is_by_tag {
             head_statements::of_tags(
                 self.by_value().map(|paths| paths[0].value).collect(),
@@ -187,9 +187,7 @@ impl<'p> HeadRead<'p> {
         } else if self.is_of_lists() {
             head_statements::of_lists(self.paths, self.depth, self.end, parameters)
         } else {
-            let longest_text = self
-                .has_texts
-                .then(|| LONGEST_TEXT.min(MOST_TEXT_BYTES / self.paths.len().max(1)));
+            let longest_text = self.has_texts.then_some(longest_text);
             head_statements::of_paths(self.paths, self.depth, self.end, longest_text, parameters)
         }
     }
@@ -264,8 +262,12 @@ async fn read(
         }
     };
 
+    let with_texts = reads.iter().filter(|read| read.has_texts);
+    let texts: usize = with_texts.map(|read| read.paths.len()).sum();
+    let longest_text = LONGEST_TEXT.min(MOST_TEXT_BYTES / texts.max(1));
+
     let parts = reads.iter().enumerate().map(|(number, read)| {
-        let keys = read.statement(&mut parameters);
+        let keys = read.statement(longest_text, &mut parameters);
         format!("SELECT {number} AS part, k.* FROM ({keys}) k")
     });
     let parts = parts.collect::<Vec<_>>().join(" UNION ALL ");
