@@ -334,11 +334,11 @@ impl Synchronisation<'_> {
 
     /// Notes a possible gap if the relay may hide the events of a task from a client without keys.
     fn check_for_missing_key(&mut self, task: &Task) {
-        let is_private = |kinds: &SortedList<u16>| PRIVATE.iter().any(|kind| kinds.contains(kind));
-        if task.direction.downloads()
-            && self.peer.lacks_keys()
-            && task.filter.kinds.as_ref().is_some_and(is_private)
-        {
+        let asks_for_private = match &task.filter.kinds {
+            Some(kinds) => PRIVATE.iter().any(|kind| kinds.contains(kind)),
+            None => task.filter.tags.iter().any(|condition| condition.name == 'p'),
+        };
+        if task.direction.downloads() && self.peer.lacks_keys() && asks_for_private {
             self.status.needs_key = true;
             self.note_possible_gap("the relay asks for authentication, so private events may be missing; give their recipient's key");
         }

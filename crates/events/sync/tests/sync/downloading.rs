@@ -319,11 +319,19 @@ async fn relay_46_a_key_gets_the_inbox_that_a_relay_hides_without_a_word() {
     }));
     let wrap = Keys::from_seed(9).sign(1_059, NOW, &[vec!["p", &owner.public().to_string()]], "sealed");
     pair.add_there(&[notes(0..5), vec![wrap.clone()]].concat());
-    let status = pair
-        .try_sync(Down, Filter::default().kinds([1_059]))
-        .await
-        .unwrap();
-    assert!(status.doubts.concat().contains("recipient's key"), "{status}");
+    let mentions = Filter::default().tag('p', [owner.public().to_string()]);
+    for (filter, may_be_private) in [
+        (Filter::default().kinds([1_059]), true),
+        (mentions.clone(), true),
+        (mentions.kinds([1]), false),
+    ] {
+        let status = pair.try_sync(Down, filter).await.unwrap();
+        assert_eq!(
+            status.doubts.concat().contains("recipient's key"),
+            may_be_private,
+            "{status}"
+        );
+    }
     pair.keys = Some(owner);
     assert!(pair.sync(Down).await.is_up_to_date());
     assert!(pair.here().await.contains(&wrap.id().to_string()));
