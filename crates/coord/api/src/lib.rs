@@ -6,7 +6,8 @@
 //! This crate decides names, options, back-off and the times of schedules in plain functions. An [`Engine`] only
 //! stores.
 //!
-//! The crate needs no runtime and no driver (CX-01). Such ids refer to the rules in `docs/contracts/coordination.md`.
+//! The crate has no database driver (CX-01), and needs tokio only for background tasks, such as a worker. Such ids
+//! refer to the rules in `docs/contracts/coordination.md`.
 //!
 //! # Code map
 //!
