@@ -73,7 +73,7 @@ pub enum Error {
     /// (DB-62).
     #[error(
         "the newest writes to {0} are missing: it was copied while in use, or its write-ahead log ({0}-wal) \
-         was removed. Copy it again with `esker backup`, or put the log back. To use it as it is, run \
+         was removed. Copy the original with `esker backup`, or put the log back. To use it as it is, run \
          `esker restore --in-place --store {0}`, or open it once with `accept_missing_log`"
     )]
     MissingLog(PathBuf),

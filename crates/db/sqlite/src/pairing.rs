@@ -16,9 +16,10 @@
 //! 3. A handle's first commit to each log makes a stamp, and so does the last commit before the handle's
 //!    checkpoints. A log from an earlier or a later moment therefore violates invariant 2. Other commits pay nothing.
 //! 4. A file that is not in WAL mode, such as a backup, has no log.
+//! 5. A log that has the first page has at least the file's version of the tables' definitions, whoever wrote it.
 //!
-//! An open fails only if it has proof that invariant 1, 2 or 4 is violated. No crash and no other program's
-//! commit can cause that. Other programs and older releases leave less evidence, and then the log is applied.
+//! An open fails only if it has proof that invariant 1, 2, 4 or 5 is violated. No crash and no other
+//! program's commit can cause that. Other programs and older releases leave less evidence, and then the log is applied.
 
 mod log;
 pub(crate) mod mark;

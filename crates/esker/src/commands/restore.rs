@@ -12,6 +12,7 @@ use esker_backup::{
 };
 use esker_coord::Location;
 use esker_db_sqlite::internal::{ensure_log_present, find_damage};
+use esker_nostr::Filter;
 use esker_relay::internal::{Relay, accept_access, jump, merge, rotate_sessions};
 use serde_json::json;
 use tracing::subscriber::{NoSubscriber, with_default};
@@ -259,13 +260,16 @@ async fn merge_files(
     .await
 }
 
+const LOST_WITH_LOG: &str = "the writes that were only in the missing write-ahead log are lost";
+
 async fn in_place(
     config: &Config,
     previous: Option<&Location>,
     mode: RestoreMode,
 ) -> anyhow::Result<RestoreReport> {
     let mut config = config.clone();
-    config.sqlite.accept_missing_log |= is_older_copy(&config).await?;
+    let lacks_log = is_older_copy(&config).await?;
+    config.sqlite.accept_missing_log |= lacks_log;
     let config = &config;
 
     let mut report = RestoreReport::default();
@@ -280,12 +284,20 @@ async fn in_place(
             rotate_sessions(store.coordination()?).await?;
             store.close().await;
         }
+        if lacks_log {
+            eprintln!("warning: {LOST_WITH_LOG}");
+        }
         report.has_only_jobs = true;
         return Ok(report);
     }
+
     let target = Box::pin(Target::open(config, mode)).await?;
     let restored = target.relay(config)?;
     jump(&restored.1).await?;
+    if lacks_log {
+        let count = restored.0.count([Filter::default()].into()).await?;
+        eprintln!("warning: {LOST_WITH_LOG}; this file has {}", events(count));
+    }
     if let Some(previous) = previous {
         let previous = open_source(config, previous, mode).await;
         let previous = previous.map_err(|error| BackupError::Relay(error.into()));

@@ -176,7 +176,10 @@ fn db_62_the_command_in_the_error_restores_a_whole_copy_and_refuses_a_damaged_on
     let jobs_folder = Folder::new();
     jobs_folder.ok(&["queue", "enqueue", "emails", "{}"]);
 
-    for folder in [relay_folder, jobs_folder] {
+    for (folder, warning) in [
+        (relay_folder, "log are lost; this file has 1 event"),
+        (jobs_folder, "log are lost\n"),
+    ] {
         let mut copy = [&folder.read("esker.db")[..], &[0; 513]].concat();
         folder.write("copy.db", &copy);
         let enqueue = ["queue", "enqueue", "emails", "{}", "--store", "copy.db"];
@@ -195,6 +198,7 @@ fn db_62_the_command_in_the_error_restores_a_whole_copy_and_refuses_a_damaged_on
             restored.stdout.contains("offsets and fences jump ahead"),
             "{restored:?}"
         );
+        assert!(restored.stderr.contains(warning), "{restored:?}");
         folder.ok(&enqueue);
         folder.ok(&["check", "--store", "copy.db"]);
 

@@ -110,45 +110,73 @@ pub(super) fn is_in_frame(database: &Path, frame: u32) -> bool {
     })
 }
 
+/// The evidence in a database file, without its log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct FileState {
+    stamp: u64,
+    /// SQLite's `schema_version`, which every change of a table's definition increases.
+    schema_version: i32,
+}
+
 /// Returns `true` only with proof that the log does not continue the database file.
 pub(super) fn contradicts_log(database: &Path) -> bool {
-    let (Some(id), Some(mut log)) = (of_file_alone(database), Log::open(database)) else {
+    let (Some(file), Some(mut log)) = (of_file_alone(database), Log::open(database)) else {
         return false;
     };
 
     // If the store is in use after all, a checkpoint or a restart may have come between the reads.
-    excludes(&mut log, id).unwrap_or(false)
-        && of_file_alone(database) == Some(id)
+    excludes(&mut log, file).unwrap_or(false)
+        && of_file_alone(database) == Some(file)
         && log::salt(database) == Some(log.salt)
 }
 
-/// The stamp in the database file, without its log. An interrupted checkpoint can leave it unreadable.
-fn of_file_alone(database: &Path) -> Option<u64> {
+/// An interrupted checkpoint can leave the file unreadable without its log.
+fn of_file_alone(database: &Path) -> Option<FileState> {
     let conn = connect_to_file_alone(database).ok()?;
     let check: String = conn
         .query_row("PRAGMA quick_check(esker_schema)", [], |row| row.get(0))
         .ok()?;
-    read(&conn).ok()?.filter(|_| check == "ok")
+    Some(FileState {
+        stamp: read(&conn).ok()?.filter(|_| check == "ok")?,
+        schema_version: conn
+            .query_row("PRAGMA schema_version", [], |row| row.get(0))
+            .ok()?,
+    })
 }
 
-/// Returns `true` if a file that this log continues cannot have the stamp `id`.
-fn excludes(log: &mut Log, id: u64) -> io::Result<bool> {
+/// The `schema_version` in a copy of the database's first page.
+fn schema_version_in(first_page: &[u8]) -> Option<i32> {
+    const OFFSET: usize = 40;
+    first_page
+        .get(OFFSET..)?
+        .first_chunk()
+        .copied()
+        .map(i32::from_be_bytes)
+}
+
+/// Returns `true` if this log cannot continue such a file.
+fn excludes(log: &mut Log, file: FileState) -> io::Result<bool> {
     let salt = log.salt;
     let mut ids = HashSet::new();
     let mut pages_with_stamps = HashSet::new();
     let mut pages_of_other_commits = HashSet::<u32>::new();
     let mut smallest_size = u32::MAX;
+    let mut committed_version = None;
 
     // The frames after the last commit do not count.
     let (mut pages, mut stamps) = (Vec::new(), Vec::new());
+    let mut schema_version = None;
     while let Some(frame) = log.next_frame()? {
+        if frame.page_number == 1 {
+            schema_version = schema_version_in(frame.page);
+        }
         pages.push(frame.page_number);
         stamps.extend(made_in(frame.page, salt).map(|stamp| (frame.page_number, stamp)));
         let Some(size) = frame.commit_size else { continue };
 
         let known = ids.len();
         for (page, stamp) in stamps.drain(..) {
-            if stamp.id == id || stamp.previous == id {
+            if stamp.id == file.stamp || stamp.previous == file.stamp {
                 return Ok(false);
             }
             ids.insert(stamp.id);
@@ -159,6 +187,12 @@ fn excludes(log: &mut Log, id: u64) -> io::Result<bool> {
         }
         pages.clear();
         smallest_size = smallest_size.min(size);
+        committed_version = committed_version.max(schema_version);
+    }
+
+    // A log from before an upgrade may have no stamp, and would put the old tables' pages into the new ones.
+    if committed_version.is_some_and(|version| version < file.schema_version) {
+        return Ok(true);
     }
 
     // Another program may have replaced or removed the row, for example by restoring a backup into the open store.

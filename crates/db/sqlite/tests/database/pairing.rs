@@ -77,6 +77,24 @@ async fn db_60_the_file_of_a_stopped_store_is_complete_once_its_earlier_log_is_r
     assert_eq!(notes(&copy), [1, 2]);
 }
 
+#[tokio::test]
+async fn db_60_a_log_without_stamps_is_refused_if_the_file_has_newer_tables() {
+    for is_upgraded in [false, true] {
+        let fx = busy().await;
+        fx.db.close().await;
+        let older = Connection::open(fx.path()).unwrap();
+        older.execute_batch("CREATE TABLE grows_the_file (x)").unwrap();
+        let copy = crashed(&fx);
+        if is_upgraded {
+            older.execute_batch("ALTER TABLE grows_the_file ADD y").unwrap();
+        }
+        drop(older);
+
+        copy_file(&fx.path(), &copy);
+        assert_eq!(opens(&copy).await, !is_upgraded);
+    }
+}
+
 #[cfg(all(target_os = "linux", not(esker_portable)))]
 #[tokio::test]
 async fn db_60_a_copy_by_sqlite_refuses_any_log() {
