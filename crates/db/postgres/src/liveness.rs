@@ -8,11 +8,13 @@
 //! Connections usually go silent together, so one timeout discards all others. A call then does not wait for each in turn.
 
 use std::{
+    pin::pin,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
-use tokio::time::{Instant, timeout};
+use futures_util::future::{Either, select};
+use tokio::time::timeout;
 use tokio_postgres::{Client, Row};
 
 use crate::{Database, Error, Parameter, Planner, standbys::patience};
@@ -29,25 +31,41 @@ pub fn ping_idle_connections(database: &Database) {
     manager.liveness.is_enabled.store(true, Relaxed);
 }
 
-/// Runs a read that takes the server almost no time, and that other work queues behind. If it gets no answer
-/// within a few seconds, it is repeated on a new connection, with the rest of the operation's time.
+/// Runs a read that takes the server almost no time, and that other work queues behind. While it has no answer, it is
+/// repeated on a new connection every few seconds. The first attempt goes on meanwhile, because it may only be slow.
 pub async fn read_promptly(
     database: &Database,
     planner: Planner,
     template: &str,
     parameters: &[Parameter<'_>],
 ) -> Result<Vec<Row>, Error> {
-    let connections = &database.shared().connections;
-    let deadline = connections.deadline();
-    let first = database.read_planned(planner, patience(database), template, parameters);
-    let first = first.await;
-
-    let left = deadline.saturating_duration_since(Instant::now());
-    if !matches!(first, Err(Error::Timeout { .. })) || left.is_zero() {
-        return first;
+    let patience = patience(database);
+    let read = |limit| database.read_planned(planner, limit, template, parameters);
+    let mut first = pin!(read(Duration::MAX));
+    if let Ok(rows) = timeout(patience, &mut first).await {
+        return rows;
     }
-    connections.pool.manager().liveness.note_silence();
-    Box::pin(database.read_planned(planner, left, template, parameters)).await
+
+    let repeats = Box::pin(async {
+        loop {
+            // This also discards the connection of each attempt that is dropped.
+            database
+                .shared()
+                .connections
+                .pool
+                .manager()
+                .liveness
+                .note_silence();
+            // The inner limit cancels the statement. The outer one also covers the attempt to connect.
+            match timeout(2 * patience, read(patience)).await {
+                Ok(Err(Error::Timeout { .. })) | Err(_) => {}
+                Ok(rows) => return rows,
+            }
+        }
+    });
+    match select(first, repeats).await {
+        Either::Left((rows, _)) | Either::Right((rows, _)) => rows,
+    }
 }
 
 /// Decides whether the connections of one pool can still be used.

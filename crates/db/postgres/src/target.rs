@@ -33,6 +33,9 @@ pub(crate) struct Target {
     roles: &'static [Role],
     /// True if the servers are tried in random order (`load_balance_hosts`).
     shuffles: bool,
+    /// True if `connect_timeout` covers the whole attempt to connect, and not only the TCP handshake. A single server gets
+    /// more time unless the URL sets that timeout, because it may be a pooler or a server that is waking.
+    limits_login: bool,
     /// False if opening must not create or upgrade tables (DB-29).
     pub(crate) migrates: bool,
     /// The schema to use instead of the usual one if it holds a store (WORK-19).
@@ -122,6 +125,7 @@ impl Target {
                 if uses_tls { mode } else { Verify::Disable },
                 &info,
             )?),
+            limits_login: servers.len() > 1 || info.get("connect_timeout").is_some(),
             servers,
             roles: info
                 .choice("target_session_attrs", ROLES)?
@@ -187,10 +191,10 @@ impl Target {
         let mut reasons = Vec::new();
         let mut at_limit = None;
         for (role, server) in self.attempts() {
-            let attempt = if self.servers.len() == 1 {
-                Some(server.connect(&self.tls, role).await)
-            } else {
+            let attempt = if self.limits_login {
                 server.connect_in_time(&self.tls, role).await
+            } else {
+                Some(server.connect(&self.tls, role).await)
             };
             let reason = match attempt {
                 Some(Ok(Some(connected))) => return Ok(connected),

@@ -394,6 +394,10 @@ fn relay_78_settings_of_postgres_that_can_lose_events_are_named() {
     report.has("sizing", "ok", "KiB");
     report.has("connections", "warning", "max_connections");
     report.has("read replica", "warning", "not a standby");
+
+    let all_servers = format!("postgres.read_urls={url},postgres://postgres@127.0.0.1:1/none");
+    let report = examine(&folder, &["--store", &url, "--set", &all_servers]);
+    report.has("read replica", "ok", "is the primary");
 }
 
 #[tokio::test(flavor = "multi_thread")]

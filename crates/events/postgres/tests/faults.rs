@@ -306,6 +306,20 @@ async fn db_66_a_store_replaces_connections_that_have_gone_silent() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn db_66_a_read_that_began_in_an_outage_succeeds_after_it() {
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = open_behind(&wire, &database, "100ms").await;
+
+    wire.stall();
+    let looking = tokio::spawn(async move { store.contains(vec![event(1, 1, &[]).id()]).await });
+    poll_while!(wire.made_while_stalled() < 3, sleep(MOMENT).await);
+    wire.mend();
+    assert_eq!(looking.await.unwrap().unwrap(), [false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn db_66_a_look_for_duplicates_that_is_only_slow_succeeds() {
     let database = Database::new();
     let wire = Wire::to(&database.url());

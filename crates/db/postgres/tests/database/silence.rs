@@ -279,6 +279,28 @@ async fn db_43_a_process_waits_for_a_silent_host_only_once() {
     assert!((1..=1 + checks).contains(&wire.made_while_stalled()));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_43_a_single_host_has_a_limit_for_its_login_only_if_the_url_sets_one() {
+    let database = postgres::Database::new();
+    let wire = Wire::to(&database.url());
+    wire.stall();
+    let open = async |parameters: &str| {
+        let options = Options {
+            connect_timeout: Duration::from_millis(100),
+            operation_timeout: Duration::from_secs(1),
+            ..Options::default()
+        };
+        let opened = Database::open(&format!("{}{parameters}", wire.url()), options, &[]).await;
+        opened.err().unwrap().to_string()
+    };
+
+    let limited = open("?connect_timeout=100ms").await;
+    assert!(limited.contains("it did not answer in time"), "{limited}");
+    let unlimited = open("").await;
+    assert!(unlimited.contains("did not answer within 1s"), "{unlimited}");
+}
+
 /// Returns `true` if a new handle connects through the wire.
 async fn uses_first_host(url: &str, wire: &Wire) -> bool {
     let Ok(handle) = Database::open(url, Options::default(), &[]).await else {

@@ -1,6 +1,9 @@
 //! The settings of PostgreSQL that Esker's guarantees and speed depend on (RELAY-78).
 
-use std::{collections::HashMap, time::SystemTime};
+use std::{
+    collections::HashMap,
+    time::{Duration, SystemTime},
+};
 
 use esker_coord::{Store, postgres::PostgresEngine};
 use esker_coord_api::internal::{HeldSnapshot, old_snapshot};
@@ -9,6 +12,7 @@ use esker_db_postgres::{
     internal::{MIGRATE_ADVICE, check_standbys, grant_advice},
     tokio_postgres::{error::SqlState, types::Type},
 };
+use tokio::time::timeout;
 
 use super::{
     Check, Finding, Status, clock,
@@ -32,6 +36,7 @@ const REPLICA: Check = Check("read replica");
 const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT name, setting FROM pg_settings \
     UNION ALL SELECT 'source of ' || name, source FROM pg_settings WHERE setting = 'off' \
     UNION ALL SELECT 'current_user', current_user::text \
+    UNION ALL SELECT 'started', date_part('epoch', pg_postmaster_start_time())::text \
     UNION ALL SELECT 'role_in_database', format('%I IN DATABASE %I', session_user, current_database()) \
     UNION ALL SELECT 'may_vacuum', (pg_has_role(c.relowner, 'USAGE') OR pg_has_role(d.datdba, 'USAGE') \
     OR CASE WHEN current_setting('server_version_num')::int >= 170000 \
@@ -53,12 +58,15 @@ const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT nam
 const NO_CONNECTION_LEFT: &str = "no connection is free: lower `pool_size` in the URLs of the other \
     processes, or raise the role's `CONNECTION LIMIT` or the server's `max_connections`";
 
+/// A frozen standby accepts connections, and would delay the report by two operation timeouts.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(15);
+
 const GIB: u64 = 1 << 30;
 
 /// A server's settings and state.
 struct Server {
     settings: HashMap<String, String>,
-    skew: std::time::Duration,
+    skew: Duration,
     is_standby: bool,
     wakes: WakeMode,
     pool_size: usize,
@@ -70,7 +78,16 @@ struct Server {
 
 /// Checks a primary and its standbys. `start` is the command that starts the relay, if there is one.
 pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<Finding> {
-    let mut findings = match Server::ask(url).await {
+    let primary = Server::ask(url).await;
+    // A list of all servers follows the changes of their roles.
+    let listed_primary = primary.as_ref().ok().filter(|_| read_urls.len() > 1);
+    let mut replicas = Vec::new();
+    for (number, url) in (1..).zip(read_urls) {
+        let server = timeout(REPLICA_TIMEOUT, Server::ask(url)).await;
+        replicas.push(replica(number, server.ok(), listed_primary));
+    }
+
+    let mut findings = match primary {
         Ok(server) => vec![
             server.store(),
             server.durability(),
@@ -120,9 +137,7 @@ pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<
             std::iter::once(store).chain(rest).collect()
         }
     };
-    for (number, url) in (1..).zip(read_urls) {
-        findings.push(replica(number, Server::ask(url).await));
-    }
+    findings.extend(replicas);
     findings
 }
 
@@ -139,12 +154,23 @@ pub(super) async fn remedy_for_unreadable(url: &str, error: &str) -> String {
     "check the URL in --store or ESKER_STORE; its database and its role must exist".to_owned()
 }
 
-fn replica(number: usize, server: Result<Server, Error>) -> Finding {
+/// `server` is `None` if it has not answered in time.
+fn replica(number: usize, server: Option<Result<Server, Error>>, listed_primary: Option<&Server>) -> Finding {
+    const START_IT: &str = "start the standby, or remove the entry";
     let name = format!("entry {number} of `postgres.read_urls`");
+    let Some(server) = server else {
+        return REPLICA
+            .warning(format!("{name} has not answered for {REPLICA_TIMEOUT:?}"))
+            .remedy(START_IT);
+    };
+
     match server {
-        Err(error) => REPLICA
-            .warning(format!("{name}: {error}"))
-            .remedy("start the standby, or remove the entry"),
+        Err(error) => REPLICA.warning(format!("{name}: {error}")).remedy(START_IT),
+        Ok(server)
+            if listed_primary.is_some_and(|primary| primary.text("started") == server.text("started")) =>
+        {
+            REPLICA.ok(format!("{name} is the primary, and is used once it is a standby"))
+        }
         Ok(server) if !server.is_standby => REPLICA
             .warning(format!("{name} is not a standby"))
             .remedy("remove the entry"),
@@ -405,7 +431,7 @@ mod tests {
             settings: settings
                 .map(|(name, value)| (name.to_owned(), value.to_string()))
                 .into(),
-            skew: std::time::Duration::ZERO,
+            skew: Duration::ZERO,
             is_standby: false,
             wakes: WakeMode::Listening,
             pool_size: 1,
