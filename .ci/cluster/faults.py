@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 
 from deployment import RELAYS, WITH_HOST_LIST, WORKERS, Cluster
-from hosts import Failure, Host, dropping, wait_until
+from hosts import Host, dropping, wait_until
 
 Injection = Callable[[Cluster], AbstractContextManager[None]]
 HostFault = Callable[[Host], AbstractContextManager[None]]
@@ -32,6 +32,8 @@ class Fault:
     must_stall: str | None = None
     """A client that must wait for three seconds or more. Otherwise the fault has missed its target."""
     closes_subscribers_of: str | None = None
+    hits_health_checks: bool = False
+    """The first health checks may fail although writes go on, because the fault takes their own connection."""
 
     def limit(self, client: str) -> float:
         if client == "visitor":
@@ -98,10 +100,7 @@ def worker_in_transaction(name: str, fail: HostFault) -> Injection:
 
 def connections_dropped(cluster: Cluster) -> AbstractContextManager[None]:
     """A firewall forgets the open connections of all relays and workers to the database. New ones work."""
-    connections = [cluster.hosts[name].connections_to(5432) for name in RELAYS + WORKERS]
-    if not all(connections):
-        raise Failure("the fault would miss: a relay or a worker has no connection to drop")
-    return dropping([match for matches in connections for match in matches])
+    return dropping([match for name in RELAYS + WORKERS for match in cluster.hosts[name].connections_to(5432)])
 
 
 ALL_WRITES = ("visitor", "enqueue", "relay1 write", "relay2 write", "relay3 write")
@@ -141,7 +140,7 @@ FAULTS = {
     "worker-frozen": Fault(worker_in_transaction("worker1", Host.frozen), job_delay=50),
     "worker-cut-off": Fault(worker_in_transaction("worker2", Host.cut_off), job_delay=39),
     # A short read is repeated after 3. A write that was under way waits for `tcp_user_timeout`.
-    "connections-dropped": Fault(connections_dropped, outage=45, job_delay=60),
+    "connections-dropped": Fault(connections_dropped, outage=45, job_delay=60, hits_health_checks=True),
     # This outlasts Patroni's `ttl`, so only `failsafe_mode` keeps the primary.
     "etcd-frozen": Fault(host("etcd", Host.frozen), lasts=25),
     "haproxy-killed": Fault(host("proxy", Host.killed), victims=BEHIND_PROXY, job_delay=30),

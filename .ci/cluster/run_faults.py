@@ -86,7 +86,7 @@ def apply(fault: Fault, cluster: Cluster, traffic: Traffic) -> list[str]:
         *problems,
         *(f"the service on {name} has exited" for name, host in cluster.hosts.items() if host.has_exited()),
         *verdicts.outages(fault, traffic, period),
-        *verdicts.health_checks(traffic, period),
+        *verdicts.health_checks(fault, traffic, period),
         *verdicts.losses(cluster, traffic, period),
     ]
 

@@ -34,7 +34,7 @@ def outages(fault: Fault, traffic: Traffic, period: Period) -> Iterator[str]:
         yield f"the fault has missed: {fault.must_stall} did not wait"
 
 
-def health_checks(traffic: Traffic, period: Period) -> Iterator[str]:
+def health_checks(fault: Fault, traffic: Traffic, period: Period) -> Iterator[str]:
     """A relay must fail its checks while it cannot write, and pass them while it can."""
     for (relay, path), probe in traffic.health_checks.items():
         gaps = traffic.new_writes[relay].gaps(period.began - 2 * HEALTH_LAG, period.ended)
@@ -45,6 +45,7 @@ def health_checks(traffic: Traffic, period: Period) -> Iterator[str]:
                 continue
             is_inside = any(a + HEALTH_LAG < check.began and check.ended < b - HEALTH_LAG for a, b in stalls)
             is_near = any(a - HEALTH_LAG < check.ended and check.began < b + HEALTH_LAG for a, b in stalls)
+            is_near |= fault.hits_health_checks and check.began < period.began + HEALTH_LAG
             if is_inside if check.succeeded else not is_near:
                 wrong[check.succeeded].append(f"{check.began - period.began:.0f}")
         if wrong[True]:
