@@ -139,7 +139,7 @@ FAULTS = {
     "worker-killed": Fault(worker_in_transaction("worker1", Host.killed), job_delay=20),
     "worker-frozen": Fault(worker_in_transaction("worker1", Host.frozen), job_delay=50),
     "worker-cut-off": Fault(worker_in_transaction("worker2", Host.cut_off), job_delay=39),
-    # A short read is repeated after 3. A write that was under way waits for `tcp_user_timeout`.
+    # A short read is repeated after 3. A write waits for `tcp_user_timeout`.
     "connections-dropped": Fault(connections_dropped, outage=45, job_delay=60, hits_health_checks=True),
     # This outlasts Patroni's `ttl`, so only `failsafe_mode` keeps the primary.
     "etcd-frozen": Fault(host("etcd", Host.frozen), lasts=25),
