@@ -36,7 +36,7 @@ pub(crate) struct Subscription {
     pub(crate) refusal: Option<String>,
     /// The wanted filter whose subscription the relay has refused last.
     refused: Option<Arc<Filter>>,
-    /// True from an interruption until all parts are open again. A change of filters is no interruption.
+    /// True from an interruption until all parts are open again. A change of filters is not an interruption.
     pub(crate) has_gap: bool,
     /// True if the relay may still have subscriptions for earlier filters.
     has_outdated: bool,

@@ -350,7 +350,7 @@ fn open(path: &Path, read_only: bool) -> Result<String, Error> {
     found
 }
 
-/// How often the cases have occurred that a history may lack.
+/// Counts the cases that a single history may lack.
 #[derive(Default, Debug)]
 struct Counts {
     earlier_logs_refused: AtomicUsize,

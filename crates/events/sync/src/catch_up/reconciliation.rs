@@ -122,7 +122,7 @@ impl Synchronisation<'_> {
         if self.catch_up.work.comparison.is_none() && self.catch_up.limits.reconciles == Some(true) {
             self.peer.close_later("NEG-CLOSE", &id);
         }
-        // An overdue answer is no refusal. The task stays, and the next step reads a page of it.
+        // An overdue answer is not a refusal. The task stays, and the next step reads a page of it.
         if self.catch_up.probe.is_overdue() {
             return Ok(());
         }
