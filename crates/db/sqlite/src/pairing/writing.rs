@@ -110,7 +110,7 @@ fn block_checkpoints(shared: &Shared) -> Option<Connection> {
     Some(reader)
 }
 
-/// What a connection remembers of the stamps before its checkpoints.
+/// Tracks the stamps that a connection makes before its checkpoints.
 pub(crate) struct Stamper {
     /// The rows that these stamps have changed.
     changes: Cell<u64>,

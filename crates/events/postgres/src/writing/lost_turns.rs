@@ -20,7 +20,7 @@ use crate::BY_INDEX;
 const FIND_MARK: &str =
     "SELECT FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint << 32 | objid::bigint = $1";
 
-/// What a health check knows about the turns of one handle.
+/// The mark and the last progress of one handle's turns, for health checks.
 pub(super) struct TurnWatch {
     mark: i64,
     /// The statements that begin each turn's transaction.

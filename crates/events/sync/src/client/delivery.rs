@@ -17,7 +17,7 @@ use crate::{Error, Seen, Synchronisation};
 /// The most awaited events that are read from the store at once.
 const EVENTS_PER_QUERY: usize = 100;
 
-/// What became of an event. See [`ClientMirror::wait_for_delivery`](crate::ClientMirror::wait_for_delivery).
+/// The result of an upload. See [`ClientMirror::wait_for_delivery`](crate::ClientMirror::wait_for_delivery).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Delivery {
