@@ -5,6 +5,8 @@
 
 It reports a changed type in a signature, a lost re-export from another crate, and a new type that could never gain a field.
 A crate with `#![doc(hidden)]` is internal: only the items that other crates re-export from it are compared.
+The other crates whose documentation begins with "Internal to Esker" are frozen: a new path there must lead to an item that a
+crate for users exports.
 """
 
 import hashlib
@@ -36,6 +38,11 @@ class Item:
     @property
     def is_hidden(self) -> bool:
         return "doc(hidden)" in json.dumps(self.data["attrs"])
+
+    @property
+    def identity(self) -> tuple[int, int]:
+        """The same for all paths that lead to this item."""
+        return id(self.crate), self.data["id"]
 
     def others(self, ids: list[int | None]) -> list["Item"]:
         index = self.crate["index"]
@@ -97,6 +104,9 @@ class Api:
 
     def __init__(self, folder: Path) -> None:
         self.crates: dict[str, Json] = {file.stem: json.loads(file.read_text()) for file in folder.glob("*.json")}
+        self.roots: dict[str, Item] = {
+            name: Item(crate, crate["index"][str(crate["root"])]) for name, crate in self.crates.items()
+        }
         self.definitions: dict[tuple[str, ...], Item] = {
             (summary["kind"], *summary["path"]): Item(crate, crate["index"][id_])
             for crate in self.crates.values()
@@ -113,9 +123,12 @@ class Api:
 
     def paths(self, with_hidden: bool) -> dict[str, Item]:
         """Hidden items are not promised, unless they are hidden because they are deprecated."""
-        roots = {name: Item(crate, crate["index"][str(crate["root"])]) for name, crate in self.crates.items()}
-        roots = {name: root for name, root in roots.items() if not root.is_hidden}
+        roots = {name: root for name, root in self.roots.items() if not root.is_hidden}
         return dict(found for name, root in roots.items() for found in self.walk(name, root, with_hidden))
+
+    def is_in_internal_crate(self, path: str) -> bool:
+        crate_name = path.partition(" ")[0].partition("::")[0]
+        return str(self.roots[crate_name].data["docs"]).startswith("Internal to Esker")
 
     def walk(self, path: str, item: Item, with_hidden: bool) -> Iterator[tuple[str, Item]]:
         is_crate = item.kind == "module" and item.inner["is_crate"]
@@ -163,7 +176,12 @@ def problems(released: Release, current: Api) -> Iterator[str]:
             yield f"{path} is gone: keep it, and deprecate it"
         elif now[path].signature() != signature:
             yield f"{path} has other types: keep it, and add the new form under another name"
-    for path, item in current.paths(with_hidden=False).items():
+
+    public = current.paths(with_hidden=False)
+    for_users = {item.identity for path, item in public.items() if not current.is_in_internal_crate(path)}
+    for path, item in public.items():
+        if path not in released.signatures and item.identity not in for_users:
+            yield f"{path} is new in an internal crate: move it to `internal`, hide it, or export it from a front crate"
         if item.is_exhaustive() and item.data["name"] not in released.exhaustive and not item.data["deprecation"]:
             yield f"{path} is new and can never grow: make it #[non_exhaustive], or give it a private field"
 

@@ -1,4 +1,4 @@
-"""Tries signatures.py on two tiny crates: `front`, and `inner`, which is internal as a whole."""
+"""Tries signatures.py on two tiny crates: `front`, and `inner`, which is either hidden as a whole or frozen."""
 
 import subprocess
 import sys
@@ -8,6 +8,8 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ITEM = "pub fn open(_: u8) {}"
+HIDDEN = "#![doc(hidden)]"
+FROZEN = "//! Internal to Esker.\n"
 
 
 def signatures(*arguments):
@@ -16,10 +18,10 @@ def signatures(*arguments):
 
 
 class InternalCrates(unittest.TestCase):
-    def document(self, front, inner=""):
+    def document(self, front, inner="", header=HIDDEN):
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (folder / "front.rs").write_text(front)
-        (folder / "inner.rs").write_text(f"#![doc(hidden)] {inner}")
+        (folder / "inner.rs").write_text(f"{header} {inner}")
         for command in [
             ["rustc", "inner.rs", "--emit=metadata"],
             [HERE / "rustdoc-json", "inner.rs", "--out-dir=."],
@@ -53,6 +55,27 @@ class InternalCrates(unittest.TestCase):
     def test_rel_01_a_released_crate_cannot_become_internal(self):
         found = self.problems(self.document(""), self.document("#![doc(hidden)]"))
         self.assertEqual(found, ["front (module) is gone"])
+
+    def test_rel_01_a_frozen_crate_gains_only_what_a_front_crate_exports(self):
+        types = "pub struct Exported(()); pub struct Engine(());"
+        released = self.document("pub use inner::Exported;", types, FROZEN)
+        additions = f"""
+            {ITEM}
+            pub fn helper() {{}}
+            impl Exported {{ pub fn new_method() {{}} }}
+            impl Engine {{ pub fn new_method() {{}} #[doc(hidden)] pub fn hidden() {{}} }}
+            #[doc(hidden)] pub mod internal {{ pub fn anything() {{}} }}
+        """
+        front = "pub use inner::{Exported, open as renamed}; pub fn own() {}"
+        expected = [
+            "inner::Engine::new_method (function) is new in an internal crate",
+            "inner::helper (function) is new in an internal crate",
+        ]
+        self.assertEqual(self.problems(released, self.document(front, types + additions, FROZEN)), expected)
+
+    def test_rel_01_a_new_internal_crate_must_be_hidden(self):
+        found = self.problems(self.document(""), self.document("", "", FROZEN))
+        self.assertEqual(found, ["inner (module) is new in an internal crate"])
 
 
 if __name__ == "__main__":
