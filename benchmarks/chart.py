@@ -31,7 +31,7 @@ def draw(root: Path) -> str:
     return pages.chart(
         {
             "A browser's first screens per second, 1 million events": relay_bars(relays, SCREENS),
-            "Events verified and added to that store per second": relay_bars(relays, INGEST),
+            "Events added to that store per second, in bursts of 20,000": relay_bars(relays, INGEST),
             "Python jobs per second on PostgreSQL": job_bars(jobs, "Python"),
             "Node jobs per second on PostgreSQL": job_bars(jobs, "Node"),
         }

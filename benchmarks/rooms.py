@@ -124,8 +124,10 @@ def copy(source: harness.Store, target: harness.Store) -> None:
         harness.run(harness.postgres_program("psql"), "-Xqc", statement, f"{server}/postgres")
 
 
-def measure(plain: harness.Store, rooms: harness.Store, events: int, engine: str, table: pages.Table) -> float:
-    """Adds an engine's columns, and returns its largest ratio."""
+def measure(
+    plain: harness.Store, rooms: harness.Store, events: int, engine: str, table: pages.Table, upgrade: pages.Table
+) -> float:
+    """Adds an engine's columns to both tables, and returns its largest ratio."""
     corpus, private = plain.folder / "corpus.jsonl", plain.folder / "private.jsonl"
     harness.run(plain.program, "bench", "corpus", "--unsigned", "--events", events, corpus)
     authors, notes = write_private(corpus, private, events)
@@ -135,7 +137,7 @@ def measure(plain: harness.Store, rooms: harness.Store, events: int, engine: str
     rooms.run("import", "--no-verify", private)
     private.unlink()
     seconds = sum(rooms.seconds("room", "adopt", room, "--admin", authors[0], *ROOMS_ON) for room in ROOMS)
-    table.add("giving the stored events their audiences, s", f"{engine}, with rooms", seconds)
+    upgrade.add("giving the stored events their audiences", engine, seconds)
     for store in (plain, rooms):
         store.run("reindex")
         store.vacuum()
@@ -157,7 +159,10 @@ def main() -> None:
     parser.add_argument("--events", type=int, default=1_000_000, help="the public events, and the private ones")
     parser.add_argument("--only", choices=[SQLITE, POSTGRES], help="measure one engine, and change no page")
     args = parser.parse_args()
-    program, table, worst = harness.build(args.program), pages.Table("p50, ms"), 0.0
+    program = harness.build(args.program)
+    table = pages.Table("p50, ms")
+    upgrade = pages.Table("once, s")
+    worst = 0.0
     with harness.postgres(args.folder) as server:
         for engine in [args.only] if args.only else [SQLITE, POSTGRES]:
             url = server if engine == POSTGRES else None
@@ -165,10 +170,11 @@ def main() -> None:
                 harness.new_store(program, args.folder, url) as plain,
                 harness.new_store(program, args.folder, url) as rooms,
             ):
-                worst = max(worst, measure(plain, rooms, args.events, engine, table))
-    print(table.markdown())
+                worst = max(worst, measure(plain, rooms, args.events, engine, table, upgrade))
+    text = f"{table.markdown()}\n\n{upgrade.markdown()}"
+    print(text)
     if not args.only:
-        pages.write_blocks(args.root, {"rooms": table.markdown()}, pages.BENCHMARKS_PAGE)
+        pages.write_blocks(args.root, {"rooms": text}, pages.BENCHMARKS_PAGE)
     if worst > MOST:
         sys.exit(f"a request takes {worst:.1f} times as long beside rooms")
 
