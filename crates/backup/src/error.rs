@@ -2,7 +2,10 @@
 
 use std::{io, path::PathBuf};
 
-use esker_relay::ServiceError;
+use esker_relay::{
+    ServiceError,
+    internal::{CommandError, CopyError},
+};
 use esker_support::format::bytes;
 
 pub type Result<T, E = BackupError> = std::result::Result<T, E>;
@@ -45,4 +48,16 @@ pub enum BackupError {
     Coordination(#[from] esker_coord::Error),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl From<CommandError> for BackupError {
+    fn from(error: CommandError) -> Self {
+        Self::Relay(error.into())
+    }
+}
+
+impl From<CopyError> for BackupError {
+    fn from(error: CopyError) -> Self {
+        Self::Relay(error.into())
+    }
 }

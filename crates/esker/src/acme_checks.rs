@@ -1,4 +1,5 @@
-//! Reasons in the configuration why a certificate authority will fail to validate the relay, for `init` and `doctor` (RELAY-193).
+//! Finds reasons in the configuration why a certificate authority will fail to validate the relay, for `init` and `doctor`
+//! (RELAY-193).
 //!
 //! They are only warnings, because a private authority or a forwarded port can make such a configuration work.
 
@@ -28,10 +29,12 @@ pub(crate) fn warn(config: &Config) {
     }
 }
 
+/// Warns if the URL's host name cannot be in the public DNS.
 pub(crate) fn check_name(url: &PublicUrl) -> Option<Finding> {
     if url.has_public_name() {
         return None;
     }
+
     let remedy = if url.top_level_domain() == Some("onion") {
         "use a `ws://` URL without `tls.acme`, since Tor already encrypts the connection"
     } else {
@@ -44,6 +47,7 @@ pub(crate) fn check_name(url: &PublicUrl) -> Option<Finding> {
     Some(Check("ACME name").warning(found).remedy(remedy))
 }
 
+/// Warns if the relay listens on neither of the ports on which an authority validates.
 pub(crate) fn check_port(config: &Config, url: &PublicUrl) -> Option<Finding> {
     let has_port = |address: Option<&str>, port: &str| address.is_some_and(|address| address.ends_with(port));
     if url.port == 443
@@ -52,6 +56,7 @@ pub(crate) fn check_port(config: &Config, url: &PublicUrl) -> Option<Finding> {
     {
         return None;
     }
+
     let found = format!(
         "a certificate authority validates only on port 443 or 80, but `relay.url` has port {}",
         url.port

@@ -1,8 +1,11 @@
-//! Commands on the settings that operators change: opening them, and reporting a change (RELAY-44).
+//! The parts that all commands on a relay's settings share: opening the store, and reporting a change (RELAY-44).
+//!
+//! A *change* is one numbered edit of the settings by an operator, such as a ban. It is in force once it is stored.
+//! Hiding, restoring or deleting the events that it affects takes longer, and is called *carrying it out*.
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use esker_events_api::{EventStore, Options, audience::held};
 use esker_events_memory::MemoryStore;
 use esker_nostr::{Filter, nip19};
@@ -25,11 +28,13 @@ use crate::{
 /// The time after which a command says what it waits for.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(10);
 
+/// The error for a change that newer ones have pushed out of the history.
 const UNLISTED: &str = "the change is no longer listed";
 
-/// The settings of the configured store.
+/// The settings of the configured store, as a command sees them.
 pub(crate) struct Settings {
     pub(crate) relay: Administration,
+    /// Print JSON instead of text.
     pub(crate) json: bool,
 }
 
@@ -58,10 +63,12 @@ pub(crate) async fn open_for(config: &Config, access: Access) -> anyhow::Result<
     } else {
         store::open(config, Purpose::Events, access).await?
     };
+
     let coordination = match store.coordination() {
         Ok(coordination) => coordination.clone(),
         Err(_) => esker_coord::open("memory:").await?,
     };
+
     let relay =
         Administration::open(Arc::clone(store.events()), coordination, policies::rules(config)).await?;
     Ok((store, relay))
@@ -76,8 +83,10 @@ pub(crate) fn relay(config: &Config, store: &OpenStore) -> anyhow::Result<Relay>
     ))
 }
 
-/// The access for a change that may be a relay's first. It creates the store only if `trial` succeeds on an
-/// empty one in memory, and the relay has none in another folder (RELAY-80).
+/// Chooses the access for a change that may be a relay's first, and so may have to create the store.
+///
+/// A refused command must leave no new store behind (RELAY-80). So `trial` first makes the change on an empty store
+/// in memory.
 pub(crate) async fn access_after(
     config: &Config,
     trial: impl AsyncFnOnce(&Administration) -> anyhow::Result<()>,
@@ -86,12 +95,15 @@ pub(crate) async fn access_after(
     let is_jobs_only = JobDatabase::find(config, &store::configured(config)?)
         .await?
         .is_some();
+
     if !is_jobs_only && file.as_ref().is_some_and(|file| file.exists()) {
         return Ok(Access::Announce);
     }
+    // The relay's store is in another folder, so a second one must not be created here.
     if !is_jobs_only && store::another(config).is_some() {
         return Ok(Access::Change);
     }
+
     let events = Arc::new(MemoryStore::open(Options::default()));
     let coordination = esker_coord::open("memory:").await?;
     let empty = Administration::open(events, coordination, policies::rules(config)).await?;
@@ -131,12 +143,14 @@ pub(crate) async fn run_on_community(
     run_on(context, store, work).await
 }
 
+/// Runs `work` on the settings of an open store, and closes the store afterwards.
 async fn run_on(
     context: &Context,
     store: OpenStore,
     work: impl AsyncFnOnce(&Settings) -> anyhow::Result<()>,
 ) -> anyhow::Result<Exit> {
-    let (events, rules) = (Arc::clone(store.events()), policies::rules(&context.config));
+    let events = Arc::clone(store.events());
+    let rules = policies::rules(&context.config);
     let working = async {
         let relay = Administration::open(events, store.coordination()?.clone(), rules).await?;
         let settings = Settings {
@@ -146,6 +160,8 @@ async fn run_on(
         if context.unless_interrupted(work(&settings)).await?.is_some() {
             return Ok(Exit::Done);
         }
+
+        // The user has interrupted the command, so a relay must be able to finish its changes.
         settings.relay.resign().await;
         for number in settings.relay.pending() {
             eprintln!(
@@ -154,6 +170,7 @@ async fn run_on(
         }
         Ok(Exit::Interrupted)
     };
+
     let exit = working.await;
     store.close().await;
     exit
@@ -165,9 +182,10 @@ impl Settings {
         self.report_all(&[number]).await
     }
 
-    /// The same for several changes, the oldest first.
+    /// Like [`report`](Self::report), for several changes. `numbers` must have the oldest first.
     pub(crate) async fn report_all(&self, numbers: &[i64]) -> anyhow::Result<()> {
         self.carry_out(*numbers.last().context(UNLISTED)?).await?;
+
         for number in numbers {
             let made = self.relay.change_at(*number).context(UNLISTED)?;
             let files = match made.effect {
@@ -181,23 +199,24 @@ impl Settings {
 
     /// Waits until the events of all changes up to this one are moved.
     pub(crate) async fn carry_out(&self, last: i64) -> anyhow::Result<()> {
-        let remark = async {
+        let notice = async {
             tokio::time::sleep(WAIT_NOTICE_DELAY).await;
             eprintln!(
                 "change {last} is in force; waiting until its events are moved, which Ctrl-C leaves to the relay"
             );
             std::future::pending().await
         };
+
         let carried_out = tokio::select! {
             done = Box::pin(self.relay.carry_out(last)) => done,
-            never = remark => never,
+            never = notice => never,
         };
         carried_out
-            .map_err(|error| anyhow!(error))
             .with_context(|| format!("change {last} is in force, but not all of its events are moved yet"))
     }
 
-    /// The number of files whose hash is the entry of a change. Lists leave out an author's files, which may have changed since.
+    /// Counts the uploaded files whose hash is the entry of a change. An author's files are not counted, because
+    /// their number may have changed since.
     pub(crate) async fn files_named(&self, change: &Change) -> anyhow::Result<u64> {
         Ok(match change.subject {
             Subject::Event => self.relay.count_files(change).await?,
@@ -216,13 +235,14 @@ impl Settings {
         if self.json {
             return print_array(items.iter().map(to_json));
         }
+
         if items.is_empty() {
             eprintln!("{if_empty}");
         }
         Ok(items.iter().map(to_line).try_for_each(output::line)?)
     }
 
-    /// Prints a change that has reached so many files.
+    /// Prints a change. `files` is the number of uploaded files that it has affected.
     pub(crate) fn print(&self, number: i64, files: u64) -> anyhow::Result<()> {
         let made = &self.relay.change_at(number).context(UNLISTED)?;
         let text = format!("change {number}: {}", sentence(made, files));
@@ -236,7 +256,7 @@ pub(crate) fn print_array(objects: impl Iterator<Item = serde_json::Value>) -> a
     Ok(output::line(format_args!("{array:#}"))?)
 }
 
-/// An entry as people write it.
+/// Formats the entry of a change as people write it, such as `npub1…` for an author.
 pub(crate) fn shown(subject: Subject, entry: &str) -> String {
     match (subject, author(entry), event(entry), entry.split_once(' ')) {
         (Subject::Author, Ok(key), ..) => nip19::npub(key),
@@ -253,12 +273,12 @@ pub(crate) fn shown(subject: Subject, entry: &str) -> String {
     }
 }
 
-/// A number of events.
+/// A count with its noun, such as `2 events`.
 pub(crate) fn events(count: u64) -> String {
     counted(count, "event")
 }
 
-/// The events and the uploaded files that a change reaches.
+/// Counts of events and uploaded files, such as `2 events and 1 file`.
 pub(crate) fn contents(count: u64, files: u64) -> String {
     let uploads = counted(files, "file");
     match (count, files) {
@@ -268,7 +288,7 @@ pub(crate) fn contents(count: u64, files: u64) -> String {
     }
 }
 
-/// The entry of a change that reaches so many files. A file is banned like an event, by its hash.
+/// Like [`shown`], but names an uploaded file as such. A file is banned like an event, by its hash.
 pub(crate) fn entry_of(change: &Change, files: u64) -> String {
     match change.subject {
         Subject::Event if files > 0 => format!("the file {}", change.entry),
@@ -293,7 +313,7 @@ fn effect(made: &Listed) -> Option<&'static str> {
     })
 }
 
-/// What a change did, which has reached so many files.
+/// Describes a change in one sentence. `files` is the number of uploaded files that it has affected.
 pub(crate) fn sentence(made: &Listed, files: u64) -> String {
     let mut sentence = format!("{} {}", made.verb, entry_of(&made.change, files));
     if made.change.subject == Subject::Right && made.change.value.is_none() {
@@ -302,14 +322,12 @@ pub(crate) fn sentence(made: &Listed, files: u64) -> String {
     if let Some(until) = made.until {
         let _ = write!(sentence, " until {}", table::time(until));
     }
-    if let Some(value) = made
-        .change
-        .value
-        .as_ref()
-        .filter(|value| !value.text().is_empty())
+    if let Some(value) = &made.change.value
+        && !value.text().is_empty()
     {
         let _ = write!(sentence, " ({})", printable(value.text()));
     }
+
     let _ = match (effect(made), made.events) {
         (Some("restored"), _) if made.is_deferred => {
             write!(sentence, "; the store is full, so its events come back later")
@@ -327,7 +345,7 @@ pub(crate) fn sentence(made: &Listed, files: u64) -> String {
     sentence
 }
 
-/// The same as JSON.
+/// Describes a change as a JSON object.
 pub(crate) fn to_json(made: &Listed) -> serde_json::Value {
     json!({
         "change": made.number,

@@ -11,7 +11,7 @@ use esker_relay::{
 
 use crate::{config::Config, store::backup_folder};
 
-/// Adds the service, and its line of the health report.
+/// Adds the service that makes backups, if they are enabled. Otherwise the health report may say why there are none.
 pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>) -> Builder {
     let finding = match database {
         Some(database) if config.backup.enabled => {
@@ -38,5 +38,6 @@ pub(crate) fn add(builder: Builder, config: &Config, database: Option<&Database>
         }
         None => return builder,
     };
+
     with_probe(builder, move || finding.clone())
 }

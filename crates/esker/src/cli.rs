@@ -147,6 +147,7 @@ impl Cli {
         if let Command::Completions(args) = &command {
             return completions::run(args, definition());
         }
+
         let mut flags = Vec::new();
         flags.extend(global.store.map(|value| ("--store".to_owned(), "store", value)));
         if let Command::Serve(args) = &command {
@@ -158,20 +159,24 @@ impl Cli {
             sets: global.set,
             ..Sources::default()
         };
+
         if matches!(command, Command::Init(_) | Command::Doctor(_)) {
             sources.file = sources.file.or_else(package::configuration);
         }
-        // Its file may not exist yet, and Ctrl-C must end it at a question.
+        // `init` runs without a loaded configuration, as its file may not exist yet. It also runs without the handler for
+        // Ctrl-C, which must end it at a question.
         if let Command::Init(args) = &command {
             return init::run(args, sources, global.json);
         }
-        // The service names its file itself, and the other two have no use for its store.
+
+        // The service names its file itself, and `bench` and `import-config` do not use the service's store.
         if !matches!(
             command,
             Command::Serve(_) | Command::Bench(_) | Command::ImportConfig(_)
         ) {
             package::join_service(&mut sources)?;
         }
+
         let config = Config::load(&sources)?;
         let serving = matches!(command, Command::Serve(_));
         logging::start(
@@ -180,6 +185,7 @@ impl Cli {
         )?;
         config.warn_of_deprecated_keys();
         store::warn_of_another(&config);
+
         let running = async {
             let context = Context {
                 config,

@@ -1,5 +1,9 @@
 //! The effective configuration. Flags override `ESKER_*` variables, which override the TOML file and then the defaults.
 //! Each value knows its origin.
+//!
+//! - [`keys`] declares every key, and [`sections`] has the macro for that.
+//! - [`Values`] holds a valid value for each key by its name. Files, variables and flags are read into it.
+//! - [`Config`] has the same values as typed fields, which the commands use.
 
 mod checks;
 mod conflicts;
@@ -64,7 +68,7 @@ pub(crate) enum Origin {
     Foreign(&'static str),
 }
 
-/// The origins of a configuration, from which it can be loaded again.
+/// The file and flags of a configuration, from which it can be loaded again.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Sources {
     /// The file that the user names.
@@ -73,7 +77,7 @@ pub(crate) struct Sources {
     pub(crate) flags: Vec<(String, &'static str, String)>,
     /// The `KEY=VALUE` arguments of `--set`.
     pub(crate) sets: Vec<String>,
-    /// True if the variables mean another relay of this process.
+    /// True if `ESKER_*` variables are ignored, for example because they belong to another relay of this process.
     pub(crate) without_variables: bool,
     /// The working folder of the service that runs with this configuration.
     pub(crate) service_folder: Option<PathBuf>,
@@ -88,7 +92,7 @@ impl Sources {
     }
 }
 
-/// The origins that commands ask for. Every load looks all of them up, so a mistyped name cannot go unnoticed.
+/// The origins of the keys that commands ask about. Every load looks all of them up, so a mistyped name cannot go unnoticed.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Origins {
     pub(crate) store: Origin,
@@ -151,7 +155,7 @@ pub(crate) struct Config {
 struct Problems(Vec<String>);
 
 impl Config {
-    /// Fills the fields from values that their keys have accepted.
+    /// Fills the typed fields from values that have passed the checks of their keys.
     fn new(values: Values) -> Self {
         let fields = serde_json::from_value(values.to_fields());
         Self {
@@ -165,6 +169,7 @@ impl Config {
     pub(crate) fn load(sources: &Sources) -> Result<Self, Usage> {
         let mut values = Values::defaults();
         let mut problems = Problems::default();
+
         let default_file = Path::new("esker.toml");
         let file = sources
             .file
@@ -175,11 +180,13 @@ impl Config {
                 .map_err(|error| Usage(format!("cannot read {}: {error}", path.display())))?;
             file::read(&text, path, &mut values, &mut problems);
         }
+
         let variables = env::vars_os().filter(|_| !sources.without_variables);
         values.read_variables(
             variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value))),
             &mut problems,
         );
+
         for (flag, key, value) in &sources.flags {
             values.set_text(key, value, Origin::Flag(flag.clone()), &mut problems);
         }
@@ -196,18 +203,19 @@ impl Config {
                 None => problems.0.push(format!("--set {set}: expected KEY=VALUE")),
             }
         }
+
         let config = Self {
             file: file.map(Path::to_owned),
             service_folder: sources.service_folder.clone(),
             ..Self::new(values)
         };
-        // A refused value has left its default in place, which nobody chose.
+        // A refused value has left its default in place, so contradictions are looked for only if none was refused.
         problems.into_result()?;
         config.check_together()?;
         Ok(config)
     }
 
-    /// The valid values in the text of a file.
+    /// The configuration in the text of a file. Invalid values are ignored.
     pub(crate) fn of_text(text: &str, path: &Path) -> Self {
         let mut values = Values::defaults();
         file::read(text, path, &mut values, &mut Problems::default());
@@ -284,8 +292,8 @@ impl Config {
         self.file.as_deref()
     }
 
-    /// The place of a path with this origin. A relative one that leads to nothing here means what it does to the
-    /// service, if this is the service's configuration.
+    /// Resolves a configured path. In the service's configuration, a relative path that does not exist here is relative to
+    /// the service's working folder, unless a flag has set it.
     pub(crate) fn locate(&self, origin: &Origin, path: PathBuf) -> PathBuf {
         let is_flag = matches!(origin, Origin::Flag(_));
         match &self.service_folder {
@@ -336,11 +344,11 @@ impl Problems {
         }
     }
 
-    /// Adds the error for an unknown key.
+    /// Adds the error for an unknown key, with the key that was probably meant.
     fn unknown(&mut self, keys: &[Key], origin: &Origin, name: &str) {
         // The name may be right, but without its section or in a wrong one.
         let (section, bare) = name.rsplit_once('.').unwrap_or(("", name));
-        let same = keys.iter().filter(|key| key.section_and_name().1 == bare);
+        let namesakes = keys.iter().filter(|key| key.section_and_name().1 == bare);
         // A misspelt section is the likeliest mistake, and then a top-level key below a section's heading.
         let rank = |key: &&Key| {
             let is_misspelt = nearest(section, [key.section_and_name().0.to_owned()].into_iter()).is_some();
@@ -350,10 +358,11 @@ impl Problems {
                 strsim::damerau_levenshtein(name, key.name),
             )
         };
-        let near = same
+        let near = namesakes
             .min_by_key(rank)
             .map(|key| key.name.to_owned())
             .or_else(|| nearest(name, keys.iter().map(|key| key.name.to_owned())));
+
         let is_misplaced = matches!(origin, Origin::File(..)) && near.as_deref() == Some(bare);
         let hint = if is_misplaced {
             format!("; `{bare}` belongs to no section, so move it above the first `[section]` of the file")

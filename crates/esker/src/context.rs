@@ -30,6 +30,7 @@ impl Context {
             .into_iter()
             .map(|filter| indexes.apply(filter))
             .collect();
+
         if filters.iter().any(|filter| filter.unindexed_tag) {
             eprintln!(
                 "warning: a filter matches nothing if it names a tag that is neither one letter nor in `events.indexed_tags`"

@@ -1,4 +1,6 @@
-//! The events that filters match, written one on each line: as JSON lines, or as an array if the file's name ends with `.json`.
+//! Writes the events that match filters, one on each line: as JSON lines, or as an array if the file's name ends with `.json`.
+//!
+//! `query` and `export` share this. To save what it can from a damaged store, it falls back from the indexes to the change log.
 
 use std::{io, path::Path, time::Duration};
 
@@ -23,15 +25,17 @@ const PAGE: PageLimits = PageLimits {
     time: Duration::from_millis(100),
 };
 
-/// The pages of a result. If an index is damaged, the change log gives the rest, in the order of arrival.
+/// The source of the pages of a result.
 enum Pages<'s> {
+    /// A query, which gives the newest events first.
     Query(Pager),
-    /// The events up to this position are written already.
+    /// The change log, after the query has met a damaged index. The events up to the position are written already.
     Log(Box<LogTail<&'s dyn EventStore>>, Option<Position>),
 }
 
-/// Writes events page by page to a file, and replaces an existing one once all are written. It ends early at an interrupt, or when
-/// the reader of the output has closed it.
+/// Writes events page by page to a file, which replaces an existing one only when it is complete.
+///
+/// It ends early at an interrupt, or when the reader of the output has closed it.
 ///
 /// Returns the number of events, with [`Exit::Interrupted`] if the user stopped it, or [`Exit::Partly`] if the store is damaged.
 pub(crate) async fn write(
@@ -42,9 +46,11 @@ pub(crate) async fn write(
     progress: impl Fn(u64),
 ) -> anyhow::Result<(u64, Exit)> {
     let failed = || format!("cannot write {}", file.display());
-    let mut output = Writer::create(file).with_context(failed)?;
-    let (mut events, mut last) = (0, None);
+    let mut output = EventWriter::create(file).with_context(failed)?;
+    let mut events = 0;
+    let mut last = None;
     let mut pages = Pages::Query(Pager::new(Query::new(filters.clone()).with_limits(PAGE)));
+
     loop {
         if context.interrupt.is_set() {
             if output.output.is_atomic() {
@@ -55,6 +61,7 @@ pub(crate) async fn write(
             }
             return Ok((events, Exit::Interrupted));
         }
+
         let page = match &mut pages {
             Pages::Query(query) => match query.page(store).await {
                 Err(error) if is_damage(&error) && filters.iter().all(is_plain) => {
@@ -67,8 +74,9 @@ pub(crate) async fn write(
                 Ok(None) => break,
             },
             Pages::Log(tail, _) if tail.is_at_end() => break,
-            Pages::Log(tail, written) => rest(tail.read().await?, &filters, *written)?,
+            Pages::Log(tail, written) => unwritten_matches(tail.read().await?, &filters, *written)?,
         };
+
         for event in &page {
             if let Err(error) = output.add(event) {
                 return reader_left(error, events).with_context(failed);
@@ -78,9 +86,11 @@ pub(crate) async fn write(
         last = page.last().map(|json| position(&Canonical::new(json))).or(last);
         progress(events);
     }
+
     if let Err(error) = output.finish() {
         return reader_left(error, events).with_context(failed);
     }
+
     let damaged = crate::quarantine::damaged(store).await?.len();
     if damaged > 0 {
         eprintln!("damaged events were left out ({damaged} or more); run `esker check`");
@@ -94,12 +104,17 @@ pub(crate) fn is_damage(error: &Error) -> bool {
     matches!(error, Error::Engine(cause) if cause.downcast_ref().is_some_and(esker_db_sqlite::Error::is_damage))
 }
 
+/// True if the filter can be applied to each event alone, without an index.
 fn is_plain(filter: &Filter) -> bool {
     filter.limit.is_none() && filter.search.is_none()
 }
 
-/// The events of a page of the log that match, and follow those that are written.
-fn rest(page: Tailed, filters: &[Filter], written: Option<Position>) -> anyhow::Result<Vec<Bytes>> {
+/// The events in a page of the change log that match a filter, and that the query had not reached at `written`.
+fn unwritten_matches(
+    page: Tailed,
+    filters: &[Filter],
+    written: Option<Position>,
+) -> anyhow::Result<Vec<Bytes>> {
     let Tailed::Changes(changes) = page else {
         bail!("the store has gone back meanwhile");
     };
@@ -114,13 +129,14 @@ fn rest(page: Tailed, filters: &[Filter], written: Option<Position>) -> anyhow::
     Ok(changes.into_iter().filter_map(wanted).collect())
 }
 
-struct Writer {
+/// Writes events as lines, or as the lines of one JSON array.
+struct EventWriter {
     output: Output,
     /// The last line of an array. Its end depends on whether another follows.
     unfinished: Option<Vec<u8>>,
 }
 
-impl Writer {
+impl EventWriter {
     fn create(file: &Path) -> io::Result<Self> {
         let is_array = lines::format_of_name(file)?.1 == "json";
         Ok(Self {

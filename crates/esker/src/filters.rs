@@ -12,8 +12,9 @@ use crate::{
     suggestion::{did_you_mean, nearest},
 };
 
-/// Parses filters. An error quotes the invalid filter. Unlike in a REQ, a malformed id or key is an error: the user would take
-/// the empty result for an answer.
+/// Parses filters. An error quotes the invalid filter.
+///
+/// Unlike in a REQ, a malformed id or key is an error, because the user would mistake the empty result for an answer.
 pub(crate) fn parse<S: AsRef<str>>(texts: &[S]) -> Result<Vec<Filter>, Usage> {
     let parsed = texts.iter().map(|text| parse_one(text.as_ref()));
     let filters = parsed.collect::<Result<Vec<_>, _>>()?;
@@ -52,7 +53,8 @@ pub(crate) fn public_key(text: &str) -> Result<PublicKey, String> {
         .map_err(|_| nip19::explain_invalid(text, Entity::Key))
 }
 
-/// Replaces the ids and keys of NIP-19 by their hexadecimal digits. Returns whether there were any.
+/// Replaces the ids and keys that are written as in NIP-19 (`npub1…`) by their hexadecimal digits. Returns whether it
+/// changed any.
 fn decode_ids(fields: &mut Value) -> Result<bool, String> {
     let mut is_changed = false;
     for (name, entity) in [

@@ -9,8 +9,9 @@ use crate::{config::Config, store, table::bytes};
 
 const CHECK: &str = "free space";
 
-/// The place at which a relay's files grow.
+/// The path at which a relay's files grow.
 pub(crate) struct FreeSpace {
+    /// What is stored there, for the finding.
     what: &'static str,
     path: Option<PathBuf>,
 }
@@ -30,6 +31,7 @@ impl FreeSpace {
         }
     }
 
+    /// Measures the free space on the path's disk.
     pub(crate) fn check(&self) -> Finding {
         let Some(path) = &self.path else {
             return Level::Skipped.of(CHECK, "the relay keeps no files on this machine");
@@ -52,6 +54,7 @@ impl FreeSpace {
     }
 }
 
+/// Less than 1 GiB is a warning, and less than 128 MiB a problem.
 fn judge(what: &str, free: u64) -> Finding {
     let found = format!("{} are free for {what}", bytes(free));
     let level = match free >> 20 {

@@ -10,17 +10,19 @@ use crate::{
     store,
 };
 
-/// Loads their configurations.
-pub(crate) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
-    let mut stores = vec![store::configured(first)?];
-    let mut load = |host: &Host| {
-        let path = &host.config;
+/// Loads the configuration of each `[[host]]` in the main one. Each comes with its sources, from which it is reloaded.
+pub(crate) fn load(main: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
+    let mut stores = vec![store::configured(main)?];
+    let mut hosts = Vec::new();
+    for Host { config: path } in &main.hosts {
+        // The variables belong to the main relay.
         let sources = Sources {
             file: Some(PathBuf::from(path)),
             without_variables: true,
             ..Sources::default()
         };
         let config = Config::load(&sources)?;
+
         let required = [
             ("store", &config.origins.store),
             ("relay.url", &config.origins.relay_url),
@@ -35,6 +37,7 @@ pub(crate) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
                 "{path}: `[[host]]` is only allowed in the main configuration file"
             )));
         }
+
         let store = store::configured(&config)?;
         if store != Location::Memory && stores.contains(&store) {
             return Err(Usage(format!(
@@ -42,7 +45,7 @@ pub(crate) fn load(first: &Config) -> Result<Vec<(Config, Sources)>, Usage> {
             )));
         }
         stores.push(store);
-        Ok((config, sources))
-    };
-    first.hosts.iter().map(&mut load).collect()
+        hosts.push((config, sources));
+    }
+    Ok(hosts)
 }

@@ -15,9 +15,11 @@ pub(crate) fn read(path: &str) -> Result<Keys, String> {
                 .into(),
         );
     }
+
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| format!("cannot read the key file {path}: {error}"))?;
+
     // This drops the byte order marks and the zeros of the encodings that Windows writes.
     bytes.retain(|byte| byte.is_ascii() && *byte != 0);
     let text = String::from_utf8_lossy(&bytes);

@@ -4,7 +4,7 @@
 //!
 //! - `commands/`: a file per command. Those for queues, streams, locks and schedules are in `esker-jobs`.
 //!   `doctor/public.rs` goes through the proxy.
-//! - `config/`: keys, files, and the origin of each value.
+//! - `config/`: keys, files, and the origin of each value. `config/keys/` declares each key.
 //! - `store.rs`: the one function that opens a store.
 //! - `backups.rs`: configures the backups that a running relay makes.
 //! - `system/`: everything that depends on the operating system.
@@ -49,6 +49,7 @@ fn main() -> ExitCode {
 fn run() -> ExitCode {
     let ended = cli::Cli::run(&program::parse(cli::definition()));
     store::restore_owners();
+    // A change that the relay refuses is the user's mistake, and gets that exit code.
     program::finish(ended.map_err(|error| match error.downcast_ref() {
         Some(ChangeError::Invalid(_)) => exit::Usage(format!("{error:#}")).into(),
         _ => error,

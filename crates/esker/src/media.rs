@@ -1,8 +1,8 @@
-//! `[media]`: the place of a relay's files, and their check (RELAY-147).
+//! `[media]`: configures where a relay keeps uploaded files, and checks them (RELAY-147).
 
 use std::path::{Path, PathBuf};
 
-use anyhow::anyhow;
+use anyhow::Context as _;
 use esker_backup::uploads::free_space;
 use esker_events_api::Check;
 use esker_external::internal::{HttpClient, RetryPolicy};
@@ -19,29 +19,25 @@ use crate::{
     outbound, store,
 };
 
-/// The configured storage. `None` if the store has no place for files.
-fn storage(config: &Config, first: &Config) -> Result<Option<Storage>, Usage> {
+/// The configured storage. `None` if there is no bucket, no `media.folder`, and no SQLite file to put a folder beside.
+///
+/// `main` is the configuration of the process's main relay, whose outbound proxy a `[[host]]` may inherit.
+fn storage(config: &Config, main: &Config) -> Result<Option<Storage>, Usage> {
     let media = &config.media;
-    if let Some(url) = &media.s3_url {
-        let bucket = Bucket::new(
-            url,
-            &media.s3_region,
-            [&media.s3_key_id, &media.s3_secret],
-            HttpClient::new(outbound::of_relay(config, first), RetryPolicy::default()),
-            Folder {
-                path: spool_folder(config),
-                free_space,
-            },
-        );
-        return Ok(Some(Storage::Bucket(
-            bucket
-                .map_err(|why| Usage(format!("`media.s3_url` is not valid: {why}")))?
-                .into(),
-        )));
-    }
-    Ok(config
-        .media_folder()
-        .map(|path| Storage::Folder(Folder { path, free_space })))
+    let Some(url) = &media.s3_url else {
+        let folder = config.media_folder();
+        return Ok(folder.map(|path| Storage::Folder(Folder { path, free_space })));
+    };
+
+    let credentials = [media.s3_key_id.as_str(), media.s3_secret.as_str()];
+    let client = HttpClient::new(outbound::of_relay(config, main), RetryPolicy::default());
+    let spool = Folder {
+        path: spool_folder(config),
+        free_space,
+    };
+    let bucket = Bucket::new(url, &media.s3_region, credentials, client, spool)
+        .map_err(|why| Usage(format!("`media.s3_url` is not valid: {why}")))?;
+    Ok(Some(Storage::Bucket(bucket.into())))
 }
 
 /// The folder for uploads on their way to a bucket. The default is never `/tmp`, which is often in memory (RELAY-188).
@@ -49,6 +45,7 @@ fn spool_folder(config: &Config) -> PathBuf {
     if let Some(folder) = &config.media.spool_folder {
         return folder.into();
     }
+
     let database = store::file(config).and_then(|file| std::path::absolute(file).ok());
     let preferred = database
         .as_deref()
@@ -62,11 +59,12 @@ fn spool_folder(config: &Config) -> PathBuf {
 }
 
 /// Lets a relay store files, if it is configured to.
-pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<Builder, Usage> {
+pub(crate) fn add(builder: Builder, config: &Config, main: &Config) -> Result<Builder, Usage> {
     let media = &config.media;
     if !media.enabled {
         return Ok(builder);
     }
+
     let is_shared = media.s3_url.is_some() || media.folder_is_shared && media.folder.is_some();
     if matches!(store::configured(config)?, esker_coord::Location::Postgres(_)) && !is_shared {
         return Err(Usage(
@@ -78,8 +76,10 @@ pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<B
             "`media.s3_url` needs `media.s3_key_id` and `media.s3_secret`".into(),
         ));
     }
-    let storage = storage(config, first)?
+
+    let storage = storage(config, main)?
         .ok_or_else(|| Usage("a store in memory needs `media.folder` for its files".into()))?;
+
     let options = MediaOptions {
         file_bytes: media.file_bytes,
         author_bytes: media.author_bytes,
@@ -93,9 +93,10 @@ pub(crate) fn add(builder: Builder, config: &Config, first: &Config) -> Result<B
     Ok(with_media(builder, options, storage))
 }
 
-/// Returns the number of files, and the problems.
+/// Checks the uploaded files. Returns their number, and the problems.
 ///
-/// Another configuration than the relay's would find no file, so the bytes are checked only with `media.enabled`.
+/// Without `media.enabled`, only their records are checked: the command probably lacks the relay's configuration,
+/// and would report every file as missing.
 pub(crate) async fn check(
     config: &Config,
     relay: &Administration,
@@ -107,12 +108,14 @@ pub(crate) async fn check(
         repairs: check.repair,
         sets_aside,
     };
+
     let storage = storage(config, config)?.filter(|_| config.media.enabled);
     if config.media.enabled && storage.is_none() {
         return Err(
             Usage("cannot check the uploaded files; set `media.folder` or `media.s3_url`".into()).into(),
         );
     }
+
     let checked = relay.check_files(storage.as_ref(), how).await;
-    checked.map_err(|error| anyhow!(error).context("cannot check the uploaded files"))
+    checked.context("cannot check the uploaded files")
 }

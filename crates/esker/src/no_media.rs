@@ -1,4 +1,4 @@
-//! Stands in for `media.rs` in a build without it.
+//! Stands in for `media.rs` in a build without the feature `media`.
 
 use std::future::ready;
 
@@ -12,7 +12,7 @@ use crate::{config::Config, exit::Usage};
 
 const FEATURE_MISSING: &str = "this build cannot store files; rebuild with `--features media`";
 
-pub(crate) fn add(builder: Builder, config: &Config, _first: &Config) -> Result<Builder, Usage> {
+pub(crate) fn add(builder: Builder, config: &Config, _main: &Config) -> Result<Builder, Usage> {
     (!config.media.enabled)
         .then_some(builder)
         .ok_or_else(|| Usage(FEATURE_MISSING.into()))

@@ -26,10 +26,10 @@ pub(crate) fn connector(config: &Config) -> Connector {
 }
 
 /// The connector for a relay's mirrors and web hooks. A `[[host]]` without a proxy of its own takes that of
-/// the process's first relay, so that it does not reveal the machine's address.
-pub(crate) fn of_relay(config: &Config, first: &Config) -> Connector {
+/// the process's main relay, so that it does not reveal the machine's address.
+pub(crate) fn of_relay(config: &Config, main: &Config) -> Connector {
     let chosen = if config.outbound.proxy.is_none() {
-        first
+        main
     } else {
         config
     };

@@ -21,13 +21,13 @@ use crate::{
 /// The configuration file of the service.
 const CONFIGURATION: &str = "/etc/esker.toml";
 
-/// The file with its variables.
+/// The file with the service's environment variables.
 const ENVIRONMENT: &str = "/etc/esker.env";
 
 /// The prefixes of the variables that Esker reads. The others are for plugins and hooks.
 const PREFIXES: [&str; 3] = ["ESKER_", "PG", "SSL_CERT_"];
 
-/// Its working folder.
+/// The service's working folder.
 pub(crate) const FOLDER: &str = "/var/lib/esker";
 
 /// The service's configuration, if root runs the command in a folder that has none of its own.
@@ -35,7 +35,7 @@ pub(crate) fn configuration() -> Option<PathBuf> {
     (is_root() && is_installed() && !Path::new("esker.toml").exists()).then(|| CONFIGURATION.into())
 }
 
-/// Under cargo, the package does not count: tests on a relay's machine must never reach its store.
+/// True if the package is installed. Under cargo it does not count, so that tests on a relay's machine never reach its store.
 pub(crate) fn is_installed() -> bool {
     Path::new(CONFIGURATION).exists() && env::var_os("CARGO_MANIFEST_DIR").is_none()
 }
@@ -52,22 +52,26 @@ pub(crate) fn join_service(sources: &mut Sources) -> anyhow::Result<()> {
     if !file.as_deref().is_some_and(is_configuration) || sources.sets_store() {
         return Ok(());
     }
+
     let mut variables = variables();
     if env::var("ESKER_STORE").is_ok_and(|own| variables.get("ESKER_STORE") != Some(&own)) {
         return Ok(());
     }
+
     let folder = Path::new(FOLDER);
     if sources.file.is_none() && Path::new("esker.db").exists() && !is_same(Path::new("."), folder) {
         eprintln!("note: using ./esker.db; for the service's store, add `--config {CONFIGURATION}`");
         return Ok(());
     }
+
     variables.retain(|name, _| env::var_os(name).is_none());
     if !variables.is_empty() {
-        // PostgreSQL's parameters come from the environment, which safe Rust cannot change.
+        // PostgreSQL's parameters come from the environment, which safe Rust cannot change. So the program starts again.
         let mut again = Command::new(env::current_exe()?);
         let error = exec(again.args(env::args_os().skip(1)).envs(variables));
         return Err(error).with_context(|| format!("cannot apply the variables in {ENVIRONMENT}"));
     }
+
     if sources.file.is_none() {
         eprintln!("note: using {CONFIGURATION}");
     }
@@ -108,7 +112,7 @@ pub(crate) fn start(file: Option<&Path>) -> String {
     command(file, "serve")
 }
 
-/// A text as one word for a shell.
+/// Quotes a text as one word for a shell.
 pub(crate) fn quoted(text: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
     let text = crate::output::printable(text);

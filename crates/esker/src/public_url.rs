@@ -43,11 +43,13 @@ impl PublicUrl {
             "ws" | "http" => (false, 80),
             _ => return Err("it must start with `wss://` or `ws://`"),
         };
+
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (host, port) = match authority.rsplit_once(':') {
             Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()),
             _ => (authority, Some(usual_port)),
         };
+
         let is_made_of = |text: &str, others: &str| {
             text.chars()
                 .all(|letter| letter.is_ascii_alphanumeric() || others.contains(letter))
@@ -66,6 +68,7 @@ impl PublicUrl {
         if !is_made_of(path, "/-._~%") {
             return Err("its path may have only ASCII letters, digits and `/-._~%`");
         }
+
         Ok(Self {
             is_encrypted,
             host: host.to_ascii_lowercase(),
@@ -98,7 +101,7 @@ impl PublicUrl {
                 .is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
-    /// True if a public authority could issue its certificate.
+    /// True if a public certificate authority could issue a certificate for it.
     pub(crate) fn suits_authority(&self) -> bool {
         let is_public = self.host.contains('.') && self.host.rsplit('.').next() != Some("onion");
         self.can_be_ordered() && self.port == 443 && is_public
@@ -115,7 +118,7 @@ impl PublicUrl {
             .is_some_and(|domain| !PRIVATE_DOMAINS.contains(&domain))
     }
 
-    /// True if any authority, such as a private one, could issue a certificate for it.
+    /// True if any certificate authority, even a private one, could issue a certificate for it.
     pub(crate) fn can_be_ordered(&self) -> bool {
         self.is_encrypted && self.name().parse::<IpAddr>().is_err()
     }

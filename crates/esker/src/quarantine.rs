@@ -1,4 +1,4 @@
-//! Reads and deletes the events that bans hide, and lists damaged ones.
+//! The quarantine of an event store: counts and deletes the events that bans hide, and lists damaged ones.
 
 use esker_events_api::{
     Error, EventStore, PageLimits,
@@ -14,7 +14,9 @@ pub(crate) async fn count(store: &dyn EventStore) -> Result<u64, Error> {
     }
 }
 
-/// Deletes or only counts the hidden events that match a filter. One with a limit or a search is about visible events.
+/// Deletes the hidden events that match a filter, or only counts them.
+///
+/// Filters with a `limit` or a `search` are ignored, because they select among the visible events.
 pub(crate) async fn delete(
     store: &dyn EventStore,
     filters: &[Filter],
@@ -23,20 +25,23 @@ pub(crate) async fn delete(
     let Some(quarantine) = store.quarantine() else {
         return Ok(0);
     };
+
     let filters: Vec<_> = filters
         .iter()
         .filter(|filter| filter.limit.is_none() && filter.search.is_none())
         .collect();
-    let is_meant = |held: &&Held| {
+    let is_selected = |held: &&Held| {
         held.event()
             .is_some_and(|event| filters.iter().any(|filter| filter.matches(&event)))
     };
+
+    // A case holds the events of one ban or removal.
     let mut deleted = 0;
     for case in quarantine.cases().await? {
         let mut after = 0;
         while let page @ [.., last] = &*quarantine.read(case.number, after, PageLimits::default()).await? {
             after = last.cursor;
-            let ids: Vec<_> = page.iter().filter(is_meant).map(|held| held.id).collect();
+            let ids: Vec<_> = page.iter().filter(is_selected).map(|held| held.id).collect();
             deleted += if only_count || ids.is_empty() {
                 ids.len() as u64
             } else {

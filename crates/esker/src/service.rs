@@ -35,13 +35,14 @@ pub(crate) fn opening(file: &Path) {
 }
 
 /// Reports the steps of a start until it is finished or dropped. It has its own thread, as steps may block.
-pub(crate) struct Start {
+pub(crate) struct StartReporter {
+    /// Dropping this ends the thread.
     alive: mpsc::Sender<()>,
     thread: JoinHandle<()>,
 }
 
-impl Start {
-    /// Begins to report. After an interrupt it asks for no more time, which would delay the stop.
+impl StartReporter {
+    /// Begins to report. After an interrupt, it stops asking systemd for more time, which would delay the stop.
     pub(crate) fn begin(interrupt: Interrupt) -> io::Result<Self> {
         step("reading the configuration");
         let (alive, ended) = mpsc::channel();
@@ -67,6 +68,7 @@ impl Start {
     }
 }
 
+/// Logs the current step, and asks systemd for more time.
 fn report(elapsed: Duration) {
     let (step, log) = STEP.lock().clone();
     let bytes = log.and_then(|log| log.metadata().ok()).map_or(0, |log| log.len());

@@ -1,4 +1,10 @@
-//! The store that a command works on: events, and queues, streams, locks and schedules.
+//! Opens the store that a command works on.
+//!
+//! A store has up to two components, each with its own tables: *events*, and *coordination* (queues, streams, locks and
+//! schedules). The relay keeps its settings and its key in the latter. A command states a [`Purpose`], which selects the
+//! components, and an [`Access`], which says whether the store may be changed or created.
+//!
+//! A command adds no tables that its purpose does not need, because the database may be an app's ([`jobs_only`]).
 
 pub(crate) mod jobs_only;
 mod memory;
@@ -34,11 +40,11 @@ use crate::{config::Config, exit::Usage, location, package, service, system};
 /// The purpose for which a command opens the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Events, for a person: queries may take any time, as Ctrl-C stops them.
+    /// Events, for a command. Queries have no time limit, as Ctrl-C stops them.
     Events,
-    /// Events, for clients: `events.query_secs` limits each query.
+    /// Both components, for a relay that serves clients. `events.query_secs` limits each query.
     Serving,
-    /// Events, and the relay's settings.
+    /// Both components, for a command on the relay's settings.
     Administration,
     /// Queues, streams, locks and schedules.
     Coordination,
@@ -49,11 +55,11 @@ pub(crate) enum Purpose {
 pub(crate) struct OpenStore {
     events: Option<Arc<dyn EventStore>>,
     coordination: Option<Store>,
-    /// The file of both. A store in memory or on PostgreSQL has none.
+    /// The SQLite file that holds both components. A store in memory or on PostgreSQL has none.
     database: Option<Database>,
     /// The events in that file.
     sqlite: Option<SqliteStore>,
-    /// False if the user has chosen the size of its write-ahead log.
+    /// True if a bulk load may let the write-ahead log grow, which it may not if the user has chosen the log's size.
     may_lengthen_log: bool,
     /// True for a job database, whose `events` are an empty store in memory.
     pub(crate) is_jobs_only: bool,
@@ -65,15 +71,16 @@ const NOT_IN_MEMORY: &str =
     "an in-memory store works only with `serve` and `import`; use `--store sqlite:PATH`";
 
 /// The time between two checks that the files of a store are still there.
-const FILE_CHECK: Duration = Duration::from_secs(1);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens the configured store.
 pub(crate) async fn open(config: &Config, purpose: Purpose, access: Access) -> anyhow::Result<OpenStore> {
     open_at(config, &configured(config)?, purpose, access).await
 }
 
-/// Opens the configured store for a command on the relay's settings. They need the tables of events only if the relay signs
-/// lists of members or rooms.
+/// Opens the configured store for a command on the relay's settings.
+///
+/// A job database gets the tables of events only if the relay signs lists of members or rooms, which are events.
 pub(crate) async fn open_settings(config: &Config, access: Access) -> anyhow::Result<OpenStore> {
     let location = configured(config)?;
     if access == Access::Change
@@ -132,7 +139,8 @@ fn probe(config: &Config, schemas: &[Schema]) -> Option<Result<(), Error>> {
     Some(Database::open(&file(config)?, options, schemas).map(drop))
 }
 
-/// Another store, to which a relative `store` leads from the configuration's own folder (RELAY-81).
+/// The store that the user probably means: a different, existing file that a relative `store` names when it is resolved
+/// from the configuration's folder instead of the working folder (RELAY-81).
 pub(crate) fn another(config: &Config) -> Option<PathBuf> {
     let file = file(config)?;
     let other = config.home_of(&config.origins.store)?.join(&file);
@@ -184,6 +192,7 @@ pub(crate) async fn open_at(
         _ => service::step("connecting to the database, or migrating it"),
     }
     owner::note(location, search_folder(config, location));
+
     let only_reads = matches!(access, Access::Read | Access::Inspect);
     let adds_no_events = only_reads || (purpose, access) == (Purpose::Events, Access::Change);
     if purpose != Purpose::Coordination
@@ -192,9 +201,11 @@ pub(crate) async fn open_at(
     {
         return jobs.open(config, location, purpose, access).await;
     }
+
     let mut store = open_engine(config, location, purpose, access).await?;
     // The service may start while this command fills a new store.
     restore_owners();
+
     if let Some(events) = store.events.as_ref().filter(|_| access.creates()) {
         service::step("preparing the indexes");
         events.set_indexes(config.indexes()).await?;
@@ -202,10 +213,12 @@ pub(crate) async fn open_at(
             internal::build_indexes(Arc::clone(events));
         }
     }
+
     if let Some(events) = store.events.take_if(|_| config.search.enabled) {
         let budget = options::events(config, purpose).query_budget;
         let mut folder = search_folder(config, location);
         if only_reads && is_backup(location) {
+            // A backup must not use the live store's index.
             // Without a temporary folder, the index is kept in memory.
             store.temporary_index = tempfile::tempdir().ok();
             folder = store
@@ -244,10 +257,12 @@ pub(crate) async fn open_engine(
             if !creates {
                 shared::ensure_exists(path, missing_hint(config))?;
             }
+
             let store = open_file(config, (path, options), purpose, access)?;
             if let Some(database) = store.database.as_ref().filter(|_| purpose == Purpose::Serving) {
                 check_names(database).await?;
             }
+
             let preloaded = config.sqlite.preload_mib << 20;
             if exists && purpose == Purpose::Serving && preloaded > 0 {
                 system::preload(path, preloaded)?;
@@ -257,7 +272,8 @@ pub(crate) async fn open_engine(
     }
 }
 
-/// A relay finds its settings and its key by their names, and would start without them if one were damaged.
+/// Fails if the tables of streams or secrets are damaged. A relay finds its settings and its key there by name, and would
+/// otherwise start without them.
 async fn check_names(database: &Database) -> Result<(), Error> {
     let check = |snapshot: &mut Snapshot<'_>| {
         Ok::<_, Error>(
@@ -294,6 +310,7 @@ async fn open_postgres(
             (Some(events), Some(coordination))
         }
     };
+
     Ok(OpenStore {
         events,
         coordination,
@@ -305,13 +322,13 @@ async fn open_postgres(
 pub(crate) fn open_whole(config: &Config, location: Location) -> anyhow::Result<Database> {
     let Location::Sqlite {
         path,
-        options: of_url,
+        options: url_options,
     } = location
     else {
         return Err(Usage("`backup` only supports SQLite; use `pg_dump` for PostgreSQL".into()).into());
     };
     shared::ensure_exists(&path, missing_hint(config))?;
-    shared::open_whole(&path, &of_url, options::database(config, Purpose::Events))
+    shared::open_whole(&path, &url_options, options::database(config, Purpose::Events))
 }
 
 /// Says where the store may be, at the end of the error for a SQLite file that does not exist.
@@ -325,11 +342,11 @@ pub(crate) fn missing_hint(config: &Config) -> &'static str {
     }
 }
 
-/// Opens a file once, and puts the components that the purpose needs on that handle. The file gets no tables of others: an
-/// app may use it for its queues alone. The options of its URL override the configuration.
+/// Opens a SQLite file once, and puts the components that the purpose needs on that handle. The file gets no tables for
+/// other components. `url_options` has the options of its URL, which override the configuration.
 fn open_file(
     config: &Config,
-    (path, of_url): (&Path, &str),
+    (path, url_options): (&Path, &str),
     purpose: Purpose,
     access: Access,
 ) -> anyhow::Result<OpenStore> {
@@ -338,16 +355,18 @@ fn open_file(
         Purpose::Serving | Purpose::Administration => &[COORDINATION, EVENTS],
         Purpose::Coordination => &[COORDINATION],
     };
+
     let options = options::database(config, purpose);
-    let (database, read_budget) = shared::open_file(path, of_url, options, schemas, access)?;
+    let (database, read_budget) = shared::open_file(path, url_options, options, schemas, access)?;
     let mut store = OpenStore {
         database: Some(database.clone()),
         may_lengthen_log: !config.origins.sqlite_wal_bytes.is_chosen()
-            && !of_url
+            && !url_options
                 .split('&')
                 .any(|option| option.starts_with("wal_limit_bytes=")),
         ..OpenStore::default()
     };
+
     if purpose != Purpose::Coordination {
         let mut events = options::events(config, purpose);
         events.query_budget = read_budget.unwrap_or(events.query_budget);
@@ -382,7 +401,7 @@ impl OpenStore {
         self.database.as_ref()
     }
 
-    /// Prepares the store for many events, for whose commits no client waits. A size of the log that the user has chosen holds.
+    /// Prepares the store for many inserts, for whose commits no client waits.
     pub(crate) fn begin_bulk_load(&self) {
         let Some(sqlite) = &self.sqlite else { return };
         sqlite.begin_bulk_load();
@@ -400,17 +419,17 @@ impl OpenStore {
         }
     }
 
-    /// Resolves when somebody has removed or replaced the files of the store, or a flush has failed. It is useless then.
+    /// Resolves when somebody has removed or replaced the store's files, or a flush has failed. The store is then unusable.
     pub(crate) async fn lost(&self) -> Error {
         loop {
-            tokio::time::sleep(FILE_CHECK).await;
+            tokio::time::sleep(FILE_CHECK_INTERVAL).await;
             if let Some(Err(error)) = self.database.as_ref().map(Database::check_files) {
                 return error;
             }
         }
     }
 
-    /// Finishes its work and closes it.
+    /// Finishes the store's pending work, and closes it.
     pub(crate) async fn close(&self) {
         if let Some(events) = &self.events {
             events.close().await;

@@ -27,13 +27,13 @@ pub(crate) use self::{linux::*, preload::preload};
 /// The files that a relay may open beside its connections: readers of the store, and temporary files.
 pub(crate) const RESERVED_FILES: u64 = 32;
 
-/// A state of the process.
+/// A state of the process, as it is reported to systemd.
 #[derive(Clone, Copy)]
 #[allow(dead_code, reason = "only Linux has systemd")]
 pub(crate) enum ServiceState<'a> {
     /// It needs more time to start, for this reason.
     Starting(&'a str),
-    /// The reason has passed.
+    /// The reason for the delay has passed.
     Started,
     Ready,
     Stopping,

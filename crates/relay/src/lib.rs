@@ -88,8 +88,8 @@ pub use settings::{Configured, Creators, Demands, Group, Info, Keep, Retention, 
 pub mod internal {
     pub use crate::{
         commands::{
-            Administration, Listed, ListedCode, ListedRoom, Moved, Relay, accept_access, carry_over,
-            copy_store, finish_restore, jump, merge, rotate_key,
+            Administration, CommandError, Listed, ListedCode, ListedRoom, Moved, Relay, accept_access,
+            carry_over, copy_store, finish_restore, jump, merge, rotate_key,
         },
         community::Invite,
         file_counts::FileCounts,
@@ -104,7 +104,9 @@ pub mod internal {
             retention::{Pruned, Pruning},
         },
         settings::{Change, Effect, Operator, Subject, Value, author, event, retention_warnings},
-        state::{AccessRule, CopySource, LeftBehind, Merged, StoreCopy, is_same_store, rotate_sessions},
+        state::{
+            AccessRule, CopyError, CopySource, LeftBehind, Merged, StoreCopy, is_same_store, rotate_sessions,
+        },
         text::duration,
         url::Url,
     };

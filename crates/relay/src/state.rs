@@ -14,7 +14,7 @@ mod vanish_requests;
 
 pub use self::{
     access::AccessRule,
-    copy::{CopySource, LeftBehind, StoreCopy, is_same_store},
+    copy::{CopyError, CopySource, LeftBehind, StoreCopy, is_same_store},
     restore::Merged,
     rotation::rotate_sessions,
 };

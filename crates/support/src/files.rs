@@ -73,6 +73,7 @@ pub struct FileStatus {
     pub mode: u32,
 }
 
+/// Reads the status of a file from its metadata.
 #[cfg(unix)]
 pub fn file_status(file: &Metadata) -> FileStatus {
     use std::os::unix::fs::MetadataExt as _;

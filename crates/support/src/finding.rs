@@ -23,7 +23,7 @@ pub struct Finding {
     pub check: String,
     /// Its severity.
     pub status: Level,
-    /// A sentence about it.
+    /// What the check has found, as a sentence.
     pub found: String,
     /// The next step for the operator.
     pub remedy: Option<String>,

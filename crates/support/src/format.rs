@@ -60,7 +60,9 @@ pub fn time(seconds: i64) -> String {
             seconds.to_string()
         };
     }
-    // Years begin in March here, so that the leap day is the last day of a year.
+
+    // This is Howard Hinnant's `civil_from_days`. An era is 400 years, and years begin in March, so that the leap day is
+    // the last day of a year.
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
     let day_of_era = shifted.rem_euclid(146_097);
@@ -74,6 +76,7 @@ pub fn time(seconds: i64) -> String {
         month_from_march - 9
     };
     let year = year_of_era + era * 400 + i64::from(month <= 2);
+
     let second = seconds.rem_euclid(86_400);
     format!(
         "{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}",

@@ -11,6 +11,7 @@ pub fn url(url: &str) -> String {
     if rest.contains('@') && authority.contains(':') {
         return format!("{scheme}…");
     }
+
     let host = authority.rsplit('@').next().unwrap_or_default();
     match rest.len() {
         0 | 1 => format!("{scheme}{host}{rest}"),
@@ -22,12 +23,12 @@ pub fn url(url: &str) -> String {
 pub fn text(text: &str) -> String {
     let ends = |letter: char| letter.is_whitespace() || "`\"\\".contains(letter);
     let word = |word: &str| {
-        let (lower, end) = (
-            word.to_ascii_lowercase(),
-            word.trim_end_matches(ends)
-                .trim_end_matches([':', ',', '\'', ')'])
-                .len(),
-        );
+        let lower = word.to_ascii_lowercase();
+        // Punctuation after a URL is not part of it.
+        let end = word
+            .trim_end_matches(ends)
+            .trim_end_matches([':', ',', '\'', ')'])
+            .len();
         match ["ws://", "wss://"]
             .iter()
             .filter_map(|scheme| lower.find(scheme))

@@ -32,6 +32,7 @@ pub fn printable_json(json: &str) -> Cow<'_, str> {
     if !json.contains(is_raw) {
         return json.into();
     }
+
     let mut shown = String::with_capacity(json.len());
     for letter in json.chars() {
         if is_raw(letter) {
@@ -62,7 +63,8 @@ pub fn elide(text: &str, most: usize, head: usize, tail: usize) -> String {
 /// Replaces each secret key (`nsec1…`) by its prefix, so that a message can quote what a user has pasted.
 pub fn without_secret_keys(text: &str) -> String {
     const PREFIX: &str = "nsec1";
-    let (mut shown, mut rest) = (String::new(), text);
+    let mut shown = String::new();
+    let mut rest = text;
     while let Some(start) = rest.to_ascii_lowercase().find(PREFIX) {
         let (before, key) = rest.split_at(start + PREFIX.len());
         rest = key.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric());

@@ -14,6 +14,7 @@ const SMALLER_UNITS: [(&str, i64); 3] = [
     ("nanoseconds", 1_000_000_000),
 ];
 
+/// The reason why a text is not accepted as a time.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum TimeError {
     #[error("this looks like {unit}, but times are in Unix seconds; use {seconds} for {} UTC", crate::format::time(*.seconds))]

@@ -9,7 +9,7 @@ use liblzma::{
     stream::{CONCATENATED, Stream},
 };
 
-/// The bytes that tell the formats apart. Those of a tar archive come last.
+/// The number of bytes that tell the formats apart. A tar archive's signature ends there.
 const HEAD: usize = 262;
 const BUFFER: usize = 1 << 16;
 /// The most memory that an xz file may demand. `xz -9` needs half of it, and zstd has the same limit.
@@ -48,6 +48,7 @@ pub enum Compression {
 }
 
 impl Format {
+    /// Recognises a format by the signature in a file's first bytes.
     fn of(head: &[u8]) -> Self {
         match head {
             [0x1f, 0x8b, ..] => Self::Compressed(Compression::Gzip),
@@ -83,7 +84,8 @@ impl Format {
 
 /// Returns the format of some input, and a reader of all of it. It waits for no more than one line of a slow pipe.
 pub fn recognise<R: Read>(input: R) -> io::Result<(Format, impl Read + use<R>)> {
-    let (mut input, mut head) = (BufReader::with_capacity(BUFFER, input), Vec::new());
+    let mut input = BufReader::with_capacity(BUFFER, input);
+    let mut head = Vec::new();
     while head.len() < HEAD && !head.contains(&b'\n') {
         let available = input.fill_buf()?;
         let length = available.len().min(HEAD - head.len());

@@ -21,7 +21,9 @@ const UNWRITTEN: &[&str] = &[
     "tbz2", "tgz", "tsv", "txz", "xls", "xlsx", "xml", "yaml", "yml", "z", "zip",
 ];
 
-/// The compression that a file's name asks for, and the extension before it in lower case. It fails for a format that Esker does not write.
+/// The compression that a file's name asks for, and the extension before it in lower case.
+///
+/// It fails for a format that Esker does not write.
 pub fn format_of_name(path: &Path) -> io::Result<(Option<Compression>, String)> {
     let name = path
         .file_name()
@@ -35,6 +37,7 @@ pub fn format_of_name(path: &Path) -> io::Result<(Option<Compression>, String)> 
         .into_iter()
         .rev()
         .peekable();
+
     let compression = match extensions.peek().copied() {
         Some("gz" | "gzip") => Some(Compression::Gzip),
         Some("zst" | "zstd") => Some(Compression::Zstd),
@@ -42,7 +45,11 @@ pub fn format_of_name(path: &Path) -> io::Result<(Option<Compression>, String)> 
         Some("bz2" | "bzip2") => Some(Compression::Bzip2),
         _ => None,
     };
-    let extension = extensions.nth(compression.iter().len()).unwrap_or_default();
+
+    // After a compression's extension, the format's is the second from the end.
+    let extension = extensions
+        .nth(usize::from(compression.is_some()))
+        .unwrap_or_default();
     if UNWRITTEN.contains(&extension) {
         return Err(io::Error::other(format!(
             "Esker does not write .{extension} files; end the name with .jsonl, and add .gz, .zst, .xz or .bz2 to compress it"
@@ -69,6 +76,7 @@ pub fn is_database(path: &Path) -> io::Result<bool> {
     if !is_existing_file(path) {
         return Ok(false);
     }
+
     let mut head = Vec::with_capacity(DATABASE.len());
     File::open(path)?
         .take(DATABASE.len() as u64)
@@ -107,7 +115,7 @@ pub enum Output {
     Xz(BufWriter<XzEncoder<Box<dyn Write + Send>>>),
     /// Compressed with bzip2.
     Bzip2(BufWriter<BzEncoder<Box<dyn Write + Send>>>),
-    /// One of the others, in a file that has not got its name yet.
+    /// One of the other variants, writing to a file that gets its name when it is finished.
     Unfinished(Box<Output>, WholeFile),
 }
 
@@ -127,9 +135,11 @@ impl Output {
                 Self::new(Box::new(io::stdout()), None)
             };
         }
+
         if !overwrite && is_existing_file(path) {
             return Err(io::Error::other("it already exists; choose another file"));
         }
+
         let (compression, _) = format_of_name(path)?;
         let (whole, file) = WholeFile::create(path, overwrite)?;
         Ok(Self::Unfinished(

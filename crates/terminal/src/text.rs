@@ -17,11 +17,13 @@ const FILE_MAX: u64 = 64 << 20;
 pub fn decoded<R: Read>(mut input: R) -> io::Result<impl Read + use<R>> {
     let mut head = Vec::new();
     (&mut input).take(4).read_to_end(&mut head)?;
+    // Without a byte order mark, UTF-16 shows in the zeros beside its first two ASCII characters.
     let unmarked = match head[..] {
         [1..=0x7f, 0, 1..=0x7f, 0] => Some(UTF_16LE),
         [0, 1..=0x7f, 0, 1..=0x7f] => Some(UTF_16BE),
         _ => None,
     };
+
     let input = Cursor::new(head).chain(input);
     Ok(DecodeReaderBytesBuilder::new()
         .encoding(unmarked)
@@ -41,14 +43,17 @@ pub fn read_file(path: &Path) -> io::Result<String> {
     decoded(File::open(path)?)?
         .take(FILE_MAX + 1)
         .read_to_end(&mut bytes)?;
+
     if bytes.len() as u64 > FILE_MAX {
         return Err(io::Error::other(format!(
             "it is larger than {} MiB",
             FILE_MAX >> 20
         )));
     }
+
     Ok(String::from_utf8(bytes).unwrap_or_else(|error| {
-        let (bytes, valid) = (error.as_bytes(), error.utf8_error().valid_up_to());
+        let bytes = error.as_bytes();
+        let valid = error.utf8_error().valid_up_to();
         let line = bytes[..valid].split(|byte| *byte == b'\n').count();
         eprintln!(
             "warning: {}:{line}: the file is not UTF-8, so it is read as Windows-1252; save it as UTF-8",

@@ -1,4 +1,7 @@
-//! Files that are whole and durable, or absent (RELAY-109).
+//! Writes files that are either whole and durable, or absent (RELAY-109).
+//!
+//! The content goes into a temporary file in the same folder, which is flushed and then renamed. Pipes and devices are
+//! written directly. An existing file that cannot be renamed over, such as a mounted one, is overwritten at the end.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -33,6 +36,7 @@ impl WholeFile {
             path: path.clone(),
             overwrite,
         };
+
         // A file that may not be written is not replaced either.
         let existing = present
             .as_ref()
@@ -41,6 +45,7 @@ impl WholeFile {
         if let Some(device) = existing.filter(|_| !is_file) {
             return Ok((whole(None), device));
         }
+
         let mut builder = Builder::new();
         builder.prefix(".esker-").suffix(".unfinished");
         let create = |path: &Path| {
@@ -51,6 +56,7 @@ impl WholeFile {
                 .open(path)
         };
         let unfinished = match builder.make_in(path.parent().unwrap_or(&path), create) {
+            // The folder is not writable, but the file is. `finish` will copy the content into it.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied && present.is_some() => {
                 builder.tempfile()?
             }
@@ -60,6 +66,7 @@ impl WholeFile {
         Ok((whole(Some(unfinished)), file))
     }
 
+    /// False for a pipe or a device, which gets what is written at once.
     pub(crate) fn is_atomic(&self) -> bool {
         self.unfinished.is_some()
     }
@@ -69,11 +76,13 @@ impl WholeFile {
         let Some(unfinished) = self.unfinished else {
             return Ok(());
         };
+
         let present = fs::metadata(&self.path).ok().filter(|_| self.overwrite);
         if let Some(present) = &present {
             copy_access(unfinished.as_file(), present)?;
         }
         unfinished.as_file().sync_all()?;
+
         let named = if self.overwrite {
             unfinished.persist(&self.path)
         } else {
@@ -81,7 +90,7 @@ impl WholeFile {
         };
         match named {
             Ok(_) => flush_name(&self.path),
-            // The file is a mount, or its folder is closed.
+            // The file is a mount point, or its folder is not writable.
             Err(mut failed) if present.is_some() => {
                 let mut file = File::create(&self.path)?;
                 failed.file.rewind()?;

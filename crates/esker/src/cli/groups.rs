@@ -20,7 +20,7 @@ const GROUPS: [(&str, &str); 6] = [
     ("Other", "bench completions"),
 ];
 
-/// Gives the program a help with groups, for at most this many columns.
+/// Gives the program a help text with groups, at most `width` columns wide.
 pub(super) fn apply(program: Command, width: usize) -> Command {
     let style = *program.get_styles().get_header();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();

@@ -13,6 +13,7 @@ use crate::{
     store::{self, Access, Purpose},
 };
 
+/// The context for a command of `esker-jobs`.
 pub(crate) fn context(context: &Context) -> Result<JobContext, Usage> {
     let config = &context.config;
     Ok(JobContext {

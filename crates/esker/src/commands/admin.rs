@@ -1,4 +1,4 @@
-//! `esker admin`: an address that signs an operator in to the pages of a relay.
+//! `esker admin`: prints a link that signs an operator in to the relay's console.
 
 use anyhow::{Context as _, ensure};
 use esker_events_api::Clock;
@@ -38,12 +38,13 @@ pub(crate) struct Admin {
 /// Runs the command.
 pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::Result<Exit> {
     let config = &context.config;
-    let chosen = url.or_else(|| config.relay.url.clone()).map(|url| {
+    let base_url = url.or_else(|| config.relay.url.clone()).map(|url| {
         let invalid =
             format!("`{url}` is not a valid URL; pass one such as `https://relay.example.com` with --url");
         Url::parse(&url).context(invalid)
     });
-    let chosen = chosen.transpose()?;
+    let base_url = base_url.transpose()?;
+
     if let Some(key) = key {
         let (store, relay) = administration::open_for(config, Access::Read).await?;
         store.close().await;
@@ -52,6 +53,7 @@ pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::
             "this key is no operator; give it a role with `esker role grant`"
         );
     }
+
     let store = store::open(config, Purpose::Coordination, Access::Change).await?;
     let coordination = store.coordination()?;
     let reading = async {
@@ -63,8 +65,9 @@ pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::
         return Ok(Exit::Interrupted);
     };
     store.close().await;
-    // The pages are at the root, also if clients connect at another path.
-    let pages = match (chosen, running.or_else(|| config.listen.parse().ok())) {
+
+    // The console is at the root, even if clients connect at another path.
+    let pages = match (base_url, running.or_else(|| config.listen.parse().ok())) {
         (Some(url), _) => url.pages().to_string(),
         (None, Some(listen)) => format!("http://{}", reachable(listen)),
         (None, None) => format!("http://{}", config.listen),
@@ -72,6 +75,7 @@ pub(crate) async fn run(context: Context, Admin { url, key }: Admin) -> anyhow::
     if running.is_none() {
         eprintln!("warning: no relay is running on this store; the link works for ten minutes, once one is");
     }
+
     let address = format!("{pages}{path}");
     output::result(context.json, json!({ "address": address }), address)?;
     Ok(Exit::Done)

@@ -31,8 +31,10 @@ pub(crate) struct BackupArgs {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Exit> {
     let database = store::open_whole(&context.config, store::configured(&context.config)?)?;
+
     let bar = progress::bytes(Some(database.disk_bytes()), context.json);
-    let (copied, interrupt) = (bar.clone(), context.interrupt.clone());
+    let copied = bar.clone();
+    let interrupt = context.interrupt.clone();
     let done = database
         .back_up(&args.file, move |bytes| {
             copied.set_position(bytes);
@@ -41,20 +43,24 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
         .await;
     bar.finish_and_clear();
     database.close().await;
+
     if !done? {
         return Ok(Exit::Interrupted);
     }
-    // It has every byte of the store, so this is not a failure. A store without events, or of an older version, cannot tell.
+
+    // The backup has every byte of the store, so damaged events are only a warning. The check itself fails for a
+    // store without events, or of an older version.
     if is_intact(&args.file).await.is_ok_and(|is_intact| !is_intact) {
         eprintln!("warning: the store has damaged events; keep your older backups, and run `esker check`");
     }
     let bytes = std::fs::metadata(&args.file)?.len();
-    let (folder, sources) = (
-        store::media_folder(&args.file),
-        Vec::from_iter(context.config.media_folder()),
-    );
+
+    let folder = store::media_folder(&args.file);
+    let sources = Vec::from_iter(context.config.media_folder());
     let counts = add_media(&args.file, &sources, &folder).await?;
-    let (files, missing) = (counts.present, counts.missing);
+    let files = counts.present;
+    let missing = counts.missing;
+
     if context.json {
         output::line(json!({ "backup": args.file, "bytes": bytes, "files": files }))?;
     } else {
@@ -70,6 +76,7 @@ pub(crate) async fn run(context: Context, args: BackupArgs) -> anyhow::Result<Ex
             ))?;
         }
     }
+
     if missing > 0 {
         eprintln!(
             "warning: the backup lacks {missing} of the uploaded files; unless they were deleted just now, run `esker check`"

@@ -1,4 +1,7 @@
 //! `esker ban` and `esker allow`: decisions about authors, events, kinds, words and addresses.
+//!
+//! Both commands take the same targets, and store one numbered change of the relay's settings for each. The parameter
+//! `allows` is true for `allow`, and false for `ban`.
 
 use anyhow::bail;
 use esker_relay::internal::{Change, Effect, Subject, Value, author, event};
@@ -12,6 +15,7 @@ use crate::{
     store::Access,
 };
 
+/// The kinds of target that can be banned or allowed, in the order in which they are listed.
 const SUBJECTS: [Subject; 5] = [
     Subject::Author,
     Subject::Event,
@@ -114,71 +118,60 @@ pub(crate) async fn allow(context: Context, args: Allow) -> anyhow::Result<Exit>
         };
         Some(Change::new(Subject::Relay, entry, value))
     };
-    let whole = [("writers", args.writers), ("readers", args.readers)];
-    args.decision
-        .run(
-            &context,
-            true,
-            whole.into_iter().filter_map(change).collect(),
-            args.seconds.filter(|seconds| *seconds > 0),
-        )
-        .await
+    let access = [("writers", args.writers), ("readers", args.readers)];
+    let access_changes = access.into_iter().filter_map(change).collect();
+
+    let seconds = args.seconds.filter(|seconds| *seconds > 0);
+    args.decision.run(&context, true, access_changes, seconds).await
 }
 
 impl Decision {
-    /// Makes the decisions, and then the further changes. Authors are allowed for so many seconds, if that is given.
+    /// Makes a change for each target, and then `access_changes`. With neither, it lists the earlier decisions.
+    ///
+    /// With `seconds`, authors are allowed only for that time.
     async fn run(
         self,
         context: &Context,
         allows: bool,
-        further: Vec<Change>,
+        access_changes: Vec<Change>,
         seconds: Option<i64>,
     ) -> anyhow::Result<Exit> {
-        let lists = self.targets.is_empty()
+        let only_lists = self.targets.is_empty()
             && self.event.is_empty()
             && self.kind.is_empty()
             && self.word.is_empty()
-            && further.is_empty();
-        if lists && (self.lift || self.dry_run || self.reason.is_some()) {
+            && access_changes.is_empty();
+        if only_lists && (self.lift || self.dry_run || self.reason.is_some()) {
             return Err(Usage("name an author, an event, an address, a --kind or a --word".into()).into());
         }
-        let access = Access::read_if(lists || self.dry_run);
+
+        let access = Access::read_if(only_lists || self.dry_run);
         let work = async |settings: &Settings| {
-            if lists {
+            if only_lists {
                 return list(settings, allows).await;
             }
-            let changes = [self.changes(settings, allows).await?, further].concat();
+
+            let changes = [self.changes(settings, allows).await?, access_changes].concat();
             if self.lift {
                 return lift(settings, changes, allows).await;
             }
             if seconds.is_some() && changes.iter().any(|change| change.subject != Subject::Author) {
                 return Err(Usage("--for applies only to authors".into()).into());
             }
+
             // All are checked first, so that a mistake in one changes nothing.
             for change in &changes {
                 let hidden = settings.relay.preview(change.clone()).await?;
                 if self.dry_run {
                     let files = settings.relay.count_files(change).await?;
-                    print_preview(change, [hidden, files], settings.json)?;
+                    print_preview(change, hidden, files, settings.json)?;
                 }
             }
+
             for change in changes.into_iter().filter(|_| !self.dry_run) {
-                let member = author(&change.entry)
-                    .ok()
-                    .filter(|_| allows && change.subject == Subject::Author);
-                let end = member.and_then(|key| settings.relay.member_until(&key));
-                let number = match seconds {
-                    Some(seconds) => settings.relay.allow_for(change, seconds).await?,
-                    None => settings.relay.change(change).await?,
-                };
-                settings.report(number).await?;
-                if let (Some(end), None) = (end, seconds) {
-                    eprintln!(
-                        "note: this membership was to end at {}, and now has no end; `esker undo {number}` restores it",
-                        crate::table::time(end)
-                    );
-                }
+                apply(settings, change, allows, seconds).await?;
             }
+
             let allowed_kinds = self.kind.iter().filter(|_| allows);
             for note in allowed_kinds.filter_map(|kind| settings.relay.note_on_allowed_kind(*kind)) {
                 eprintln!("note: {note}");
@@ -188,9 +181,11 @@ impl Decision {
         administration::run(context, access, work).await
     }
 
+    /// A valid change for each target.
     async fn changes(&self, settings: &Settings, allows: bool) -> anyhow::Result<Vec<Change>> {
         let decide = if allows { Value::Allowed } else { Value::Denied };
         let value = (!self.lift).then(|| decide(self.reason.clone().unwrap_or_default()));
+
         let mut entries = Vec::new();
         for target in &self.targets {
             entries.push((subject_of(settings, target.trim()).await?, target.clone()));
@@ -198,6 +193,7 @@ impl Decision {
         entries.extend(self.event.iter().map(|id| (Subject::Event, id.clone())));
         entries.extend(self.kind.iter().map(|kind| (Subject::Kind, kind.to_string())));
         entries.extend(self.word.iter().map(|word| (Subject::Word, word.clone())));
+
         let checked = |(subject, entry)| {
             Change::new(subject, entry, value.clone())
                 .checked()
@@ -207,7 +203,34 @@ impl Decision {
     }
 }
 
-/// The sort of thing that a text names.
+/// Makes one change, and reports it. With `seconds`, an author is allowed only for that time.
+async fn apply(
+    settings: &Settings,
+    change: Change,
+    allows: bool,
+    seconds: Option<i64>,
+) -> anyhow::Result<()> {
+    let member = author(&change.entry)
+        .ok()
+        .filter(|_| allows && change.subject == Subject::Author);
+    let former_end = member.and_then(|key| settings.relay.member_until(&key));
+
+    let number = match seconds {
+        Some(seconds) => settings.relay.allow_for(change, seconds).await?,
+        None => settings.relay.change(change).await?,
+    };
+    settings.report(number).await?;
+
+    if let (Some(end), None) = (former_end, seconds) {
+        eprintln!(
+            "note: this membership was to end at {}, and now has no end; `esker undo {number}` restores it",
+            crate::table::time(end)
+        );
+    }
+    Ok(())
+}
+
+/// Decides from its spelling whether a target is an author, an event or an address.
 async fn subject_of(settings: &Settings, target: &str) -> anyhow::Result<Subject> {
     let bare = target.trim_start_matches("nostr:");
     Ok(match (author(target), event(target)) {
@@ -225,11 +248,13 @@ async fn subject_of(settings: &Settings, target: &str) -> anyhow::Result<Subject
     })
 }
 
-fn print_preview(change: &Change, [hidden, files]: [u64; 2], json: bool) -> std::io::Result<()> {
+/// Prints what a change would do. It would hide `hidden` events and `files` uploaded files.
+fn print_preview(change: &Change, hidden: u64, files: u64, json: bool) -> std::io::Result<()> {
     if json {
         let object = json!({ "subject": change.subject, "entry": change.entry, "would_hide": hidden });
         return output::line(with_files(object, files));
     }
+
     let entry = entry_of(change, files);
     match &change.value {
         Some(Value::Denied(_)) => output::line(format_args!(
@@ -242,13 +267,14 @@ fn print_preview(change: &Change, [hidden, files]: [u64; 2], json: bool) -> std:
     }
 }
 
+/// `--lift`: takes back that each entry is allowed, or that it is banned.
 async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyhow::Result<()> {
     for change in changes {
         let entry = shown(change.subject, &change.entry);
         let earlier = settings.relay.changes_of(change.subject, &change.entry);
         let number = match (settings.relay.lift(change, allowed).await?, earlier.first()) {
             (Some(number), _) => number,
-            // The command was interrupted before.
+            // An earlier run has lifted the ban, but was interrupted before the events were back.
             (None, Some(lifted))
                 if matches!(lifted.effect, Some(Effect::Restore(_))) && lifted.events.is_none() =>
             {
@@ -260,6 +286,7 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
             ),
         };
         settings.report(number).await?;
+
         let before = earlier
             .iter()
             .find(|made| !matches!(made.change.value, Some(Value::Denied(_))));
@@ -272,6 +299,7 @@ async fn lift(settings: &Settings, changes: Vec<Change>, allowed: bool) -> anyho
     Ok(())
 }
 
+/// Lists the entries that operators have allowed, or those that they have banned.
 async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
     let mut found = Vec::new();
     for subject in SUBJECTS {
@@ -279,14 +307,17 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
         let listed = entries.filter(|(_, value)| matches!(value, Value::Allowed(_)) == allowed);
         found.extend(listed.map(|(entry, value)| (subject, entry, value)));
     }
-    let whole = settings.relay.entries(Subject::Relay).into_iter();
-    let whole = whole.filter(|(entry, _)| allowed && ["writers", "readers"].contains(&entry.as_str()));
-    found.extend(whole.map(|(entry, value)| (Subject::Relay, entry, value)));
+    let access_rules = settings.relay.entries(Subject::Relay).into_iter();
+    let access_rules =
+        access_rules.filter(|(entry, _)| allowed && ["writers", "readers"].contains(&entry.as_str()));
+    found.extend(access_rules.map(|(entry, value)| (Subject::Relay, entry, value)));
+
     let until = |subject: Subject, entry: &str| {
         settings
             .relay
             .member_until(&author(entry).ok().filter(|_| subject == Subject::Author)?)
     };
+
     if settings.json {
         let objects = found.iter().map(|(subject, entry, value)| {
             let mut object = json!({ "subject": subject, "entry": entry, "reason": value.text() });
@@ -297,6 +328,7 @@ async fn list(settings: &Settings, allowed: bool) -> anyhow::Result<()> {
         });
         return administration::print_array(objects);
     }
+
     if found.is_empty() {
         eprintln!(
             "no operator has {} anything; `esker config` shows the lists of the configuration",

@@ -77,6 +77,7 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
         if changes.is_empty() {
             eprintln!("no operator has changed anything");
         }
+
         for made in &changes {
             let by = match made.by {
                 Operator::Key(key) => nip19::npub(key),
@@ -99,24 +100,29 @@ pub(crate) async fn list(context: Context, Changes { limit }: Changes) -> anyhow
 }
 
 /// Runs `undo`.
+///
+/// An *action* is the changes that an operator has made in one step, such as the bans of one selection in the console.
 pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
     let mut is_partial = false;
     let work = async |settings: &Settings| {
-        let (relay, number) = (&settings.relay, args.change);
+        let relay = &settings.relay;
+        let number = args.change;
         let action = relay.action_of(number);
-        let open = action.iter().filter(|made| args.action && made.is_undoable);
-        let mut numbers: Vec<_> = open.map(|made| made.number).collect();
+        let undoable = action.iter().filter(|made| args.action && made.is_undoable);
+        let mut numbers: Vec<_> = undoable.map(|made| made.number).collect();
         if numbers.is_empty() {
             numbers.push(number);
         }
-        // The undo may push the action off the list.
-        let mut left = action
+
+        // The changes that will stay are found first, because the undo may push the action out of the history.
+        let mut remaining = action
             .first()
             .map_or_else(Vec::new, |first| relay.not_undone(first.action));
-        left.retain(|number| !numbers.contains(number));
+        remaining.retain(|number| !numbers.contains(number));
+
         let undone = relay.undo_all(&numbers).await?;
         if !args.action {
-            if !left.is_empty() {
+            if !remaining.is_empty() {
                 eprintln!(
                     "note: this undoes one of an action's {} changes; `esker undo {number} --action` undoes the rest",
                     action.len()
@@ -124,9 +130,10 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
             }
             return settings.report(undone).await;
         }
+
         let undoing: Vec<_> = relay.action_of(undone).iter().map(|made| made.number).collect();
         settings.report_all(&undoing).await?;
-        for made in action.iter().filter(|made| left.contains(&made.number)) {
+        for made in action.iter().filter(|made| remaining.contains(&made.number)) {
             eprintln!(
                 "change {} was not undone, because its entry was changed since: {}",
                 made.number,
@@ -136,6 +143,7 @@ pub(crate) async fn undo(context: Context, args: Undo) -> anyhow::Result<Exit> {
         }
         Ok(())
     };
+
     Ok(match administration::run(&context, Access::Change, work).await? {
         Exit::Done if is_partial => Exit::Partly,
         exit => exit,
@@ -151,11 +159,12 @@ pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit>
             Some(Value::Denied(String::new())),
         );
         let held = settings.relay.preview(change.clone()).await?;
-        // Afterwards, the relay may have deleted them already.
+        // The files are counted first, because the relay may delete them as soon as the change is stored.
         let files = settings.relay.count_files(&change).await?;
         if !args.yes {
             confirm(&contents(held, files)).await?;
         }
+
         let number = settings.relay.change(change).await?;
         settings.carry_out(number).await?;
         settings.print(number, files)
@@ -163,10 +172,12 @@ pub(crate) async fn purge(context: Context, args: Purge) -> anyhow::Result<Exit>
     administration::run(&context, Access::Change, work).await
 }
 
+/// Asks before `held` is deleted. Fails unless the user agrees, or if there is no terminal.
 async fn confirm(held: &str) -> anyhow::Result<()> {
     if !io::stdin().is_terminal() {
         return Err(Usage(format!("this deletes {held} forever; confirm with --yes")).into());
     }
+
     eprintln!("Delete {held} forever? [y/N]");
     // Unlike a blocking task, a thread does not keep the program alive after Ctrl-C.
     let (sender, answer) = tokio::sync::oneshot::channel();

@@ -1,4 +1,7 @@
-//! `esker check`: compares everything that a store keeps with its events.
+//! `esker check`: verifies a store's file, events, indexes and relay state, and optionally repairs them.
+//!
+//! Each problem is a *finding* in one [`Part`] of the store. A finding about the file's structure ends the check,
+//! because nothing else can be trusted then.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -50,15 +53,15 @@ pub(crate) struct CheckArgs {
     no_verify: bool,
 }
 
-/// The findings of one part that are shown one by one. The others are only counted.
-const SHOWN: usize = 20;
+/// The most findings of one part that are printed. The others are only counted.
+const MAX_FINDINGS_SHOWN: usize = 20;
 
 /// The findings so far.
 struct Findings {
     bar: ProgressBar,
     json: bool,
-    /// The number of findings of each part, and of those that were mended.
-    parts: BTreeMap<Part, (usize, usize)>,
+    parts: BTreeMap<Part, PartCounts>,
+    /// The findings for the JSON report. As text, they are printed at once.
     shown: Vec<Finding>,
     /// The number of damaged events that were set aside.
     aside: usize,
@@ -66,11 +69,20 @@ struct Findings {
     files: u64,
 }
 
+/// The number of findings in one part of the store.
+#[derive(Default)]
+struct PartCounts {
+    found: usize,
+    /// Those that were repaired, or set aside.
+    mended: usize,
+}
+
 /// Runs the command.
 pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result<Exit> {
     args.repair |= args.set_aside;
     let access = if args.repair { Access::Change } else { Access::Read };
     let store = store::open(&context.config, Purpose::Events, access).await?;
+
     let began = Instant::now();
     let check = Check {
         repair: args.repair,
@@ -84,13 +96,21 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
         aside: 0,
         files: 0,
     };
+
     let done = context
-        .unless_interrupted(work(&context, &store, check, args.set_aside, &mut findings))
+        .unless_interrupted(check_store(
+            &context,
+            &store,
+            check,
+            args.set_aside,
+            &mut findings,
+        ))
         .await;
     findings.bar.finish_and_clear();
     if done?.is_none() {
         return Ok(Exit::Interrupted);
     }
+
     let events = match store.events().stats().await {
         Err(_) if findings.parts.contains_key(&Part::File) => 0,
         stats => stats?.events,
@@ -98,7 +118,7 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
 
     // This comes last, because an earlier finding about the file would end the other checks.
     if let Some(Err(error)) = store.database().map(ensure_log_present) {
-        findings.note(CheckReport::Found(Finding {
+        findings.record(CheckReport::Found(Finding {
             part: Part::File,
             text: error.to_string(),
             is_mended: false,
@@ -106,7 +126,10 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
     }
     store.close().await;
 
-    let is_right = findings.parts.values().all(|(found, mended)| found == mended);
+    let is_sound = findings
+        .parts
+        .values()
+        .all(|counts| counts.found == counts.mended);
     if context.json {
         output::line(format_args!("{:#}", findings.to_json(events)))?;
     } else if store.is_jobs_only {
@@ -124,16 +147,19 @@ pub(crate) async fn run(context: Context, mut args: CheckArgs) -> anyhow::Result
             let files = counted(findings.files, "uploaded file");
             output::line(format_args!("checked {files}{scope}"))?;
         }
-        let (events, seconds) = (table::number(events), began.elapsed().as_secs_f64());
+
+        let events = table::number(events);
+        let seconds = began.elapsed().as_secs_f64();
         output::line(format_args!(
             "checked {events} events in {seconds:.1} s: {}",
             findings.summary(args.repair)
         ))?;
     }
-    Ok(if is_right { Exit::Done } else { Exit::Failed })
+    Ok(if is_sound { Exit::Done } else { Exit::Failed })
 }
 
-async fn work(
+/// Runs all checks in order: the events and their indexes, the relay's state, and the search index.
+async fn check_store(
     context: &Context,
     store: &OpenStore,
     check: Check,
@@ -141,63 +167,74 @@ async fn work(
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
     if store.is_jobs_only {
-        jobs_only::check(store, &mut |report| findings.note(report)).await?;
-        // Tables of an older release are not opened, because that would upgrade them.
-        if store.coordination().is_ok() && !findings.parts.contains_key(&Part::File) {
-            let access = if check.repair {
-                Access::Change
-            } else {
-                Access::Read
-            };
-            let jobs = store::open(&context.config, Purpose::Coordination, access).await?;
-            let checked = check_counters(&jobs, check, &mut |report| findings.note(report)).await;
-            jobs.close().await;
-            checked?;
-        }
-        return Ok(());
+        return check_job_database(context, store, check, findings).await;
     }
+
     let store = store.events().as_ref();
-    store.check(check, &mut |report| findings.note(report)).await?;
+    store.check(check, &mut |report| findings.record(report)).await?;
     if findings.parts.contains_key(&Part::File) {
         return Ok(());
     }
+
+    // The rooms must see a damaged record before it is set aside.
     let damaged = damaged(store).await?;
-    // The rooms must see a damaged record before it is gone.
     findings.files = check_relay(context, store, check, sets_aside, &mut |report| {
-        findings.note(report);
+        findings.record(report);
     })
     .await?;
+
     if let Some(quarantine) = store.quarantine().filter(|_| check.repair && !damaged.is_empty()) {
         if sets_aside {
             quarantine.set_aside(damaged.clone()).await?;
         }
         let moved = damaged.len().saturating_sub(quarantine.damaged().await?.len());
         if moved > 0 {
-            // Their index rows are stray now.
-            store
-                .check(
-                    Check {
-                        signatures: false,
-                        ..check
-                    },
-                    &mut drop,
-                )
-                .await?;
+            // The index rows of the moved events are stray now. A second pass removes them silently.
+            let second_pass = Check {
+                signatures: false,
+                ..check
+            };
+            store.check(second_pass, &mut drop).await?;
             findings.set_aside(moved);
         }
     }
+
     let location = store::configured(&context.config)?;
-    // `search.folder` has the index of the live store.
+    // A backup is skipped, because `search.folder` has the index of the live store.
     if context.config.search.enabled
         && !store::is_backup(&location)
         && let Some(folder) = store::search_folder(&context.config, &location)
     {
         esker_events::internal::check_search(store, &folder, check.repair, &mut |report| {
-            findings.note(report);
+            findings.record(report);
         })
         .await?;
     }
     Ok(())
+}
+
+/// Checks the tables and counters of a store that has no events (RELAY-150).
+async fn check_job_database(
+    context: &Context,
+    store: &OpenStore,
+    check: Check,
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
+    jobs_only::check(store, &mut |report| findings.record(report)).await?;
+    // Tables of an older release are not opened, because that would upgrade them.
+    if store.coordination().is_err() || findings.parts.contains_key(&Part::File) {
+        return Ok(());
+    }
+
+    let access = if check.repair {
+        Access::Change
+    } else {
+        Access::Read
+    };
+    let jobs = store::open(&context.config, Purpose::Coordination, access).await?;
+    let checked = check_counters(&jobs, check, &mut |report| findings.record(report)).await;
+    jobs.close().await;
+    checked
 }
 
 /// Checks the counters of jobs and streams (DB-33).
@@ -211,7 +248,7 @@ async fn check_counters(store: &OpenStore, check: Check, report: Reporter<'_>) -
     Ok(())
 }
 
-/// Returns the number of uploaded files.
+/// Checks the relay's settings, rooms, counters and uploaded files. Returns the number of those files.
 async fn check_relay(
     context: &Context,
     store: &dyn EventStore,
@@ -220,7 +257,7 @@ async fn check_relay(
     report: Reporter<'_>,
 ) -> anyhow::Result<u64> {
     let mut files = 0;
-    // Lists are compared in a write turn.
+    // The signed lists of members and rooms are compared in a write turn, which needs more than read access.
     let has_lists =
         context.config.members.enabled || administration::has_rooms(&context.config, store).await?;
     if has_lists || store::has_coordination(&context.config) {
@@ -232,16 +269,18 @@ async fn check_relay(
             Access::Read
         };
         let (store, relay) = administration::open_for(&context.config, access).await?;
+
         let problems = relay.check(check.repair).await;
         // The relay comes first, because it takes a lagging counter of its settings as a sign of damage.
-        let of_counters = check_counters(&store, check, report).await;
-        let of_files = media::check(&context.config, &relay, check, sets_aside).await;
+        let checked_counters = check_counters(&store, check, report).await;
+        let checked_files = media::check(&context.config, &relay, check, sets_aside).await;
         store.close().await;
-        let problems = problems.map_err(|error| anyhow::anyhow!(error))?;
-        of_counters?;
-        let (count, of_files) = of_files?;
+
+        let problems = problems?;
+        checked_counters?;
+        let (count, file_problems) = checked_files?;
         files = count;
-        for problem in problems.into_iter().chain(of_files) {
+        for problem in problems.into_iter().chain(file_problems) {
             let part = if problem.is_derived {
                 Part::Index
             } else {
@@ -250,6 +289,7 @@ async fn check_relay(
             found(report, part, problem.text, problem.is_repaired);
         }
     }
+
     if let Some((folder, database)) = context.config.media_folder().zip(store::file(&context.config))
         && let Some(text) = store::unreadable_media(&folder, &database)
     {
@@ -259,7 +299,8 @@ async fn check_relay(
 }
 
 impl Findings {
-    fn note(&mut self, report: CheckReport) {
+    /// Shows progress, or counts a finding and shows it.
+    fn record(&mut self, report: CheckReport) {
         match report {
             CheckReport::Progress { part, done, total } => {
                 self.bar.set_message(part.name());
@@ -267,12 +308,13 @@ impl Findings {
                 self.bar.set_position(done);
             }
             CheckReport::Found(finding) => {
-                let (found, mended) = self.parts.entry(finding.part).or_default();
-                *found += 1;
-                *mended += usize::from(finding.is_mended);
-                if *found > SHOWN {
+                let counts = self.parts.entry(finding.part).or_default();
+                counts.found += 1;
+                counts.mended += usize::from(finding.is_mended);
+                if counts.found > MAX_FINDINGS_SHOWN {
                     return;
                 }
+
                 if self.json {
                     self.shown.push(finding);
                     return;
@@ -287,29 +329,20 @@ impl Findings {
         }
     }
 
+    /// Counts damaged events as mended, because they were moved out of the store.
     fn set_aside(&mut self, events: usize) {
-        let (found, mended) = self.parts.entry(Part::Events).or_default();
-        *mended = (*mended + events).min(*found);
+        let counts = self.parts.entry(Part::Events).or_default();
+        counts.mended = (counts.mended + events).min(counts.found);
         self.aside = events;
     }
 
     fn to_json(&self, events: u64) -> serde_json::Value {
-        let sum = |of: fn(&(usize, usize)) -> usize| self.parts.values().map(of).sum::<usize>();
-        let findings: Vec<_> = self
-            .shown
-            .iter()
-            .map(
-                |Finding {
-                     part,
-                     text,
-                     is_mended,
-                 }| { json!({ "part": part.name(), "problem": text, "mended": is_mended }) },
-            )
-            .collect();
+        let to_json = |finding: &Finding| json!({ "part": finding.part.name(), "problem": finding.text, "mended": finding.is_mended });
+        let findings: Vec<_> = self.shown.iter().map(to_json).collect();
         json!({
             "events": events,
-            "found": sum(|(found, _)| *found),
-            "mended": sum(|(_, mended)| *mended),
+            "found": self.parts.values().map(|counts| counts.found).sum::<usize>(),
+            "mended": self.parts.values().map(|counts| counts.mended).sum::<usize>(),
             "set_aside": self.aside,
             "findings": findings,
         })
@@ -319,9 +352,12 @@ impl Findings {
         if self.parts.is_empty() {
             return "no problems found".to_owned();
         }
-        let (mut parts, mut can_be_mended) = (Vec::new(), false);
-        for (part, (found, mended)) in &self.parts {
-            let (name, number) = (part.name(), table::number(*found as u64));
+
+        let mut parts = Vec::new();
+        let mut can_be_mended = false;
+        for (part, PartCounts { found, mended }) in &self.parts {
+            let name = part.name();
+            let number = table::number(*found as u64);
             parts.push(match mended {
                 0 => format!("{name} {number}"),
                 _ if *part == Part::Events => format!("{name} {number} ({} set aside)", self.aside),
@@ -330,6 +366,7 @@ impl Findings {
             });
             can_be_mended |= !repair && !matches!(part, Part::File | Part::Events | Part::Rules);
         }
+
         let hint = if can_be_mended {
             "; run `esker check --repair` to fix what can be rebuilt"
         } else {

@@ -32,6 +32,7 @@ pub(crate) struct Compact {}
 /// Runs the command.
 pub(crate) async fn run(context: Context, Compact {}: Compact) -> anyhow::Result<Exit> {
     let store = store::open(&context.config, Purpose::Events, Access::Change).await?;
+
     let bar = progress::count(Some(0), context.json);
     let mut report = |done, total| {
         bar.set_length(total);
@@ -44,12 +45,14 @@ pub(crate) async fn run(context: Context, Compact {}: Compact) -> anyhow::Result
         }
         Ok(store.events().compact(&mut report).await?)
     };
+
     let done = context.unless_interrupted(compacting).await;
     bar.finish_and_clear();
     let Some((before, after)) = done? else {
         return Ok(Exit::Interrupted);
     };
     store.close().await;
+
     let text = format!("before {}, after {}", table::bytes(before), table::bytes(after));
     output::result(context.json, json!({ "before": before, "after": after }), text)?;
     Ok(Exit::Done)

@@ -1,4 +1,8 @@
-//! `esker copy`: a relay's events and state in another store, while the relay runs.
+//! `esker copy`: copies a relay's events and state into another store, while the relay runs (RELAY-103).
+//!
+//! [`StoreCopy`] does the copying. It reads events from the source's change log, and saves its position there, so that
+//! the next run resumes. The rest of the state, such as settings and jobs, is compared and copied as a whole, after the
+//! events. This file opens both stores, drives the copy, and reports what was left out.
 
 use std::{
     fs::File,
@@ -7,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use esker_backup::uploads::mirror;
 use esker_coord::Location;
 use esker_relay::internal::{CopySource, StoreCopy, copy_store, is_same_store};
@@ -57,13 +61,13 @@ pub(crate) struct Copy {
     with_apps: bool,
 }
 
-/// The pause after copying the state is this many times as long as that took, since it is compared as a whole.
+/// With `--follow`, the pause after a copy of the state lasts at least this many times as long as that copy took.
 const STATE_PAUSE_FACTOR: u32 = 10;
 
-/// The longest time between two copies of the state. Jobs change without a word to the copy.
-const STATE_PAUSE: Duration = Duration::from_secs(5);
+/// With `--follow`, the interval at which the state is copied even if nothing wakes the command. Changes of jobs do not.
+const STATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The names that are shown of the things that stay behind.
+/// The most names that are printed of the queues, streams or schedules that were not copied.
 const MAX_NAMES_SHOWN: usize = 3;
 
 const SAME_STORE: &str = "the source and destination are the same store, or one is a file copy of the other; choose a \
@@ -73,11 +77,14 @@ const SAME_STORE: &str = "the source and destination are the same store, or one 
 pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
     let to = location::parse(&args.to)?;
     let from = store::configured(&context.config)?;
-    // The epochs cannot tell for a backup or a job database, and opening the destination would change those.
+    // `copy` also compares the epochs of the two change logs. That does not work for a backup or a job database, and
+    // comes too late: opening one as the destination would change it.
     if store_name(&to).is_some_and(|name| Some(name) == store_name(&from)) {
         return Err(Usage(SAME_STORE.into()).into());
     }
-    // The source keeps the position from which the next run resumes. That is not worth the upgrade of a backup.
+
+    // The copy saves its position in the source, which needs write access. A backup of an older release is only
+    // inspected, because writing would upgrade it.
     let access = if args.follow || store::is_backup(&from) && store::is_up_to_date(&context.config) {
         Access::Change
     } else {
@@ -93,11 +100,13 @@ pub(crate) async fn run(context: Context, args: Copy) -> anyhow::Result<Exit> {
         }
         _ => CopySource::Relay,
     };
+
     let target = open_target(&context.config, &to, kind).await?;
     // Two URLs may lead to one database.
     if target.is_jobs_only && is_same_store(source.coordination()?, target.coordination()?).await? {
         return Err(Usage(SAME_STORE.into()).into());
     }
+
     let exit = match copy(&context, &args, kind, &source, &target).await {
         Ok(exit @ (Exit::Done | Exit::Partly)) => copy_media(&context.config, &to, &target, exit).await,
         other => other,
@@ -117,7 +126,7 @@ async fn open_target(config: &Config, to: &Location, kind: CopySource) -> anyhow
     store::open_at(config, to, Purpose::Administration, Access::Inspect).await
 }
 
-/// Identifies a source that has no epoch of its own.
+/// Hashes a source's content or name, to identify a source that has no change log of its own.
 fn hash(content: impl io::Read) -> io::Result<u64> {
     let mut file = BufReader::with_capacity(1 << 20, content);
     let mut hasher = Sha256::new();
@@ -125,11 +134,13 @@ fn hash(content: impl io::Read) -> io::Result<u64> {
         hasher.update(file.buffer());
         file.consume(file.buffer().len());
     }
+
     let mut first = [0; 8];
     first.copy_from_slice(&hasher.finalize()[..8]);
     Ok(u64::from_be_bytes(first))
 }
 
+/// Copies the events and then the state, and prints the result. With `--follow`, it continues until Ctrl-C.
 async fn copy(
     context: &Context,
     args: &Copy,
@@ -141,30 +152,33 @@ async fn copy(
     if target.events().log().end().await?.epoch() == end.epoch() {
         return Err(Usage(SAME_STORE.into()).into());
     }
-    let both =
+
+    let stores_of =
         |store: &OpenStore| Ok::<_, Usage>((Arc::clone(store.events()), store.coordination()?.clone()));
-    let begun = copy_store(both(source)?, both(target)?, kind, args.with_apps).await;
-    let mut copy = begun.map_err(|error| anyhow!(error))?;
+    let mut copy = copy_store(stores_of(source)?, stores_of(target)?, kind, args.with_apps).await?;
     let bar = progress::count(Some(end.offset().unsigned_abs()), context.json);
     let mut interrupt = context.interrupt.clone();
     if !args.follow {
         target.begin_bulk_load();
     }
+
     let sweep_period = Duration::from_secs(context.config.limits.expiry_sweep_secs);
-    let mut sweep_at = Instant::now() + sweep_period;
-    let mut state_at = Instant::now();
+    let mut next_sweep = Instant::now() + sweep_period;
+    let mut next_state_copy = Instant::now();
     loop {
         // No relay serves the destination yet, so nothing else erases what has vanished or expired.
-        if args.follow && sweep_at <= Instant::now() {
+        if args.follow && next_sweep <= Instant::now() {
             let expired = target.events().delete_expired().await;
             copy.deleted += expired.context("cannot sweep the destination store")?;
-            sweep_at = Instant::now() + sweep_period;
+            next_sweep = Instant::now() + sweep_period;
         }
-        let is_end = copy.copy_events().await.map_err(|error| anyhow!(error))?;
+
+        let has_caught_up = copy.copy_events().await?;
         let offset = copy.offset().unsigned_abs();
         bar.set_length(bar.length().unwrap_or(0).max(offset));
         bar.set_position(offset);
-        if is_end && (!args.follow || interrupt.is_set()) {
+
+        if has_caught_up && (!args.follow || interrupt.is_set()) {
             break;
         }
         if interrupt.is_set() {
@@ -172,43 +186,53 @@ async fn copy(
             print_counts(context, &copy)?;
             return Ok(Exit::Interrupted);
         }
-        if is_end {
+
+        // With `--follow`, copy the state if that is due, and wait for more to do.
+        if has_caught_up {
             let now = Instant::now();
-            let is_due = state_at <= now;
+            let is_due = next_state_copy <= now;
             if is_due {
-                copy.copy_state().await.map_err(|error| anyhow!(error))?;
-                state_at = Instant::now() + STATE_PAUSE_FACTOR * now.elapsed();
+                copy.copy_state().await?;
+                next_state_copy = Instant::now() + STATE_PAUSE_FACTOR * now.elapsed();
             }
-            let next = if is_due {
-                state_at.max(now + STATE_PAUSE)
+            let wake_at = if is_due {
+                next_state_copy.max(now + STATE_POLL_INTERVAL)
             } else {
-                state_at
+                next_state_copy
             };
             tokio::select! {
                 () = copy.changed() => {}
-                () = sleep_until(sweep_at.min(next)) => {}
+                () = sleep_until(next_sweep.min(wake_at)) => {}
                 _ = interrupt.wait() => {}
             }
         }
     }
-    copy.copy_state().await.map_err(|error| anyhow!(error))?;
+
+    copy.copy_state().await?;
     target.end_bulk_load().await?;
     bar.finish_and_clear();
     print_counts(context, &copy)?;
+    report_omissions(&copy, target, args.with_apps).await
+}
+
+/// Prints what a finished copy has left out or keeps hidden, and chooses the exit code.
+async fn report_omissions(copy: &StoreCopy, target: &OpenStore, with_apps: bool) -> anyhow::Result<Exit> {
     let hidden = crate::quarantine::count(&**target.events()).await?;
     if hidden > 0 {
         eprintln!("the destination's quarantine has {}", events(hidden));
     }
-    for (kind, names) in copy.left_behind().await.map_err(|error| anyhow!(error))? {
+    for (kind, names) in copy.left_behind().await? {
         eprintln!("{}; --all copies them too", left_behind(kind, &names));
     }
+
     let omissions = copy.omissions();
     for omission in &omissions {
         eprintln!("{}", printable(omission));
     }
-    if args.with_apps && omissions.is_empty() {
+    if with_apps && omissions.is_empty() {
         eprintln!("the jobs, streams and schedules of apps were copied too");
     }
+
     Ok(if omissions.is_empty() {
         Exit::Done
     } else {
@@ -216,7 +240,9 @@ async fn copy(
     })
 }
 
-/// Files in the usual folder of a SQLite file go to that of the new one. Both stores share a configured folder or bucket.
+/// Copies the uploaded files from the default folder beside the source's SQLite file to that beside the destination's.
+///
+/// Files in a configured folder or bucket stay where they are. Returns `exit`, unless there is a problem.
 async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Exit) -> anyhow::Result<Exit> {
     if config.media.folder.is_some() || config.media.s3_url.is_some() {
         eprintln!(
@@ -227,14 +253,16 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
     let Some(folder) = config.media_folder() else {
         return Ok(exit);
     };
+
     let problems = if let Location::Sqlite { path, .. } = to {
-        let new = store::media_folder(path);
-        let (files, problems) = store::fill_media(target, folder, &new, path, Transfer::Copy).await?;
+        let new_folder = store::media_folder(path);
+        let (files, problems) = store::fill_media(target, folder, &new_folder, path, Transfer::Copy).await?;
         if files.present > 0 {
-            eprintln!("{} has {}", new.display(), contents(0, files.present));
+            eprintln!("{} has {}", new_folder.display(), contents(0, files.present));
         }
         problems
     } else {
+        // PostgreSQL has no folder of its own. Without sources, this only finds the files that are missing.
         let files = mirror(&**target.events(), &[], &folder, None, Transfer::Copy).await?;
         if folder.is_dir() {
             eprintln!(
@@ -244,12 +272,14 @@ async fn copy_media(config: &Config, to: &Location, target: &OpenStore, exit: Ex
         }
         Vec::from_iter(files.problem())
     };
+
     for problem in &problems {
         eprintln!("{problem}");
     }
     Ok(if problems.is_empty() { exit } else { Exit::Partly })
 }
 
+/// Says that the queues, streams or schedules with these names were not copied.
 fn left_behind(kind: &str, names: &[String]) -> String {
     let shown: Vec<_> = names
         .iter()
@@ -268,6 +298,7 @@ fn print_counts(context: &Context, copy: &StoreCopy) -> anyhow::Result<()> {
     let figures = json!({ "copied": copy.copied, "deleted": copy.deleted, "refused": refused });
     let text = format!("copied {} events, deleted {}", copy.copied, copy.deleted);
     output::result(context.json, figures, text)?;
+
     if refused > 0 {
         eprintln!(
             "the destination store refused {refused} events because it has newer versions, deletion \

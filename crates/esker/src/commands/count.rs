@@ -32,6 +32,7 @@ pub(crate) async fn run(context: Context, args: Count) -> anyhow::Result<Exit> {
     let Some(count) = count else {
         return Ok(Exit::Interrupted);
     };
+
     store.close().await;
     output::result(context.json, json!({ "count": count }), count)?;
     Ok(Exit::Done)

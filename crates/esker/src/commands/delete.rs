@@ -43,20 +43,24 @@ pub(crate) async fn run(context: Context, args: Delete) -> anyhow::Result<Exit> 
     let filters = filters_of(&context, &args)?;
     let access = Access::read_if(args.dry_run);
     let store = store::open(&context.config, Purpose::Events, access).await?;
+
     let outcome = context
-        .unless_interrupted(act(store.events().as_ref(), filters, args.dry_run))
+        .unless_interrupted(delete(store.events().as_ref(), filters, args.dry_run))
         .await?;
     let Some(count) = outcome else {
         return Ok(Exit::Interrupted);
     };
     store.close().await;
+
     let verb = if args.dry_run { "would delete" } else { "deleted" };
     let figures = json!({ verb.replace(' ', "_"): count });
     output::result(context.json, figures, format!("{verb} {count}"))?;
     Ok(Exit::Done)
 }
 
-/// The filters that the arguments give, ids included. A filter that would delete nothing is refused as a mistake.
+/// The filters that the arguments give, including one for the ids.
+///
+/// A filter without a condition, or with a time that is not in seconds, is refused as a probable mistake.
 fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
     let mut filters = context.filters(&args.filters)?;
     for (filter, text) in filters.iter().zip(&args.filters) {
@@ -74,20 +78,23 @@ fn filters_of(context: &Context, args: &Delete) -> Result<Filters, Usage> {
             )));
         }
     }
+
     if !args.id.is_empty() {
         filters.push(Filter::default().ids(args.id.iter().copied()));
     }
     Ok(filters.into())
 }
 
-async fn act(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyhow::Result<u64> {
-    // Without its records, a private room would be public.
+/// Deletes the matching events, or only counts them. Returns their number.
+async fn delete(store: &dyn EventStore, filters: Filters, dry_run: bool) -> anyhow::Result<u64> {
+    // The records that hold the state of rooms are spared, because a private room would be public without them.
     let filters = if has_records(store).await? {
         filters.iter().cloned().map(without_records).collect()
     } else {
         filters
     };
-    // An undo would bring the hidden ones back.
+
+    // Events in the quarantine are deleted too, because undoing their ban would bring them back.
     let hidden = quarantine::delete(store, &filters, dry_run).await?;
     let stored = if dry_run {
         store.count(filters).await?

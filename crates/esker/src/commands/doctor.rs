@@ -54,27 +54,32 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     {
         return shared::run(&jobs).await;
     }
+
     let Some(findings) = context.unless_interrupted(examine(&context.config)).await? else {
         return Ok(Exit::Interrupted);
     };
     report(findings, context.json)
 }
 
-/// A relay that has never started may have no tables for events either, but it has an address.
+/// True for an app's job database. A relay that has never started may have no tables for events either, but its
+/// configuration sets a URL or an address.
 async fn is_job_database(config: &Config, location: &Location) -> bool {
     config.relay.url.is_none()
         && !config.origins.listen.is_chosen()
         && matches!(JobDatabase::find(config, location).await, Ok(Some(_)))
 }
 
+/// Runs all checks of a relay, in the order of the report.
 async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
-    let (listen, store) = (config.listen_address()?, store::configured(config)?);
-
+    let listen = config.listen_address()?;
+    let store = store::configured(config)?;
     let url = config.parsed_url();
 
+    // Later checks use the relay's information document and its process, if it runs.
     let (relay, document) = local::check(config, listen, url.clone().and_then(Result::ok)).await;
     let process = document.as_ref().and_then(|_| Process::listening_on(listen));
     let mut findings = vec![configuration(config, process.as_ref()), relay];
+
     let (public, skew) = public::check(config, listen, url.clone(), document.as_ref()).await;
     findings.extend(public);
     findings.extend(outbound_proxy::check(config).await);
@@ -83,6 +88,7 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     for (warning, remedy) in config.wide_group_warnings() {
         findings.push(Check("group").warning(warning).remedy(remedy));
     }
+
     findings.push(machine::open_files(config, process.as_ref()));
     findings.push(FreeSpace::of(config, &store).check());
     findings.push(clock::check(skew));
@@ -106,15 +112,19 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
                 .remedy("rebuild with `--features postgres`"),
         ),
     }
+
     if document.is_some() {
         local::add_report(&mut findings, listen, url.and_then(Result::ok)).await;
     }
+
+    // The warnings about ACME do not matter once the relay has a valid certificate.
     let has_certificate = findings
         .iter()
         .any(|finding| finding.check == "certificate" && !finding.needs_attention());
     if !has_certificate {
         findings.extend(acme_checks::findings(config));
     }
+
     for (other, _) in hosts::load(config)? {
         let shared = format!(
             "doctor --set listen={} --set proxy.header={}",
@@ -133,23 +143,24 @@ async fn examine(config: &Config) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// The rules that are almost certainly mistakes.
+/// Warns of the retention rules that are almost certainly mistakes.
 fn retention(config: &Config) -> impl Iterator<Item = Finding> {
     let warnings = retention_warnings(&super::serve::policies::retention(config));
     let finding = |(found, remedy): (String, String)| Check("retention").warning(found).remedy(remedy);
     warnings.into_iter().map(finding)
 }
 
-/// An invalid configuration does not get this far.
+/// Checks that the relay can read its configuration file. An invalid file has already ended the command.
 fn configuration(config: &Config, relay: Option<&Process>) -> Finding {
-    let is_closed = |file: &Path| {
+    let is_unreadable = |file: &Path| {
         relay
             .zip(file.metadata().ok())
             .is_some_and(|(relay, file)| !relay.may(READ, &file))
     };
+
     let check = Check("configuration");
     match config.file() {
-        Some(file) if is_closed(file) => check
+        Some(file) if is_unreadable(file) => check
             .warning(format!(
                 "the relay's user may not read {}, which it needs to restart",
                 file.display()

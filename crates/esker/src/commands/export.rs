@@ -1,4 +1,6 @@
-//! `esker export`: the stored events, or some of them, as JSON lines. Memory stays constant, and no read is long.
+//! `esker export`: writes the stored events, or some of them, as JSON lines.
+//!
+//! It reads page by page, so its memory stays constant and it holds no snapshot of the store for long.
 
 use std::{io, path::PathBuf};
 
@@ -63,6 +65,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
         .into());
     }
     let filters = context.filters_or_all(&args.filter)?;
+
     if !args.overwrite && lines::is_existing_file(&args.file) {
         let file = args.file.display();
         return Err(Usage(format!(
@@ -79,6 +82,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     }
     lines::format_of_name(&args.file)
         .map_err(|error| Usage(format!("cannot write {}: {error}", args.file.display())))?;
+
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
 
     // A store that is too damaged to answer may have rooms (RELAY-209).
@@ -97,7 +101,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     } else {
         None
     };
-    // Lines on a terminal are progress enough.
+    // A progress bar would garble the events on a terminal.
     let silent = context.json || (lines::is_pipe(&args.file) && io::IsTerminal::is_terminal(&io::stdout()));
     let bar = progress::count(total, silent);
 
@@ -108,6 +112,7 @@ pub(crate) async fn run(context: Context, args: Export) -> anyhow::Result<Exit> 
     bar.finish_and_clear();
     let (events, exit) = written?;
     store.close().await;
+
     if context.json {
         eprintln!(
             "{}",

@@ -1,4 +1,12 @@
-//! `esker follow`: each accepted event, in the order of arrival, from where the reader was.
+//! `esker follow`: prints each event that the store accepts, or runs a command for it, in the order of arrival.
+//!
+//! It reads the store's change log. With `--consumer`, it saves its position in the store under that name.
+//!
+//! # Invariants
+//!
+//! - A position is saved only after the events before it are handled, so after a crash an event may be handled twice,
+//!   but none is skipped.
+//! - With `--exec`, the position is saved after each event, and otherwise after each page.
 
 use std::{future::pending, io::ErrorKind, pin::pin, process::Stdio, sync::Arc, time::Duration};
 
@@ -48,7 +56,7 @@ pub(crate) struct Follow {
     consumer: Option<String>,
     /// Where to start if there is no saved position [default: now]
     #[arg(long, value_name = "PLACE")]
-    from: Option<From>,
+    from: Option<StartAt>,
     /// Discard the saved position first
     #[arg(long, requires = "consumer")]
     restart: bool,
@@ -58,7 +66,7 @@ pub(crate) struct Follow {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum From {
+enum StartAt {
     /// At the next accepted event
     Now,
     /// At the first stored event
@@ -84,6 +92,7 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
     if let Some(consumer) = &args.consumer {
         Name::new(consumer)?;
     }
+
     let only_reads = args.consumer.is_none() && store::is_backup(&store::configured(&context.config)?);
     let access = Access::read_if(only_reads);
     let config = &context.config;
@@ -95,13 +104,14 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
         }
         store.close().await;
         jobs_only::wait_for_relay(config).await?;
-        // Every event has arrived since the command began.
-        args.from = Some(From::Start);
+        // A job database has no events, so all that the store has now have arrived since the command began.
+        args.from = Some(StartAt::Start);
         store::when_available(open).await
     };
     let Some(store) = context.unless_interrupted(opening).await? else {
         return Ok(Exit::Done);
     };
+
     let follower = Follower {
         events: store.events(),
         context: &context,
@@ -113,6 +123,7 @@ pub(crate) async fn run(context: Context, mut args: Follow) -> anyhow::Result<Ex
     exit
 }
 
+/// Reads the change log, and handles the events that match.
 struct Follower<'s> {
     events: &'s Arc<dyn EventStore>,
     context: &'s Context,
@@ -134,8 +145,11 @@ impl Follower<'_> {
     }
 
     async fn run(&self, filters: &[Filter]) -> anyhow::Result<Exit> {
-        let mut tail = LogTail::new(Arc::clone(self.events), Some(self.begin().await?)).only(filters);
-        let (mut closed, mut interrupt) = (pin!(output::closed()), self.context.interrupt.clone());
+        let start = self.start_position().await?;
+        let mut tail = LogTail::new(Arc::clone(self.events), Some(start)).only(filters);
+        let mut closed = pin!(output::closed());
+        let mut interrupt = self.context.interrupt.clone();
+
         while !self.context.interrupt.is_set() {
             if self.handle_page(&mut tail).await? == Handled::Stopped {
                 break;
@@ -150,12 +164,13 @@ impl Follower<'_> {
         Ok(Exit::Done)
     }
 
+    /// Reads the next page of the change log, handles its events, and saves the position.
     async fn handle_page(&self, tail: &mut LogTail) -> anyhow::Result<Handled> {
         let before = tail.position();
         let changes = match self.retrying(async || tail.read().await).await? {
             Tailed::Changes(changes) => changes,
             Tailed::Broken(gap) => {
-                // A restored dump has the position that was saved by then.
+                // The log has another epoch if a dump was restored. That dump has the position that was saved when it was made.
                 let saved = match &self.args.consumer {
                     Some(consumer) => {
                         self.retrying(async || self.log().position_of(consumer.clone()).await)
@@ -179,6 +194,7 @@ impl Follower<'_> {
                 return Ok(Handled::Done);
             }
         };
+
         for change in &changes {
             let Change::Accepted(accepted) = change else {
                 continue;
@@ -186,6 +202,7 @@ impl Follower<'_> {
             if !self.matcher.matches(&Candidate::new(&accepted.event)) {
                 continue;
             }
+
             if self.handle(&accepted.event).await? == Handled::Stopped {
                 return Ok(Handled::Stopped);
             }
@@ -193,14 +210,15 @@ impl Follower<'_> {
             if let Some((before, offset)) = before.zip(accepted.offset)
                 && (is_stopping || self.args.exec.is_some())
             {
-                self.keep(before.at(offset)).await?;
+                self.save_position(before.at(offset)).await?;
             }
             if is_stopping {
                 return Ok(Handled::Stopped);
             }
         }
+
         if let Some(next) = tail.position().filter(|next| before != Some(*next)) {
-            self.keep(next).await?;
+            self.save_position(next).await?;
         }
         Ok(Handled::Done)
     }
@@ -219,33 +237,35 @@ impl Follower<'_> {
         }
     }
 
-    /// The kept position, or the chosen one.
-    async fn begin(&self) -> anyhow::Result<LogPosition> {
+    /// The consumer's saved position, or else the one that `--from` chooses.
+    async fn start_position(&self) -> anyhow::Result<LogPosition> {
         if let Some(consumer) = &self.args.consumer {
             if self.args.restart {
                 self.log().forget(consumer.clone()).await?;
             }
-            if let Some(kept) = self.log().position_of(consumer.clone()).await? {
+            if let Some(saved) = self.log().position_of(consumer.clone()).await? {
                 if self.args.from.is_some() {
                     eprintln!(
                         "`{}` resumes from its saved position; use --restart to start over",
                         printable(consumer)
                     );
                 }
-                return Ok(kept);
+                return Ok(saved);
             }
         }
+
         let end = self.log().end().await?;
-        let chosen = match self.args.from.unwrap_or(From::Now) {
-            From::Now => end,
-            From::Start => LogPosition::start(end.epoch(), end.offset()),
+        let chosen = match self.args.from.unwrap_or(StartAt::Now) {
+            StartAt::Now => end,
+            StartAt::Start => LogPosition::start(end.epoch(), end.offset()),
         };
-        // Events that arrive from now on are not missed if the program ends before the first.
-        self.keep(chosen).await?;
+        // The position is saved at once, so that no event is missed if the program ends before it has handled one.
+        self.save_position(chosen).await?;
         Ok(chosen)
     }
 
-    async fn keep(&self, position: LogPosition) -> anyhow::Result<()> {
+    /// Saves the position, if there is a consumer.
+    async fn save_position(&self, position: LogPosition) -> anyhow::Result<()> {
         if let Some(consumer) = &self.args.consumer {
             self.retrying(async || self.log().save(consumer.clone(), position).await)
                 .await?;
@@ -261,6 +281,7 @@ impl Follower<'_> {
                 written => written.map(|()| Handled::Done).context("cannot write an event"),
             };
         };
+
         let mut backoff = BACKOFF;
         loop {
             let problem = match execute(command, event).await {
@@ -271,6 +292,7 @@ impl Follower<'_> {
             if self.context.interrupt.is_set() {
                 return Ok(Handled::Stopped);
             }
+
             let pause = backoff.pause();
             eprintln!(
                 "`{}` {problem} for event {}; retrying in {:.1} s",
@@ -288,7 +310,7 @@ impl Follower<'_> {
     }
 }
 
-/// Runs a command for an event. Gives the problem if it did not succeed.
+/// Runs a command with an event on its standard input. Returns a description of the failure, if it did not succeed.
 async fn execute(command: &str, event: &Event) -> std::io::Result<Option<String>> {
     let program = Program::start(shell(command).stdin(Stdio::piped()), Scope::Foreground)?;
     let exchange = Exchange {

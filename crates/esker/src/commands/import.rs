@@ -1,4 +1,4 @@
-//! `esker import`: stores the events of files in any usual form, checked and in batches. Memory stays constant.
+//! `esker import`: verifies the events in files of any common format, and stores them in batches. Memory stays constant.
 
 pub(super) mod privacy;
 mod report;
@@ -55,6 +55,7 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     let bar = progress::bytes(sources.iter().map(ImportSource::bytes).sum(), context.json);
     let privacy = Privacy::new(&context.config);
     let mut report = Report::new(args.rejects.as_deref(), privacy, bar.clone())?;
+
     let store = store::open(&context.config, Purpose::Events, Access::Announce).await?;
     // A file can have the events of rooms that do not exist here yet, so any room may be private.
     report.holds_replies = administration::has_rooms(&context.config, &**store.events()).await?;
@@ -64,16 +65,18 @@ pub(crate) async fn run(context: Context, args: Import) -> anyhow::Result<Exit> 
     let stop = context.interrupt.token();
     let verify = !args.no_verify;
     let imported = import(store.events(), sources, verify, bar.clone(), stop, &mut report).await;
+
     let mut finished = Ok(None);
     if matches!(imported, Ok(()) | Err(ImportError::Source(..))) {
         report.show_finishing();
-        // The report counts vanished events too.
+        // This also carries out the requests to vanish, whose removals the report counts.
         finished = context.unless_interrupted(store.end_bulk_load()).await;
     }
     let mut held = Ok(None);
     if report.holds_replies && finished.as_ref().is_ok_and(Option::is_some) {
         held = replies::settle(&**store.events()).await;
     }
+
     store.close().await;
     bar.finish_and_clear();
 

@@ -30,6 +30,7 @@ pub(crate) fn run(args: &ImportConfig, in_json: bool) -> anyhow::Result<Exit> {
     let text =
         esker_terminal::text::read_file(path).with_context(|| format!("cannot read {}", path.display()))?;
     let translation = config::translate(&text, path).map_err(anyhow::Error::msg)?;
+
     if in_json {
         output::line(json!({
             "config": translation.config.chosen_to_json(),
@@ -37,6 +38,7 @@ pub(crate) fn run(args: &ImportConfig, in_json: bool) -> anyhow::Result<Exit> {
         }))?;
         return Ok(Exit::Done);
     }
+
     output::line(translation.config.chosen_to_toml().trim())?;
     for difference in translation.differences {
         eprintln!("{}", output::printable(&difference));

@@ -1,4 +1,8 @@
 //! `esker init`: writes a configuration for a purpose (RELAY-70 to 73).
+//!
+//! The arguments and the answers to questions make a [`Recipe`], which yields the file's text. Nothing is written until
+//! that text has been checked as a configuration, and the user has agreed to replace an existing file. In this module,
+//! `before` is the configuration of the existing file with the flags applied, and `after` is the new one.
 
 mod file;
 mod lost_settings;
@@ -89,7 +93,7 @@ pub(crate) struct Init {
 pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::Result<Exit> {
     let path = sources.file.take().unwrap_or_else(|| "esker.toml".into());
     let exists = file::exists(&path)?;
-    // The path in an existing file keeps its meaning (RELAY-81).
+    // A relative `store` is made absolute with this folder. The path in an existing file keeps its meaning (RELAY-81).
     let folder = match sources.sets_store() {
         false if exists => None,
         _ if package::is_configuration(&path) => Some(package::FOLDER.into()),
@@ -99,7 +103,8 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     if args.start && !has_service {
         return Err(Usage("--start needs root, systemd, and the package's /etc/esker.toml".into()).into());
     }
-    let before = load(args, exists.then_some(&*path), sources)?;
+
+    let before = load_before(args, exists.then_some(&*path), sources)?;
     let recipe = recipe(args, &before)?;
     let local = recipe
         .url
@@ -108,6 +113,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     let listen = local.map_or_else(|| before.listen_address(), Ok)?;
     let store = folder.and_then(|folder| location::anchored(&before.store, &folder));
     let text = recipe.to_toml(&before, store.as_deref().unwrap_or(&before.store), listen);
+
     if has_secret_key(&text) {
         return Err(Usage("an argument contains a secret key, which you should never share".into()).into());
     }
@@ -116,6 +122,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         .check_together()
         .context("nothing was written, because the new file would not be valid")?;
     acme_checks::warn(&after);
+
     let needs_port = recipe.acme && !before.tls.is_on() && after.tls.listen.is_none();
     let can_start = has_service && !(needs_port && start_service::is_taken(recipe.url.port));
     if args.start && !can_start {
@@ -125,6 +132,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         ))
         .into());
     }
+
     let losses = LostSettings::between(&before, &after);
     if exists && !args.replace {
         questions::confirm_replacing(&path, &losses)?;
@@ -140,6 +148,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
             "warning: all users can read the file, and `store` has a password; pass it in PGPASSWORD instead"
         );
     }
+
     let proxy = Proxy::new(&recipe.url, listen, &before.proxy.header).filter(|_| !after.tls.is_on());
     let start = || start_service::start(&path, listen, &recipe.url);
     if in_json {
@@ -156,6 +165,7 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         warn_of_peers(&after);
         return Ok(Exit::Done);
     }
+
     output::line(format_args!(
         "Wrote {}: {}.",
         shown(&path),
@@ -168,9 +178,10 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
         output::line(format_args!("The previous file is now {}.", shown(&backup)))?;
     }
     losses.sentences().try_for_each(output::line)?;
+
     let starts = args.start || can_start && recipe.is_asked && questions::start()?;
     let link = starts.then(start).transpose()?;
-    let state = steps::State {
+    let state = steps::SetupState {
         config: &after,
         is_running: link.is_some(),
     };
@@ -184,15 +195,15 @@ pub(crate) fn run(args: &Init, mut sources: Sources, in_json: bool) -> anyhow::R
     Ok(Exit::Done)
 }
 
-/// A relay that is running does not know of the new file.
+/// Warns of running relays that serve the same store, and are more open than the new configuration.
 fn warn_of_peers(config: &Config) {
     for warning in peers::warnings(config) {
         eprintln!("\nwarning: {warning}");
     }
 }
 
-/// The values of the existing file, with those of the flags. Variables do not count, as they may hold passwords.
-fn load(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Config, Usage> {
+/// Loads the existing file, if any, and applies the flags. Variables are ignored, as they may hold passwords.
+fn load_before(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Config, Usage> {
     let mut names = sources.sets.iter().filter_map(|set| set.split('=').next());
     if let Some(name) = names.find(|name| !is_kept(name.trim())) {
         return Err(Usage(format!(
@@ -200,12 +211,14 @@ fn load(args: &Init, existing: Option<&Path>, mut sources: Sources) -> Result<Co
             printable(name)
         )));
     }
+
     let flags = [
         ("--listen", "listen", &args.listen),
         ("--name", "relay.name", &args.name),
     ];
     let given = |(flag, key, value): (&str, _, &Option<String>)| Some((flag.to_owned(), key, value.clone()?));
     sources.flags.extend(flags.into_iter().filter_map(given));
+
     sources.without_variables = true;
     // Without a file, ./esker.toml would be read.
     sources.file = Some(existing.map_or_else(|| PathBuf::from(crate::system::NULL_DEVICE), Path::to_owned));
@@ -229,6 +242,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
         let why = "anyone may write to a public relay, so it has no members";
         return Err(invalid("--member", why.into()).into());
     }
+
     let is_asked = url.is_none() || operator.is_none();
     let mut recipe = Recipe {
         purpose,
@@ -249,6 +263,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
     if recipe.acme && !recipe.url.can_be_ordered() {
         return Err(invalid("--acme", "it needs a `wss://` URL with a host name".into()).into());
     }
+
     if recipe.is_asked && args.name.is_none() {
         recipe.name = questions::name(&recipe.name)?;
     }
@@ -267,6 +282,7 @@ fn recipe(args: &Init, before: &Config) -> anyhow::Result<Recipe> {
     Ok(recipe)
 }
 
+/// Parses the relay's public URL as a user types it.
 fn url(text: &str) -> Result<PublicUrl, String> {
     let url = PublicUrl::parse(text).and_then(|url| match url {
         _ if has_secret_key(text) => Err("it contains a secret key, which you should never share"),
@@ -282,6 +298,7 @@ fn url(text: &str) -> Result<PublicUrl, String> {
     url.map_err(|why| format!("this is not a valid URL for a relay: {why}"))
 }
 
+/// Parses a public key, and refuses a secret one without quoting it.
 fn key(text: &str) -> Result<PublicKey, String> {
     if text.to_ascii_lowercase().contains("nsec1") {
         return Err("this is a secret key, which you should never share; give the public key, npub1…".into());
@@ -289,6 +306,7 @@ fn key(text: &str) -> Result<PublicKey, String> {
     filters::public_key(text.trim())
 }
 
+/// Parses public keys that are separated by commas or spaces.
 fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
     let words = text.split(|letter: char| letter == ',' || letter.is_whitespace());
     words.filter(|word| !word.is_empty()).map(key).collect()

@@ -70,6 +70,7 @@ pub(super) fn seconds(text: &str) -> Result<i64, &'static str> {
 pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Exit> {
     let now = Clock::system().now();
     let url = Url::parse(context.config.relay.url.as_deref().unwrap_or_default());
+
     match args.command {
         Command::Create {
             uses,
@@ -81,7 +82,9 @@ pub(crate) async fn run(context: Context, args: InviteArgs) -> anyhow::Result<Ex
             let mut invite = Invite::new(code, Operator::Local);
             invite.uses = Some(uses).filter(|uses| *uses > 0);
             invite.expires = (expires > 0).then_some(now + expires);
-            (invite.role, invite.member_secs) = (role, membership.filter(|seconds| *seconds > 0));
+            invite.role = role;
+            invite.member_secs = membership.filter(|seconds| *seconds > 0);
+
             let trial = async |empty: &Administration| Ok(empty.invite(invite.clone()).await?);
             let access = administration::access_after(&context.config, trial).await?;
             let work = async |settings: &Settings| create(settings, &invite, url.as_ref(), now).await;
@@ -107,6 +110,7 @@ async fn create(settings: &Settings, invite: &Invite, url: Option<&Url>, now: i6
     if settings.json {
         return Ok(output::line(to_json(settings, invite, url, now))?);
     }
+
     eprintln!("{}", describe(settings, invite, now));
     match url {
         Some(url) => eprintln!("send this link, or the code below: {}", invite.link(url)),
@@ -124,32 +128,27 @@ fn list(settings: &Settings, url: Option<&Url>, now: i64) -> anyhow::Result<()> 
     )
 }
 
+/// Describes an invite's uses and conditions in one line.
 fn describe(settings: &Settings, invite: &Invite, now: i64) -> String {
-    let parts = [
-        Some(match invite.uses {
-            Some(uses) => format!("{} of {uses} used", invite.used),
-            None => format!("{} used", invite.used),
-        }),
-        invite.expires.map(|at| {
-            format!(
-                "{} {}",
-                if at > now { "expires" } else { "expired" },
-                table::time(at)
-            )
-        }),
-        invite
-            .role
-            .as_ref()
-            .map(|role| format!("gives the role {}", printable(role))),
-        invite
-            .member_secs
-            .map(|seconds| format!("memberships last {}", duration(seconds))),
-        settings
-            .relay
-            .lapse_of(invite, now)
-            .map(|lapse| format!("unusable: it {lapse}")),
-    ];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    let mut parts = vec![match invite.uses {
+        Some(uses) => format!("{} of {uses} used", invite.used),
+        None => format!("{} used", invite.used),
+    }];
+
+    if let Some(at) = invite.expires {
+        let verb = if at > now { "expires" } else { "expired" };
+        parts.push(format!("{verb} {}", table::time(at)));
+    }
+    if let Some(role) = &invite.role {
+        parts.push(format!("gives the role {}", printable(role)));
+    }
+    if let Some(seconds) = invite.member_secs {
+        parts.push(format!("memberships last {}", duration(seconds)));
+    }
+    if let Some(lapse) = settings.relay.lapse_of(invite, now) {
+        parts.push(format!("unusable: it {lapse}"));
+    }
+    parts.join(", ")
 }
 
 fn to_json(settings: &Settings, invite: &Invite, url: Option<&Url>, now: i64) -> serde_json::Value {

@@ -1,6 +1,5 @@
 //! `esker prune`: removes the events that are too old, as a relay does by itself.
 
-use anyhow::anyhow;
 use esker_relay::internal::{Pruned, retention_warnings};
 use serde_json::json;
 
@@ -35,13 +34,15 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
     for (found, remedy) in retention_warnings(&policies::retention(config)) {
         tracing::warn!("{found}; {remedy}");
     }
+
     let access = Access::read_if(dry_run);
     let (store, relay) = administration::open_for(config, access).await?;
-    let pruning = async { relay.prune(dry_run).await.map_err(|error| anyhow!(error)) };
+    let pruning = relay.prune(dry_run);
     let Some(pruned) = context.unless_interrupted(Box::pin(pruning)).await? else {
         return Ok(Exit::Interrupted);
     };
     store.close().await;
+
     let Pruned {
         by_rule: removed,
         by_size,
@@ -55,12 +56,14 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
         )?;
         return Ok(Exit::Done);
     }
+
     if restored > 0 {
         output::line(format_args!(
             "{} restored, which the configuration keeps again",
             events(restored)
         ))?;
     }
+
     let verb = if dry_run { "would be removed" } else { "removed" };
     let rules = config.retention.iter();
     for (rule, events) in rules.zip(&removed) {
@@ -78,6 +81,7 @@ pub(crate) async fn run(context: Context, Prune { dry_run }: Prune) -> anyhow::R
             .unwrap_or_default();
         output::line(format_args!("{events} events {verb}: {kinds}{group}, {days}"))?;
     }
+
     if removed.is_empty() && config.events.kept_bytes.is_none() {
         output::line("the configuration keeps everything: it has no [[retention]] and no events.kept_bytes")?;
     }

@@ -15,6 +15,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let Some(folder) = store::search_folder(&context.config, &location) else {
         return Err(Usage("an in-memory store has no search index on disk to rebuild".into()).into());
     };
+
     let store = store::open(&context.config, Purpose::Events, Access::Read).await?;
     if store.is_jobs_only {
         store.close().await;
@@ -23,6 +24,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         }
         return Ok(Exit::Done);
     }
+
     let bar = progress::count(Some(0), context.json);
     let report = |done: i64, total: i64| {
         bar.set_length(total.unsigned_abs());
@@ -31,13 +33,14 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     let rebuilt = esker_events::internal::rebuild_search(store.events().as_ref(), &folder, report);
     let rebuilt = context.unless_interrupted(rebuilt).await;
     bar.finish_and_clear();
-    let Some(is_ours) = rebuilt? else {
+    let Some(is_rebuilt) = rebuilt? else {
         eprintln!("stopped; `esker reindex` or `esker serve` will resume the rebuild");
         return Ok(Exit::Interrupted);
     };
     store.close().await;
+
     anyhow::ensure!(
-        is_ours,
+        is_rebuilt,
         "another process is using the search index in {}; stop the relay first",
         folder.display()
     );

@@ -1,10 +1,23 @@
 //! `esker restore`: brings back a backup, without undoing bans and deletions (RELAY-104, 105).
+//!
+//! The command has three forms. [`esker_backup::restore`] and the relay do most of their work.
+//!
+//! - [`replace`] swaps the SQLite file for a backup, and keeps the previous file beside it.
+//! - [`finish_in_place`] finishes a restore that another tool has made, such as `pg_restore`.
+//! - [`merge_from`] keeps the store, and only adds the events and uploaded files that it lacks.
+//!
+//! # Invariants
+//!
+//! - If the previous store can be read, its later decisions that permit less, such as bans, are repeated in the
+//!   restored one. This is called *carrying over*. Later members and roles need `--with-grants`.
+//! - After a restore, offsets and fences *jump* past any that the previous store may have handed out.
+//! - A dry run does the same work on a temporary copy.
 
 mod report;
 
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use esker_backup::{
     BackupError,
     restore::{RestoreMode, RestoreReport, Restorer, SourceStore},
@@ -78,37 +91,45 @@ pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit>
     // The relay builds its search index again by itself.
     let mut config = context.config.clone();
     config.search.enabled = false;
-    // A full store must be able to come back.
+    // A restore must work even if the store is at its size limit. Only a merge obeys that limit.
     config.sqlite.max_bytes = config.sqlite.max_bytes.filter(|_| args.merge);
+
     if args.accept_access {
-        return Box::pin(accept(&config, context.json)).await;
+        return Box::pin(accept_access_rules(&config, context.json)).await;
     }
+
     if args.with_grants && args.in_place && args.previous.is_none() {
         bail!(Usage(
             "name the store that has the later members with --previous".into()
         ));
     }
+
     let mode = RestoreMode {
         takes_grants: args.with_grants,
         is_dry_run: args.dry_run,
     };
-    let own = store::configured(&config)?;
-    let other = args
-        .backup
-        .or(args.previous)
-        .map(|text| parse(&text))
-        .transpose()?;
-    if let (Location::Sqlite { path, .. }, Some(Location::Sqlite { path: other, .. })) = (&own, &other)
-        && store::is_same(path, other)
+    let configured = store::configured(&config)?;
+    let source = args.backup.or(args.previous);
+    let source = source.as_deref().map(parse_source).transpose()?;
+    if let Location::Sqlite { path, .. } = &configured
+        && let Some(Location::Sqlite {
+            path: source_path, ..
+        }) = &source
+        && store::is_same(path, source_path)
     {
         bail!(Usage(
             "that is the store itself; if another tool has restored it, use only --in-place".into()
         ));
     }
+
     let work = async {
-        let report = match (&other, &own) {
-            (Some(backup), _) if args.merge => return Box::pin(merge_from(&config, backup, mode, context.json)).await,
-            (previous, _) if args.in_place => Box::pin(in_place(&config, previous.as_ref(), mode)).await?,
+        let report = match (&source, &configured) {
+            (Some(backup), _) if args.merge => {
+                return Box::pin(merge_from(&config, backup, mode, context.json)).await;
+            }
+            (previous, _) if args.in_place => {
+                Box::pin(finish_in_place(&config, previous.as_ref(), mode)).await?
+            }
             (Some(backup @ Location::Sqlite { path, .. }), Location::Sqlite { .. }) => {
                 Box::pin(replace(&config, backup, path, mode)).await?
             }
@@ -117,20 +138,21 @@ pub(crate) async fn run(context: Context, args: Restore) -> anyhow::Result<Exit>
                     .into()
             )),
         };
-        report::print(&report, &config, mode, context.json)
+        report::print_restore(&report, &config, mode, context.json)
     };
     let exit = context.unless_interrupted(Box::pin(work)).await?;
     Ok(exit.unwrap_or(Exit::Interrupted))
 }
 
-/// The name of a file is no URL, whatever it contains.
-fn parse(text: &str) -> Result<Location, Usage> {
+/// Parses the location of a backup or a previous store. The name of an existing file is never read as a URL.
+fn parse_source(text: &str) -> Result<Location, Usage> {
     if Path::new(text).is_file() {
         return Ok(Location::Sqlite {
             path: text.into(),
             options: String::new(),
         });
     }
+
     match location::parse(text)? {
         Location::Sqlite { path, .. } if path.is_dir() => Err(Usage(format!(
             "{} is a folder; name one of its files",
@@ -143,17 +165,20 @@ fn parse(text: &str) -> Result<Location, Usage> {
     }
 }
 
-async fn accept(config: &Config, in_json: bool) -> anyhow::Result<Exit> {
+/// `--accept-access`: ends the warning that the relay is more open than its backup (RELAY-164).
+async fn accept_access_rules(config: &Config, in_json: bool) -> anyhow::Result<Exit> {
     if JobDatabase::find(config, &store::configured(config)?)
         .await?
         .is_some()
     {
         bail!(Usage("a job database has no access rules".into()));
     }
+
     let store = store::open(config, Purpose::Administration, Access::Change).await?;
     let accepted = accept_access(&administration::relay(config, &store)?).await;
     store.close().await;
-    accepted.map_err(|error| anyhow!(error))?;
+    accepted?;
+
     output::result(
         in_json,
         json!({ "accepted": true }),
@@ -163,29 +188,31 @@ async fn accept(config: &Config, in_json: bool) -> anyhow::Result<Exit> {
 }
 
 /// The store that a merge or a restore in place changes.
-enum Target {
+enum RestoreTarget {
+    /// The configured store itself.
     Store(Box<OpenStore>),
     /// The temporary copy of a dry run.
-    Trial(Box<SourceStore>),
+    DryRunCopy(Box<SourceStore>),
 }
 
-impl Target {
+impl RestoreTarget {
     async fn open(config: &Config, mode: RestoreMode) -> anyhow::Result<Self> {
         if !mode.is_dry_run {
             let store = store::open(config, Purpose::Administration, Access::Change).await?;
             return Ok(Self::Store(Box::new(store)));
         }
+
         let restorer = restorer(config, mode)?;
         let copy = match store::configured(config)? {
             Location::Sqlite { .. } => restorer.copy_of_file(&restorer.file, &restorer.database).await,
             location => {
-                let own = open_source(config, &location, mode).await?;
-                let copy = Box::pin(restorer.copy_of_relay(&own.relay)).await;
-                own.relay.close().await;
+                let original = open_source(config, &location, mode).await?;
+                let copy = Box::pin(restorer.copy_of_relay(&original.relay)).await;
+                original.relay.close().await;
                 copy
             }
         };
-        Ok(Self::Trial(Box::new(
+        Ok(Self::DryRunCopy(Box::new(
             copy.context("cannot copy the store for a dry run")?,
         )))
     }
@@ -193,18 +220,19 @@ impl Target {
     fn relay(&self, config: &Config) -> anyhow::Result<Relay> {
         match self {
             Self::Store(store) => administration::relay(config, store),
-            Self::Trial(copy) => Ok(copy.relay.clone()),
+            Self::DryRunCopy(copy) => Ok(copy.relay.clone()),
         }
     }
 
     async fn close(self) {
         match self {
             Self::Store(store) => store.close().await,
-            Self::Trial(copy) => copy.relay.close().await,
+            Self::DryRunCopy(copy) => copy.relay.close().await,
         }
     }
 }
 
+/// `--merge`: adds the backup's events and uploaded files that the store lacks, and prints the report.
 async fn merge_from(
     config: &Config,
     backup: &Location,
@@ -214,38 +242,45 @@ async fn merge_from(
     if JobDatabase::find(config, backup).await?.is_some() {
         bail!(Usage("that is the backup of a job database, and --merge brings back only events and uploaded files; nothing was changed".into()));
     }
-    let target = Box::pin(Target::open(config, mode)).await?;
+
+    let target = Box::pin(RestoreTarget::open(config, mode)).await?;
     let source = open_source(config, backup, mode).await?;
     let merged = merge(&source.relay, &target.relay(config)?, mode.takes_grants).await;
     source.relay.close().await;
     let files = merge_files(config, backup, &target).await;
     target.close().await;
-    let merged = merged.map_err(|error| anyhow!(error))?;
+
+    let merged = merged?;
     let (files, problems) =
         files.with_context(|| format!("brought back {}, but not all files", events(merged.merged)))?;
     report::print_merge(&merged, files.added, &problems, config, mode, in_json)
 }
 
-/// Brings back the lost bytes of the files that the store has, so it undoes no deletion.
+/// Copies from the backup the uploaded files that the store has a record of, but whose bytes are lost.
+///
+/// A deleted file has no record, so it stays deleted. Returns the counts, and the problems that remain.
 async fn merge_files(
     config: &Config,
     backup: &Location,
-    target: &Target,
+    target: &RestoreTarget,
 ) -> anyhow::Result<(FileCounts, Vec<String>)> {
     let (Location::Sqlite { path, .. }, Some(folder)) = (backup, config.media_folder()) else {
         return Ok(Default::default());
     };
-    let (source, database) = (store::media_folder(path), store::file(config));
-    // On PostgreSQL, only the folder shows who runs the relay.
+    let source = store::media_folder(path);
+    let database = store::file(config);
+
+    // New files go to the owner of the SQLite file. On PostgreSQL they go to the folder's owner, so it must exist.
     if database.is_none() && source.is_dir() && !folder.is_dir() {
         bail!(
             "there is no folder {}; mount it, or create it for the relay's user",
             folder.display()
         );
     }
+
     let store = match target {
-        Target::Store(store) => store,
-        Target::Trial(copy) => {
+        RestoreTarget::Store(store) => store,
+        RestoreTarget::DryRunCopy(copy) => {
             let files = mirror(&*copy.relay.0, &[source], &folder, None, Transfer::DryRun).await?;
             return Ok((files, Vec::from_iter(files.problem())));
         }
@@ -262,17 +297,19 @@ async fn merge_files(
 
 const LOST_WITH_LOG: &str = "the writes that were only in the missing write-ahead log are lost";
 
-async fn in_place(
+/// `--in-place`: finishes a restore that another tool has made.
+async fn finish_in_place(
     config: &Config,
     previous: Option<&Location>,
     mode: RestoreMode,
 ) -> anyhow::Result<RestoreReport> {
     let mut config = config.clone();
-    let lacks_log = is_older_copy(&config).await?;
+    let lacks_log = lacks_write_ahead_log(&config).await?;
     config.sqlite.accept_missing_log |= lacks_log;
     let config = &config;
 
     let mut report = RestoreReport::default();
+    // A job database has no decisions to carry over, and must get no tables for events (RELAY-150).
     if previous.is_none()
         && JobDatabase::find(config, &store::configured(config)?)
             .await?
@@ -291,26 +328,31 @@ async fn in_place(
         return Ok(report);
     }
 
-    let target = Box::pin(Target::open(config, mode)).await?;
+    let target = Box::pin(RestoreTarget::open(config, mode)).await?;
     let restored = target.relay(config)?;
-    jump(&restored.1).await?;
+    let Relay(restored_events, coordination, _) = &restored;
+    jump(coordination).await?;
     if lacks_log {
-        let count = restored.0.count([Filter::default()].into()).await?;
+        let count = restored_events.count([Filter::default()].into()).await?;
         eprintln!("warning: {LOST_WITH_LOG}; this file has {}", events(count));
     }
+
     if let Some(previous) = previous {
         let previous = open_source(config, previous, mode).await;
         let previous = previous.map_err(|error| BackupError::Relay(error.into()));
         report.carry_over(previous, &restored, mode).await;
     }
+
     report.finish(&restored).await;
-    rotate_sessions(&restored.1).await?;
+    rotate_sessions(coordination).await?;
     target.close().await;
     Ok(report)
 }
 
-/// Returns `true` for a SQLite file that lacks its write-ahead log. Fails unless it is a whole earlier state (DB-62).
-async fn is_older_copy(config: &Config) -> anyhow::Result<bool> {
+/// Returns `true` if the store is a SQLite file that was copied without its write-ahead log.
+///
+/// Such a file is either a consistent earlier state or damaged. This fails for a damaged one (DB-62).
+async fn lacks_write_ahead_log(config: &Config) -> anyhow::Result<bool> {
     let location = store::configured(config)?;
     // The next open repeats any warning or error.
     let Ok(database) = with_default(NoSubscriber::new(), || store::open_whole(config, location)) else {
@@ -335,6 +377,7 @@ async fn is_older_copy(config: &Config) -> anyhow::Result<bool> {
     Ok(lacks_log)
 }
 
+/// Replaces the configured SQLite file with the backup, whose file is at `path`.
 async fn replace(
     config: &Config,
     backup: &Location,
@@ -344,6 +387,8 @@ async fn replace(
     let restorer = restorer(config, mode)?;
     let options = options::database_at(config, backup, Purpose::Administration)?;
     let mut report = restorer.replace(path, &options).await?;
+
+    // If root runs the command, the new files must go to the relay's user.
     store::note_owner(&store::configured(config)?, None);
     store::restore_owners();
     if let Some(folder) = config.media_folder().filter(|_| !mode.is_dry_run) {
@@ -352,6 +397,7 @@ async fn replace(
     Ok(report)
 }
 
+/// Opens the store that is read from: a backup, or the previous store.
 async fn open_source(config: &Config, location: &Location, mode: RestoreMode) -> anyhow::Result<SourceStore> {
     if let Location::Sqlite { path, .. } = location {
         let options = options::database_at(config, location, Purpose::Administration)?;
@@ -361,11 +407,13 @@ async fn open_source(config: &Config, location: &Location, mode: RestoreMode) ->
     Ok(administration::relay(config, &store)?.into())
 }
 
+/// A restorer for the configured store. For a store that is not a file, it works in the temporary folder.
 fn restorer(config: &Config, mode: RestoreMode) -> Result<Restorer, Usage> {
     let file = store::file(config).unwrap_or_else(|| std::env::temp_dir().join("esker.db"));
     let mut database = options::database_at(config, &store::configured(config)?, Purpose::Administration)?;
     // The copy of a backup may be larger than the store's limit.
     database.max_pages = None;
+
     Ok(Restorer {
         mode,
         database,

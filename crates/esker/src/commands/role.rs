@@ -60,6 +60,7 @@ struct Right {
 }
 
 impl Right {
+    /// The change that grants this right, or with `None` revokes it.
     fn change(self, value: Option<Value>) -> Change {
         Change::new(Subject::Right, format!("{} {}", self.holder, self.right), value)
     }
@@ -78,12 +79,14 @@ pub(crate) async fn run(context: Context, args: RoleArgs) -> anyhow::Result<Exit
         Command::Grant(right) => right.change(Some(Value::Allowed(String::new()))),
         Command::Revoke(right) => right.change(None),
     };
+
     let work = async |settings: &Settings| settings.report(settings.relay.change(change).await?).await;
     administration::run(&context, Access::Change, work).await
 }
 
 fn list(settings: &Settings) -> anyhow::Result<()> {
-    let (roles, rights) = (settings.relay.roles(), settings.relay.entries(Subject::Right));
+    let roles = settings.relay.roles();
+    let rights = settings.relay.entries(Subject::Right);
     if settings.json {
         let roles = roles
             .iter()
@@ -93,6 +96,7 @@ fn list(settings: &Settings) -> anyhow::Result<()> {
         let all = json!({ "roles": roles.collect::<Vec<_>>(), "grants": grants.collect::<Vec<_>>() });
         return Ok(output::line(format_args!("{all:#}"))?);
     }
+
     for (role, description) in &roles {
         output::line(format!("{}\t{}", shown(Subject::Role, role), printable(description)).trim_end())?;
     }

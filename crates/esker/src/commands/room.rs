@@ -1,9 +1,9 @@
-//! `esker room`: the groups of NIP-29 that the relay hosts.
+//! `esker room`: the relay's rooms, which NIP-29 calls groups.
 
 mod move_in;
 pub(super) mod replies;
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use esker_nostr::{PublicKey, nip19};
 use esker_relay::internal::{ListedCode, ListedRoom};
 use serde_json::json;
@@ -114,6 +114,7 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
     if let Command::MoveIn(args) = &args.command {
         return move_in::run(&context, args).await;
     }
+
     let work = async |settings: &Settings| match &args.command {
         Command::List { orphaned: true, .. } => list_orphaned(settings).await,
         Command::List { deleted, .. } => list(settings, *deleted).await,
@@ -126,8 +127,10 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
         Command::Held => replies::list(settings).await,
         Command::Release(selection) => replies::release(settings, selection).await,
         Command::Discard(selection) => replies::discard(settings, selection).await,
+        // This has returned above.
         Command::MoveIn(_) => Ok(()),
     };
+
     let access = match args.command {
         Command::List { orphaned: false, .. } | Command::Codes { .. } | Command::Held => Access::Inspect,
         // This makes a room even in a store that has no events yet.
@@ -141,62 +144,57 @@ pub(crate) async fn run(context: Context, args: RoomArgs) -> anyhow::Result<Exit
 
 async fn list(settings: &Settings, deleted: bool) -> anyhow::Result<()> {
     let rooms = if deleted {
-        settings.relay.deleted_rooms().await
+        settings.relay.deleted_rooms().await?
     } else {
-        settings.relay.rooms().await
+        settings.relay.rooms().await?
     };
-    let rooms = rooms.map_err(|error| anyhow!(error))?;
     let if_empty = format!("there are no {}rooms", if deleted { "such " } else { "" });
     settings.print_list(&rooms, to_json, describe, &if_empty)
 }
 
 async fn list_orphaned(settings: &Settings) -> anyhow::Result<()> {
-    let rooms = settings
-        .relay
-        .orphaned_rooms()
-        .await
-        .map_err(|error| anyhow!(error))?;
+    let rooms = settings.relay.orphaned_rooms().await?;
     let to_json = |(id, count): &(String, u64)| json!({ "id": id, "events": count });
     let to_line = |(id, count): &(String, u64)| format!("{}\t{}", printable(id), events(*count));
     settings.print_list(&rooms, to_json, to_line, "no event names a missing room")
 }
 
 async fn codes(settings: &Settings, id: &str) -> anyhow::Result<()> {
-    let codes = settings.relay.codes(id).await.map_err(|error| anyhow!(error))?;
+    let codes = settings.relay.codes(id).await?;
     let to_json = |code: &ListedCode| json!({ "code": code.code, "by": code.by.to_string(), "created_at": code.created_at, "expires": code.expires });
     let to_line = |code: &ListedCode| {
         let end = code
             .expires
             .map(|end| format!(", until {}", table::time(end)))
             .unwrap_or_default();
-        let (made, by) = (table::time(code.created_at), nip19::npub(code.by));
+        let made = table::time(code.created_at);
+        let by = nip19::npub(code.by);
         format!("{}\tmade {made} by {by}{end}", printable(&code.code))
     };
     settings.print_list(&codes, to_json, to_line, "the room has no codes")
 }
 
 async fn revoke(settings: &Settings, id: &str, code: &str) -> anyhow::Result<()> {
-    settings
-        .relay
-        .revoke_code(id, code)
-        .await
-        .map_err(|error| anyhow!(error))?;
+    settings.relay.revoke_code(id, code).await?;
     let text = "revoked the code; those who have used it stay members";
     Ok(output::result(settings.json, json!({ "revoked": code }), text)?)
 }
 
+/// Deletes a room with its events. For a room that was already deleted in a client, it only frees the room's place.
 async fn delete(settings: &Settings, id: &str, is_confirmed: bool) -> anyhow::Result<()> {
     let relay = &settings.relay;
-    let count = relay.events_of_room(id).await.map_err(|error| anyhow!(error))?;
-    let rooms = relay.rooms().await.map_err(|error| anyhow!(error))?;
+    let count = relay.events_of_room(id).await?;
+    let rooms = relay.rooms().await?;
     let exists = rooms.iter().any(|room| room.id == id);
+
     if exists && !is_confirmed {
         bail!(Usage(format!(
             "this would delete the room and its {} for ever; to confirm, add --yes",
             events(count)
         )));
     }
-    relay.delete_room(id).await.map_err(|error| anyhow!(error))?;
+    relay.delete_room(id).await?;
+
     if settings.json {
         return Ok(output::line(json!({ "deleted": id }))?);
     }
@@ -210,11 +208,7 @@ async fn delete(settings: &Settings, id: &str, is_confirmed: bool) -> anyhow::Re
 }
 
 async fn undelete(settings: &Settings, id: &str) -> anyhow::Result<()> {
-    settings
-        .relay
-        .undelete_room(id)
-        .await
-        .map_err(|error| anyhow!(error))?;
+    settings.relay.undelete_room(id).await?;
     let text = "brought back the room, with its members and events";
     Ok(output::result(settings.json, json!({ "undeleted": id }), text)?)
 }
@@ -225,22 +219,20 @@ async fn purge(settings: &Settings, id: &str, is_confirmed: bool) -> anyhow::Res
             "this would delete the room's events forever; to confirm, add --yes".into()
         ));
     }
-    settings
-        .relay
-        .purge_room(id)
-        .await
-        .map_err(|error| anyhow!(error))?;
+    settings.relay.purge_room(id).await?;
     let text = "purged the room; the relay removes its events, and its id stays taken";
     Ok(output::result(settings.json, json!({ "purged": id }), text)?)
 }
 
+/// Makes a room for stored events. If the arguments name neither an admin nor a former relay, it suggests keys.
 async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
-    let (relay, id) = (&settings.relay, &*args.id);
+    let relay = &settings.relay;
+    let id = args.id.as_str();
     let room = match (args.admin, args.relay_key) {
-        (Some(admin), _) => relay.adopt(id, admin, args.public).await,
-        (_, Some(origin)) => relay.adopt_from(id, origin).await,
+        (Some(admin), _) => relay.adopt(id, admin, args.public).await?,
+        (_, Some(origin)) => relay.adopt_from(id, origin).await?,
         _ => {
-            let keys = relay.describers(id).await.map_err(|error| anyhow!(error))?;
+            let keys = relay.describers(id).await?;
             let keys: Vec<_> = keys.into_iter().take(5).map(nip19::npub).collect();
             bail!(Usage(match &keys[..] {
                 [] => "name the room's admin with --admin".to_owned(),
@@ -251,7 +243,7 @@ async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
             }))
         }
     };
-    let room = room.map_err(|error| anyhow!(error))?;
+
     output::result(settings.json, json!({ "room": to_json(&room) }), describe(&room))?;
     if args.admin.is_some() && !args.public {
         eprintln!("only the admin reads the room so far, and can add its members in a client");
@@ -260,7 +252,7 @@ async fn adopt(settings: &Settings, args: &Adopt) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Says if members of a room cannot reach it.
+/// Prints a note if some members of a room are not allowed to use the relay.
 fn note_outsiders(settings: &Settings, room: &ListedRoom) {
     if room.outsiders > 0 && !settings.json {
         eprintln!(
@@ -270,6 +262,7 @@ fn note_outsiders(settings: &Settings, room: &ListedRoom) {
     }
 }
 
+/// One line of the list of rooms, with tabs between its columns.
 fn describe(room: &ListedRoom) -> String {
     let admins: Vec<_> = room.admins.iter().copied().map(nip19::npub).collect();
     let members = format!(
@@ -290,6 +283,7 @@ fn describe(room: &ListedRoom) -> String {
                 .map(|at| format!("deleted {} (can be undone)", table::time(at))),
         )
         .collect();
+
     format!(
         "{}\t{}\t{}\tadmins: {}",
         printable(&room.id),

@@ -1,6 +1,5 @@
 //! `esker rotate`: replaces a secret that somebody else may have (RELAY-108).
 
-use anyhow::anyhow;
 use esker_nostr::nip19::npub;
 use esker_relay::internal::{rotate_key, rotate_sessions};
 use serde_json::json;
@@ -34,7 +33,7 @@ enum Secret {
     Key,
 }
 
-/// Runs the command. It is not interrupted, because it takes moments.
+/// Runs the command. It ignores Ctrl-C, because it takes only moments.
 pub(crate) async fn run(context: Context, Rotate { secret }: Rotate) -> anyhow::Result<Exit> {
     let config = &context.config;
     let (text, figures) = match secret {
@@ -42,6 +41,7 @@ pub(crate) async fn run(context: Context, Rotate { secret }: Rotate) -> anyhow::
             let store = store::open(config, Purpose::Coordination, Access::Change).await?;
             let is_rotated = rotate_sessions(store.coordination()?).await;
             store.close().await;
+
             let is_rotated = is_rotated?;
             let text = if is_rotated {
                 "all sessions and sign-in links have ended; `esker admin` prints a new link"
@@ -54,7 +54,8 @@ pub(crate) async fn run(context: Context, Rotate { secret }: Rotate) -> anyhow::
             let store = store::open_settings(config, Access::Change).await?;
             let keys = rotate_key(&administration::relay(config, &store)?).await;
             store.close().await;
-            let [former, key] = keys.map_err(|error| anyhow!(error))?;
+
+            let [former, key] = keys?;
             let text = format!(
                 "the relay's key is now {}\nthe former key, {}, is banned; tell the relays that allow it for your mirrors",
                 npub(key),
@@ -66,6 +67,7 @@ pub(crate) async fn run(context: Context, Rotate { secret }: Rotate) -> anyhow::
             )
         }
     };
+
     output::result(context.json, figures, text)?;
     Ok(Exit::Done)
 }

@@ -1,4 +1,10 @@
-//! `esker serve`: the relay, until Ctrl-C or SIGTERM.
+//! `esker serve`: runs the relay until Ctrl-C or SIGTERM.
+//!
+//! One process can serve several relays on one port: the *main* relay, and one for each `[[host]]` in its configuration.
+//! The port, the proxies and the log always come from the main configuration.
+//!
+//! The start does everything that can refuse the configuration before it opens a store, so that a refused start
+//! creates none (RELAY-80).
 
 mod effective;
 pub(crate) mod hooks;
@@ -27,7 +33,7 @@ use crate::{
     free_space::FreeSpace,
     hosts, media, outbound, output,
     secrets::without_password,
-    service::{self, Start},
+    service::{self, StartReporter},
     store::{self, Access, OpenStore, Purpose},
     system::{self, ServiceState},
 };
@@ -71,8 +77,8 @@ impl Serve {
     }
 }
 
-/// The time between two returns of free memory to the system.
-const RETURN_PAUSE: Duration = Duration::from_secs(1);
+/// The interval at which the allocator is made to return free memory to the system.
+const RETURN_MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bytes of a block that mimalloc keeps apart from others: more than 512 KiB, and less than the 768 from which it asks
 /// the system (`.cargo/config.toml`). Nothing is written to it, so it takes no memory.
@@ -80,33 +86,42 @@ const LARGE_BLOCK: usize = 600 << 10;
 
 /// Runs the command.
 pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
-    let (config, mut interrupt) = (&context.config, context.interrupt.clone());
-    let start = Start::begin(interrupt.clone())?;
+    let config = &context.config;
+    let mut interrupt = context.interrupt.clone();
+    let start = StartReporter::begin(interrupt.clone())?;
     system::raise_file_limit();
+
+    // A key file that cannot be read must leave no store behind, so the builders come first.
     let listen = config.listen_address()?;
-    let others = hosts::load(config)?;
-    // A key file that cannot be read must leave no store behind.
-    let first = workers(config, config)?;
-    let builders = others.iter().map(|(other, _)| workers(other, config));
-    let builders = builders.collect::<Result<Vec<_>, _>>()?;
+    let hosts = hosts::load(config)?;
+    let main_builder = builder_with_features(config, config)?;
+    let host_builders = hosts.iter().map(|(host, _)| builder_with_features(host, config));
+    let host_builders = host_builders.collect::<Result<Vec<_>, _>>()?;
     let claim = peers::claim(config, listen)?;
-    // The port comes first, so that a failed start creates no store. It is closed again while the database is waited for, so
-    // that clients go elsewhere.
+
+    // The port comes before the store too. While the database is unavailable, the port is closed between attempts, so
+    // that clients go to another node.
     let open = async || {
         let port = port::listen(listen, &store::configured(config)?, "--listen").await?;
-        let tls = Tls::open(config, &others.iter().map(|(other, _)| other).collect::<Vec<_>>()).await?;
-        Ok((
-            port,
-            tls,
-            store::open(config, Purpose::Serving, Access::Create).await?,
-        ))
+        let tls = Tls::open(config, &hosts.iter().map(|(host, _)| host).collect::<Vec<_>>()).await?;
+        let store = store::open(config, Purpose::Serving, Access::Create).await?;
+        Ok((port, tls, store))
     };
     let Some((port, tls, store)) = context.unless_interrupted(store::when_available(open)).await? else {
         return Ok(Exit::Done);
     };
-    let (listener, _mark) = (port.listener, port.mark);
-    let first = relay(tls.add(first, config), config, limits(config), config, &store).listener(listener);
-    let mut server = first.build(Arc::clone(store.events()))?;
+    let _port_mark = port.mark;
+
+    let builder = configure(
+        tls.add(main_builder, config),
+        config,
+        limits(config),
+        config,
+        &store,
+    );
+    let mut server = builder
+        .listener(port.listener)
+        .build(Arc::clone(store.events()))?;
     tracing::info!(store = without_password(&config.store), listen = %server.local_addr(), "serving");
     reload::on_hangup(
         config.clone(),
@@ -114,35 +129,41 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         server.reloader(),
         server.local_addr(),
     )?;
+    // `on_hangup` holds a mark of its own, so other processes still see this one.
     drop(claim);
+
     let mut stores = vec![store];
-    for ((other, sources), builder) in others.into_iter().zip(builders) {
-        let open = async || store::open(&other, Purpose::Serving, Access::Create).await;
+    for ((host, sources), builder) in hosts.into_iter().zip(host_builders) {
+        let open = async || store::open(&host, Purpose::Serving, Access::Create).await;
         let Some(store) = context.unless_interrupted(store::when_available(open)).await? else {
             return Ok(Exit::Done);
         };
-        let relay = relay(
-            tls.add(builder, &other),
-            &other,
-            other.limits.clone(),
+
+        let builder = configure(
+            tls.add(builder, &host),
+            &host,
+            host.limits.clone(),
             config,
             &store,
         );
-        let reloader = relay.add_to(&mut server, Arc::clone(store.events()))?;
+        let reloader = builder.add_to(&mut server, Arc::clone(store.events()))?;
         tracing::info!(
-            store = without_password(&other.store),
-            url = other.relay.url.as_deref().unwrap_or_default(),
+            store = without_password(&host.store),
+            url = host.relay.url.as_deref().unwrap_or_default(),
             "serving"
         );
-        reload::on_hangup(other, sources, reloader, server.local_addr())?;
+        reload::on_hangup(host, sources, reloader, server.local_addr())?;
         stores.push(store);
     }
-    let _marks = tls.serve(&mut server)?;
+    let _tls_port_marks = tls.serve(&mut server)?;
+
     let url = server.local_url();
     let text = format!("listening on {url}");
     output::result(context.json, json!({ "listening": url }), text)?;
     return_memory()?;
     start.finish();
+
+    // Serve until a signal comes, or the files of a store are lost.
     let mut lost = None;
     server
         .run(async {
@@ -154,6 +175,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
             system::notify_systemd(ServiceState::Stopping);
         })
         .await;
+
     for store in &stores {
         store.close().await;
     }
@@ -164,8 +186,8 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
     }
 }
 
-/// The relay that a configuration describes. The first one of the process knows the proxies.
-fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, store: &OpenStore) -> Builder {
+/// Gives a builder the settings of a relay whose store is open. `main` is the configuration of the main relay.
+fn configure(builder: Builder, config: &Config, limits: Limits, main: &Config, store: &OpenStore) -> Builder {
     service::step("starting the relay");
     let fixed = esker_relay::Config {
         limits,
@@ -173,17 +195,19 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
         policies: policies::configured(config),
         read_plugin: policies::plugin(config, config.policy.read_plugin.as_deref()),
         coordination: store.coordination().ok().cloned(),
-        proxies: proxies(first),
+        proxies: proxies(main),
         ..esker_relay::Config::default()
     };
     let mut configured = policies::rules(config);
     configured.configured = effective::values(config, config);
+
     let mut builder = backups::add(builder, config, store.database());
     if let Ok(location) = store::configured(config) {
         let space = FreeSpace::of(config, &location);
         builder = with_probe(builder, move || space.check());
     }
-    with_connector(builder, outbound::of_relay(config, first))
+
+    with_connector(builder, outbound::of_relay(config, main))
         .config(fixed)
         .rules(|rules| *rules = configured)
         .indexes(config.indexes())
@@ -191,14 +215,14 @@ fn relay(builder: Builder, config: &Config, limits: Limits, first: &Config, stor
         .private_app_data(config.events.private_app_data)
 }
 
-/// A builder with the configured hooks, mirrors and files.
-fn workers(config: &Config, first: &Config) -> Result<Builder, Usage> {
-    let builder = hooks::configured(config)?
-        .into_iter()
-        .fold(media::add(Server::builder(), config, first)?, Builder::hook);
-    Ok(policies::mirrors(config)?
-        .into_iter()
-        .fold(builder, Builder::mirror))
+/// A builder with the configured uploads, hooks and mirrors. None of them needs the store yet.
+fn builder_with_features(config: &Config, main: &Config) -> Result<Builder, Usage> {
+    let hooks = hooks::configured(config)?;
+    let builder = media::add(Server::builder(), config, main)?;
+    let mirrors = policies::mirrors(config)?;
+
+    let builder = hooks.into_iter().fold(builder, Builder::hook);
+    Ok(mirrors.into_iter().fold(builder, Builder::mirror))
 }
 
 fn proxies(config: &Config) -> Proxies {
@@ -206,7 +230,7 @@ fn proxies(config: &Config) -> Proxies {
     Proxies::new(trusted, &config.proxy.header).expect("the checks of the keys have accepted them")
 }
 
-/// The configured limits, but no more connections than the system has files for.
+/// The configured limits, with `connections` lowered to what the limit of open files allows.
 fn limits(config: &Config) -> Limits {
     let mut limits = config.limits.clone();
     let room = u32::try_from(system::room_for_connections())
@@ -223,14 +247,14 @@ fn limits(config: &Config) -> Limits {
     limits
 }
 
-/// Makes the allocator return free memory to the system, without end.
+/// Starts a thread that keeps making the allocator return free memory to the system.
 ///
 /// mimalloc keeps memory for a second after its last use, and then returns it only when some thread frees a large block. In an
 /// idle relay none does, so it would keep the memory of its busiest moment.
 fn return_memory() -> io::Result<()> {
     let work = || {
         loop {
-            thread::sleep(RETURN_PAUSE);
+            thread::sleep(RETURN_MEMORY_INTERVAL);
             drop(black_box(Vec::<u8>::with_capacity(LARGE_BLOCK)));
         }
     };

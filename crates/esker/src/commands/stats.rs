@@ -24,6 +24,7 @@ pub(crate) async fn run(context: Context) -> anyhow::Result<Exit> {
         store.close().await;
         return printed.map(|()| Exit::Done);
     }
+
     let quarantined = quarantine::count(&**store.events()).await?;
     store.close().await;
     let figures = format!("{:#}", to_json(&stats, quarantined));
@@ -62,6 +63,7 @@ fn to_text(stats: &Stats, quarantined: u64) -> String {
             table::number(quarantined)
         );
     }
+
     if let (Some(oldest), Some(newest)) = (stats.oldest, stats.newest) {
         let _ = write!(
             text,
@@ -70,6 +72,7 @@ fn to_text(stats: &Stats, quarantined: u64) -> String {
             table::time(newest)
         );
     }
+
     if !stats.kinds.is_empty() {
         let mut kinds = stats.kinds.clone();
         kinds.sort_by_key(|kind| std::cmp::Reverse(kind.events));

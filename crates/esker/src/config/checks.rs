@@ -13,6 +13,7 @@ fn require(is_valid: bool, reason: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(reason.into()) }
 }
 
+/// Accepts every text.
 #[expect(clippy::unnecessary_wraps, reason = "all checks have one signature")]
 pub(super) fn any(_value: &str) -> Result<(), String> {
     Ok(())
@@ -47,6 +48,7 @@ pub(super) fn outbound_proxy(value: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Accepts a list of domains, IP addresses and networks.
 pub(super) fn hosts(value: &str) -> Result<(), String> {
     let is_domain = |entry: &str| {
         entry
@@ -94,6 +96,7 @@ pub(super) fn websocket_url(value: &str) -> Result<(), String> {
     require(is_url, "expected a URL that starts with `wss://` or `ws://`")
 }
 
+/// Accepts the relay's own public URL, or none.
 pub(super) fn own_url(value: &str) -> Result<(), String> {
     if Url::websocket(value).is_some_and(|url| url.is_console()) {
         return Err("`/admin` is the path of the relay's console; choose another path".into());
@@ -149,6 +152,7 @@ pub(crate) fn parse_authors(value: &str) -> Result<Vec<PublicKey>, String> {
     entries(value).map(filters::public_key).collect()
 }
 
+/// Accepts a list of IP addresses and networks. The header's name is a placeholder.
 pub(super) fn proxies(value: &str) -> Result<(), String> {
     Proxies::new(entries(value), "x").map(drop)
 }
@@ -157,6 +161,7 @@ pub(super) fn header(value: &str) -> Result<(), String> {
     Proxies::new([], value).map(drop)
 }
 
+/// Accepts a text that is not blank.
 pub(super) fn some(value: &str) -> Result<(), String> {
     require(!value.trim().is_empty(), "a value is required")
 }
@@ -169,6 +174,7 @@ pub(super) fn filter(value: &str) -> Result<(), String> {
     filters::parse(&[value]).map(drop).map_err(|error| error.0)
 }
 
+/// Accepts the `fees` of NIP-11 as JSON, or none.
 pub(super) fn fees(value: &str) -> Result<(), String> {
     let is_fee = |fee: &serde_json::Value| fee["amount"].is_u64() && fee["unit"].is_string();
     let is_list = |(name, list): (&String, &serde_json::Value)| {

@@ -1,4 +1,4 @@
-//! Values that are valid alone, but contradict each other.
+//! Finds values that are valid alone, but contradict each other.
 
 use std::net::SocketAddr;
 
@@ -20,6 +20,7 @@ const ORDERED_LIMITS: [(&str, &str); 3] = [
 ];
 
 impl Config {
+    /// Adds an error for each contradiction, with the origins of both values.
     pub(super) fn check_conflicts(&self, problems: &mut Problems) {
         let mut refuse = |values: &Values, [one, other]: [&str; 2], why: &str| {
             let [one, other] = [one, other].map(|name| {
@@ -28,6 +29,7 @@ impl Config {
             });
             problems.0.push(format!("{one} contradicts {other}: {why}"));
         };
+
         let values = &self.values;
         if self.limits.ping_interval_ms >= self.limits.idle_timeout_ms {
             refuse(
@@ -39,6 +41,7 @@ impl Config {
         for (lower, upper) in ORDERED_LIMITS {
             if values.is_chosen(lower)
                 && values.is_chosen(upper)
+                // True if 0 < upper < lower.
                 && (1..values.integer(lower)).contains(&values.integer(upper))
             {
                 refuse(
@@ -48,6 +51,7 @@ impl Config {
                 );
             }
         }
+
         if is_covered(&self.policy.allowed_kinds, self.policy.denied_kinds.clone()) {
             let lists = ["policy.allowed_kinds", "policy.denied_kinds"];
             refuse(values, lists, "every allowed kind is denied");
@@ -56,11 +60,13 @@ impl Config {
             let lists = ["policy.allowed_authors", "policy.denied_authors"];
             refuse(values, lists, "every allowed author is denied");
         }
+
         for (mirror, table) in self.mirrors.iter().zip(values.tables("mirror")) {
             if !mirror.auth && mirror.key_file.is_some() {
                 refuse(table, ["auth", "key_file"], "the key would never be used");
             }
         }
+
         self.check_tls(|keys, why| refuse(values, keys, why));
         if self.media.folder.is_some() && self.media.s3_url.is_some() {
             refuse(
@@ -69,17 +75,21 @@ impl Config {
                 "the files are either in a folder or in a bucket",
             );
         }
+
         self.check_groups(problems);
         self.check_hooks(problems);
     }
 
+    /// Calls `refuse` with two keys that contradict each other, and the reason.
     fn check_tls(&self, mut refuse: impl FnMut([&str; 2], &str)) {
-        let (tls, url) = (&self.tls, self.public_url());
+        let tls = &self.tls;
+        let url = self.public_url();
         let source = if tls.acme {
             "tls.acme"
         } else {
             "tls.certificate_file"
         };
+
         if tls.acme && tls.certificate_file.is_some() {
             refuse(
                 [source, "tls.certificate_file"],
@@ -100,12 +110,14 @@ impl Config {
                 "there is no certificate; set `tls.acme` or `tls.certificate_file`",
             );
         }
+
         let encrypted = match &tls.listen {
             Some(address) => address.parse().ok(),
             None => url.map(|url| SocketAddr::from(([0; 4], url.port))),
         };
-        if let (true, Some(encrypted), Ok(plain)) =
-            (tls.is_on(), encrypted, self.listen.parse::<SocketAddr>())
+        if tls.is_on()
+            && let Some(encrypted) = encrypted
+            && let Ok(plain) = self.listen.parse::<SocketAddr>()
             && encrypted.port() == plain.port()
             && plain.port() != 0
             && (encrypted.ip() == plain.ip()
@@ -121,13 +133,12 @@ impl Config {
     fn check_hooks(&self, problems: &mut Problems) {
         let mut names = std::collections::HashSet::new();
         let has = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.trim().is_empty());
+
         for (hook, table) in self.hooks.iter().zip(self.values.tables("hook")) {
-            let reason = if [&hook.exec, &hook.url, &hook.queue]
+            let targets = [&hook.exec, &hook.url, &hook.queue]
                 .into_iter()
-                .filter(|target| has(target))
-                .count()
-                != 1
-            {
+                .filter(|target| has(target));
+            let reason = if targets.count() != 1 {
                 "it needs exactly one of `exec`, `url` and `queue`".to_owned()
             } else if has(&hook.key_file) && !has(&hook.exec) || has(&hook.secret) && !has(&hook.url) {
                 "`key_file` goes only with `exec`, and `secret` only with `url`".to_owned()
@@ -138,6 +149,7 @@ impl Config {
             } else {
                 continue;
             };
+
             let Setting { value, origin } = table.setting("name");
             problems
                 .0
@@ -145,7 +157,7 @@ impl Config {
         }
     }
 
-    /// Checks that each rule for old events names a group that exists, and that a group that may only write has a name of its own.
+    /// Checks that a group that may only write has a name of its own, and that each retention rule names a group that exists.
     fn check_groups(&self, problems: &mut Problems) {
         let names: Vec<&str> = self.groups.iter().map(|group| group.name.as_str()).collect();
         for (group, table) in self.groups.iter().zip(self.values.tables("group")) {

@@ -1,4 +1,6 @@
-//! The ways in which a key's value becomes a field, for `#[serde(deserialize_with)]`.
+//! Converts the values of keys to the types of their fields, for `#[serde(deserialize_with)]`.
+//!
+//! A list arrives here as one text with separators. Its key's check has already accepted it.
 
 use esker_nostr::PublicKey;
 use serde::{Deserialize, Deserializer, de::Error as _};

@@ -1,4 +1,4 @@
-//! The configuration file. An error names its line.
+//! Reads the configuration file. Each error names its line.
 
 use std::path::Path;
 
@@ -16,12 +16,12 @@ use super::{
 pub(super) fn read(text: &str, path: &Path, values: &mut Values, problems: &mut Problems) {
     match DeTable::parse(text) {
         Ok(table) => {
-            let mut reader = Reader {
+            let mut reader = TomlReader {
                 path,
                 text,
                 values,
                 problems,
-                tables: TABLES,
+                tables: &TABLES,
             };
             reader.table("", table.get_ref());
         }
@@ -58,7 +58,8 @@ pub(super) fn line_at(text: &str, offset: usize) -> usize {
     text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
 
-struct Reader<'a> {
+/// Reads the entries of a parsed file, or of one repeated table in it, into the values.
+struct TomlReader<'a> {
     path: &'a Path,
     text: &'a str,
     values: &'a mut Values,
@@ -67,7 +68,8 @@ struct Reader<'a> {
     tables: &'static [Table],
 }
 
-impl Reader<'_> {
+impl TomlReader<'_> {
+    /// Reads all entries of a table. `section` is its name, which is empty at the top level.
     fn table(&mut self, section: &str, table: &DeTable<'_>) {
         // Errors are reported in the order of the file.
         let mut entries: Vec<_> = table.iter().collect();
@@ -83,15 +85,17 @@ impl Reader<'_> {
         }
     }
 
+    /// Reads one entry: a repeated table, a section, or a key.
     fn entry(&mut self, name: &str, value: &Spanned<DeValue<'_>>, origin: Origin) {
+        if let Some(table) = self.tables.iter().find(|table| table.name == name) {
+            return self.read_tables(table.name, &table.keys, value.get_ref(), &origin);
+        }
+
         let is_section = self
             .values
             .keys
             .iter()
             .any(|key| key.section_and_name().0 == name);
-        if let Some(table) = self.tables.iter().find(|table| table.name == name) {
-            return self.read_tables(table.name, table.keys, value.get_ref(), &origin);
-        }
         match value.get_ref() {
             DeValue::Table(table) if is_section => self.table(name, table),
             DeValue::Table(table) if self.values.find(name).is_none() && !table.is_empty() => {
@@ -120,7 +124,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads the tables of a name that may occur several times.
+    /// Reads all tables of one name, such as each `[[mirror]]`.
     fn read_tables(
         &mut self,
         name: &'static str,
@@ -137,8 +141,9 @@ impl Reader<'_> {
                 let problem = format!("{origin}: `{name}` is a repeatable table; write `[[{name}]]`");
                 return self.problems.0.push(problem);
             };
+
             let mut read = Values::of(keys);
-            let mut reader = Reader {
+            let mut reader = TomlReader {
                 path: self.path,
                 text: self.text,
                 values: &mut read,
@@ -146,7 +151,8 @@ impl Reader<'_> {
                 tables: &[],
             };
             reader.table("", table);
-            // A missing value has no line of its own.
+
+            // A required key that is missing has an invalid default. It has no line, so the error names that of the table.
             for (key, setting) in keys.iter().zip(&read.settings) {
                 if let (Kind::Text(_, check), Value::Text(text)) = (key.kind, &setting.value)
                     && !table.iter().any(|(name, _)| name.get_ref() == key.name)

@@ -1,5 +1,13 @@
-//! The configurations of strfry, its router and nostr-rs-relay, translated. The result is never more open than the original,
-//! and every value that it does not keep is listed (RELAY-49).
+//! Translates the configurations of strfry, its router and nostr-rs-relay, for `esker import-config` (RELAY-49).
+//!
+//! A file is parsed into a flat list of [`Entry`]s, and the other relay's defaults are added for the settings that it
+//! leaves out. The tables in [`mappings`] say what each entry becomes.
+//!
+//! # Invariants
+//!
+//! - The result is a valid configuration, and no more open than the original, apart from the differences that are listed.
+//! - Every value that the result does not keep is listed as a *difference*.
+//! - If a setting is unknown and may restrict access, only allowed authors may write and read.
 
 mod behaviour;
 mod mappings;
@@ -15,13 +23,13 @@ use esker_support::text::elide;
 use serde_json::Value as Json;
 use toml::de::{DeTable, DeValue};
 
-use self::mappings::{Mapping, NOSTR_RS_RELAY, Relay, STRFRY};
+use self::mappings::{ForeignRelay, Mapping, NOSTR_RS_RELAY, STRFRY};
 use super::{Config, Origin, Problems, Values, checks, file::line_at, keys::Kind, spelling::to_json};
 
 /// The time that a client has to answer a ping, as between Esker's own defaults, in milliseconds.
 const PONG_MS: u64 = 70_000;
 
-const PRIVATE: &str = "events.private_kinds";
+const PRIVATE_KINDS_KEY: &str = "events.private_kinds";
 
 /// One value of a foreign configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +37,7 @@ struct Entry {
     /// The name with its sections, as in `relay.info.name`.
     name: String,
     value: Json,
-    /// 0 for a default that the file leaves out.
+    /// The line in the file, or 0 for a default that the file leaves out.
     line: usize,
 }
 
@@ -43,23 +51,29 @@ impl Entry {
         }
     }
 
-    /// Returns `true` if its name suggests access control, as a fork or a similar relay may have it. An empty
-    /// list of who is allowed restricts too.
+    /// Returns `true` if the name of an unknown setting suggests access control, as a fork or a similar relay may have it.
     fn may_restrict(&self) -> bool {
         let name = self.name.to_lowercase().replace(['_', '-'], "");
         let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
-        let is_on = !self.is_off();
         // These sections of nostr-rs-relay have their own switch, or are not about access.
-        !has(&["verifiedusers.", "grpc.", "paytorelay.", "retention."])
-            && (has(&["whitelist", "allowlist", "allowed"]) && (is_on || self.value.is_array())
-                || has(&[
-                    "auth.",
-                    "authorization.",
-                    "blacklist",
-                    "denylist",
-                    "plugin",
-                    "restrict",
-                ]) && is_on)
+        if has(&["verifiedusers.", "grpc.", "paytorelay.", "retention."]) {
+            return false;
+        }
+
+        let is_allow_list = has(&["whitelist", "allowlist", "allowed"]);
+        if self.is_off() {
+            // An empty list of who is allowed restricts too.
+            return is_allow_list && self.value.is_array();
+        }
+        is_allow_list
+            || has(&[
+                "auth.",
+                "authorization.",
+                "blacklist",
+                "denylist",
+                "plugin",
+                "restrict",
+            ])
     }
 
     /// Returns `true` if it turns nothing on.
@@ -80,16 +94,17 @@ pub(crate) struct Translation {
     pub(crate) differences: Vec<String>,
 }
 
+/// A translation in progress.
 struct Translator<'p> {
     path: &'p Path,
-    relay: &'static Relay,
+    relay: &'static ForeignRelay,
     values: Values,
     differences: Problems,
     /// The names of the values that mean nothing to Esker.
     unneeded: Vec<String>,
 }
 
-/// Translates the text of a configuration file. The error is a text that neither relay could read.
+/// Translates the text of a configuration file. It fails for a text that neither relay could read.
 pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> {
     let unreadable = |line, why: &str| {
         format!(
@@ -109,8 +124,10 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
         }
         Err(_) => strfry::parse(text).map_err(|(line, why)| unreadable(line, why))?,
     };
+
+    // The file belongs to the relay that knows more of its settings.
     let is_router = entries.iter().any(|entry| entry.name.starts_with("streams."));
-    let known = |relay: &&Relay| {
+    let known = |relay: &&ForeignRelay| {
         entries
             .iter()
             .filter(|entry| relay.mapping_of(&entry.name).is_some())
@@ -121,6 +138,7 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
         .max_by_key(known)
         .filter(|relay| is_router || known(relay) > 0);
     let relay = relay.ok_or_else(|| unreadable(1, "it has none of their settings"))?;
+
     let mut translator = Translator {
         path,
         relay,
@@ -131,33 +149,9 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     if is_router {
         translator.translate_router(&entries);
     } else {
-        let unknown = sign_of_unknown_relay(relay, &entries, is_toml).cloned();
-        if let Some(sign) = &unknown {
-            translator.close_to_strangers(sign);
-        }
-        for &(name, value) in relay.defaults {
-            let value = if unknown.is_some() && name == relay.dependent[0] {
-                "127.0.0.1"
-            } else {
-                value
-            };
-            if entries.iter().all(|entry| entry.name != name) {
-                entries.insert(
-                    0,
-                    Entry {
-                        name: name.to_owned(),
-                        value: value.parse().unwrap_or_else(|_| value.into()),
-                        line: 0,
-                    },
-                );
-            }
-        }
-        translator.translate_relay(&entries);
-        if unknown.is_none() {
-            translator.keep_behaviour(&entries);
-        }
-        translator.check_url();
+        translator.translate_relay(&mut entries, is_toml);
     }
+
     let Translator {
         values,
         differences: Problems(mut differences),
@@ -177,8 +171,12 @@ pub(crate) fn translate(text: &str, path: &Path) -> Result<Translation, String> 
     })
 }
 
-/// The entry that suggests that a file is of a third relay, which only shares some names with this one (RELAY-153).
-fn sign_of_unknown_relay<'e>(relay: &Relay, entries: &'e [Entry], is_toml: bool) -> Option<&'e Entry> {
+/// The entry that suggests that a file belongs to a third relay, which only shares some names with `relay` (RELAY-153).
+fn evidence_of_unknown_relay<'e>(
+    relay: &ForeignRelay,
+    entries: &'e [Entry],
+    is_toml: bool,
+) -> Option<&'e Entry> {
     let is_doubtful = if relay.name == STRFRY.name {
         // strfry's sections are not valid TOML.
         is_toml && entries.iter().any(|entry| entry.name.contains('.'))
@@ -191,20 +189,59 @@ fn sign_of_unknown_relay<'e>(relay: &Relay, entries: &'e [Entry], is_toml: bool)
 }
 
 impl Translator<'_> {
-    /// Any setting or default of an unknown relay may restrict access.
-    fn close_to_strangers(&mut self, sign: &Entry) {
-        self.set(sign, "policy.writers", "allowed");
-        self.set(sign, "policy.readers", "allowed");
-        self.differ(
-            sign,
+    /// Translates the file of a relay, as opposed to that of strfry's router.
+    fn translate_relay(&mut self, entries: &mut Vec<Entry>, is_toml: bool) {
+        let evidence = evidence_of_unknown_relay(self.relay, entries, is_toml).cloned();
+        if let Some(evidence) = &evidence {
+            self.close_to_strangers(evidence);
+        }
+
+        self.add_defaults(entries, evidence.is_some());
+        self.translate_entries(entries);
+        if evidence.is_none() {
+            self.keep_behaviour(entries);
+        }
+        self.check_url();
+    }
+
+    /// Adds the other relay's defaults for the settings that the file leaves out. An unknown relay listens only on this machine.
+    fn add_defaults(&self, entries: &mut Vec<Entry>, is_unknown_relay: bool) {
+        let [address_setting, ..] = self.relay.dependent;
+        for &(name, value) in self.relay.defaults {
+            if entries.iter().any(|entry| entry.name == name) {
+                continue;
+            }
+
+            let value = if is_unknown_relay && name == address_setting {
+                "127.0.0.1"
+            } else {
+                value
+            };
+            let default = Entry {
+                name: name.to_owned(),
+                value: value.parse().unwrap_or_else(|_| value.into()),
+                line: 0,
+            };
+            entries.insert(0, default);
+        }
+    }
+
+    /// Lets only allowed authors write and read, because any setting or default of an unknown relay may restrict access.
+    fn close_to_strangers(&mut self, evidence: &Entry) {
+        self.set(evidence, "policy.writers", "allowed");
+        self.set(evidence, "policy.readers", "allowed");
+        self.list_difference(
+            evidence,
             "suggests a relay other than strfry and nostr-rs-relay, so only allowed authors may write and read, and the \
              default address is 127.0.0.1; review `listen`, `policy.writers` and `policy.readers`",
         );
     }
 
-    fn translate_relay(&mut self, entries: &[Entry]) {
+    /// Translates each entry, and then the values that depend on several.
+    fn translate_entries(&mut self, entries: &[Entry]) {
         let find = |name: &str| entries.iter().rfind(|entry| entry.name == name);
         for entry in entries {
+            // The values of a section that is not enabled have no effect.
             let mut sections = self
                 .relay
                 .optional
@@ -216,6 +253,7 @@ impl Translator<'_> {
                 self.translate_entry(entry);
             }
         }
+
         let [host, port, contact] = self.relay.dependent.map(find);
         if let Some((host, port)) = host.zip(port) {
             let name = host.text();
@@ -225,7 +263,7 @@ impl Translator<'_> {
                 name
             };
             if host.line == 0 && name == "0.0.0.0" {
-                self.differ(
+                self.list_difference(
                     host,
                     "lets other machines connect; behind a proxy, use 127.0.0.1 in `listen`",
                 );
@@ -236,13 +274,14 @@ impl Translator<'_> {
                 &format!("{name}:{}", port.text()),
             );
         }
+
         if let Some(contact) = contact.filter(|contact| !matches!(&*contact.text(), "" | "unset")) {
             self.translate_contact(contact);
         }
-        let (allowed, denied) = (
-            self.values.kinds("policy.allowed_kinds"),
-            self.values.kinds("policy.denied_kinds"),
-        );
+
+        // Esker refuses lists in which every allowed kind is denied. Denying all kinds has the same effect.
+        let allowed = self.values.kinds("policy.allowed_kinds");
+        let denied = self.values.kinds("policy.denied_kinds");
         if super::conflicts::is_covered(&allowed, denied) {
             let origin = self.values.setting("policy.denied_kinds").origin.clone();
             for (key, value) in [("policy.allowed_kinds", ""), ("policy.denied_kinds", "0-65535")] {
@@ -250,6 +289,7 @@ impl Translator<'_> {
                     .set_text(key, value, origin.clone(), &mut self.differences);
             }
         }
+
         if self.values.is_chosen("policy.allowed_authors") || self.values.is_chosen("policy.writers") {
             self.differences.0.push(format!(
                 "{}: strangers may send gift wraps to allowed authors; to refuse them, add 1059 and 21059 \
@@ -257,7 +297,10 @@ impl Translator<'_> {
                 self.path.display()
             ));
         }
-        let (event, message) = ("limits.event_bytes", "limits.message_bytes");
+
+        // An event cannot be larger than the message that carries it.
+        let event = "limits.event_bytes";
+        let message = "limits.message_bytes";
         if self.values.is_chosen(message) && self.values.integer(event) > self.values.integer(message) {
             let origin = self.values.setting(message).origin.clone();
             self.values.set_text(
@@ -269,13 +312,14 @@ impl Translator<'_> {
         }
     }
 
+    /// Translates one entry by its mapping, and lists the remarks about it.
     fn translate_entry(&mut self, entry: &Entry) {
         let text = entry.text();
         match self.relay.mapping_of(&entry.name) {
             Some(Mapping::Allowed(key, closing)) if entry.value.is_array() || !text.trim().is_empty() => {
                 if self.set_list(entry, key) == 0 {
                     self.set(entry, closing.0, closing.1);
-                    self.differ(
+                    self.list_difference(
                         entry,
                         &format!("allows nothing, so `{}` is set to \"{}\"", closing.0, closing.1),
                     );
@@ -286,7 +330,7 @@ impl Translator<'_> {
             None if entry.may_restrict() => {
                 self.set(entry, "policy.writers", "allowed");
                 self.set(entry, "policy.readers", "allowed");
-                self.differ(
+                self.list_difference(
                     entry,
                     "is unknown and may restrict access, so only allowed authors may write and read; see \
                      `policy.writers` and `policy.readers`",
@@ -298,14 +342,14 @@ impl Translator<'_> {
             Some(Mapping::OptionalLimit(key, factor)) if !entry.is_off() => {
                 self.set_limit(entry, key, factor);
             }
-            Some(Mapping::OptionalLimit(key, _)) => self.differ(
+            Some(Mapping::OptionalLimit(key, _)) => self.list_difference(
                 entry,
                 &format!("means no limit; Esker's default for `{key}` applies"),
             ),
             Some(Mapping::ProxyHeader) => {
                 self.set(entry, "proxy.header", &text);
                 self.set(entry, "proxy.trusted", "127.0.0.0/8 ::1");
-                self.differ(
+                self.list_difference(
                     entry,
                     "is believed only from this machine; add other proxies to `proxy.trusted`",
                 );
@@ -317,42 +361,45 @@ impl Translator<'_> {
             }
             Some(Mapping::WriteRestriction) if !entry.is_off() => {
                 self.set(entry, "policy.writers", "allowed");
-                self.differ(entry, "has no equivalent, so only allowed authors may write; see `esker allow` and `policy.plugin`");
+                self.list_difference(entry, "has no equivalent, so only allowed authors may write; see `esker allow` and `policy.plugin`");
             }
             Some(Mapping::Nothing | Mapping::WriteRestriction) => self.unneeded.push(entry.name.clone()),
             Some(Mapping::Remark | Mapping::Allowed(..) | Mapping::List(_) | Mapping::Dependent) => {}
             // rnostr's name for the address.
             None if entry.name == "network.host" => {
-                self.differ(entry, "is not carried over; Esker's address is in `listen`");
+                self.list_difference(entry, "is not carried over; Esker's address is in `listen`");
             }
-            None => self.differ(entry, "has no equivalent"),
+            None => self.list_difference(entry, "has no equivalent"),
         }
+
         if matches!(
             self.relay.mapping_of(&entry.name),
-            Some(Mapping::List(PRIVATE) | Mapping::Switch(PRIVATE, ..))
+            Some(Mapping::List(PRIVATE_KINDS_KEY) | Mapping::Switch(PRIVATE_KINDS_KEY, ..))
         ) {
             self.list_public_messages(entry);
         }
+
         let remarks = self
             .relay
             .remarks
             .iter()
             .filter(|(name, when, _)| *name == entry.name && when.is_none_or(|on| on != entry.is_off()));
-        remarks.for_each(|(.., remark)| self.differ(entry, remark));
+        remarks.for_each(|(.., remark)| self.list_difference(entry, remark));
     }
 
-    /// The other relay may guard fewer private messages than Esker does by default.
+    /// Lists each kind of private message that the result serves to everybody, as the other relay did.
     fn list_public_messages(&mut self, entry: &Entry) {
-        let guarded = self.values.kinds(PRIVATE);
+        let guarded = self.values.kinds(PRIVATE_KINDS_KEY);
         for kind in [kind::DIRECT_MESSAGE, kind::GIFT_WRAP] {
             if !guarded.contains(&kind) {
-                let how = format!("lets any reader fetch messages of kind {kind}; add it to `{PRIVATE}`");
-                self.differ(entry, &how);
+                let how =
+                    format!("lets any reader fetch messages of kind {kind}; add it to `{PRIVATE_KINDS_KEY}`");
+                self.list_difference(entry, &how);
             }
         }
     }
 
-    /// The other relays only publish this key. In Esker it is an operator, and may write.
+    /// Translates the contact's public key. The other relays only publish it, but in Esker it is an operator and may write.
     fn translate_contact(&mut self, entry: &Entry) {
         let allowed = self.values.authors("policy.allowed_authors");
         let is_closed = !allowed.is_empty() || self.values.is_chosen("policy.writers");
@@ -360,10 +407,10 @@ impl Translator<'_> {
             && checks::parse_authors(&entry.text())
                 .is_ok_and(|keys| !keys.iter().all(|key| allowed.contains(key)))
         {
-            self.differ(entry, "is left out, because `relay.pubkey` is an operator and could write; set it if that is wanted");
+            self.list_difference(entry, "is left out, because `relay.pubkey` is an operator and could write; set it if that is wanted");
         } else {
             self.set(entry, "relay.pubkey", &entry.text());
-            self.differ(entry, "becomes an operator, who can sign in to the console");
+            self.list_difference(entry, "becomes an operator, who can sign in to the console");
         }
     }
 
@@ -381,8 +428,9 @@ impl Translator<'_> {
             kind => kind.is_ok(),
         };
         let (valid, invalid): (Vec<_>, Vec<_>) = checks::entries(&text).partition(is_valid);
+
         if !invalid.is_empty() {
-            self.differ(
+            self.list_difference(
                 entry,
                 &format!(
                     "has entries that no event can have, which are left out: {}",
@@ -394,19 +442,22 @@ impl Translator<'_> {
         valid.len()
     }
 
-    /// Sets a limit to the nearest value that its key accepts. The factor converts thousandths of the foreign unit.
+    /// Sets a limit to the nearest value that its key accepts. The entry's number is multiplied by `factor` thousandths.
     fn set_limit(&mut self, entry: &Entry, key: &str, factor: i64) {
         let kind = self.values.find(key).map(|(_, found)| found.kind);
         let (Ok(number), Some(Kind::Integer(least, most))) = (entry.text().parse::<i64>(), kind) else {
-            return self.differ(entry, "is not a whole number, and is left out");
+            return self.list_difference(entry, "is not a whole number, and is left out");
         };
+
         let wanted = number.saturating_mul(factor) / 1_000;
         // In `[policy]`, 0 is no limit.
         let mut limit = wanted.clamp(least.max(key.starts_with("policy.").into()), most);
         if limit != wanted {
-            self.differ(entry, &format!("is out of range, so `{key}` is set to {limit}"));
+            self.list_difference(entry, &format!("is out of range, so `{key}` is set to {limit}"));
         }
+
         if key == "limits.ping_interval_ms" {
+            // The idle timeout must stay longer than the interval between pings.
             limit = limit.min(most - PONG_MS.cast_signed());
             let idle = limit.cast_unsigned() + PONG_MS;
             if idle > self.values.integer("limits.idle_timeout_ms") {
@@ -416,15 +467,18 @@ impl Translator<'_> {
             // Two values lead to this key, and the stricter one counts.
             return;
         }
+
         self.set(entry, key, &limit.to_string());
     }
 
+    /// Sets one of Esker's keys, with the entry as its origin. A refused value is listed as a difference.
     fn set(&mut self, entry: &Entry, key: &str, value: &str) {
         let origin = self.origin(entry);
         self.values.set_text(key, value, origin, &mut self.differences);
     }
 
-    fn differ(&mut self, entry: &Entry, how: &str) {
+    /// Lists a difference. `how` completes a sentence that begins with the entry.
+    fn list_difference(&mut self, entry: &Entry, how: &str) {
         let is_secret = entry.name.contains("secret") || entry.name.contains("connection");
         let value = if is_secret {
             "…".to_owned()
@@ -447,6 +501,7 @@ impl Translator<'_> {
     }
 }
 
+/// Flattens a TOML table into entries, in the order of the file. `section` is the prefix of their names.
 fn of_toml(text: &str, section: &str, table: &DeTable<'_>) -> Vec<Entry> {
     let mut found = Vec::new();
     for (key, value) in table {

@@ -1,15 +1,21 @@
 //! The table of configuration keys, from which `esker config` and the reference are made.
+//!
+//! The files in `keys/` declare the keys with [`section!`], which also defines the struct that holds their values.
+//! The table is built once and lives as long as the process, so a computed default may be leaked.
 
-mod community;
-mod events;
+pub(super) mod community;
+pub(super) mod events;
 mod key;
 mod limits;
-mod media;
-mod policy;
-mod relay;
-mod sqlite;
-mod tables;
-mod tls;
+pub(super) mod log;
+pub(super) mod media;
+pub(super) mod network;
+pub(super) mod policy;
+pub(super) mod relay;
+pub(super) mod sqlite;
+pub(super) mod store;
+pub(super) mod tables;
+pub(super) mod tls;
 
 use std::sync::LazyLock;
 
@@ -18,128 +24,38 @@ pub(crate) use self::{
     key::{Default, Form, Key, Kind},
     tables::{TABLES, Table},
 };
-use super::checks;
+use super::{
+    checks,
+    fields::{self, Spelled},
+    sections::section,
+};
 
+/// The upper bound of a key whose field is a `u32`.
 const U32: i64 = 0xFFFF_FFFF;
 
 /// Every key, in the order of the reference. If a library has the default of a key, the key takes it from there.
 pub(crate) static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
-    let config = esker_relay::Config::default();
-    let rules = esker_relay::Rules::default();
     [
-        relay::keys(&config).as_slice(),
-        &events::keys(&config),
-        &policy::keys(&rules),
-        &community::keys(&rules),
-        media::KEYS,
-        tls::KEYS,
-        NETWORK,
-        STORE,
-        &sqlite::keys(),
-        BACKUP,
-        &limits::keys(),
-        LOG,
+        relay::top_level_keys(),
+        relay::Relay::keys(),
+        events::Events::keys(),
+        policy::Policy::keys(),
+        policy::Moderation::keys(),
+        community::Members::keys(),
+        community::Rooms::keys(),
+        media::Media::keys(),
+        tls::Tls::keys(),
+        network::Proxy::keys(),
+        network::Outbound::keys(),
+        store::Postgres::keys(),
+        store::Search::keys(),
+        sqlite::Sqlite::keys(),
+        store::Backup::keys(),
+        limits::keys(),
+        log::Log::keys(),
     ]
     .concat()
 });
-
-const NETWORK: &[Key] = &[
-    list(
-        "proxy.trusted",
-        "",
-        checks::proxies,
-        "IP addresses and networks of trusted proxies, such as `10.0.0.0/8`. For connections from \
-         these, per-address limits apply to the client address in the proxy's header.",
-    ),
-    text(
-        "proxy.header",
-        "x-forwarded-for",
-        checks::header,
-        "The header in which proxies pass the client's IP address, such as `x-real-ip` or `forwarded`. Proxies must set or append to it, so \
-         that clients cannot spoof their address.",
-    ),
-    text(
-        "outbound.proxy",
-        "",
-        checks::outbound_proxy,
-        "The proxy for `sync`, mirrors, web hooks and `doctor`: `socks5://HOST:PORT`, such as Tor's \
-         `socks5://127.0.0.1:9050`, or `http://HOST:PORT`. It may have a login. Variables such as `HTTPS_PROXY` \
-         are not used; `none` silences the warning about them.",
-    ),
-    list(
-        "outbound.no_proxy",
-        "localhost, 127.0.0.0/8, ::1",
-        checks::hosts,
-        "Domains with their subdomains, IP addresses and networks that are reached without the proxy.",
-    ),
-];
-
-const STORE: &[Key] = &[
-    list(
-        "postgres.read_urls",
-        "",
-        checks::postgres_urls,
-        "The URLs of physical standbys that take queries off the primary. A standby is used only once it has every commit that \
-         the query must see, so results never depend on it.",
-    ),
-    bool(
-        "search.enabled",
-        true,
-        "Answer filters that have a `search` field (NIP-50). A build with `--no-default-features` needs the \
-         `search` feature for this.",
-    ),
-    text(
-        "search.folder",
-        "",
-        checks::any,
-        "The folder of the search index. By default it is `esker.db-search` next to the SQLite file, or \
-         `./esker-…-search` for PostgreSQL, with a different number for each store. You can delete it while \
-         it is not in use; it is then rebuilt.",
-    ),
-];
-
-const BACKUP: &[Key] = &[
-    bool(
-        "backup.enabled",
-        false,
-        "Let the running relay make and verify backups of a SQLite store. `esker restore` brings one back. Copy them to another \
-         machine too.",
-    ),
-    text(
-        "backup.folder",
-        "",
-        checks::any,
-        "The folder of the backups. By default it is `esker.db-backups` next to the SQLite file. Each store needs its own.",
-    ),
-    integer(
-        "backup.interval_secs",
-        86_400,
-        (1, U32),
-        "The time between two backups.",
-    ),
-    integer(
-        "backup.keep",
-        3,
-        (1, 10_000),
-        "The number of backups to keep. Each is as large as the store, and has the events that were deleted after it was made.",
-    ),
-];
-
-const LOG: &[Key] = &[
-    choice(
-        "log.format",
-        "text",
-        &["text", "json"],
-        "The format of the logs on standard error.",
-    ),
-    text(
-        "log.level",
-        "info",
-        checks::log_level,
-        "The log level: `error`, `warn`, `info`, `debug` or `trace`, or per-module levels such as \
-         `warn,esker_relay=debug`. Commands other than `serve` default to `warn`.",
-    ),
-];
 
 /// Returns `true` if a running relay takes over the key or table with this name on SIGHUP.
 pub(crate) fn is_reloaded(name: &str) -> bool {

@@ -16,7 +16,7 @@ impl Config {
         self.values.toml_of(|_| true)
     }
 
-    /// The same for the values that are no defaults.
+    /// Like [`to_toml`](Self::to_toml), with only the values that the user has set.
     pub(crate) fn chosen_to_toml(&self) -> String {
         self.values.toml_of(is_chosen)
     }
@@ -26,13 +26,14 @@ impl Config {
         self.values.json_of(|_| true)
     }
 
-    /// The same for the values that are no defaults.
+    /// Like [`to_json`](Self::to_json), with only the values that the user has set.
     pub(crate) fn chosen_to_json(&self) -> serde_json::Value {
         self.values.json_of(is_chosen)
     }
 
-    /// Each key with its value in TOML, and its origin unless it has its default. A table has only the keys that are set, with
-    /// names such as `hook[1].url`.
+    /// A row for each key: its name, its value in TOML, and its origin unless it has its default.
+    ///
+    /// Of a repeated table, only the keys that are set have rows, with names such as `hook[1].url`.
     pub(crate) fn listed(&self) -> Vec<(String, String, Option<String>)> {
         let row = |name: String, setting: &Setting| {
             (
@@ -41,12 +42,14 @@ impl Config {
                 is_chosen(setting).then(|| setting.origin.to_string()),
             )
         };
+
         let mut rows: Vec<_> = self
             .values
             .by_key(|_| true)
             .map(|(key, setting)| row(key.name.to_owned(), setting))
             .collect();
-        for Table { name, .. } in TABLES {
+
+        for Table { name, .. } in &*TABLES {
             for (table, number) in self.values.tables(name).zip(1..) {
                 rows.extend(
                     table
@@ -70,7 +73,7 @@ impl Values {
 
     fn json_of(&self, shows: fn(&Setting) -> bool) -> serde_json::Value {
         let mut values = json(self.by_key(shows));
-        for Table { name, .. } in TABLES {
+        for Table { name, .. } in &*TABLES {
             let tables: Vec<_> = self.tables(name).map(|table| json(table.by_key(shows))).collect();
             if !tables.is_empty() {
                 values[name] = tables.into();
@@ -79,6 +82,7 @@ impl Values {
         values
     }
 
+    /// The keys whose settings pass `shows`, each with its setting.
     fn by_key(&self, shows: fn(&Setting) -> bool) -> impl Iterator<Item = (&'static Key, &Setting)> {
         self.keys
             .iter()
@@ -91,6 +95,7 @@ fn is_chosen(setting: &Setting) -> bool {
     setting.origin.is_chosen()
 }
 
+/// Writes settings under the headings of their sections, with their origins in an aligned column of comments.
 fn toml<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> String {
     let assignments: Vec<_> = settings
         .map(|(key, setting)| {
@@ -98,12 +103,15 @@ fn toml<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> Stri
             (section, format!("{name} = {}", setting.value), &setting.origin)
         })
         .collect();
+
     let widths = assignments.iter().map(|(_, line, _)| line.chars().count());
     let width = widths.max().unwrap_or(0).min(50);
-    let (mut text, mut last) = (String::new(), "");
+
+    let mut text = String::new();
+    let mut current_section = "";
     for (section, line, origin) in assignments {
-        if section != last {
-            last = section;
+        if section != current_section {
+            current_section = section;
             let _ = writeln!(text, "\n[{section}]");
         }
         let _ = writeln!(text, "{line:width$}  # {origin}");
@@ -125,11 +133,12 @@ fn json<'c>(settings: impl Iterator<Item = (&'static Key, &'c Setting)>) -> serd
 /// The reference of all keys in Markdown. `docs/reference/configuration.md` is a copy of this text.
 pub(crate) fn reference() -> String {
     let mut text = String::from(REFERENCE_HEAD);
+
     let mut section = "";
     for key in &*KEYS {
-        let (of, name) = key.section_and_name();
-        if of != section {
-            section = of;
+        let (key_section, name) = key.section_and_name();
+        if key_section != section {
+            section = key_section;
             let _ = writeln!(text, "\n## `[{section}]`");
         }
         let default = Setting::from_default(key.default).value;
@@ -141,9 +150,10 @@ pub(crate) fn reference() -> String {
             key.variable()
         );
     }
-    for Table { name, doc, keys, .. } in TABLES {
+
+    for Table { name, doc, keys, .. } in &*TABLES {
         let _ = writeln!(text, "\n## `[[{name}]]`\n\n{doc} This table can be repeated.");
-        for key in *keys {
+        for key in keys {
             let default = Setting::from_default(key.default).value;
             let _ = writeln!(
                 text,

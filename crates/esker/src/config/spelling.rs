@@ -1,4 +1,5 @@
-//! The spellings of a value: sizes and durations with units, numbers and switches as text, and lists and filters as TOML has them.
+//! Reads the ways in which a value can be written: sizes and durations with units, numbers and booleans as text, and
+//! lists and filters as TOML arrays and tables.
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ enum Unit {
 }
 
 impl Key {
+    /// The key's unit, and the word for it.
     fn unit(&self) -> Option<(Unit, &'static str)> {
         Some(match self.name.rsplit(['_', '.']).next()? {
             "bytes" => (Unit::Bytes(1), "bytes"),
@@ -45,7 +47,9 @@ impl Key {
 
     /// Reads the text of a flag, a variable or a file. The error follows the key's name in a sentence.
     pub(super) fn read_text(&self, text: &str) -> Result<Value, String> {
-        let (trimmed, wrong) = (text.trim(), || format!("takes {}, not `{text}`", self.describe()));
+        let trimmed = text.trim();
+        let wrong = || format!("takes {}, not `{text}`", self.describe());
+
         match self.kind {
             Kind::Text(Form::List, _)
                 if let Ok(list @ DeValue::Array(_)) =
@@ -79,6 +83,7 @@ impl Key {
         let (unit, name) = self
             .unit()
             .filter(|_| !text.contains(',') && text.ends_with(char::is_alphabetic))?;
+
         let (amount, unit, rounds) = match unit {
             Unit::Bytes(unit) => (
                 parse_size::Config::new()
@@ -91,10 +96,11 @@ impl Key {
             ),
             Unit::Time(unit) => {
                 let time = parse_duration(text, "s").ok()?;
-                // Months and years are no whole numbers of days. Keeping events a little longer does no harm.
+                // Months and years are not whole numbers of days, so they are rounded up. Keeping events longer does no harm.
                 (time.as_nanos(), unit.as_nanos(), time >= 28 * DAY)
             }
         };
+
         if !rounds && amount % unit != 0 {
             return Some(Err(format!(
                 "cannot be `{text}`: that is not a whole number of {name}"
@@ -113,10 +119,12 @@ impl Key {
             };
             format!("takes {}, not {article} {}", self.describe(), value.type_str())
         };
+
         let json = to_json(value).map_err(|value| match value {
             DeValue::Integer(number) => format!("cannot be {number}: the number is too large"),
             other => wrong(other),
         })?;
+
         match (self.kind, json) {
             (_, Json::String(text)) => self.read_text(&text),
             (Kind::Text(Form::List, _), Json::Array(entries)) => {
@@ -131,9 +139,10 @@ impl Key {
         }
     }
 
+    /// Converts one entry of a TOML array to its spelling in a list.
     fn list_entry(&self, entry: &Json) -> Result<String, String> {
         match entry {
-            // Each part would be refused by itself, which is more than was meant.
+            // The entry would be split, and each of its words denied alone, which is more than the user meant.
             Json::String(text) if self.name.ends_with("words") && text.contains([',', '\n']) => Err(format!(
                 "cannot have the entry {entry}: commas and line breaks separate entries"
             )),

@@ -11,8 +11,8 @@ fn defaults() -> Values {
 /// The defaults, with one of each repeated table.
 fn defaults_with_tables() -> Values {
     let mut values = defaults();
-    for table in keys::TABLES {
-        values.tables.push((table.name, Values::of(table.keys)));
+    for table in &*keys::TABLES {
+        values.tables.push((table.name, Values::of(&table.keys)));
     }
     values
 }
@@ -536,5 +536,24 @@ fn relay_221_a_group_is_too_wide_if_it_has_follows_and_there_is_more_to_gain_tha
             .first()
             .and_then(|(warning, _)| warning.split(" may also ").nth(1));
         assert_eq!(found, rights, "{text}");
+    }
+}
+
+#[test]
+fn a_key_that_is_declared_with_an_option_sets_that_option() {
+    type SetOption = fn(&mut esker_relay::Rules);
+    let cases: &[(&str, SetOption)] = &[
+        ("policy.auth_wait_ms = 7", |rules| rules.auth_wait_ms = 7),
+        ("policy.pow_bits = 7", |rules| rules.demands.pow_bits = 7),
+        ("moderation.undo_days = 3", |rules| rules.undo_days = 3),
+        ("members.enabled = true", |rules| rules.has_members = true),
+        ("rooms.max = 7", |rules| rules.rooms_max = 7),
+    ];
+    for (text, set_option) in cases {
+        let mut expected = esker_relay::Rules::default();
+        set_option(&mut expected);
+
+        let rules = crate::commands::serve::policies::rules(&read(text).0);
+        assert_eq!(format!("{rules:?}"), format!("{expected:?}"), "{text}");
     }
 }

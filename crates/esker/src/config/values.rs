@@ -53,6 +53,7 @@ impl Values {
         tables.map(|(_, table)| table)
     }
 
+    /// The key with this name, and its index in `keys` and `settings`.
     pub(super) fn find(&self, name: &str) -> Option<(usize, &'static Key)> {
         self.keys.iter().enumerate().find(|(_, key)| key.name == name)
     }
@@ -60,7 +61,7 @@ impl Values {
     /// The values in the shape of `Config`: an object for each section, and an array for each repeated table.
     pub(super) fn to_fields(&self) -> serde_json::Value {
         let mut fields = self.keys_to_fields();
-        for table in TABLES {
+        for table in &*TABLES {
             fields[table.name] = self.tables(table.name).map(Self::keys_to_fields).collect();
         }
         fields
@@ -85,6 +86,7 @@ impl Values {
         let keys = keys
             .filter(|(_, (own, other))| own != other)
             .map(|(key, _)| key.name);
+
         let tables = |of: &Self, name: &str| of.tables(name).map(values).collect::<Vec<_>>();
         let names = TABLES.iter().map(|table| table.name);
         keys.chain(names.filter(|name| tables(self, name) != tables(other, name)))
@@ -132,25 +134,28 @@ impl Values {
             .chain(tables.filter(|name| self.tables(name).next().is_some()))
     }
 
+    /// The value and origin of a key. Panics if there is no such key.
     pub(super) fn setting(&self, name: &str) -> &Setting {
         let (index, _) = self.find(name).expect("a name in the table of keys");
         &self.settings[index]
     }
 
+    /// Sets keys from the `ESKER_*` variables, except for those that Esker itself passes to child processes.
     pub(super) fn read_variables(
         &mut self,
         variables: impl Iterator<Item = (String, std::ffi::OsString)>,
         problems: &mut Problems,
     ) {
-        let set = variables.filter(|(name, _)| {
+        let ours = variables.filter(|(name, _)| {
             name.starts_with("ESKER_")
                 && name != FENCE_VARIABLE
                 && name != WORKER
                 && !JOB_VARIABLES.contains(&name.as_str())
         });
-        for (name, value) in set {
+
+        for (name, value) in ours {
             let Some(key) = KEYS.iter().find(|key| key.variable() == name) else {
-                // Unknown variables are no errors: container platforms set some for a service named `esker`, such as
+                // Unknown variables are not errors: container platforms set some for a service named `esker`, such as
                 // `ESKER_SERVICE_HOST`.
                 if let Some(near) = nearest(&name, KEYS.iter().map(Key::variable)) {
                     eprintln!("warning: {name} does not match any configuration key; did you mean {near}?");
@@ -173,7 +178,7 @@ impl Values {
         self.set_read(name, key.read_text(text), origin, problems);
     }
 
-    /// Sets a key to the result of reading a value for it.
+    /// Sets a key to a value that was read for it, or reports why that value could not be read.
     pub(super) fn set_read(
         &mut self,
         name: &str,
@@ -193,6 +198,7 @@ impl Values {
             problems.unknown(self.keys, &origin, name);
             return;
         };
+
         let refusal = match (key.kind, &value) {
             (Kind::Text(_, check), Value::Text(text)) => check(text).err().map(|why| match name {
                 // Nobody can tell where the password is in a mistyped list of URLs.
@@ -213,6 +219,7 @@ impl Values {
             (Kind::Bool, Value::Bool(_)) => None,
             (_, value) => Some(format!("`{name}` takes {}, not {value}", key.describe())),
         };
+
         match refusal {
             Some(refusal) => problems.0.push(format!("{origin}: {refusal}")),
             None => self.settings[index] = Setting { value, origin },

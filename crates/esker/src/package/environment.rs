@@ -25,7 +25,9 @@ fn value(letters: &mut Chars<'_>) -> String {
     let mut value = String::new();
     // The length without trailing blanks.
     let mut length = 0;
+    // Quotes count only at the start of a value. After any other character, they are ordinary ones.
     let mut is_unquoted = false;
+
     while let Some(letter) = letters.next() {
         match letter {
             '\n' | '\r' => break,
@@ -50,6 +52,7 @@ fn value(letters: &mut Chars<'_>) -> String {
     value
 }
 
+/// Appends a text up to its closing double quote.
 fn read_double_quoted(letters: &mut Chars<'_>, value: &mut String) {
     while let Some(letter) = letters.next() {
         match letter {

@@ -41,12 +41,13 @@ impl JobDatabase {
         }
     }
 
+    /// Looks at the tables of a SQLite file, without changing them.
     async fn find_in_file(config: &Config, location: &Location) -> Option<Self> {
         // The next open repeats any warning.
         let database = with_default(NoSubscriber::new(), || open_whole(config, location.clone())).ok()?;
         let versions = read_and_close(database, |connection| {
             let versions = read_versions(connection)?;
-            // A relay whose list of versions is damaged must not look empty. The second name is of the first format.
+            // A relay whose list of versions is damaged must not look empty. Only the first format has `tag_graves`.
             let has_events = versions.of("events") > 0
                 || connection.table_exists(None, "esker_events")?
                 || connection.table_exists(None, "tag_graves")?;
@@ -60,9 +61,11 @@ impl JobDatabase {
     async fn find_on_postgres(url: &str) -> Result<Option<Self>, esker_db_postgres::Error> {
         const HAS_EVENTS: &str =
             "SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = $1 AND tablename = 'event_tags')";
+
         let schema = esker_coord::postgres::SCHEMA;
         let migrator = esker_db_postgres::internal::Migrator::open(url).await?;
         let versions = migrator.versions().await?;
+
         // A relay whose version is missing must not look empty.
         let events = esker_db_postgres::Schema {
             unrecorded: Some(HAS_EVENTS),
@@ -89,6 +92,7 @@ impl JobDatabase {
         access: Access,
     ) -> anyhow::Result<OpenStore> {
         print_note();
+
         let mut store = OpenStore::default();
         if purpose != Purpose::Events {
             store = open_engine(config, location, Purpose::Coordination, access).await?;
@@ -97,12 +101,14 @@ impl JobDatabase {
         } else if matches!(location, Location::Sqlite { .. }) {
             store.database = Some(open_whole(config, location.clone())?);
         }
+
         store.events = Some(Arc::new(MemoryStore::open(options::events(config, purpose))));
         store.is_jobs_only = true;
         Ok(store)
     }
 }
 
+/// Says once that the store is a job database.
 fn print_note() {
     static NOTE: Once = Once::new();
     NOTE.call_once(|| eprintln!("note: this store is a job database, and has no relay's events"));
@@ -128,6 +134,7 @@ pub(crate) async fn check(store: &OpenStore, report: Reporter<'_>) -> anyhow::Re
         coordination.inspect().await?;
         return Ok(());
     };
+
     let check = |snapshot: &mut Snapshot<'_>| {
         let tables: Vec<String> = snapshot
             .connection()
@@ -145,6 +152,7 @@ pub(crate) async fn check(store: &OpenStore, report: Reporter<'_>) -> anyhow::Re
         }
         Ok::<_, Error>(problems)
     };
+
     for problem in database.read(Duration::MAX, check).await? {
         found(report, Part::File, format!("{problem}; restore a backup"), false);
     }

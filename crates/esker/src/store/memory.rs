@@ -1,4 +1,4 @@
-//! The memory of the store, divided between the parts that keep something in it.
+//! Divides `memory_mib` between the store's caches and buffers.
 
 use esker_events_sqlite::WAITING_ROW_BYTES;
 
@@ -36,13 +36,14 @@ pub(super) struct MemoryBudget {
     pub(super) writer_cache: u64,
     /// The page cache of each of SQLite's readers.
     pub(super) reader_cache: u64,
-    /// The number of rows of the tag index that wait to be written.
+    /// The number of rows of the tag index that may be buffered before they are written.
     pub(super) waiting_rows: u64,
-    /// The events and index rows that queries have read last, and the directories of the tag index's runs.
+    /// The event store's own cache: the events and index rows that queries have read last, and the tag index's directories.
     pub(super) events: u64,
 }
 
 impl MemoryBudget {
+    /// The shares for a store with this many reader threads.
     pub(super) fn of(config: &Config, readers: usize, purpose: Purpose) -> Self {
         let mut shares = Self::divide(caches(config), readers as u64, config.sqlite.waiting_tag_rows);
         if purpose == Purpose::Events {
@@ -53,7 +54,7 @@ impl MemoryBudget {
         shares.with_chosen_page_caches(config, readers as u64)
     }
 
-    /// Applies the deprecated keys for the page caches. The cache of events makes up the difference as far as it can.
+    /// Applies the deprecated keys for the page caches. If they ask for more, the cache of events shrinks as far as it can.
     fn with_chosen_page_caches(self, config: &Config, readers: u64) -> Self {
         let chosen = |kib: Option<u64>, share| kib.map_or(share, |kib| kib << 10);
         let writer_cache = chosen(config.sqlite.writer_cache_kib, self.writer_cache);
@@ -68,9 +69,10 @@ impl MemoryBudget {
         }
     }
 
-    fn divide(caches: u64, readers: u64, most_rows: u64) -> Self {
+    /// Divides `caches` bytes. Each other part has an upper bound, and the cache of events gets the rest.
+    fn divide(caches: u64, readers: u64, max_rows: u64) -> Self {
         let writer_cache = WRITER_CACHE.min(caches / 8);
-        let waiting_rows = most_rows.min(caches / 3 / WAITING_ROW_BYTES);
+        let waiting_rows = max_rows.min(caches / 3 / WAITING_ROW_BYTES);
         let left = caches - writer_cache - waiting_rows * WAITING_ROW_BYTES;
         let reader_cache = READER_CACHE.min(left / 8 / readers);
         Self {
@@ -97,10 +99,10 @@ mod tests {
     #[test]
     fn the_shares_use_all_of_the_memory() {
         for caches in [1, 40, 200, 5_000].map(|mib| mib * MIB) {
-            for (readers, most_rows) in [(1, 0), (2, 600_000), (7, 10_000_000)] {
-                let shares = MemoryBudget::divide(caches, readers, most_rows);
+            for (readers, max_rows) in [(1, 0), (2, 600_000), (7, 10_000_000)] {
+                let shares = MemoryBudget::divide(caches, readers, max_rows);
                 assert_eq!(sum(&shares, readers), caches, "{shares:?}");
-                assert!(shares.writer_cache <= WRITER_CACHE && shares.waiting_rows <= most_rows);
+                assert!(shares.writer_cache <= WRITER_CACHE && shares.waiting_rows <= max_rows);
                 assert!(shares.events >= caches * 2 / 5, "{caches}: {shares:?}");
             }
         }

@@ -15,24 +15,25 @@ use crate::{
     exit::Usage,
 };
 
-const A_YEAR: Duration = Duration::from_hours(365 * 24);
+/// The time limit of a command's queries, which is in effect none.
+const NO_TIME_LIMIT: Duration = Duration::from_hours(365 * 24);
 const PAGE_BYTES: u64 = 4096;
 
-/// The rules of every event store.
+/// The options that every engine of the event store takes.
 pub(crate) fn events(config: &Config, purpose: Purpose) -> Options {
-    Options {
+    let mut options = Options {
         relay_url: Some(config.info().all_urls()).filter(|urls| !urls.is_empty()),
-        hide_expired: config.events.hide_expired,
-        revocable_deletions: config.events.revocable_deletions,
         query_budget: if purpose == Purpose::Serving {
             Duration::from_secs(config.events.query_secs)
         } else {
-            A_YEAR
+            NO_TIME_LIMIT
         },
         removals_kept: Duration::from_hours(24 * config.events.removals_days),
         cached_bytes: shares(config, purpose).events,
         ..Options::default()
-    }
+    };
+    config.events.apply_to(&mut options);
+    options
 }
 
 /// As [`events`]. A relay on PostgreSQL keeps no pages and no waiting rows, so its caches get the memory, apart from a
@@ -62,7 +63,8 @@ pub(crate) fn rows(config: &Config, purpose: Purpose) -> Settings {
 pub(crate) fn database(config: &Config, purpose: Purpose) -> sqlite::Options {
     let shares = shares(config, purpose);
     let kib = |bytes| u32::try_from(bytes >> 10).expect("the table of keys bounds it");
-    sqlite::Options {
+
+    let mut options = sqlite::Options {
         synchronous: match config.sqlite.durability {
             Durability::Normal => sqlite::Synchronous::Normal,
             Durability::Full => sqlite::Synchronous::Full,
@@ -70,16 +72,14 @@ pub(crate) fn database(config: &Config, purpose: Purpose) -> sqlite::Options {
         readers: readers(config),
         reader_cache: kib(shares.reader_cache),
         writer_cache: kib(shares.writer_cache),
-        wal_limit: config.sqlite.wal_bytes,
-        inotify: config.sqlite.inotify,
-        accept_missing_log: config.sqlite.accept_missing_log,
-        adopt: config.sqlite.adopt,
         max_pages: config
             .sqlite
             .max_bytes
             .map(|bytes| u32::try_from((bytes / PAGE_BYTES).max(1)).unwrap_or(u32::MAX)),
         ..sqlite::Options::default()
-    }
+    };
+    config.sqlite.apply_to(&mut options);
+    options
 }
 
 /// As [`database`], overridden by the options in the URL of a SQLite file.

@@ -1,7 +1,7 @@
-//! Files that root creates for another user's store go to that user, whose relay needs them (RELAY-82).
+//! Gives the files that root creates in another user's store to that user, whose relay needs them (RELAY-82).
 //!
 //! The command cannot become that user instead: systemd keeps the service's folder inside one that only root
-//! may enter.
+//! may enter. So each store is [noted](note) before it is opened, and [`restore_owners`] changes the owners afterwards.
 
 use std::{
     fs, io,
@@ -16,12 +16,15 @@ use parking_lot::Mutex;
 use crate::{package, system};
 
 /// The files of the stores that this process has opened as root.
-static OPENED: Mutex<Vec<Files>> = Mutex::new(Vec::new());
+static OPENED: Mutex<Vec<StoreFiles>> = Mutex::new(Vec::new());
 
+/// The paths of one store.
 #[derive(PartialEq)]
-struct Files {
+struct StoreFiles {
     database: Option<PathBuf>,
+    /// The folder of the search index.
     index: Option<PathBuf>,
+    /// True if that folder did not exist before the command.
     is_index_new: bool,
 }
 
@@ -33,7 +36,7 @@ type Owner = (u32, u32);
 
 /// Notes a store and the folder of its search index, before they are opened.
 pub(crate) fn note(location: &Location, index: Option<PathBuf>) {
-    let files = Files {
+    let files = StoreFiles {
         database: match location {
             Location::Sqlite { path, .. } => Some(path.clone()),
             _ => None,
@@ -49,12 +52,12 @@ pub(crate) fn note(location: &Location, index: Option<PathBuf>) {
 
 /// Gives root's files in the noted stores to their owners.
 pub(crate) fn restore_owners() {
-    OPENED.lock().iter().for_each(Files::restore);
+    OPENED.lock().iter().for_each(StoreFiles::restore);
 }
 
-impl Files {
+impl StoreFiles {
     fn restore(&self) {
-        // Elsewhere, SQLite itself gives its two side files to the owner of the database.
+        // Outside the service's folder, SQLite itself gives its two side files to the owner of the database.
         if let Some(database) = &self.database
             && let Some(service) = service_owner(database)
         {
@@ -63,6 +66,8 @@ impl Files {
             }
             give_backups(&super::backup_folder(database), service);
         }
+
+        // A new search index goes to the owner of the database, and its files to the owner of its folder.
         let Some(index) = &self.index else { return };
         let database = self.database.as_deref().filter(|_| self.is_index_new);
         if let Some(owner) = service_owner(index).or_else(|| owner_of(database?)) {
@@ -113,7 +118,7 @@ pub(crate) fn unreadable_media(folder: &Path, database: &Path) -> Option<String>
         })
 }
 
-/// A folder, and the uploaded files in it.
+/// A folder, and the uploaded files in it, whose names have 32 characters.
 fn media_paths(folder: &Path) -> impl Iterator<Item = PathBuf> {
     let files = fs::read_dir(folder).into_iter().flatten().flatten();
     let uploads = files.filter(|file| file.file_name().len() == 32);
@@ -126,17 +131,19 @@ fn service_owner(path: &Path) -> Option<Owner> {
     owner_of(folder).filter(|_| super::is_same(folder_of(path), folder))
 }
 
+/// The folder that contains a path. For a bare name, that is `.`.
 pub(crate) fn folder_of(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
 }
 
-/// `search.folder` may name a folder that has other files too.
+/// True for a file of the search index. `search.folder` may name a folder that has other files too.
 fn is_of_index(name: &str) -> bool {
     let is_segment = name.split_once('.').is_some_and(|(id, _)| id.len() == 32);
     is_segment || name.starts_with(".tantivy-") || matches!(name, "meta.json" | ".managed.json")
 }
 
+/// Changes the owner of one of root's files, and warns if that fails.
 fn give(path: &Path, owner: Owner) {
     match system::chown(folder_of(path), path.file_name().unwrap_or_default(), owner) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => eprintln!(
@@ -148,6 +155,7 @@ fn give(path: &Path, owner: Owner) {
     }
 }
 
+/// The owner of a file, unless it is root or the file does not exist.
 fn owner_of(path: &Path) -> Option<Owner> {
     let found = system::file_status(&path.metadata().ok()?);
     (found.user != 0).then_some((found.user, found.group))

@@ -6,7 +6,9 @@ use esker_backup::uploads::{FileCounts, Transfer, mirror};
 
 use super::{OpenStore, give_media, user_of};
 
-/// Adds the missing files to a store's folder, for the owner of `database`. Also returns the problems that remain.
+/// Copies the files that a store's `folder` lacks from `source`, and gives them to the owner of `database`.
+///
+/// Returns the counts, and the problems that remain.
 pub(crate) async fn fill_media(
     store: &OpenStore,
     source: PathBuf,

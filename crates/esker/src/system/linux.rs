@@ -37,13 +37,14 @@ pub(crate) fn avoid_huge_pages() {
     }
 }
 
-/// A name in the abstract socket namespace. It vanishes with its process, and is visible wherever that
-/// process's ports are.
+/// A *mark*, by which a relay shows itself to other processes: a name in the abstract socket namespace. It vanishes with
+/// its process, and is visible wherever that process's ports are.
 pub(crate) struct PortMark {
     _socket: UnixDatagram,
 }
 
 impl PortMark {
+    /// Makes a mark whose name is `prefix` and a random suffix.
     pub(crate) fn new(prefix: &str) -> Option<Self> {
         let name = SocketAddr::from_abstract_name(format!("{prefix}{:08x}", fastrand::u32(..))).ok()?;
         Some(Self {
@@ -51,6 +52,7 @@ impl PortMark {
         })
     }
 
+    /// True if any process has a mark whose name starts with `prefix`.
     pub(crate) fn exists(prefix: &str) -> bool {
         // The path is the last column, and `@` stands for the abstract namespace.
         fs::read_to_string("/proc/net/unix").is_ok_and(|sockets| sockets.contains(&format!(" @{prefix}")))

@@ -8,17 +8,19 @@ use rustix::{
     system::sysinfo,
 };
 
-/// Linux may cut a longer request down to the read-ahead of the disk, whose default this is.
+/// The size of one request for read-ahead. Linux may cut a longer one down to the disk's read-ahead, which is this by default.
 const REQUEST: u64 = 128 << 10;
-/// The bytes that are on their way at a time. Queries and commits may have to wait for them.
+/// The bytes that are requested at a time. Queries and commits may have to wait for them.
 const STEP: u64 = 16 * REQUEST;
 
-/// Loads up to `most` bytes in the background, and no more than half of the free memory.
-pub(crate) fn preload(path: &Path, most: u64) -> io::Result<()> {
-    let (path, system) = (path.to_owned(), sysinfo());
+/// Loads up to `max_bytes` bytes in the background, and no more than half of the free memory.
+pub(crate) fn preload(path: &Path, max_bytes: u64) -> io::Result<()> {
+    let path = path.to_owned();
+    let system = sysinfo();
     let free = u128::from(system.freeram) * u128::from(system.mem_unit);
-    let most = u64::try_from(free / 2).map_or(most, |half| half.min(most));
-    let work = move || match load(&path, most) {
+    let max_bytes = u64::try_from(free / 2).map_or(max_bytes, |half| half.min(max_bytes));
+
+    let work = move || match load(&path, max_bytes) {
         Ok(bytes) => tracing::debug!(bytes, "preloaded the store"),
         Err(error) => tracing::warn!(%error, "cannot preload the store; the first queries may be slow"),
     };
@@ -28,12 +30,14 @@ pub(crate) fn preload(path: &Path, most: u64) -> io::Result<()> {
         .map(drop)
 }
 
-/// Returns the number of bytes that it has asked for.
-fn load(path: &Path, most: u64) -> io::Result<u64> {
+/// Loads the file backwards from its end, and returns the number of bytes that it has requested.
+fn load(path: &Path, max_bytes: u64) -> io::Result<u64> {
     // Closing any descriptor of the file would drop SQLite's locks, so this one stays open until the process ends.
     let file = ManuallyDrop::new(File::open(path)?);
     let length = file.metadata()?.len();
-    let (first, mut end) = (length.saturating_sub(most), length);
+    let first = length.saturating_sub(max_bytes);
+
+    let mut end = length;
     while end > first {
         let start = end.saturating_sub(STEP).max(first);
         for request in start / REQUEST..end.div_ceil(REQUEST) {
@@ -64,7 +68,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(3 * STEP + 5).unwrap();
         fcntl_lock(&file, FlockOperation::LockShared).unwrap();
-        let loaded = [0, STEP + 7, u64::MAX].map(|most| load(file.path(), most).unwrap());
+        let loaded = [0, STEP + 7, u64::MAX].map(|max_bytes| load(file.path(), max_bytes).unwrap());
         assert_eq!(loaded, [0, STEP + 7, 3 * STEP + 5]);
         let state = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).unwrap();
         assert!(state.contains("POSIX"), "{state}");

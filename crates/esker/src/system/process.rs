@@ -31,7 +31,9 @@ impl Process {
         } else {
             "/proc/net/tcp6"
         };
-        let (table, local) = (fs::read_to_string(table).ok()?, in_table(address));
+
+        let table = fs::read_to_string(table).ok()?;
+        let local = in_table(address);
         // The columns are the local address, the state (0A: listening), and the inode.
         let socket = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, found, _, "0A", _, _, _, _, _, inode, ..] if found == local => {
@@ -40,6 +42,7 @@ impl Process {
             _ => None,
         };
         let sockets: Vec<_> = table.lines().filter_map(socket).collect();
+
         let processes = fs::read_dir("/proc")
             .ok()?
             .flatten()
@@ -61,6 +64,7 @@ impl Process {
             .count() as u64
     }
 
+    /// True if the process has this file open.
     pub(crate) fn has_open(&self, file: &fs::Metadata) -> bool {
         let mut open = self.descriptors().filter_map(|path| fs::metadata(path).ok());
         let id = |file: FileStatus| (file.device, file.inode);
@@ -72,7 +76,7 @@ impl Process {
         fs::read_link(self.0.join("cwd")).unwrap_or_default().join(path)
     }
 
-    /// The path at which others find one of the process's paths. systemd hides some folders from a service.
+    /// The path at which other processes find a file as this one sees it. systemd hides some folders from a service.
     pub(crate) fn view(&self, path: &Path) -> PathBuf {
         let path = self.absolute(path);
         self.0.join("root").join(path.strip_prefix("/").unwrap_or(&path))
@@ -93,7 +97,9 @@ impl Process {
         let FileStatus {
             user, group, mode, ..
         } = file_status(file);
-        let own = if is_among("Uid:", 0) {
+
+        // Root may read everything, and execute what anybody may. Others have the bits of their class.
+        let granted = if is_among("Uid:", 0) {
             if file.is_dir() || mode & 0o111 != 0 {
                 READ | EXECUTE
             } else {
@@ -106,7 +112,7 @@ impl Process {
         } else {
             mode
         };
-        own & permission == permission
+        granted & permission == permission
     }
 
     fn descriptors(&self) -> impl Iterator<Item = PathBuf> {
@@ -114,6 +120,7 @@ impl Process {
         entries.flatten().map(|entry| entry.path())
     }
 
+    /// What the process's file descriptors refer to: paths, or names such as `socket:[123]`.
     fn targets(&self) -> impl Iterator<Item = PathBuf> {
         self.descriptors().filter_map(|path| fs::read_link(path).ok())
     }

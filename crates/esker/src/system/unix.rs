@@ -55,8 +55,10 @@ pub(crate) fn exec(command: &mut Command) -> io::Error {
     std::os::unix::process::CommandExt::exec(command)
 }
 
-/// Changes the owner of one of root's files. The user can plant links, so it follows none, and acts only in
-/// the user's own folders. It does not open the file, as closing it would drop SQLite's locks.
+/// Changes the owner of one of root's files.
+///
+/// The new owner could plant links, so this follows none, and acts only in that user's own folders. It does not open the
+/// file, as closing it would drop SQLite's locks.
 pub(crate) fn chown(folder: &Path, name: &OsStr, (user, group): (u32, u32)) -> io::Result<()> {
     let folder = open(folder, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -64,11 +66,13 @@ pub(crate) fn chown(folder: &Path, name: &OsStr, (user, group): (u32, u32)) -> i
     if found.st_uid != 0 || !(kind.is_dir() || kind.is_file() && found.st_nlink == 1) {
         return Ok(());
     }
+
     if fstat(&folder)?.st_uid != user {
         return Err(io::Error::other(
             "it belongs to root, and is not in that user's folder",
         ));
     }
+
     let user = Some(Uid::from_raw(user));
     let group = Some(Gid::from_raw(group));
     Ok(chownat(&folder, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?)

@@ -15,48 +15,51 @@ use crate::{
 impl Administration {
     /// Says who is still refused after a kind has been allowed.
     pub fn note_on_allowed_kind(&self, kind: u16) -> Option<String> {
-        self.0.settings().note_on_allowed_kind(kind)
+        self.node.settings().note_on_allowed_kind(kind)
     }
 
     /// Makes an invite.
     pub async fn invite(&self, invite: Invite) -> Result<(), ChangeError> {
-        members::invite(&self.0, invite).await
+        members::invite(&self.node, invite).await
     }
 
     /// Deletes an invite. Those who have used it stay members.
     pub async fn uninvite(&self, code: &str) -> Result<(), ChangeError> {
-        members::uninvite(&self.0, Operator::Local, code).await
+        members::uninvite(&self.node, Operator::Local, code).await
     }
 
     /// All invites.
     pub fn invites(&self) -> Vec<Invite> {
-        Invites(&self.0.settings()).of(Operator::Local).cloned().collect()
+        Invites(&self.node.settings())
+            .of(Operator::Local)
+            .cloned()
+            .collect()
     }
 
-    /// Says why nobody can use an invite now.
+    /// Says why nobody can use an invite now. Returns `None` if it can be used.
     pub fn lapse_of(&self, invite: &Invite, now: i64) -> Option<&'static str> {
-        Invites(&self.0.settings()).lapse_of(invite, now)
+        Invites(&self.node.settings()).lapse_of(invite, now)
     }
 
     /// Allows an author for some seconds, and returns the number of the change.
     pub async fn allow_for(&self, change: Change, seconds: i64) -> Result<i64, ChangeError> {
         let until =
             |change: &Change, now: i64| vec![Record::until(&change.entry, now.saturating_add(seconds))];
-        self.0.change_with(Operator::Local, change, until).await
+        self.node.change_with(Operator::Local, change, until).await
     }
 
     /// The time at which a membership ends, if it does.
     pub fn member_until(&self, key: &PublicKey) -> Option<i64> {
-        self.0.settings().member_until(key)
+        self.node.settings().member_until(key)
     }
 
     /// True if only members may read.
     pub fn limits_readers(&self) -> bool {
-        self.0.settings().limits_readers()
+        self.node.settings().limits_readers()
     }
 
     /// True if a key may sign in to the console.
     pub fn may_sign_in(&self, key: PublicKey) -> bool {
-        self.0.settings().may(Operator::Key(key), Action::Look).is_ok()
+        self.node.settings().may(Operator::Key(key), Action::Look).is_ok()
     }
 }

@@ -6,16 +6,17 @@ use esker_coord_api::{Error, Store, internal::engine};
 use esker_events_api::EventStore;
 use esker_nostr::PublicKey;
 
+use super::CommandError;
 use crate::{
     community::rooms::Rooms,
     identity::{RELAY_KEY, new_secret, stored_secret},
     node::{Carried, Node},
-    services::{ServiceError, leader::leader_address, retention::Timeline},
+    services::{leader::leader_address, retention::Timeline},
     settings::Rules,
     state::{self, AccessRule, Merged},
 };
 
-/// The two parts of a relay's store, and its configuration.
+/// A relay that is not running: its two stores, and its configuration.
 #[derive(Clone)]
 pub struct Relay(pub Arc<dyn EventStore>, pub Store, pub Rules);
 
@@ -26,25 +27,23 @@ impl Relay {
         self.1.close().await;
     }
 
-    async fn node(&self) -> Result<Arc<Node>, ServiceError> {
+    /// A node that has read the relay's state, without changing it.
+    async fn node(&self) -> Result<Arc<Node>, CommandError> {
         let Self(events, coordination, rules) = self.clone();
         let node = super::node(events, coordination, rules);
         node.inspect().await?;
         Ok(node)
     }
 
-    /// Returns the node with the new key.
-    async fn change_key(&self, node: &Node, secret: Vec<u8>) -> Result<Arc<Node>, ServiceError> {
+    /// Gives the relay the key with this secret, unless its state is damaged. Returns a node that has the new key.
+    async fn change_key(&self, node: &Node, secret: Vec<u8>) -> Result<Arc<Node>, CommandError> {
         for part in &node.extensions.parts {
-            if let Some(problem) = part
-                .check(node, false)
-                .await?
-                .iter()
-                .find(|problem| !problem.is_derived)
-            {
-                return Err(format!("cannot replace the relay's key: {}", problem.text).into());
+            let problems = part.check(node, false).await?;
+            if let Some(problem) = problems.into_iter().find(|problem| !problem.is_derived) {
+                return Err(CommandError::DamagedState(problem.text));
             }
         }
+
         state::adopt_key(node, secret).await?;
         let node = self.node().await?;
         state::retire_keys(&node).await?;
@@ -64,7 +63,7 @@ fn keys(node: &Node) -> HashSet<PublicKey> {
         .collect()
 }
 
-/// Lets the offsets and fences of a store jump, because another tool has restored it.
+/// Moves a store's offsets and fences past any that were handed out before another tool restored it.
 pub async fn jump(store: &Store) -> Result<(), Error> {
     match engine(store).tables() {
         Some(tables) => tables.jump().await,
@@ -72,46 +71,52 @@ pub async fn jump(store: &Store) -> Result<(), Error> {
     }
 }
 
-/// Repeats in a restored store the decisions of the previous one that must not be undone (RELAY-104).
+/// Repeats in a restored store the previous store's later decisions that must not be undone, such as bans (RELAY-104).
+///
+/// With `takes_grants`, later members and roles are carried over too.
 pub async fn carry_over(
     previous: &Relay,
     restored: &Relay,
     takes_grants: bool,
-) -> Result<Carried, ServiceError> {
+) -> Result<Carried, CommandError> {
     let mut node = restored.node().await?;
     let Ok(earlier) = previous.node().await else {
+        // The previous store's state cannot be read, so only its deletion requests and requests to vanish are repeated.
         let Relay(events, coordination, rules) = previous.clone();
-        return state::carry_over(super::node(events, coordination, rules), node, false, false).await;
+        return Ok(state::carry_over(super::node(events, coordination, rules), node, false, false).await?);
     };
     if !keys(&node).is_empty() && keys(&node).is_disjoint(&keys(&earlier)) {
-        return Err("it is new or another relay's, for it has never had the backup's relay key".into());
+        return Err(CommandError::UnrelatedPreviousStore);
     }
-    let (settings, own) = (earlier.snapshot(), node.settings().own_key);
-    let is_rotated =
-        own.is_some_and(|own| settings.stored.former_keys.contains(&own)) && own != settings.own_key;
+
+    // If the key was replaced after the backup, the restored store must not sign with the former one again.
+    let settings = earlier.snapshot();
+    let restored_key = node.settings().own_key;
+    let is_rotated = restored_key.is_some_and(|key| settings.stored.former_keys.contains(&key))
+        && restored_key != settings.own_key;
     let secret = stored_secret(&previous.1, RELAY_KEY)
         .await?
         .filter(|_| is_rotated);
     if let Some(secret) = secret.clone() {
         node = restored.change_key(&node, secret).await?;
     }
+
     let mut carried = state::carry_over(earlier, node, true, takes_grants).await?;
     carried.kept.extend(secret.map(|_| ("new relay key", 1)));
     Ok(carried)
 }
 
 /// Brings back the events of another copy of the store, unless they were withdrawn or banned (RELAY-105).
-pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<Merged, ServiceError> {
+pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<Merged, CommandError> {
     let source = source.node().await?;
     let node = relay.node().await?;
+
     let has_keys = !keys(&source).is_empty() || !keys(&node).is_empty();
     let is_same_relay = !has_keys || !keys(&source).is_disjoint(&keys(&node));
     if takes_grants && !is_same_relay {
-        return Err(
-            "that is the store of another relay, so its members cannot be carried over; nothing was changed"
-                .into(),
-        );
+        return Err(CommandError::GrantsOfOtherRelay);
     }
+
     let mut merged = Box::pin(state::merge(
         source,
         Arc::clone(&node),
@@ -123,10 +128,12 @@ pub async fn merge(source: &Relay, relay: &Relay, takes_grants: bool) -> Result<
     Ok(merged)
 }
 
-/// Makes a restored store ready for clients, and returns the access rules of its backup that the relay may lack (RELAY-164, 166).
+/// Makes a restored store ready for clients (RELAY-164, 166).
+///
+/// Returns the access rules that were in force at the time of the backup, and that the relay may lack now.
 ///
 /// [`Rules`] have neither private kinds nor plugins, so the caller must compare those.
-pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, ServiceError> {
+pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, CommandError> {
     let node = restored.node().await?;
     Timeline::note_restore(&node).await?;
     let missing = state::mark_access_restored(&node).await?;
@@ -135,23 +142,19 @@ pub async fn finish_restore(restored: &Relay) -> Result<Vec<AccessRule>, Service
 }
 
 /// Ends the warning that a relay is more open than its backup (RELAY-164).
-pub async fn accept_access(relay: &Relay) -> Result<(), ServiceError> {
+pub async fn accept_access(relay: &Relay) -> Result<(), CommandError> {
     Ok(state::accept_access(&*relay.node().await?).await?)
 }
 
 /// Gives a stopped relay a new key, and returns the former and the new one (RELAY-108).
-pub async fn rotate_key(relay: &Relay) -> Result<[PublicKey; 2], ServiceError> {
+pub async fn rotate_key(relay: &Relay) -> Result<[PublicKey; 2], CommandError> {
     if let Some(address) = leader_address(&relay.1).await? {
-        return Err(format!(
-            "a relay at {address} would go on signing with the old key; stop all its nodes first"
-        )
-        .into());
+        return Err(CommandError::RelayRunning(address));
     }
+
     let node = relay.node().await?;
-    let former = node
-        .settings()
-        .own_key
-        .ok_or("the relay has no key yet; it makes one at its first start")?;
+    let former = node.settings().own_key.ok_or(CommandError::NoKey)?;
+
     #[cfg(feature = "serve-tls")]
     crate::tls::CertificateState::forget(&node).await?;
     let node = relay.change_key(&node, new_secret().into()).await?;

@@ -1,4 +1,11 @@
 //! Rooms, as the commands of the program `esker` see and change them.
+//!
+//! Besides the operators' actions on existing rooms, there are two ways to make a room for existing events:
+//!
+//! - *Adopting* makes a room for events that are already stored here, and whose `h` tag names no room.
+//! - *Moving in* makes a room from another relay's group, and then copies the group's events.
+//!
+//! In both, the room is stored before any event becomes visible in it, so a private room's events are never public.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -10,9 +17,9 @@ use esker_events_api::{
     audience::{self, Lacking, Reach},
 };
 use esker_events_sync::Screen;
-use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind, nip19};
+use esker_nostr::{Event, EventFields, EventId, Filter, PublicKey, kind};
 
-use super::Administration;
+use super::{Administration, CommandError};
 use crate::{
     community::rooms::{
         Edit, Edits, Room, RoomDraft, RoomEvents, RoomImport, Rooms, Standing, VALUES_AT_ONCE, deletion,
@@ -24,7 +31,6 @@ use crate::{
     },
     node::insert_own,
     reason::Reason,
-    services::ServiceError,
     settings::{Settings, is_withdrawal},
     tags::values,
 };
@@ -35,15 +41,15 @@ use crate::{
 pub struct ListedRoom {
     /// Its id.
     pub id: String,
-    /// Its name, or nothing.
+    /// Its name, which may be empty.
     pub name: String,
-    /// Those of `private`, `restricted`, `hidden` and `closed` that it is.
+    /// Its flags, out of `private`, `restricted`, `hidden` and `closed`.
     pub flags: Vec<&'static str>,
     /// The id of its parent.
     pub parent: Option<String>,
     /// The number of its members.
     pub members: usize,
-    /// The number of those who are not members of the relay, if only these may use it.
+    /// The number of its members who cannot use the relay, because the relay is closed and they are not its members.
     pub outsiders: usize,
     /// Its admins.
     pub admins: Vec<PublicKey>,
@@ -76,9 +82,9 @@ impl ListedRoom {
 pub struct Moved {
     /// The room as it is here.
     pub room: ListedRoom,
-    /// The events that were new here.
+    /// The number of events that were new here.
     pub copied: u64,
-    /// Those whose authors had no right to send them.
+    /// The number of events that were not copied, because their authors had no right to send them.
     pub held_back: u64,
 }
 
@@ -90,49 +96,46 @@ pub struct ListedCode {
     pub code: String,
     /// The key that has made it.
     pub by: PublicKey,
-    /// The unix time of that.
+    /// The unix time at which it was made.
     pub created_at: i64,
     /// The unix time from which it is refused.
     pub expires: Option<i64>,
 }
 
 impl Administration {
-    async fn read_rooms(&self) -> Result<(), ServiceError> {
-        self.0.signer().await?;
-        Ok(self.0.refresh().await?)
+    /// Loads the relay's key and the current state of the rooms.
+    async fn read_rooms(&self) -> Result<(), CommandError> {
+        self.node.signer().await?;
+        Ok(self.node.refresh().await?)
     }
 
-    /// The same for work with the events of rooms, which need their audiences.
-    async fn index_rooms(&self) -> Result<(), ServiceError> {
+    /// Like [`read_rooms`](Self::read_rooms), and also assigns stored events to their rooms. Work on those events needs that.
+    async fn index_rooms(&self) -> Result<(), CommandError> {
         self.read_rooms().await?;
-        Ok(self.0.part::<Rooms>().assign(&self.0).await?)
+        Ok(self.node.part::<Rooms>().assign(&self.node).await?)
     }
 
     /// The rooms that are not deleted.
-    pub async fn rooms(&self) -> Result<Vec<ListedRoom>, ServiceError> {
+    pub async fn rooms(&self) -> Result<Vec<ListedRoom>, CommandError> {
         self.rooms_with(|room| !room.about.is_deleted).await
     }
 
     /// The deleted rooms that can be brought back, or still count among `rooms.max`.
-    pub async fn deleted_rooms(&self) -> Result<Vec<ListedRoom>, ServiceError> {
+    pub async fn deleted_rooms(&self) -> Result<Vec<ListedRoom>, CommandError> {
         self.rooms_with(Room::awaits_operator).await
     }
 
-    async fn rooms_with(&self, is_wanted: fn(&Room) -> bool) -> Result<Vec<ListedRoom>, ServiceError> {
+    async fn rooms_with(&self, is_wanted: fn(&Room) -> bool) -> Result<Vec<ListedRoom>, CommandError> {
         self.read_rooms().await?;
-        let rooms = self
-            .0
-            .part::<Rooms>()
-            .all()
-            .into_iter()
-            .filter(|(_, room)| is_wanted(room));
-        Ok(rooms
-            .map(|(id, room)| ListedRoom::new(&self.0.settings(), &id, &room))
-            .collect())
+        let rooms = self.node.part::<Rooms>().all().into_iter();
+        let listed = rooms
+            .filter(|(_, room)| is_wanted(room))
+            .map(|(id, room)| ListedRoom::new(&self.node.settings(), &id, &room));
+        Ok(listed.collect())
     }
 
     /// The codes of a room, the newest first.
-    pub async fn codes(&self, id: &str) -> Result<Vec<ListedCode>, ServiceError> {
+    pub async fn codes(&self, id: &str) -> Result<Vec<ListedCode>, CommandError> {
         self.read_rooms().await?;
         let listed = |(code, invite): (String, Event)| ListedCode {
             code,
@@ -140,7 +143,7 @@ impl Administration {
             created_at: invite.created_at(),
             expires: invite.expiration(),
         };
-        Ok(operator_actions::invites(&self.0, id)
+        Ok(operator_actions::invites(&self.node, id)
             .await?
             .into_iter()
             .map(listed)
@@ -148,77 +151,74 @@ impl Administration {
     }
 
     /// Ends a code. Those who have used it stay members.
-    pub async fn revoke_code(&self, id: &str, code: &str) -> Result<(), ServiceError> {
+    pub async fn revoke_code(&self, id: &str, code: &str) -> Result<(), CommandError> {
         self.read_rooms().await?;
-        Ok(operator_actions::revoke(&self.0, id, code).await?)
+        Ok(operator_actions::revoke(&self.node, id, code).await?)
     }
 
     /// The number of stored events that name a room.
-    pub async fn events_of_room(&self, id: &str) -> Result<u64, ServiceError> {
-        Ok(self
-            .0
-            .store
-            .count([Filter::default().tag('h', [id])].into())
-            .await?)
+    pub async fn events_of_room(&self, id: &str) -> Result<u64, CommandError> {
+        let filter = Filter::default().tag('h', [id]);
+        Ok(self.node.store.count([filter].into()).await?)
     }
 
-    /// Deletes a room, and frees its place. The relay then removes its events.
-    pub async fn delete_room(&self, id: &str) -> Result<(), ServiceError> {
+    /// Deletes a room, so that it does not count towards `rooms.max`. The relay then removes its events.
+    pub async fn delete_room(&self, id: &str) -> Result<(), CommandError> {
         self.read_rooms().await?;
-        Ok(operator_actions::delete(&self.0, id).await?)
+        Ok(operator_actions::delete(&self.node, id).await?)
     }
 
     /// Brings back a deleted room that is not purged yet.
-    pub async fn undelete_room(&self, id: &str) -> Result<(), ServiceError> {
+    pub async fn undelete_room(&self, id: &str) -> Result<(), CommandError> {
         self.read_rooms().await?;
-        Ok(deletion::undelete(&self.0, id).await?)
+        Ok(deletion::undelete(&self.node, id).await?)
     }
 
     /// Makes the deletion of a room final. The relay then removes its events.
-    pub async fn purge_room(&self, id: &str) -> Result<(), ServiceError> {
+    pub async fn purge_room(&self, id: &str) -> Result<(), CommandError> {
         self.read_rooms().await?;
-        Ok(deletion::purge(&self.0, id).await?)
+        Ok(deletion::purge(&self.node, id).await?)
     }
 
-    /// Makes a room for the stored events that name it, with one member.
+    /// Makes a room for the stored events that name it. `admin` is its only member.
     pub async fn adopt(
         &self,
         id: &str,
         admin: PublicKey,
         is_public: bool,
-    ) -> Result<ListedRoom, ServiceError> {
+    ) -> Result<ListedRoom, CommandError> {
         self.index_rooms().await?;
-        operator_actions::adopt(&self.0, id, admin, is_public).await?;
+        operator_actions::adopt(&self.node, id, admin, is_public).await?;
         let mut rooms = self.rooms().await?.into_iter();
-        Ok(rooms
-            .find(|room| room.id == id)
-            .ok_or("the room was deleted meanwhile")?)
+        rooms.find(|room| room.id == id).ok_or(CommandError::RoomDeleted)
     }
 
-    /// The same with the members and flags of the stored lists that a former relay has signed with the key `origin`.
-    pub async fn adopt_from(&self, id: &str, origin: PublicKey) -> Result<ListedRoom, ServiceError> {
+    /// Like [`adopt`](Self::adopt), but takes the members and flags from the stored lists that a former relay has signed
+    /// with the key `origin`.
+    pub async fn adopt_from(&self, id: &str, origin: PublicKey) -> Result<ListedRoom, CommandError> {
         self.index_rooms().await?;
-        operator_actions::check_orphaned(&self.0, id).await?;
+        operator_actions::check_orphaned(&self.node, id).await?;
         if !self.describers(id).await?.contains(&origin) {
-            return Err("the store has no metadata of this room that this key has signed".into());
+            return Err(CommandError::NoSignedMetadata);
         }
-        let (room, _) = self.make_room(&*self.0.store, id, Some(origin)).await?;
-        Ok(ListedRoom::new(&self.0.settings(), id, &room))
+
+        let (room, _) = self.make_room(&*self.node.store, id, Some(origin)).await?;
+        Ok(ListedRoom::new(&self.node.settings(), id, &room))
     }
 
     /// The ids that stored events name although no room has them, each with its number of events.
-    pub async fn orphaned_rooms(&self) -> Result<Vec<(String, u64)>, ServiceError> {
-        if !self.0.settings().rules.has_rooms {
-            return Err("this relay hosts no rooms; set `rooms.enabled = true`".into());
+    pub async fn orphaned_rooms(&self) -> Result<Vec<(String, u64)>, CommandError> {
+        if !self.node.settings().rules.has_rooms {
+            return Err(CommandError::RoomsDisabled);
         }
         self.index_rooms().await?;
-        Ok(orphans::scan(&self.0).await?)
+        Ok(orphans::scan(&self.node).await?)
     }
 
     /// The keys that have signed stored metadata of a room.
-    pub async fn describers(&self, id: &str) -> Result<Vec<PublicKey>, ServiceError> {
+    pub async fn describers(&self, id: &str) -> Result<Vec<PublicKey>, CommandError> {
         let filter = Filter::default().kinds([ROOM_METADATA]).tag('d', [id]);
-        let found = self.0.store.query([filter].into()).await?;
+        let found = self.node.store.query([filter].into()).await?;
         Ok(found
             .into_iter()
             .flat_map(Event::from_canonical)
@@ -226,10 +226,10 @@ impl Administration {
             .collect())
     }
 
-    /// Decides about events from another relay by the rules of rooms (RELAY-115).
-    pub async fn screen(&self) -> Result<Screen, ServiceError> {
+    /// A screen that accepts or refuses events from another relay by the rules of rooms (RELAY-115).
+    pub async fn screen(&self) -> Result<Screen, CommandError> {
         self.index_rooms().await?;
-        let node = Arc::clone(&self.0);
+        let node = Arc::clone(&self.node);
         let screen: Screen = Arc::new(move |event: Arc<Event>| {
             let node = Arc::clone(&node);
             Box::pin(async move {
@@ -250,17 +250,17 @@ impl Administration {
         Ok(screen)
     }
 
-    /// The store without what a stranger may not see of rooms, and the filters with which to synchronise it.
+    /// A view of the store that has only what a stranger may see of rooms, and `filters` as they apply to that view.
     pub async fn public_view(
         &self,
         filters: Vec<Filter>,
-    ) -> Result<(Arc<dyn EventStore>, Vec<Filter>), ServiceError> {
+    ) -> Result<(Arc<dyn EventStore>, Vec<Filter>), CommandError> {
         self.index_rooms().await?;
-        let filters = filters.into_iter().map(|filter| self.0.public_view(filter).1);
-        Ok((self.0.public_view(Filter::default()).0, filters.collect()))
+        let filters = filters.into_iter().map(|filter| self.node.public_view(filter).1);
+        Ok((self.node.public_view(Filter::default()).0, filters.collect()))
     }
 
-    /// The filters that find a room's lists and events on another relay.
+    /// Two filters that find a room on another relay: first its lists, and then its events.
     pub fn filters_of_room(id: &str) -> Vec<Filter> {
         vec![
             Filter::default().kinds(ROOM_LISTS).tag('d', [id]),
@@ -268,14 +268,20 @@ impl Administration {
         ]
     }
 
-    /// The filters that find the answers to those of a room's events in `source` that were not `asked` about. There are none at the end.
+    /// Filters that find the replies and reactions to a room's events in `source`.
+    ///
+    /// `asked` has the events whose answers were already requested, and gains the others. The result is empty once
+    /// `asked` has them all.
     pub async fn filters_of_answers(
         source: &dyn EventStore,
         id: &str,
         asked: &mut HashSet<EventId>,
-    ) -> Result<Vec<Filter>, ServiceError> {
-        index(source, id).await?;
-        let (mut pages, mut references) = (RoomEvents::new(source, id), BTreeMap::<_, Vec<_>>::new());
+    ) -> Result<Vec<Filter>, CommandError> {
+        assign_audiences(source, id).await?;
+
+        // The values by which an answer can name one of the events, for each tag name.
+        let mut references = BTreeMap::<_, Vec<_>>::new();
+        let mut pages = RoomEvents::new(source, id);
         while let Some(events) = pages.next().await? {
             let is_new = |event: &&Event| {
                 (event.kind() == DELETE_EVENT || !ROOM_CONTROL.contains(&event.kind()))
@@ -285,6 +291,7 @@ impl Administration {
                 references.entry(name).or_default().push(value);
             }
         }
+
         let filters = references.iter().flat_map(|(name, values)| {
             let parts = values.chunks(VALUES_AT_ONCE);
             parts.map(|values| Filter::default().tag(*name, values.iter().map(String::as_str)))
@@ -299,21 +306,23 @@ impl Administration {
         source: &dyn EventStore,
         id: &str,
         origin: Option<PublicKey>,
-    ) -> Result<Moved, ServiceError> {
+    ) -> Result<Moved, CommandError> {
         self.move_in_with(source, id, origin, false).await
     }
 
-    /// The same. With `takes_all`, it also copies the events whose authors had no right to send them.
+    /// Like [`move_in`](Self::move_in). With `takes_all`, it also copies the events whose authors had no right to send them.
     pub async fn move_in_with(
         &self,
         source: &dyn EventStore,
         id: &str,
         origin: Option<PublicKey>,
         takes_all: bool,
-    ) -> Result<Moved, ServiceError> {
-        let node = &*self.0;
+    ) -> Result<Moved, CommandError> {
+        let node = &*self.node;
         let (room, moderators) = self.make_room(source, id, origin).await?;
         self.index_rooms().await?;
+
+        // The other relay's invites and state are not copied, nor anything that is deleted or banned here.
         let belongs = |event: &Event| {
             let is_left_behind = matches!(event.kind(), CREATE_INVITE | ROOM_RECORD | kind::VANISH)
                 || room.erased.contains(&event.id());
@@ -323,46 +332,56 @@ impl Administration {
                 && !is_left_behind
                 && node.settings().hides(event).is_none()
         };
-        let (mut copied, mut held_back) = (0, 0);
-        index(source, id).await?;
+
+        let mut copied = 0;
+        let mut held_back = 0;
+        assign_audiences(source, id).await?;
         let mut pages = RoomEvents::new(source, id);
         while let Some(events) = pages.next().await? {
             let events = events.into_iter().filter(belongs);
             let (events, refused): (Vec<_>, Vec<_>) = events
-                // They are checked here, in whichever order they came.
+                // Each event is assigned to the room here, so the order of arrival does not matter.
                 .map(|event| Arc::new(event.with_audience(id, None, false)))
                 .partition(|event| takes_all || had_right(&room, &moderators, event));
+
+            // A refused event does not count if an earlier run with `takes_all` has copied it.
             let are_stored = node
                 .store
                 .contains(refused.iter().map(|event| event.id()).collect())
                 .await?;
             held_back += are_stored.into_iter().filter(|is_stored| !is_stored).count() as u64;
+
             for outcome in node.store.insert_batch(events).await {
                 match outcome {
-                    Outcome::Failed(reason) => return Err(reason.into()),
+                    Outcome::Failed(reason) => return Err(CommandError::NotStored(reason)),
                     outcome => copied += u64::from(outcome == Outcome::Stored),
                 }
             }
         }
+
         Ok(Moved {
-            room: ListedRoom::new(&self.0.settings(), id, &room),
+            room: ListedRoom::new(&self.node.settings(), id, &room),
             copied,
             held_back,
         })
     }
 
-    /// Makes a room from the lists and the moderation in `source`. Returns it with the keys whose moderation counts.
+    /// Makes a room from the lists and the moderation events in `source`, or updates one that an earlier call has made.
+    ///
+    /// Returns the room, and the keys whose moderation counts.
     async fn make_room(
         &self,
         source: &dyn EventStore,
         id: &str,
         origin: Option<PublicKey>,
-    ) -> Result<(Arc<Room>, BTreeSet<PublicKey>), ServiceError> {
-        let node = &*self.0;
+    ) -> Result<(Arc<Room>, BTreeSet<PublicKey>), CommandError> {
+        let node = &*self.node;
         if !node.settings().rules.has_rooms {
-            return Err("this relay hosts no rooms; set `rooms.enabled = true`".into());
+            return Err(CommandError::RoomsDisabled);
         }
+
         let mut filters = Self::filters_of_room(id);
+        // Of the room's events, only those that moderate it are needed.
         filters[1] = filters[1].clone().kinds([PUT_USER, REMOVE_USER, DELETE_EVENT]);
         let found = source.query(filters.into()).await?;
         let events: Vec<_> = found.into_iter().rev().flat_map(Event::from_canonical).collect();
@@ -375,22 +394,27 @@ impl Administration {
             origin,
             events: &events,
         };
-        let (known, mut edits) = (draft.get(id), import.edits()?);
+        let known = draft.get(id);
+        let mut edits = import.edits().map_err(CommandError::InvalidGroup)?;
         if let Some(Edit::About(about)) = edits.first_mut() {
             about.adopted_at = Some(draft.now);
         }
+
         if let Some(room) = &known {
             if room.about.origin != Some(origin.to_string()) || room.about.is_deleted {
-                return Err(format!("this relay already has a room `{id}`").into());
+                return Err(CommandError::RoomExists(id.to_owned()));
             }
             // The room is managed here now, so only deletions still count.
             let is_new = |id: &str| EventId::from_hex(id).is_some_and(|id| !room.erased.contains(&id));
             edits.retain(|edit| matches!(edit, Edit::Erase(id) if is_new(id)));
         }
+
         if !edits.is_empty() {
             let mut edits: Edits = edits.into_iter().map(|edit| (id.to_owned(), edit)).collect();
             let record = draft.edit(edits.clone());
-            // The clients of those whom the list omits would take them for members.
+
+            // Some keys were added by a moderation event, but are not members here. Their clients would still take them
+            // for members, so the relay publishes their removal.
             let seeming = import.seeming_members();
             edits.retain(|(_, edit)| {
                 matches!(edit, Edit::Person(key, person) if person.standing != Standing::Member && seeming.contains(&**key))
@@ -398,6 +422,7 @@ impl Administration {
             let notices = draft.confirm(&edits, &record);
             insert_own(&mut turn, [vec![record], notices].concat()).await?;
         }
+
         let room = Arc::clone(draft.touch(id));
         draft.finish(&mut turn).await?;
         turn.commit().await?;
@@ -406,8 +431,8 @@ impl Administration {
     }
 }
 
-/// Gives the events that were fetched from another relay their audiences, also the answers to those that a room has deleted.
-async fn index(source: &dyn EventStore, id: &str) -> Result<(), ServiceError> {
+/// Assigns the events that were fetched from another relay to their rooms, including the answers to deleted events.
+async fn assign_audiences(source: &dyn EventStore, id: &str) -> Result<(), CommandError> {
     audience::assign_stored(source).await?;
     if let Some(audiences) = source.audiences() {
         let filter = Filter::default().kinds(audience::DELETIONS).tag('h', [id]);
@@ -418,19 +443,19 @@ async fn index(source: &dyn EventStore, id: &str) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// True if the author of an event could send it to a room at its time, as far as the other relay shows.
+/// True if the author of an event had the right to send it to the room at that time, as far as the other relay shows.
 fn had_right(room: &Room, moderators: &BTreeSet<PublicKey>, event: &Event) -> bool {
-    let (author, kind) = (event.pubkey(), event.kind());
+    let kind = event.kind();
     match kind {
-        _ if is_withdrawal(kind) || moderators.contains(&author) => true,
+        _ if is_withdrawal(kind) || moderators.contains(&event.pubkey()) => true,
         JOIN_ROOM | LEAVE_ROOM => true,
         _ if ROOM_CONTROL.contains(&kind) => false,
         _ => room.took(event),
     }
 }
 
-/// The key that has signed a room's metadata, if there is only one.
-fn only_signer(events: &[Event]) -> Result<PublicKey, String> {
+/// The key that has signed a room's metadata. Fails unless there is exactly one.
+fn only_signer(events: &[Event]) -> Result<PublicKey, CommandError> {
     let signers: Vec<_> = events
         .iter()
         .filter(|event| event.kind() == ROOM_METADATA)
@@ -438,15 +463,7 @@ fn only_signer(events: &[Event]) -> Result<PublicKey, String> {
         .collect();
     match signers[..] {
         [only] => Ok(only),
-        [] => Err(
-            "the relay did not send such a group: it has none, or hides it unless --key-file is a member's key".into(),
-        ),
-        _ => {
-            let keys: Vec<_> = signers.into_iter().map(nip19::npub).collect();
-            Err(format!(
-                "several keys describe this group ({}); name the relay's own with --relay-key",
-                keys.join(", ")
-            ))
-        }
+        [] => Err(CommandError::GroupNotFound),
+        _ => Err(CommandError::SeveralSigners(signers)),
     }
 }

@@ -15,7 +15,40 @@ use crate::{
     services::ServiceError,
 };
 
-type Result<T = ()> = std::result::Result<T, ServiceError>;
+type Result<T = ()> = std::result::Result<T, CopyError>;
+
+/// The reason why a copy failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CopyError {
+    /// The destination has this relay's key and events, but the source has no position for it.
+    #[error(
+        "the destination holds another state of this relay, and would keep events that the source has \
+         deleted; copy to a new store"
+    )]
+    OtherState,
+    /// The source's change log does not continue at the saved position.
+    #[error("cannot resume the copy: {0}; copy to a new store")]
+    CannotResume(Gap),
+    /// The destination failed to store an event.
+    #[error("cannot store an event in the destination store: {0}")]
+    NotStored(String),
+    /// The destination failed to remove events.
+    #[error("cannot remove events from the destination store: {0}")]
+    NotRemoved(esker_events_api::Error),
+    /// An event store failed.
+    #[error(transparent)]
+    Events(#[from] esker_events_api::Error),
+    /// A coordination store failed.
+    #[error(transparent)]
+    Coordination(#[from] esker_coord_api::Error),
+    /// The relay's key or state could not be loaded.
+    #[error(transparent)]
+    Relay(#[from] crate::error::Error),
+    /// A part of the relay's state could not be copied.
+    #[error(transparent)]
+    Part(#[from] ServiceError),
+}
 
 const KINDS: [ObjectKind; 3] = [ObjectKind::Queue, ObjectKind::Stream, ObjectKind::Schedule];
 
@@ -121,9 +154,7 @@ impl StoreCopy {
             && target.store.stats().await?.events > 0
             && copy.transfer.has_same_key().await? == Some(true)
         {
-            return Err("the destination holds another state of this relay, and would keep events that the source has \
-                        deleted; copy to a new store"
-                .into());
+            return Err(CopyError::OtherState);
         }
         copy.check().await?;
         if saved.is_none() {
@@ -168,11 +199,10 @@ impl StoreCopy {
         }
         let before = self.tail.position();
         // A copy without the removals in between would keep events that are gone.
-        let refusal = |gap: Gap| format!("cannot resume the copy: {gap}; copy to a new store").into();
         match self.tail.read().await? {
             Tailed::Changes(changes) => self.apply(changes).await?,
-            Tailed::Broken(gap) => return Err(refusal(gap)),
-            _ => return Err(refusal(Gap::OtherLog)),
+            Tailed::Broken(gap) => return Err(CopyError::CannotResume(gap)),
+            _ => return Err(CopyError::CannotResume(Gap::OtherLog)),
         }
         if let Some(next) = self.tail.position().filter(|next| before != Some(*next)) {
             self.save(next, self.tail.is_at_end()).await?;
@@ -262,9 +292,7 @@ impl StoreCopy {
                 // An earlier run has copied it, or it has just expired.
                 Outcome::Duplicate | Outcome::Ephemeral | Outcome::Rejected(Rejection::Expired) => {}
                 Outcome::Replaced | Outcome::Rejected(_) => self.refused += 1,
-                Outcome::Failed(reason) => {
-                    return Err(format!("cannot store an event in the destination store: {reason}").into());
-                }
+                Outcome::Failed(reason) => return Err(CopyError::NotStored(reason)),
             }
         }
         Ok(())
@@ -278,8 +306,7 @@ impl StoreCopy {
                 .store
                 .delete([Filter::default().ids(ids)].into())
                 .await;
-            self.deleted += deleted
-                .map_err(|error| format!("cannot remove events from the destination store: {error}"))?;
+            self.deleted += deleted.map_err(CopyError::NotRemoved)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The machine's clock. No time server is asked, so it is compared with what is at hand.
+//! Checks the machine's clock. No time server is asked: the clock is compared with that of the server at the public URL.
 
 use std::{path::Path, time::Duration};
 
@@ -11,7 +11,7 @@ const SYNCHRONISED: &str = "/run/systemd/timesync/synchronized";
 
 const CLOCK: Check = Check("clock");
 
-/// `skew` is that of the server at the public URL. Agreement proves nothing, as it is usually on this machine.
+/// `skew` is the difference to the server at the public URL. Agreement proves nothing, as that is usually this machine.
 pub(super) fn check(skew: Option<Duration>) -> Finding {
     match skew.and_then(|skew| compare(CLOCK, skew, "the server at the public URL")) {
         Some(finding) => finding,

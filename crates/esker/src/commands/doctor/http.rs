@@ -16,7 +16,7 @@ use crate::public_url::PublicUrl;
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const BODY_BYTES: usize = 4 << 20;
 
-/// A server that is asked for a URL.
+/// A server to which `doctor` sends requests.
 pub(super) struct Server {
     pub(super) url: PublicUrl,
     /// The address to connect to without TLS, instead of the URL's.
@@ -24,17 +24,18 @@ pub(super) struct Server {
     pub(super) connector: Connector,
 }
 
-pub(super) struct Answer {
+/// The response to an HTTP request.
+pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     /// The server's time.
     pub(super) date: Option<SystemTime>,
     pub(super) body: String,
-    /// The address of this end of the connection.
+    /// The IP address of this end of the connection.
     pub(super) from: IpAddr,
 }
 
-impl Answer {
-    /// The body of a successful answer as JSON, or else null.
+impl HttpResponse {
+    /// The body of a successful response as JSON, or else null.
     pub(super) fn json(&self) -> Value {
         let body = serde_json::from_str(&self.body).ok();
         body.filter(|_| self.status.is_success()).unwrap_or_default()
@@ -48,18 +49,18 @@ impl Answer {
 
 impl Server {
     /// Asks for the information document (NIP-11).
-    pub(super) async fn document(&self) -> anyhow::Result<Answer> {
+    pub(super) async fn document(&self) -> anyhow::Result<HttpResponse> {
         let path = Some(self.url.path.as_str()).filter(|path| !path.is_empty());
         self.request(|_| path.unwrap_or("/").to_owned(), "application/nostr+json")
             .await
     }
 
-    /// Asks the relay what it sees of a request.
-    pub(super) async fn proxy_check(&self) -> anyhow::Result<Answer> {
+    /// Asks the relay whether it knows the request's `Host`, and whether it sees this client's address.
+    pub(super) async fn proxy_check(&self) -> anyhow::Result<HttpResponse> {
         self.request(|from| format!("/proxyz?from={from}"), "*/*").await
     }
 
-    pub(super) async fn get(&self, path: &str) -> anyhow::Result<Answer> {
+    pub(super) async fn get(&self, path: &str) -> anyhow::Result<HttpResponse> {
         self.request(|_| path.to_owned(), "*/*").await
     }
 
@@ -82,16 +83,22 @@ impl Server {
         .await
     }
 
-    async fn request(&self, path: impl FnOnce(IpAddr) -> String, accept: &str) -> anyhow::Result<Answer> {
+    async fn request(
+        &self,
+        path: impl FnOnce(IpAddr) -> String,
+        accept: &str,
+    ) -> anyhow::Result<HttpResponse> {
         in_time(async {
             let connection = self.connect().await?;
             let from = connection.local_address;
             let url = format!("http://{}{}", self.url.authority(), path(from));
             let request = Request::get(url).header("accept", accept).body(Vec::new())?;
+
             let response = send(connection, request, Some(BODY_BYTES)).await;
             let (head, body) = response.map_err(|error| anyhow!(error))?.into_parts();
+
             let date = head.headers.get("date").and_then(|date| date.to_str().ok());
-            Ok(Answer {
+            Ok(HttpResponse {
                 status: head.status,
                 date: date.and_then(|date| httpdate::parse_http_date(date).ok()),
                 body: String::from_utf8_lossy(&body).into_owned(),
@@ -101,6 +108,7 @@ impl Server {
         .await
     }
 
+    /// True if the connection goes through `outbound.proxy`.
     pub(super) fn is_proxied(&self) -> bool {
         self.connector.is_proxied(&self.url.to_string())
     }
@@ -114,6 +122,7 @@ impl Server {
     }
 }
 
+/// Fails if the work takes longer than [`TIME_LIMIT`].
 pub(super) async fn in_time<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let ended = tokio::time::timeout(TIME_LIMIT, work).await;
     ended.map_err(|_| anyhow!("no answer within {} s", TIME_LIMIT.as_secs()))?

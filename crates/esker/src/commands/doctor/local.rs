@@ -1,4 +1,4 @@
-//! The relay on its own port: does it run, with this configuration, and can it store events?
+//! Checks the relay on its own port: whether it runs, has this configuration, and can store events.
 
 use std::net::SocketAddr;
 
@@ -10,6 +10,7 @@ use crate::{commands::admin::reachable, config::Config, package, public_url::Pub
 
 const RELAY: Check = Check("relay");
 
+/// The relay at its listening address. Requests name the host of `url`, as those from a proxy would.
 fn server(address: SocketAddr, url: Option<PublicUrl>) -> Server {
     Server {
         url: url.unwrap_or_else(|| PublicUrl {
@@ -29,12 +30,16 @@ pub(crate) async fn health_report(listen: SocketAddr, url: Option<PublicUrl>) ->
     serde_json::from_value(answer.json()["checks"].take()).ok()
 }
 
-/// Adds the relay's own health report. Of two checks with one name, the one that needs attention stays.
+/// Adds the findings of the relay's own health report.
+///
+/// Where `doctor` has a check of the same name, the relay's finding replaces it if it needs attention, unless `doctor`
+/// has found a problem itself.
 pub(super) async fn add_report(findings: &mut Vec<Finding>, listen: SocketAddr, url: Option<PublicUrl>) {
     let Some(report) = health_report(listen, url).await else {
         return findings
             .push(Check("health").skipped("the relay gives its report only to a private address"));
     };
+
     for reported in report {
         match findings.iter_mut().find(|own| own.check == reported.check) {
             Some(own) if reported.needs_attention() && own.status != Status::Problem => {
@@ -56,7 +61,9 @@ pub(super) async fn check(
         let finding = RELAY.skipped("`listen` has port 0, so the relay's port is unknown");
         return (finding.remedy("pass `--set listen=ADDRESS:PORT`"), None);
     }
-    let (address, has_url) = (reachable(listen), url.is_some());
+
+    let address = reachable(listen);
+    let has_url = url.is_some();
     let server = server(address, url);
     let start = package::start(config.file());
     let answer = match server.document().await {
@@ -69,6 +76,7 @@ pub(super) async fn check(
             );
         }
     };
+
     let restart = format!("restart the relay with `{start}`");
     let Some(document) = answer.document() else {
         let found = format!(
@@ -78,6 +86,7 @@ pub(super) async fn check(
         let remedy = format!("{restart}; if another program has this port, change `listen`");
         return (RELAY.problem(found).remedy(remedy), None);
     };
+
     let stale = |key| {
         let found = format!("the relay at {address} runs with another `{key}` than this configuration");
         RELAY.problem(found).remedy(&restart)
@@ -104,5 +113,6 @@ pub(super) async fn check(
             ))
             .remedy("its log names the cause; with the package, run `journalctl -u esker`")
     };
+
     (finding, Some(document))
 }

@@ -1,4 +1,4 @@
-//! What the relay needs from its machine: open files, and the store's file (RELAY-77).
+//! Checks what the relay needs from its machine: enough open files, and the store's file (RELAY-77).
 
 use std::{fs, io, path::Path};
 
@@ -15,6 +15,7 @@ const STORE: Check = Check("store");
 
 const AS_ROOT: &str = "run `esker doctor` while the relay runs, with sudo or as the relay's user";
 
+/// Checks that the relay's limit of open files allows `limits.connections`.
 pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
     if !IS_LINUX {
         return FILES.needs_linux();
@@ -24,14 +25,16 @@ pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
             .skipped("the relay's process is not visible")
             .remedy(AS_ROOT);
     };
+
     let wanted = u64::from(config.limits.connections);
-    let own = relay.files() + RESERVED_FILES;
-    let room = limit.saturating_sub(own);
+    let other_files = relay.files() + RESERVED_FILES;
+    let room = limit.saturating_sub(other_files);
     let found = format!("the relay's limit of {} allows", number(limit));
     if room >= wanted {
         return FILES.ok(format!("{found} all {} connections", number(wanted)));
     }
-    let enough = (wanted + own).next_power_of_two();
+
+    let enough = (wanted + other_files).next_power_of_two();
     FILES
         .warning(format!("{found} about {} of {} connections", number(room), number(wanted)))
         .remedy(format!(
@@ -39,9 +42,11 @@ pub(super) fn open_files(config: &Config, relay: Option<&Process>) -> Finding {
         ))
 }
 
-/// Looks at the file without opening it.
+/// Checks that the running relay uses the configured SQLite file, and that the file is not nearly full. It does not
+/// open the file.
 pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) -> Finding {
-    let (name, start) = (path.display(), package::start(config.file()));
+    let name = path.display();
+    let start = package::start(config.file());
     let elsewhere = || {
         STORE
             .problem(format!("the running relay does not use {name}"))
@@ -49,6 +54,7 @@ pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) 
                 "set `store` to the absolute path of its file, or restart it with `{start}`"
             ))
     };
+
     let file = match fs::metadata(path) {
         Ok(file) => file,
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -63,12 +69,17 @@ pub(super) fn store_file(config: &Config, path: &Path, relay: Option<&Process>) 
                 .remedy(format!("`{start}` creates it"));
         }
     };
+
     let size = file.len();
-    let most = config.sqlite.max_bytes.unwrap_or(0);
+    let max_bytes = config.sqlite.max_bytes.unwrap_or(0);
     match relay {
         Some(relay) if !relay.has_open(&file) => elsewhere(),
-        _ if most > 0 && size >= most / 10 * 9 => STORE
-            .warning(format!("{name} has {} of at most {}", bytes(size), bytes(most)))
+        _ if max_bytes > 0 && size >= max_bytes / 10 * 9 => STORE
+            .warning(format!(
+                "{name} has {} of at most {}",
+                bytes(size),
+                bytes(max_bytes)
+            ))
             .remedy("raise `sqlite.max_bytes`, or set `events.kept_bytes` well below it"),
         Some(_) => STORE.ok(format!("the relay uses {name}, which has {}", bytes(size))),
         None if !IS_LINUX => STORE.skipped(format!("{name} exists, but only Linux shows who uses it")),

@@ -1,4 +1,4 @@
-//! The proxy of outgoing connections (RELAY-91).
+//! Checks the proxy for outgoing connections (RELAY-91).
 
 use esker_external::internal::Connector;
 
@@ -7,10 +7,11 @@ use crate::{config::Config, outbound};
 
 const PROXY: Check = Check("outbound proxy");
 
-/// Connects to the proxy, if there is one, and asks it for nothing.
+/// Opens a connection to the proxy, if there is one, and sends no request.
 pub(super) async fn check(config: &Config) -> Option<Finding> {
     outbound::warn_of_unused_variable(config);
     let (_scheme, server) = config.outbound.proxy.as_ref()?.split_once("://")?;
+
     let url = format!("http://{server}");
     let connected = in_time(async { Ok(Connector::default().connect(&url).await?) }).await;
     Some(match connected {

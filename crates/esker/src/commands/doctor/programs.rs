@@ -1,4 +1,4 @@
-//! The programs of plugins and hooks: can the relay start them? None is run, as it may have effects (RELAY-77).
+//! Checks that the relay can start the programs of its plugins and hooks. None is run, as that may have effects (RELAY-77).
 
 use std::{
     fs::{self, File},
@@ -21,7 +21,7 @@ const PROGRAM: Check = Check("program");
 /// Programs whose first argument is a script.
 const INTERPRETERS: [&str; 8] = ["sh", "bash", "python", "node", "perl", "ruby", "php", "lua"];
 
-/// Words of the shell itself.
+/// Keywords and built-in commands of the shell, which are not files.
 const SHELL_WORDS: [&str; 13] = [
     ".", ":", "case", "cd", "eval", "exit", "export", "for", "if", "read", "set", "until", "while",
 ];
@@ -29,6 +29,7 @@ const SHELL_WORDS: [&str; 13] = [
 /// What is wrong, and the remedy.
 type Fault = (String, String);
 
+/// A finding for each configured command. `relay` is the relay's process, if it is visible.
 pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
     let commands = commands(config);
     if commands.is_empty() {
@@ -43,7 +44,7 @@ pub(super) fn check(config: &Config, relay: Option<&Process>) -> Vec<Finding> {
         .collect()
 }
 
-/// The configured commands, each after the words that name it in a finding.
+/// The configured commands. Each comes with the words that name its key in a finding.
 fn commands(config: &Config) -> Vec<(String, &str)> {
     let mut keys = vec![
         ("`policy.plugin`".to_owned(), &config.policy.plugin),
@@ -62,29 +63,36 @@ fn commands(config: &Config) -> Vec<(String, &str)> {
         .collect()
 }
 
+/// Checks one command: its program, the interpreter in that program's `#!` line, and a script that is its argument.
 fn examine(key: &str, command: &str, relay: Option<&Process>) -> Finding {
     let is_plain = |word: &&str| {
         word.chars()
             .all(|letter| letter.is_alphanumeric() || "/._-+".contains(letter))
     };
     let mut words = command.split_whitespace().skip_while(|word| *word == "exec");
-    let shell = || {
+    let needs_shell = || {
         PROGRAM
             .skipped(format!("{key} needs a shell to find its program"))
             .remedy("try the command by hand")
     };
+
     let Some(program) = words
         .next()
         .filter(|word| is_plain(word) && !SHELL_WORDS.contains(word))
     else {
-        return shell();
+        return needs_shell();
     };
+
+    // `python3.12` counts as `python`.
     let name = program.rsplit('/').next().unwrap_or(program);
     let name = name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
     // `-u` is how Python plugins turn off buffering. Other options may take a value.
     let script = words
         .find(|word| *word != "-u")
         .filter(|_| INTERPRETERS.contains(&name));
+
+    // Without the relay's process, this user's own rights are checked. `Ok(false)` means that only a shell could tell
+    // which script is meant.
     let own = Process::own();
     let process = relay.unwrap_or(&own);
     let checked = find(process, program)
@@ -95,9 +103,10 @@ fn examine(key: &str, command: &str, relay: Option<&Process>) -> Finding {
             }
             script => Ok(script.is_none()),
         });
+
     match (checked, relay) {
         (Err((found, remedy)), _) => PROGRAM.problem(format!("{key}: {found}")).remedy(remedy),
-        (Ok(false), _) => shell(),
+        (Ok(false), _) => needs_shell(),
         (Ok(true), Some(_)) => PROGRAM.ok(format!("{key}: the relay can start {program}")),
         (Ok(true), None) => PROGRAM.skipped(format!(
             "{key}: you can start {program}, but the relay's process is not visible, so its rights are unknown"
@@ -110,6 +119,7 @@ fn find(process: &Process, program: &str) -> Result<PathBuf, Fault> {
     if program.contains('/') {
         return usable(process, Path::new(program), EXECUTE).map(|()| program.into());
     }
+
     let mut paths = process
         .search_path()
         .into_iter()
@@ -132,6 +142,7 @@ fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
     let Some(line) = head.strip_prefix("#!").and_then(|rest| rest.split('\n').next()) else {
         return Ok(());
     };
+
     usable(process, script, READ)?;
     if line.ends_with('\r') {
         return Err((
@@ -139,6 +150,7 @@ fn interpreter(process: &Process, script: &Path) -> Result<(), Fault> {
             format!(r"run `sed -i 's/\r$//' {}`", quoted(&script.to_string_lossy())),
         ));
     }
+
     let mut words = line.split_whitespace();
     let program = match words.next() {
         Some("/usr/bin/env") => words.find(|word| !word.starts_with('-') && !word.contains('=')),
@@ -167,6 +179,7 @@ fn usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> 
                 .to_owned(),
         ));
     };
+
     let is_closed = |folder| metadata(folder).is_some_and(|folder| !process.may(EXECUTE, &folder));
     if let Some(folder) = path.ancestors().skip(1).find(|folder| is_closed(folder)) {
         return Err((
@@ -174,6 +187,7 @@ fn usable(process: &Process, path: &Path, permission: u32) -> Result<(), Fault> 
             "move the program to a folder such as /usr/local/bin".to_owned(),
         ));
     }
+
     if process.may(permission, &file) {
         return Ok(());
     }

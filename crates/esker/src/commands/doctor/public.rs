@@ -1,4 +1,4 @@
-//! The relay as its clients reach it, through the public URL and the proxy (RELAY-75).
+//! Checks the relay as its clients reach it, through the public URL and the reverse proxy (RELAY-75).
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{
     Check, Finding, clock,
-    http::{Answer, Server},
+    http::{HttpResponse, Server},
 };
 use crate::{commands::admin::reachable, config::Config, outbound, package, public_url::PublicUrl};
 
@@ -20,16 +20,17 @@ const HOST: Check = Check("Host header");
 const ADDRESS: Check = Check("client address");
 const METRICS: Check = Check("metrics");
 
-/// Returns the findings, and how far the server's clock is from this machine's. `own` is the information document of the relay
-/// on this machine.
+/// Returns the findings, and how far the server's clock is from this machine's.
+///
+/// `own` is the information document of the relay on this machine, if it runs.
 pub(super) async fn check(
     config: &Config,
     listen: SocketAddr,
     url: Option<Result<PublicUrl, &str>>,
     own: Option<&Value>,
 ) -> (Vec<Finding>, Option<Duration>) {
-    let (mut findings, mut skew) = (Vec::new(), None);
-    let reached = match usable(config, url) {
+    let mut skew = None;
+    let reached = match server_at(config, url) {
         Ok(server) => {
             let answer = server.document().await;
             skew = answer
@@ -42,6 +43,8 @@ pub(super) async fn check(
         }
         Err(finding) => Err(finding),
     };
+
+    let mut findings = Vec::new();
     match reached {
         Ok((server, finding)) => {
             let is_direct = server.url.is_direct(listen.port());
@@ -64,8 +67,8 @@ pub(super) async fn check(
     (findings, skew)
 }
 
-/// The server of the configured URL, or the reason why it is not asked.
-fn usable(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Server, Finding> {
+/// The server at the configured URL, or a finding that says why it cannot be asked.
+fn server_at(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Server, Finding> {
     let connector = outbound::connector(config);
     match url {
         None => Err(URL
@@ -93,12 +96,12 @@ fn usable(config: &Config, url: Option<Result<PublicUrl, &str>>) -> Result<Serve
     }
 }
 
-/// Decides whether the answer comes from this relay. After an error, further checks would describe something else.
+/// Checks that the answer comes from this relay. After an `Err`, further checks would describe another server.
 fn identify(
     server: &Server,
     relay: SocketAddr,
     has_tls: bool,
-    answer: anyhow::Result<Answer>,
+    answer: anyhow::Result<HttpResponse>,
     own: Option<&Value>,
 ) -> Result<Finding, Finding> {
     let url = &server.url;
@@ -124,6 +127,7 @@ fn identify(
         URL.problem(format!("cannot reach {url}: {error:#}"))
             .remedy(remedy)
     })?;
+
     let forward = format!(
         "forward {host} to the relay: `reverse_proxy {relay}` in Caddy, `proxy_pass http://{relay};` in nginx"
     );
@@ -140,6 +144,7 @@ fn identify(
             _ => forward,
         }));
     };
+
     // All nodes of a store have the same key and epoch.
     let identity = |document: &Value| [document["self"].clone(), document["epoch"].clone()];
     match own.map(identity).filter(|own| own.iter().any(Value::is_string)) {
@@ -163,6 +168,7 @@ async fn websocket(server: &Server) -> Finding {
     }
 }
 
+/// Checks that the proxy passes on the `Host` header and the client's address.
 async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
     let seen = server
         .proxy_check()
@@ -175,6 +181,7 @@ async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
                 .remedy("let the proxy forward every path, and restart the relay if it was upgraded")
         });
     };
+
     let host = if seen["knows_host"] == true {
         HOST.ok("the proxy passes it on")
     } else {
@@ -192,6 +199,7 @@ async fn headers(config: &Config, server: &Server) -> [Finding; 2] {
     ]
 }
 
+/// Judges what the relay sees of this client's address. `verdict` is the relay's answer at `/proxyz`.
 fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Finding {
     let header = &config.proxy.header;
     let start = package::start(config.file());
@@ -222,6 +230,7 @@ fn address(config: &Config, verdict: &str, from: IpAddr, is_proxied: bool) -> Fi
     }
 }
 
+/// Checks that `/metrics` is not public. `is_direct` is true if no proxy is in front of the relay.
 async fn metrics(server: &Server, is_direct: bool, listen: SocketAddr) -> Finding {
     if is_direct && listen.ip().is_loopback() {
         return METRICS.ok("only this machine can reach /metrics");

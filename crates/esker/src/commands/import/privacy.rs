@@ -25,15 +25,17 @@ const IF_ROOMS: &str = "it has events of rooms. Nobody sees those whose room doe
                         with the id in their `h` tags. Without that tag, deletion requests and comments on deleted events can be \
                         public here; `esker copy` and backups keep them private";
 
-/// Finds the warnings of one import. Each is given once.
+/// Finds the warnings of one import or sync. Each is given only once.
 pub(crate) struct Privacy {
     /// The kinds of messages that this relay does not guard.
     open_kinds: BTreeSet<u16>,
     /// The end of each warning, which names the readers of the events on this relay.
     exposure: &'static str,
+    /// The file that is being read.
     source: Arc<str>,
     hosts_rooms: bool,
-    has_group: bool,
+    /// True if the warning about groups has been given, or is not wanted.
+    is_group_warning_done: bool,
 }
 
 impl Privacy {
@@ -50,21 +52,22 @@ impl Privacy {
             },
             source: "".into(),
             hosts_rooms: config.rooms.enabled,
-            has_group: false,
+            is_group_warning_done: false,
         }
     }
 
     /// Gives no warning about groups, for a caller that leaves out their private events.
     pub(crate) fn ignore_groups(&mut self) {
-        self.has_group = true;
+        self.is_group_warning_done = true;
     }
 
-    /// The warning for a file that has entries.
+    /// The warning for a file, when its first entry is read.
     pub(super) fn of_source(&mut self, source: &Arc<str>) -> Option<String> {
         if self.source == *source {
             return None;
         }
         self.source = Arc::clone(source);
+
         let name = source.rsplit(['/', '\\']).next()?;
         let (_, readers) = HAVEN.iter().find(|(known, _)| name.starts_with(known))?;
         Some(format!(
@@ -83,16 +86,18 @@ impl Privacy {
                  them. To prevent that, add {kind} to `events.private_kinds`"
             ));
         }
+
         if self.hosts_rooms {
             let is_in_room = kind != kind::GROUP_MESSAGE && event.tags().any(|tag| tag.name() == "h");
-            let is_first = is_in_room && !std::mem::replace(&mut self.has_group, true);
+            let is_first = is_in_room && !std::mem::replace(&mut self.is_group_warning_done, true);
             return is_first.then(|| IF_ROOMS.to_owned());
         }
+
         let is_private = || event.tags().any(|tag| matches!(tag.name(), "private" | "hidden"));
-        if self.has_group || !GROUP_METADATA.contains(&kind) || !is_private() {
+        if self.is_group_warning_done || !GROUP_METADATA.contains(&kind) || !is_private() {
             return None;
         }
-        self.has_group = true;
+        self.is_group_warning_done = true;
         Some(format!(
             "it has events of a private group, whose access rules only `esker room move-in` and `adopt` carry over. \
              Without that room, {}",

@@ -53,17 +53,19 @@ pub(super) struct Report {
     privacy: Privacy,
     /// True if replies to missing events of rooms are held (RELAY-154).
     pub(super) holds_replies: bool,
-    shown: u64,
+    /// The number of refused lines so far.
+    refused_lines: u64,
     bar: ProgressBar,
     started: Instant,
 }
 
+/// Serializes the current value of a counter.
 fn load<S: Serializer>(count: &AtomicU64, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_u64(count.load(Relaxed))
 }
 
 /// The number of refused lines that are shown. `--rejects` writes all of them.
-const SHOWN: u64 = 10;
+const MAX_REFUSALS_SHOWN: u64 = 10;
 
 impl Report {
     /// Begins a report that also writes refused lines to the file `rejects`.
@@ -78,7 +80,7 @@ impl Report {
             rejects,
             privacy,
             holds_replies: false,
-            shown: 0,
+            refused_lines: 0,
             bar,
             started: Instant::now(),
         })
@@ -88,7 +90,8 @@ impl Report {
     pub(super) fn count_removals(&self) -> Observer {
         let removed = Arc::clone(&self.counts.removed);
         Arc::new(move |changes| {
-            // Other processes' removals have no content. An event whose audience changes is erased and stored again.
+            // Two kinds of removal do not count. Those of other processes come without their event. And an event that moves
+            // into a room is erased and stored again.
             let count = changes
                 .iter()
                 .filter(|change| matches!(change, Change::Removed(removal) if removal.event.is_some() && removal.reason != Reason::Erased));
@@ -96,17 +99,19 @@ impl Report {
         })
     }
 
+    /// Shows a refused line, unless too many were shown, and writes it to the file of `--rejects`.
     fn refused(&mut self, source: &str, line: u64, reason: &str) -> io::Result<()> {
-        self.shown += 1;
-        if self.shown <= SHOWN {
+        self.refused_lines += 1;
+        if self.refused_lines <= MAX_REFUSALS_SHOWN {
             self.bar.suspend(|| eprintln!("{source}:{line}: {reason}"));
-        } else if self.shown == SHOWN + 1 {
+        } else if self.refused_lines == MAX_REFUSALS_SHOWN + 1 {
             self.bar.suspend(|| {
                 eprintln!(
                     "further refused lines are counted but not shown; use `--rejects FILE` to list them all"
                 );
             });
         }
+
         match &mut self.rejects {
             Some(file) => file.line(
                 json!({ "source": source, "line": line, "reason": reason })
@@ -135,6 +140,7 @@ impl Report {
         if let Some(rejects) = self.rejects.take() {
             rejects.finish().context("cannot write the refused lines")?;
         }
+
         if json {
             let mut figures = serde_json::to_value(&self.counts)?;
             figures["interrupted"] = interrupted.into();
@@ -142,6 +148,7 @@ impl Report {
             output::line(format_args!("{figures:#}"))?;
             return Ok(());
         }
+
         let mut rows = vec![
             ("read".to_owned(), self.counts.read),
             ("stored".to_owned(), self.counts.stored),
@@ -154,6 +161,7 @@ impl Report {
         rows.push(("invalid".to_owned(), self.counts.invalid));
         rows.push(("failed".to_owned(), self.counts.failed));
         output::counts(rows, &["read", "stored"])?;
+
         if interrupted {
             output::line("stopped early; stored events are kept")?;
         }
@@ -165,6 +173,7 @@ impl ImportObserver for Report {
     fn checked(&mut self, source: &Arc<str>, line: u64, verdict: &Verdict) -> io::Result<()> {
         let warn = |warning: &String| self.bar.suspend(|| eprintln!("warning: {source}: {warning}"));
         self.privacy.of_source(source).iter().for_each(warn);
+
         self.counts.read += 1;
         match verdict {
             Verdict::Valid(event) => self.privacy.of_event(event).iter().for_each(warn),

@@ -15,7 +15,7 @@ use crate::{exit::Usage, system};
 /// The service runs as a user that systemd makes up, so the file must be readable by all, whatever the umask.
 const MODE: u32 = 0o644;
 
-/// Returns `true` if there is a file to replace. It fails if that is not possible, before any question is asked.
+/// Returns `true` if there is a file to replace. It fails if that file cannot be replaced, before any question is asked.
 pub(super) fn exists(path: &Path) -> anyhow::Result<bool> {
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -59,6 +59,7 @@ fn back_up(path: &Path, mode: u32) -> anyhow::Result<PathBuf> {
     }
 }
 
+/// Writes a file with exactly this mode. Fails if anything has that name, even a broken link.
 fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     if path.symlink_metadata().is_ok() {
         return Err(io::ErrorKind::AlreadyExists.into());

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 
-/// The names of keys and tables that the old file sets.
+/// The keys and tables that the old file sets and the new one loses.
 pub(super) struct LostSettings {
     /// Those that the new file does not set.
     pub(super) dropped: Vec<&'static str>,
@@ -20,6 +20,7 @@ impl LostSettings {
         Self { dropped, changed }
     }
 
+    /// A sentence for each list that is not empty.
     pub(super) fn sentences(&self) -> impl Iterator<Item = String> {
         [
             ("Not carried over", &self.dropped),

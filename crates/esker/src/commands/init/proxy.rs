@@ -26,12 +26,15 @@ impl<'a> Proxy<'a> {
         })
     }
 
+    /// The block for a Caddyfile.
     pub(super) fn caddy(&self) -> String {
         let scheme = if self.url.is_encrypted { "" } else { "http://" };
-        let (site, relay) = (self.url.authority(), self.relay);
+        let site = self.url.authority();
+        let relay = self.relay;
         let header = self.header.map_or_else(String::new, |header| {
             format!(" {{\n        header_up {header} {{remote_host}}\n    }}")
         });
+
         format!(
             "\
 {scheme}{site} {{
@@ -42,8 +45,10 @@ impl<'a> Proxy<'a> {
         )
     }
 
+    /// The `server` block for nginx.
     pub(super) fn nginx(&self) -> String {
-        let (PublicUrl { host, port, .. }, relay) = (self.url, self.relay);
+        let PublicUrl { host, port, .. } = self.url;
+        let relay = self.relay;
         let header = self.header.unwrap_or("X-Forwarded-For");
         let server = if self.url.is_encrypted {
             format!(
@@ -55,6 +60,7 @@ impl<'a> Proxy<'a> {
         } else {
             format!("listen {port};\n    server_name {host};")
         };
+
         format!(
             r#"server {{
     {server}

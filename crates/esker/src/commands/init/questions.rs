@@ -20,6 +20,7 @@ pub(super) fn confirm_replacing(path: &Path, losses: &LostSettings) -> anyhow::R
     if !has_terminal() {
         return Err(Usage(format!("{path} exists; pass --replace to replace it. {effect}")).into());
     }
+
     eprintln!("{path} exists. {effect}");
     if agrees("Replace it? (y/n)", "n")? {
         Ok(())
@@ -35,6 +36,7 @@ pub(super) fn purpose() -> anyhow::Result<Purpose> {
     if !has_terminal() {
         return Err(Usage(format!("the purpose is missing; pass one of {names}")).into());
     }
+
     eprintln!("What is the relay for?");
     for purpose in purposes {
         eprintln!("  {:11} {}", purpose.name(), purpose.summary());
@@ -70,7 +72,8 @@ pub(super) fn name(known: &str) -> anyhow::Result<String> {
     ask("The relay's name", known, |answer| Ok(answer.to_owned()))
 }
 
-/// Asks for consent to the authority's terms. A server that has the port already is probably the relay's proxy.
+/// Asks for consent to the certificate authority's terms. If another program has the port, it is probably the relay's
+/// reverse proxy, so the default is no.
 pub(super) fn acme(url: &PublicUrl, directory: &str) -> anyhow::Result<bool> {
     let authority = if directory.contains(".letsencrypt.org/") {
         "Let's Encrypt (terms: https://letsencrypt.org/repository/)".to_owned()
@@ -78,6 +81,7 @@ pub(super) fn acme(url: &PublicUrl, directory: &str) -> anyhow::Result<bool> {
         printable(directory)
     };
     eprintln!("The relay can serve {url} without a reverse proxy, with a certificate from {authority}.");
+
     let is_taken = start_service::is_taken(url.port);
     if is_taken {
         eprintln!(
@@ -113,6 +117,7 @@ fn agrees(question: &str, default: &str) -> anyhow::Result<bool> {
     })
 }
 
+/// Asks for a value that must be given. Without a terminal, it takes `known`, or names `flag` in the error.
 fn required<T>(
     question: &str,
     known: &str,
@@ -131,6 +136,7 @@ fn ask<T>(question: &str, default: &str, parse: impl Fn(&str) -> Result<T, Strin
         "" => format!("{question}: "),
         _ => format!("{question} [{}]: ", printable(default)),
     };
+
     loop {
         Stderr.write_all(prompt.as_bytes())?;
         let mut line = String::new();
@@ -138,11 +144,12 @@ fn ask<T>(question: &str, default: &str, parse: impl Fn(&str) -> Result<T, Strin
             eprintln!("");
             return Err(Usage("the input has ended; nothing was written".into()).into());
         }
-        match parse(
-            Some(line.trim())
-                .filter(|line| !line.is_empty())
-                .unwrap_or(default),
-        ) {
+
+        let answer = match line.trim() {
+            "" => default,
+            typed => typed,
+        };
+        match parse(answer) {
             Ok(answer) => return Ok(answer),
             Err(why) => eprintln!("  {}", printable(&why)),
         }

@@ -25,7 +25,8 @@ const INHERITED_KEYS: [&str; 6] = [
     "proxy.header",
 ];
 
-/// True for one of those, and for the keys of `[tls]` and `[media]`, without which clients would lose the relay or its files.
+/// True for the keys that a new file keeps: [`INHERITED_KEYS`], and those of `[tls]` and `[media]`, without which clients
+/// would lose the relay or its files.
 pub(super) fn is_kept(key: &str) -> bool {
     INHERITED_KEYS.contains(&key) || key.starts_with("tls.") || key.starts_with("media.")
 }
@@ -51,7 +52,7 @@ pub(super) struct Recipe {
     pub(super) acme: bool,
     /// True if the operator has chosen `media.by_link = "all"`.
     pub(super) shares_files_by_link: bool,
-    /// True if the operator answers questions.
+    /// True if the operator answers questions on a terminal.
     pub(super) is_asked: bool,
 }
 
@@ -70,6 +71,7 @@ impl Purpose {
         }
     }
 
+    /// True if only members may read such a relay.
     pub(super) fn has_members(self) -> bool {
         matches!(self, Self::Family | Self::Community)
     }
@@ -174,6 +176,7 @@ impl Recipe {
         has_files && self.purpose.has_members() && !before.chosen().any(|key| key == "media.by_link")
     }
 
+    /// Returns `true` if the new file turns on uploads. An existing choice of `media.enabled` is kept.
     fn turns_media_on(&self, before: &Config) -> bool {
         let is_new = !before.chosen().any(|key| key == "media.enabled");
         self.purpose.has_members() && is_file(&before.store) && is_new && cfg!(feature = "media")
@@ -216,12 +219,13 @@ impl Recipe {
         text += "# Your public key, which may always write, read and sign in at /admin.\n";
         text += &assignment("pubkey", &npub(self.operator));
 
-        let fits = if before.tls.acme {
+        // The former `[tls]` is kept only if it suits the new URL.
+        let suits_url = if before.tls.acme {
             self.url.can_be_ordered()
         } else {
             self.url.is_encrypted
         };
-        let has_tls = self.acme || before.tls.is_on() && fits;
+        let has_tls = self.acme || before.tls.is_on() && suits_url;
         let origins = &before.origins;
         if !has_tls || origins.proxy_trusted.is_chosen() || origins.proxy_header.is_chosen() {
             text +=
@@ -235,6 +239,7 @@ impl Recipe {
                 text += &assignment("header", &before.proxy.header);
             }
         }
+
         if self.acme {
             let acme = "# Get a certificate, and accept the terms of its authority.\nacme = true\n";
             text += &section(before, "tls", acme, &["acme", "certificate_file", "key_file"]);
@@ -266,7 +271,8 @@ fn is_file(store: &str) -> bool {
     matches!(location::parse(store), Ok(Location::Sqlite { .. }))
 }
 
-/// A section with some new lines, and the keys that were set before and are not replaced. It is empty without any.
+/// Writes a section: the new `lines`, and then the keys that were set before, except for those in `replaced`.
+/// Returns an empty text if the section has no line.
 fn section(before: &Config, name: &str, lines: &str, replaced: &[&str]) -> String {
     let mut text = lines.to_owned();
     for (key, value, origin) in before.listed() {

@@ -43,10 +43,13 @@ pub(super) fn start(file: &Path, listen: SocketAddr, url: &PublicUrl) -> anyhow:
         restarted.context("cannot run systemctl")?.success(),
         "the configuration was written, but the relay did not start; `journalctl -u esker` says why"
     );
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(certified(listen, url))?;
+    runtime.block_on(wait_for_certificate(listen, url))?;
+
+    // The link needs the service's store and variables, which `esker admin` finds by itself.
     let mut admin = Command::new(std::env::current_exe()?);
     let link = admin
         .args(["admin", "--config"])
@@ -60,7 +63,8 @@ pub(super) fn start(file: &Path, listen: SocketAddr, url: &PublicUrl) -> anyhow:
     Ok(String::from_utf8_lossy(&link.stdout).trim().to_owned())
 }
 
-async fn certified(listen: SocketAddr, url: &PublicUrl) -> anyhow::Result<()> {
+/// Waits until the relay's health report has no complaint about its certificate.
+async fn wait_for_certificate(listen: SocketAddr, url: &PublicUrl) -> anyhow::Result<()> {
     let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
     loop {
         let report = doctor::health_report(listen, Some(url.clone())).await;

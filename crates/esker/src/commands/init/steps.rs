@@ -12,7 +12,7 @@ use crate::{
 
 /// The parts of the set-up that are already done.
 #[derive(Clone, Copy)]
-pub(super) struct State<'a> {
+pub(super) struct SetupState<'a> {
     /// The configuration that was written.
     pub(super) config: &'a Config,
     pub(super) is_running: bool,
@@ -24,11 +24,13 @@ pub(super) fn text(
     file: &Path,
     listen: SocketAddr,
     proxy: Option<&Proxy<'_>>,
-    state: State<'_>,
+    state: SetupState<'_>,
 ) -> String {
     let command = |command| indented(&package::command(Some(file), command));
     let url = &recipe.url;
     let mut steps = Vec::new();
+
+    // Make the relay reachable.
     let has_tls = state.config.tls.is_on();
     if has_tls && !state.is_running {
         steps.extend(tls_steps(state.config, url));
@@ -42,12 +44,14 @@ pub(super) fn text(
     if let (Some(local), Some(_)) = (url.local_address(), proxy) {
         steps.push(format!("The relay listens on {listen}. To do without the proxy below, set `listen = \"{local}\"` in the file.\n"));
     }
+
     if !state.is_running {
         steps.push(format!(
             "Start the relay:\n\n{}",
             indented(&package::start(Some(file)))
         ));
     }
+
     if let Some(proxy) = proxy {
         let certificate = if url.is_encrypted {
             "get a certificate, for example with certbot,\n   "
@@ -68,6 +72,7 @@ pub(super) fn text(
             indented(&proxy.nginx()),
         ));
     }
+
     steps.push(format!("Check the set-up:\n\n{}", command("doctor")));
     steps.push(match recipe.purpose {
         Purpose::Public => format!(
@@ -87,6 +92,7 @@ pub(super) fn text(
             command("invite create --uses 10")
         ),
     });
+
     let mut text = String::new();
     let media = &state.config.media;
     if recipe.purpose.has_members() && media.enabled && media.by_link == LinkAccess::All {
@@ -114,6 +120,7 @@ fn tls_steps(config: &Config, url: &PublicUrl) -> Vec<String> {
             steps.push(format!("First, {remedy}.\n"));
         }
     }
+
     let has_port_80 = config
         .tls
         .http_listen

@@ -1,4 +1,4 @@
-//! The account of a restore or a merge: what it has carried over, and what is lost.
+//! The report of a restore or a merge: what it has carried over from the other store, and what is lost.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use crate::{
     package, table,
 };
 
-/// The problems that are shown.
-const SHOWN: usize = 5;
+/// The most problems that are printed.
+const MAX_PROBLEMS_SHOWN: usize = 5;
 
-/// The later members who are named. JSON has all.
+/// The most keys that are named in the list of later members. `--json` lists all of them.
 const MAX_NAMES_SHOWN: usize = 50;
 
 const DRY_RUN: &str = "dry run: nothing was changed; this would be the result";
@@ -41,29 +41,33 @@ fn omission_lines(merged: &Merged) -> Vec<String> {
     if merged.outdated > 0 {
         lines.push(format!("left out {} that today's retention rules do not keep; correct `[[retention]]`, reload the relay, and merge again", events(merged.outdated)));
     }
+
     let others = merged.left_out - merged.outdated;
     if others > 0 {
         lines.push(format!("left out {others}: withdrawn, banned, replaced, expired, in a purged room, or part of the relay's state"));
     }
+
     if merged.quarantined > 0 {
         lines.push(format!("this store's quarantine has {} of the backup; see `esker changes`, and lift the ban or correct the cause", events(merged.quarantined)));
     }
+
     if merged.has_undoable_rooms {
         lines.push("a deleted room stays hidden until you run `esker room undelete ID`; see `esker room list --deleted`".to_owned());
     }
     lines
 }
 
-/// The names are prose, so they are not used as field names.
-fn rows(counts: &BTreeMap<&str, u64>) -> Value {
+/// Converts counts to an array of objects. Their names are prose, so they are not used as field names.
+fn counts_to_json(counts: &BTreeMap<&str, u64>) -> Value {
     counts
         .iter()
         .map(|(what, count)| json!({ "what": what, "count": count }))
         .collect()
 }
 
-/// Warns of the access rules that the configuration lacks.
+/// Warns of the backup's access rules that the relay lacks.
 fn warn_of_access(missing: &[AccessRule], config: &Config) {
+    // The relay's library sees neither plugins nor private kinds, so those are compared with the configuration here.
     let mut missing = missing.to_vec();
     missing.retain(|rule| match rule {
         AccessRule::ReadPlugin => config.policy.read_plugin.is_none(),
@@ -75,6 +79,7 @@ fn warn_of_access(missing: &[AccessRule], config: &Config) {
         AccessRule::PrivateKind(number) => !config.events.private_kinds.contains(number),
         _ => true,
     });
+
     if let Some([found, remedy]) = AccessRule::warning(&missing) {
         eprintln!("warning: {found}; {remedy}");
     }
@@ -95,6 +100,7 @@ fn state_lines(carried: &Carried, lost_heading: &str) -> Vec<String> {
     lines
 }
 
+/// Lists the keys that got a membership or a role after the backup.
 fn grant_lines(grants: &LaterGrants) -> Vec<String> {
     let mut lines = Vec::new();
     if grants.carried_over {
@@ -104,6 +110,7 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
             "these keys have lost a membership or a role, which --with-grants carries over:".to_owned(),
         );
     }
+
     for holder in grants.holders.iter().take(MAX_NAMES_SHOWN) {
         let key = shown(Subject::Author, &holder.key);
         lines.push(match &holder.room {
@@ -117,6 +124,7 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
             grants.holders.len() - MAX_NAMES_SHOWN
         ));
     }
+
     if grants.refused > 0 {
         lines.push(format!(
             "memberships and roles that stay withdrawn: {}",
@@ -126,6 +134,7 @@ fn grant_lines(grants: &LaterGrants) -> Vec<String> {
     lines
 }
 
+/// Prints the report of a merge. `files` is the number of uploaded files that it has brought back.
 pub(super) fn print_merge(
     merged: &Merged,
     files: u64,
@@ -137,8 +146,8 @@ pub(super) fn print_merge(
     if in_json {
         let mut report = serde_json::to_value(merged)?;
         report["files"] = files.into();
-        report["carried_over"] = rows(&merged.state.kept);
-        report["lost"] = rows(&merged.state.lost);
+        report["carried_over"] = counts_to_json(&merged.state.kept);
+        report["lost"] = counts_to_json(&merged.state.lost);
         report["grants"] = json!(merged.state.grants);
         report["dry_run"] = mode.is_dry_run.into();
         output::line(report)?;
@@ -152,6 +161,7 @@ pub(super) fn print_merge(
             .into_iter()
             .try_for_each(output::line)?;
     }
+
     if let Some(note) = crate::commands::room::replies::held_note(merged.held) {
         eprintln!("{note}");
     }
@@ -172,11 +182,14 @@ pub(super) fn print_merge(
         eprintln!("{problem}");
     }
     warn_of_access(&merged.missing_access, config);
-    let is_whole = merged.withheld + merged.damaged == 0 && !merged.state.has_damage && problems.is_empty();
-    Ok(if is_whole { Exit::Done } else { Exit::Partly })
+
+    let is_complete =
+        merged.withheld + merged.damaged == 0 && !merged.state.has_damage && problems.is_empty();
+    Ok(if is_complete { Exit::Done } else { Exit::Partly })
 }
 
-pub(super) fn print(
+/// Prints the report of a restore.
+pub(super) fn print_restore(
     report: &RestoreReport,
     config: &Config,
     mode: RestoreMode,
@@ -186,8 +199,8 @@ pub(super) fn print(
         output::line(json!({
             "events": report.events,
             "previous": report.aside,
-            "carried_over": report.carried.as_ref().map(|carried| rows(&carried.kept)),
-            "lost": report.carried.as_ref().map(|carried| rows(&carried.lost)),
+            "carried_over": report.carried.as_ref().map(|carried| counts_to_json(&carried.kept)),
+            "lost": report.carried.as_ref().map(|carried| counts_to_json(&carried.lost)),
             "grants": report.carried.as_ref().map(|carried| &carried.grants),
             "dry_run": mode.is_dry_run,
         }))?;
@@ -195,9 +208,12 @@ pub(super) fn print(
         if mode.is_dry_run {
             output::line(dry_run_heading(config))?;
         }
-        lines(report, config).into_iter().try_for_each(output::line)?;
+        restore_lines(report, config)
+            .into_iter()
+            .try_for_each(output::line)?;
     }
-    for problem in report.problems.iter().take(SHOWN) {
+
+    for problem in report.problems.iter().take(MAX_PROBLEMS_SHOWN) {
         eprintln!("warning: {}", printable(problem));
     }
     if let Some(reason) = &report.unreadable {
@@ -213,18 +229,20 @@ pub(super) fn print(
         );
     }
     warn_of_access(&report.missing_access, config);
-    let is_whole = report.problems.is_empty()
+
+    let is_complete = report.problems.is_empty()
         && report.unreadable.is_none()
         && report.carried.as_ref().is_none_or(|carried| !carried.has_damage);
-    Ok(if is_whole { Exit::Done } else { Exit::Partly })
+    Ok(if is_complete { Exit::Done } else { Exit::Partly })
 }
 
-fn lines(report: &RestoreReport, config: &Config) -> Vec<String> {
+fn restore_lines(report: &RestoreReport, config: &Config) -> Vec<String> {
     let restored = report.events.map_or_else(
         || "the store is restored".to_owned(),
         |count| format!("the restored store has {}", events(count)),
     );
     let mut lines = vec![format!("{restored}; offsets and fences jump ahead")];
+
     if let Some(carried) = &report.carried {
         let state = state_lines(carried, "lost:");
         if state.is_empty() {
@@ -233,29 +251,33 @@ fn lines(report: &RestoreReport, config: &Config) -> Vec<String> {
         lines.extend(state);
     }
     lines.push("jobs and streams, if any, are as they were at the time of the backup".to_owned());
+
     if let Some(aside) = report.aside.as_ref().map(|aside| aside.to_string_lossy()) {
         lines.push(format!(
             "the previous store is now {}; delete it when all is well",
             printable(&aside)
         ));
         if let Some(carried) = &report.carried {
-            let lacks_members = !carried.grants.carried_over && !carried.grants.holders.is_empty();
-            for (is_lost, what, flags) in [
-                (carried.lost.contains_key("events"), "events", "--merge"),
-                (lacks_members, "events and members", "--merge --with-grants"),
-            ] {
-                if is_lost {
-                    let merge = package::command(
-                        config.file(),
-                        &format!("restore {flags} {}", package::quoted(&aside)),
-                    );
-                    lines.push(format!(
-                        "to bring back its later {what}, run `{}`",
-                        printable(&merge)
-                    ));
-                }
-            }
+            lines.extend(merge_advice(carried, &aside, config));
         }
+    }
+    lines
+}
+
+/// The commands that bring back what only the previous store has. That store is now the file `aside`.
+fn merge_advice(carried: &Carried, aside: &str, config: &Config) -> Vec<String> {
+    let advice = |what: &str, flags: &str| {
+        let arguments = format!("restore {flags} {}", package::quoted(aside));
+        let command = package::command(config.file(), &arguments);
+        format!("to bring back its later {what}, run `{}`", printable(&command))
+    };
+
+    let mut lines = Vec::new();
+    if carried.lost.contains_key("events") {
+        lines.push(advice("events", "--merge"));
+    }
+    if !carried.grants.carried_over && !carried.grants.holders.is_empty() {
+        lines.push(advice("events and members", "--merge --with-grants"));
     }
     lines
 }

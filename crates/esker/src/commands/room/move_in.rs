@@ -1,11 +1,14 @@
-//! `esker room move-in`: copies a group from another relay (RELAY-60).
+//! `esker room move-in`: copies a group from another relay, and makes it a room of this one (RELAY-60).
+//!
+//! The group is first downloaded into a temporary store. Its events enter the relay's store only after the room that
+//! guards them exists there, so a private group is never readable by others.
 
 use std::{collections::HashSet, sync::Arc};
 
 use anyhow::anyhow;
 use esker_events_api::EventStore;
 use esker_events_memory::MemoryStore;
-use esker_events_sqlite::{Settings as Usual, SqliteStore};
+use esker_events_sqlite::{Settings as SqliteSettings, SqliteStore};
 use esker_events_sync::{Connection, Direction, Synchronisation};
 use esker_nostr::{Event, Filter, Keys, PublicKey};
 use esker_relay::internal::Administration;
@@ -38,13 +41,13 @@ pub(super) struct MoveIn {
     takes_all: bool,
 }
 
+/// Runs the command.
 pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit> {
     check_url(&args.url)?;
     if !context.config.rooms.enabled {
         return Err(Usage("this relay hosts no rooms; set `rooms.enabled = true`".into()).into());
     }
     let keys = key_file::read_optional(args.key_file.as_deref()).map_err(Usage)?;
-    // The events wait in a store of their own, until the room exists that guards them.
     let folder = tempfile::tempdir()?;
     let options = esker_events_api::Options {
         query_budget: std::time::Duration::from_hours(24),
@@ -53,13 +56,15 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
     let source: Arc<dyn EventStore> = Arc::new(SqliteStore::open(
         &folder.path().join("room.db"),
         options,
-        Usual::small(),
+        SqliteSettings::small(),
     )?);
+
     let moved = async {
-        let Some(has_answers) = context.unless_interrupted(download(&source, args, keys)).await? else {
+        let Some(has_all_answers) = context.unless_interrupted(download(&source, args, keys)).await? else {
             return Ok(Exit::Interrupted);
         };
-        let trial = async |empty: &Administration| try_state(empty, &*source, args).await;
+
+        let trial = async |empty: &Administration| try_move(empty, &*source, args).await;
         let access = administration::access_after(&context.config, trial).await?;
         let mut held_back = 0;
         let exit = administration::run(context, access, async |settings| {
@@ -67,8 +72,9 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
             Ok(())
         })
         .await?;
+
         if held_back == 0 {
-            return Ok(if has_answers { exit } else { Exit::Partly });
+            return Ok(if has_all_answers { exit } else { Exit::Partly });
         }
         eprintln!(
             "held back {} whose authors were no members, or no moderators; to copy these too, add --all",
@@ -76,29 +82,32 @@ pub(super) async fn run(context: &Context, args: &MoveIn) -> anyhow::Result<Exit
         );
         Ok(Exit::Partly)
     };
+
     let moved = Box::pin(moved).await;
     source.close().await;
     moved
 }
 
-/// Moves in the group's state without its messages, which may not fit into memory.
-async fn try_state(relay: &Administration, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
+/// Tries the move on an empty relay, with only the group's lists. Its messages might not fit into memory.
+async fn try_move(relay: &Administration, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<()> {
+    // The first filter finds the lists, and the second the messages.
     let filters = Administration::filters_of_room(&args.id);
     let found = source.query(filters[..1].into()).await?;
     let events = found.into_iter().flat_map(Event::from_canonical);
     let state = MemoryStore::open(esker_events_api::Options::default());
     state.insert_batch(events.map(Arc::new).collect()).await;
-    let moved = relay.move_in(&state, &args.id, args.relay_key).await;
-    moved.map(drop).map_err(|error| anyhow!(error))
+
+    relay.move_in(&state, &args.id, args.relay_key).await?;
+    Ok(())
 }
 
-/// Returns the number of events that were held back.
+/// Moves the downloaded group in, and prints the result. Returns the number of events that were held back.
 async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> anyhow::Result<u64> {
     let moved = settings
         .relay
         .move_in_with(source, &args.id, args.relay_key, args.takes_all)
-        .await;
-    let moved = moved.map_err(|error| anyhow!(error))?;
+        .await?;
+
     if settings.json {
         output::line(
             json!({ "room": to_json(&moved.room), "copied": moved.copied, "held_back": moved.held_back }),
@@ -118,19 +127,19 @@ async fn copy(settings: &Settings, source: &dyn EventStore, args: &MoveIn) -> an
 async fn download(source: &Arc<dyn EventStore>, args: &MoveIn, keys: Option<Keys>) -> anyhow::Result<bool> {
     let hint =
         "nothing was moved; check the id, and note that a private group needs a member's key in --key-file";
-    let own = fetch(
+    let fetched = fetch(
         source,
         args,
         keys.clone(),
         Administration::filters_of_room(&args.id),
     )
     .await?;
-    own.map_err(|reason| anyhow!("{reason}; {hint}"))?;
-    // Answers have answers too.
+    fetched.map_err(|reason| anyhow!("{reason}; {hint}"))?;
+
+    // Replies and reactions may have answers of their own, so ask until no new event turns up.
     let mut asked = HashSet::new();
     loop {
-        let filters = Administration::filters_of_answers(&**source, &args.id, &mut asked).await;
-        let filters = filters.map_err(|error| anyhow!(error))?;
+        let filters = Administration::filters_of_answers(&**source, &args.id, &mut asked).await?;
         if filters.is_empty() {
             return Ok(true);
         }
@@ -141,7 +150,9 @@ async fn download(source: &Arc<dyn EventStore>, args: &MoveIn, keys: Option<Keys
     }
 }
 
-/// The inner error says why the relay may not have sent everything.
+/// Downloads the events that match the filters into `source`.
+///
+/// The inner error says why the other relay may not have sent all of them.
 async fn fetch(
     source: &Arc<dyn EventStore>,
     args: &MoveIn,
@@ -153,8 +164,10 @@ async fn fetch(
     if let Some(keys) = keys {
         sync = sync.authenticating(keys);
     }
+
     let done = Box::pin(sync.run(filters)).await;
     sync.finish().await?;
+
     Ok(match done {
         Err(error) => Err(error.to_string()),
         Ok(()) if sync.status().is_up_to_date() => Ok(()),

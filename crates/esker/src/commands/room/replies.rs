@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::anyhow;
 use esker_events_api::{
     EventStore,
     audience::{self, held},
@@ -30,22 +29,21 @@ pub(super) struct HeldReplySelection {
 }
 
 impl HeldReplySelection {
+    /// The chosen ids, or `None` for all held replies.
     fn ids(&self) -> Option<&[EventId]> {
         (!self.all).then_some(self.ids.as_slice())
     }
 }
 
+/// A count with its noun, such as `2 replies`.
 fn replies(count: u64) -> String {
     let noun = if count == 1 { "reply" } else { "replies" };
     format!("{} {noun}", table::number(count))
 }
 
+/// Lists the held replies, each with the missing parents that it waits for.
 pub(super) async fn list(settings: &Settings) -> anyhow::Result<()> {
-    let mut pages = settings
-        .relay
-        .held_replies()
-        .await
-        .map_err(|error| anyhow!(error))?;
+    let mut pages = settings.relay.held_replies().await?;
     let mut objects = Vec::new();
     let mut is_empty = true;
     while let Some(page) = pages.next_page().await? {
@@ -75,6 +73,7 @@ pub(super) async fn list(settings: &Settings) -> anyhow::Result<()> {
             }
         }
     }
+
     if settings.json {
         return administration::print_array(objects.into_iter());
     }
@@ -85,20 +84,18 @@ pub(super) async fn list(settings: &Settings) -> anyhow::Result<()> {
 }
 
 pub(super) async fn release(settings: &Settings, selection: &HeldReplySelection) -> anyhow::Result<()> {
-    let released = settings.relay.release_replies(selection.ids()).await;
-    let count = released.map_err(|error| anyhow!(error))?;
+    let count = settings.relay.release_replies(selection.ids()).await?;
     let text = format!("released {} to all readers", replies(count));
     Ok(output::result(settings.json, json!({ "released": count }), text)?)
 }
 
 pub(super) async fn discard(settings: &Settings, selection: &HeldReplySelection) -> anyhow::Result<()> {
-    let deleted = settings.relay.discard_replies(selection.ids()).await;
-    let count = deleted.map_err(|error| anyhow!(error))?;
+    let count = settings.relay.discard_replies(selection.ids()).await?;
     let text = format!("deleted {}", replies(count));
     Ok(output::result(settings.json, json!({ "deleted": count }), text)?)
 }
 
-/// Moves the held replies whose parents a command has just stored, and returns a note about the others.
+/// Releases or reassigns the held replies whose parents a command has just stored. Returns a note about those still held.
 pub(crate) async fn settle(store: &dyn EventStore) -> anyhow::Result<Option<String>> {
     Ok(held_note(held::settle(store).await?))
 }

@@ -7,18 +7,20 @@ use crate::{
     secrets,
 };
 
-/// The values of the latest configuration, except for those that only a restart changes.
+/// The value in force for each key: the latest one if the key can be reloaded, and otherwise the one at the start.
 pub(super) fn values(started: &Config, latest: &Config) -> Vec<Configured> {
-    let table = |key: &str| key.split('[').next().unwrap_or(key).to_owned();
-    let waiting = started.differences(latest);
+    // The row `hook[1].url` belongs to the table `hook`.
+    let table_or_key = |key: &str| key.split('[').next().unwrap_or(key).to_owned();
+    let changed = started.differences(latest);
+
     let mut rows = latest.listed();
-    rows.retain(|(key, ..)| is_reloaded(&table(key)));
+    rows.retain(|(key, ..)| is_reloaded(&table_or_key(key)));
     for (key, value, origin) in started
         .listed()
         .into_iter()
-        .filter(|(key, ..)| !is_reloaded(&table(key)))
+        .filter(|(key, ..)| !is_reloaded(&table_or_key(key)))
     {
-        let origin = if waiting.contains(&&*table(&key)) {
+        let origin = if changed.contains(&&*table_or_key(&key)) {
             Some(format!(
                 "{} at the start; the new value needs a restart",
                 origin.as_deref().unwrap_or("the default")
@@ -28,6 +30,7 @@ pub(super) fn values(started: &Config, latest: &Config) -> Vec<Configured> {
         };
         rows.push((key, value, origin));
     }
+
     rows.sort_by(|(a, ..), (b, ..)| a.cmp(b));
     let shown = |(key, value, origin): (String, String, _)| {
         Configured::new(&key, without_secrets(&key, &value), origin)
@@ -35,9 +38,14 @@ pub(super) fn values(started: &Config, latest: &Config) -> Vec<Configured> {
     rows.into_iter().map(shown).collect()
 }
 
-/// Commands, and the paths and queries of web hooks and mirrors, often carry tokens.
+/// Hides the secrets in a value, which is a quoted text of TOML.
+///
+/// The arguments of commands, and the paths and queries of web hooks and mirrors, often carry tokens too.
 fn without_secrets(key: &str, value: &str) -> String {
-    let (value, name) = (secrets::hide(value), key.rsplit('.').next().unwrap_or(key));
+    let value = secrets::hide(value);
+    let name = key.rsplit('.').next().unwrap_or(key);
+
+    // The length of the part that stays, including the opening quote.
     let end = match name {
         "secret" | "s3_secret" => Some(1),
         "url" if key.contains('[') => {

@@ -1,4 +1,4 @@
-//! The hooks that the configuration asks for.
+//! Converts each `[[hook]]` of the configuration to a hook of the relay.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     filters, key_file,
 };
 
-/// The hook of one table, without its key.
+/// The hook of one table, without the signing key from its `key_file`.
 pub(crate) fn of(config: &Config, table: &sections::Hook) -> Hook {
     let parsed = filters::parse(&[&table.filter])
         .ok()
@@ -28,6 +28,7 @@ pub(crate) fn of(config: &Config, table: &sections::Hook) -> Hook {
         .max_chain(table.max_chain)
 }
 
+/// All hooks, with their keys. Fails if a key file cannot be read.
 pub(super) fn configured(config: &Config) -> Result<Vec<Hook>, Usage> {
     let hook = |table: &sections::Hook| {
         let keys = key_file::read_optional(table.key_file.as_deref());

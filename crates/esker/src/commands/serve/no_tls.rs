@@ -1,4 +1,4 @@
-//! Stands in for `tls.rs` in a build without it.
+//! Stands in for `tls.rs` in a build without the feature `serve-tls`.
 
 use std::future::ready;
 
@@ -15,10 +15,10 @@ pub(super) struct Tls;
 )]
 impl Tls {
     pub(super) fn open(
-        first: &Config,
+        main: &Config,
         others: &[&Config],
     ) -> impl Future<Output = anyhow::Result<Self>> + use<> {
-        let is_wanted = first.tls.is_on() || others.iter().any(|other| other.tls.is_on());
+        let is_wanted = main.tls.is_on() || others.iter().any(|other| other.tls.is_on());
         let refusal =
             || Usage("this build cannot serve TLS; rebuild with `--features serve-tls`".into()).into();
         ready((!is_wanted).then_some(Self).ok_or_else(refusal))

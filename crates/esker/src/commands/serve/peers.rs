@@ -1,6 +1,8 @@
-//! The other processes of this machine that serve a store, and how open each of them is (RELAY-151).
+//! Finds the other processes on this machine that serve the same store, and how open each of them is (RELAY-151).
 //!
-//! Each relay holds a mark whose name has its store, its process id, its address and its openness. Only Linux has marks.
+//! A store is only as private as the most open relay that serves it. So each relay announces itself with a *mark*: a name
+//! in Linux's abstract socket namespace, which vanishes with its process ([`PortMark`]). The name has the store, the
+//! process id, the listening address and the [`Openness`]. Other systems have no marks, and get no warnings.
 
 use std::{
     fs,
@@ -18,11 +20,14 @@ use crate::{
     system::PortMark,
 };
 
-/// What a configuration lets strangers do, from the least to the most. Marks contain the numbers.
+/// What a configuration lets strangers do, from the least to the most. Marks contain these numbers, so they must not change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Openness {
+    /// Strangers may not read, or a plugin decides.
     Closed = 0,
+    /// Strangers may read, but not write.
     Readable = 1,
+    /// Strangers may read and write.
     Public = 2,
     /// Public because nobody has decided otherwise.
     Unconfigured = 3,
@@ -57,6 +62,7 @@ struct ServingProcess {
 }
 
 impl ServingProcess {
+    /// Parses the part of a mark's name that follows its prefix.
     fn parse(mark: &str) -> Option<Self> {
         let mut words = mark.split(' ');
         Some(Self {
@@ -73,6 +79,7 @@ impl ServingProcess {
             address,
             openness,
         } = *self;
+
         if own.is_private() && openness > own {
             let how = if openness == Openness::Unconfigured {
                 "without a configuration"
@@ -84,6 +91,7 @@ impl ServingProcess {
                  stop it with `kill {process}`"
             ));
         }
+
         (own == Openness::Unconfigured && openness.is_private()).then(|| {
             format!(
                 "process {process} serves this store at {address} as a private relay, and a relay without a configuration \
@@ -100,11 +108,12 @@ fn prefix(config: &Config) -> Option<String> {
     Some(format!("esker-relay {:016x} ", hasher.finish()))
 }
 
-/// This process may be among them, but never conflicts with itself.
+/// The processes that serve the configured store. This one may be among them, but never conflicts with itself.
 fn peers(config: &Config) -> Vec<ServingProcess> {
     let Some(prefix) = prefix(config) else {
         return Vec::new();
     };
+
     // Other programs' names need not be UTF-8.
     let sockets = fs::read("/proc/net/unix").unwrap_or_default();
     let start = format!(" @{prefix}");
@@ -125,12 +134,14 @@ pub(super) fn mark(config: &Config, address: SocketAddr) -> Option<PortMark> {
     ))
 }
 
-/// Fails if a private relay and an unconfigured one would share the address. The mark is made first, so that of two
-/// processes that start together at least one sees the other.
+/// Makes this relay's mark. Fails if a private relay and an unconfigured one would share the address.
+///
+/// The mark is made before the others are read, so that of two processes that start together at least one sees the other.
 pub(super) fn claim(config: &Config, address: SocketAddr) -> anyhow::Result<Option<PortMark>> {
     if address.port() == 0 {
         return Ok(None);
     }
+
     let mark = mark(config, address);
     let own = Openness::of(config);
     for peer in peers(config) {

@@ -1,9 +1,9 @@
-//! The rules that the configuration asks for: who may write, which events are kept, and which relays are mirrored.
+//! Converts the configuration to the relay's rules: who may write, which events are kept, and which relays are mirrored.
 
 use std::{sync::Arc, time::Duration};
 
 use esker_relay::{
-    Creators, Demands, Direction, Group, Keep, Mirror, Mirrored, Policy, Retention, Rules,
+    Creators, Direction, Group, Keep, Mirror, Mirrored, Policy, Retention, Rules,
     policy::{List, Lists, MaxAge, Plugin, Rate},
 };
 
@@ -19,55 +19,36 @@ use crate::{
 /// The part of the configuration that can be reloaded.
 pub(crate) fn rules(config: &Config) -> Rules {
     let mut rules = Rules::default();
+    config.policy.apply_to(&mut rules);
+    config.moderation.apply_to(&mut rules);
+    config.members.apply_to(&mut rules);
+    config.rooms.apply_to(&mut rules);
+
+    // The remaining keys need a conversion.
     rules.info = config.info();
     rules.operators.clone_from(&config.relay.operators);
     rules.lists = lists(config);
+    rules.only_allowed_read = config.policy.readers == Audience::Allowed;
+    rules.demands.read_kinds = config.policy.read_kinds.iter().copied().collect();
+    let words = config.policy.denied_words.iter();
+    rules.denied_words = words.map(|word| word.to_lowercase()).collect();
+    rules.retention = retention(config);
+
     rules.groups = groups(config);
     let write_only = config
         .groups
         .iter()
         .filter(|group| group.write == Permission::Only);
     rules.write_only_groups = write_only.map(|group| group.name.clone()).collect();
-    rules.demands = demands(config);
-    rules.retention = retention(config);
-    rules.only_allowed_read = config.policy.readers == Audience::Allowed;
-    rules.accept_replies = config.policy.accept_replies;
-    rules.accept_group_messages = config.policy.accept_group_messages;
-    rules.auth_on_demand = config.policy.auth_on_demand;
-    rules.auth_wait_ms = config.policy.auth_wait_ms;
-    rules.eose_hints = config.policy.eose_hints;
-    rules.signers_and_wallets = config.policy.signers_and_wallets;
-    rules.signer_events_per_minute = config.policy.signer_events_per_minute;
-    rules.stranger_events_per_minute = config.policy.stranger_events_per_minute;
-    rules.stranger_daily_bytes = config.policy.stranger_daily_bytes;
-    rules.undo_days = config.moderation.undo_days;
-    rules.has_members = config.members.enabled;
+
     rules.payments_url = config.members.payments_url.clone().unwrap_or_default();
     rules.fees.clone_from(&config.members.fees);
-    rules.has_rooms = config.rooms.enabled;
     rules.room_creators = match config.rooms.creators {
         sections::Creators::All => Creators::All,
         sections::Creators::Allowed => Creators::Allowed,
         sections::Creators::Operators => Creators::Operators,
     };
-    rules.rooms_max = config.rooms.max;
-    rules.keeps_rooms_private = config.rooms.keep_private;
-    rules.room_max_age_secs = config.rooms.max_age_secs;
-    let words = config.policy.denied_words.iter();
-    rules.denied_words = words.map(|word| word.to_lowercase()).collect();
     rules
-}
-
-/// The demands that clients learn of.
-fn demands(config: &Config) -> Demands {
-    Demands {
-        auth_to_read: config.policy.auth_to_read,
-        auth_to_write: config.policy.auth_to_write,
-        events_per_minute: config.policy.events_per_minute_per_author,
-        pow_bits: config.policy.pow_bits,
-        read_kinds: config.policy.read_kinds.iter().copied().collect(),
-        read_by_address: config.policy.read_by_address,
-    }
 }
 
 /// The groups of authors.
@@ -104,13 +85,13 @@ pub(crate) fn retention(config: &Config) -> Retention {
     }
 }
 
-/// Starts a program that decides, if there is one.
+/// Starts a plugin, if there is a command for one.
 pub(super) fn plugin(config: &Config, command: Option<&str>) -> Option<Arc<Plugin>> {
     let timeout = Duration::from_secs(config.policy.plugin_secs);
     command.map(|command| Plugin::start(command, timeout))
 }
 
-/// The relays that are kept equal.
+/// A mirror for each `[[mirror]]`. Fails if a key file cannot be read.
 pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
     let mirrored = |table: &sections::Mirror| Mirrored {
         url: table.url.clone(),
@@ -127,6 +108,7 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
         plugin_down: plugin(config, table.plugin_down.as_deref()),
         plugin_up: plugin(config, table.plugin_up.as_deref()),
     };
+
     let mirror = |table: &sections::Mirror| {
         let mut mirror = Mirror::new(mirrored(table));
         if table.for_member {
@@ -135,6 +117,7 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
         if table.include_private {
             mirror = mirror.including_private();
         }
+
         Ok(match &table.key_file {
             _ if !table.auth => mirror.anonymous(),
             Some(path) => mirror.authenticating(
@@ -146,7 +129,7 @@ pub(super) fn mirrors(config: &Config) -> Result<Vec<Mirror>, Usage> {
     config.mirrors.iter().map(mirror).collect()
 }
 
-/// The authors and kinds that the relay takes.
+/// The lists of allowed and denied authors and kinds.
 fn lists(config: &Config) -> Lists {
     let policy = &config.policy;
     Lists {
@@ -162,7 +145,7 @@ fn lists(config: &Config) -> Lists {
     }
 }
 
-/// The policies in order: the program is asked last, since it costs the most.
+/// The policies that need a restart to change, in the order in which they run. The plugin is last, as it costs the most.
 pub(super) fn configured(config: &Config) -> Vec<Arc<dyn Policy>> {
     let mut policies: Vec<Arc<dyn Policy>> = Vec::new();
     if let Some(seconds) = config.policy.created_at_behind_secs {

@@ -1,7 +1,8 @@
 //! The port of `serve`. Several processes may listen on one address and share its connections, but only with the same store:
 //! otherwise half of the clients would see another relay.
 //!
-//! A process that listens also holds a mark, whose name has the address and the store. Only Linux shares ports.
+//! A process that listens also holds a *mark* ([`PortMark`]), whose name has the address and the store. A second process
+//! joins the port only if it finds that mark. Only Linux shares ports.
 
 use std::{
     fs, io,
@@ -23,11 +24,13 @@ pub(super) struct Port {
     pub(super) mark: Option<PortMark>,
 }
 
-/// The number of times that another process on the port is asked for, as it may have just begun to listen.
+/// The number of times that the mark of the port's other process is looked for. That process may have just begun to listen.
 const ATTEMPTS: u32 = 10;
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Listens on the address: alone, or beside processes with the same store. `setting` is where the user chooses another.
+/// Listens on the address: alone, or beside processes with the same store.
+///
+/// `setting` is the flag or key with which the user can choose another port, for the error message.
 pub(super) async fn listen(address: SocketAddr, store: &Location, setting: &str) -> anyhow::Result<Port> {
     let listener = match esker_relay::listen(address) {
         Err(Error::Listen { source, .. }) if source.kind() == io::ErrorKind::AddrInUse => {
@@ -39,18 +42,20 @@ pub(super) async fn listen(address: SocketAddr, store: &Location, setting: &str)
     Ok(Port { listener, mark })
 }
 
+/// Listens on a port that is in use, if the process that has it serves the same store.
 async fn join(address: SocketAddr, store: &Location, setting: &str) -> anyhow::Result<TcpListener> {
     anyhow::ensure!(
         IS_LINUX,
         "port {} is in use by another process, and only Linux lets relays share one; choose another port with {setting}",
         address.port()
     );
+
     let prefix = prefix(address, store);
     for _ in 0..ATTEMPTS {
         if prefix.as_ref().is_some_and(|prefix| PortMark::exists(prefix)) {
             return Ok(esker_relay::listen_beside(address)?);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_PAUSE).await;
     }
     Err(anyhow!(
         "port {} is in use by another process, which does not serve this store at this address; choose another port with {setting}",
@@ -58,7 +63,7 @@ async fn join(address: SocketAddr, store: &Location, setting: &str) -> anyhow::R
     ))
 }
 
-/// The begin of the names for this address and store.
+/// The start of the names of the marks for this address and store.
 fn prefix(address: SocketAddr, store: &Location) -> Option<String> {
     Some(format!("esker {address} {} ", store_name(store)?))
 }

@@ -1,4 +1,4 @@
-//! SIGHUP: the relay loads its configuration again, as far as it can while it runs.
+//! SIGHUP: a running relay reloads its configuration. Keys that need a restart keep their values.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,9 @@ use crate::{
     system::Hangups,
 };
 
-/// Begins to listen for the signal, and shows the current configuration to the other relays of the store.
+/// Starts a task that reloads the configuration at each signal. `started` is the configuration at the start.
+///
+/// The task also holds this relay's mark, which tells other processes how open the relay is ([`peers`]).
 pub(super) fn on_hangup(
     started: Config,
     sources: Sources,
@@ -21,6 +23,7 @@ pub(super) fn on_hangup(
     let mut mark = peers::mark(&started, address);
     warn_of_peers(&started);
     warn_of_wide_groups(&started);
+
     tokio::spawn(async move {
         let mut current = started.clone();
         while hangups.recv().await.is_some() {
@@ -31,6 +34,7 @@ pub(super) fn on_hangup(
                     continue;
                 }
             };
+
             let mut configured = policies::rules(&new);
             configured.configured = effective::values(&started, &new);
             if let Err(error) = relay.update(|rules| *rules = configured).await {
@@ -38,7 +42,8 @@ pub(super) fn on_hangup(
                 tracing::error!(%error, "cannot apply the new configuration; keeping the current one");
                 continue;
             }
-            // A new `store` needs a restart, but the new policy is in force.
+
+            // The mark must name the store in use, because a new `store` needs a restart. The new policy is in force already.
             let mut effective = started.clone();
             effective.policy.readers = new.policy.readers;
             effective.policy.writers = new.policy.writers;
@@ -48,6 +53,7 @@ pub(super) fn on_hangup(
                 .clone_from(&new.policy.allowed_authors);
             drop(std::mem::replace(&mut mark, peers::mark(&effective, address)));
             warn_of_peers(&effective);
+
             warn_of_wide_groups(&new);
             report(&started, &current, &new);
             current = new;
@@ -70,9 +76,11 @@ fn warn_of_peers(config: &Config) {
 
 /// Logs what a reload has changed, and what still differs from the configuration that the relay started with.
 fn report(started: &Config, before: &Config, new: &Config) {
-    let (mut changed, mut fixed) = (before.differences(new), started.differences(new));
+    let mut changed = before.differences(new);
     changed.retain(|name| is_reloaded(name));
+    let mut fixed = started.differences(new);
     fixed.retain(|name| !is_reloaded(name));
+
     tracing::info!(changed = changed.join(", "), "the configuration was reloaded");
     if !fixed.is_empty() {
         tracing::warn!(unchanged = fixed.join(", "), "these changes need a restart");

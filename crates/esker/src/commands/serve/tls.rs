@@ -1,4 +1,4 @@
-//! `[tls]`: the certificates of the relays, and their ports (RELAY-130).
+//! `[tls]`: the certificates of the process's relays, and the ports for TLS and plain HTTP (RELAY-130).
 
 use std::{
     io,
@@ -20,14 +20,14 @@ use crate::{config::Config, exit::Usage, outbound, store, system::Hangups};
 pub(super) struct Tls {
     encrypted: Option<Port>,
     plain: Option<Port>,
-    /// One for each relay, in their order.
+    /// The URL and certificate of each relay that serves TLS, the main relay first.
     identities: Vec<Arc<Identity>>,
 }
 
 impl Tls {
-    /// Reads the certificates' files, and listens. A `[[host]]` without `[tls]` takes that of the first relay.
-    pub(super) async fn open(first: &Config, others: &[&Config]) -> anyhow::Result<Self> {
-        if !first.tls.is_on() {
+    /// Reads the certificates' files, and listens. A `[[host]]` without `[tls]` takes that of the main relay.
+    pub(super) async fn open(main: &Config, others: &[&Config]) -> anyhow::Result<Self> {
+        if !main.tls.is_on() {
             if let Some(file) = others
                 .iter()
                 .find(|other| other.tls.is_on())
@@ -41,25 +41,23 @@ impl Tls {
             }
             return Ok(Self::default());
         }
-        let (store, url) = (
-            store::configured(first)?,
-            first.public_url().context("`[tls]` needs `relay.url`")?,
-        );
+
+        let store = store::configured(main)?;
+        let url = main.public_url().context("`[tls]` needs `relay.url`")?;
         let listen = async |address: &str| {
             let resolved = address.to_socket_addrs()?.next().context("it does not resolve")?;
             let setting = "`[tls]`, or remove that table and use a reverse proxy";
-            port::listen(resolved, &store, setting).await.map_err(explain)
+            port::listen(resolved, &store, setting)
+                .await
+                .map_err(explain_privileged_port)
         };
-        let encrypted = listen(
-            &first
-                .tls
-                .listen
-                .clone()
-                .unwrap_or_else(|| everywhere(url.port).to_string()),
-        )
-        .await?;
+
+        let encrypted = match &main.tls.listen {
+            Some(chosen) => listen(chosen).await?,
+            None => listen(&everywhere(url.port).to_string()).await?,
+        };
         let address = encrypted.listener.local_addr()?;
-        let plain = match first.tls.http_listen.as_deref() {
+        let plain = match main.tls.http_listen.as_deref() {
             Some("none") => None,
             Some(chosen) => Some(listen(chosen).await?),
             None if address.port() != 443 => None,
@@ -68,8 +66,9 @@ impl Tls {
                 .inspect_err(|error| tracing::warn!("browsers are not redirected to https://: {error:#}"))
                 .ok(),
         };
+
         let identity = |config: &Config| {
-            let own = if config.tls.is_on() { config } else { first };
+            let own = if config.tls.is_on() { config } else { main };
             let source = match (&own.tls.certificate_file, &own.tls.key_file) {
                 (Some(certificate), Some(key)) => CertificateSource::Files {
                     certificate: certificate.into(),
@@ -78,7 +77,7 @@ impl Tls {
                 _ => CertificateSource::Authority(Authority {
                     directory: own.tls.acme_directory.clone(),
                     email: own.tls.acme_email.clone(),
-                    connector: outbound::of_relay(config, first),
+                    connector: outbound::of_relay(config, main),
                     has_http_port: plain.is_some(),
                 }),
             };
@@ -86,13 +85,14 @@ impl Tls {
             Identity::new(url.ok_or("`[tls]` needs `relay.url`")?, source)
         };
         // An onion address, for example, has no certificate.
-        let served = [first]
+        let served = [main]
             .into_iter()
             .chain(others.iter().copied().filter(|other| Self::serves(other)));
         let identities = served
             .map(identity)
             .collect::<Result<_, String>>()
             .map_err(Usage)?;
+
         tracing::info!(listen = %address, "serving TLS");
         Ok(Self {
             encrypted: Some(encrypted),
@@ -101,6 +101,7 @@ impl Tls {
         })
     }
 
+    /// True if a relay's URL starts with `wss://`.
     fn serves(config: &Config) -> bool {
         config.public_url().is_some_and(|url| url.is_encrypted)
     }
@@ -116,13 +117,16 @@ impl Tls {
         else {
             return builder;
         };
+
         with_probe(
             identity.services().into_iter().fold(builder, Builder::service),
             move || identity.check(),
         )
     }
 
-    /// Hands the ports to the server. Keep the result while it runs.
+    /// Hands the ports to the server, and reloads the certificates on SIGHUP.
+    ///
+    /// Returns the ports' marks, which the caller must keep while the server runs.
     pub(super) fn serve(self, server: &mut Server) -> anyhow::Result<impl Sized + use<>> {
         let Some(encrypted) = self.encrypted else {
             return Ok(None);
@@ -132,6 +136,7 @@ impl Tls {
             server,
             Ports::new(encrypted.listener, plain, self.identities.clone())?,
         );
+
         let mut hangups = Hangups::listen()?;
         tokio::spawn(async move {
             while hangups.recv().await.is_some() {
@@ -153,7 +158,8 @@ fn everywhere(port: u16) -> SocketAddr {
     }
 }
 
-fn explain(error: anyhow::Error) -> anyhow::Error {
+/// Replaces the error for a privileged port by one that names the remedy.
+fn explain_privileged_port(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
         Some(esker_relay::Error::Listen { address, source })
             if source.kind() == io::ErrorKind::PermissionDenied =>

@@ -6,7 +6,8 @@ use serde_json::json;
 
 use crate::{output, store::OpenStore, table};
 
-/// Prints the size and the totals. The JSON also has every field of a relay's.
+/// Prints the store's size and the totals of its queues, streams, locks and schedules. The JSON also has every field that
+/// it has for a relay's store.
 pub(super) async fn print(store: &OpenStore, mut stats: Stats, in_json: bool) -> anyhow::Result<()> {
     let mut totals = Vec::new();
     stats.disk_bytes = store.database().map_or(0, Database::disk_bytes);
@@ -29,6 +30,7 @@ pub(super) async fn print(store: &OpenStore, mut stats: Stats, in_json: bool) ->
             "note: its tables are of an older release, and were not counted; `esker queue list` shows the jobs"
         );
     }
+
     if in_json {
         let mut object = super::to_json(&stats, 0);
         for (name, total) in totals {
@@ -36,6 +38,7 @@ pub(super) async fn print(store: &OpenStore, mut stats: Stats, in_json: bool) ->
         }
         return Ok(output::line(format_args!("{object:#}"))?);
     }
+
     for (name, total) in totals {
         output::line(format_args!("{name:10}{}", table::number(total)))?;
     }

@@ -16,7 +16,7 @@ use crate::{output, progress, table};
 pub(super) struct Report {
     json: bool,
     bar: ProgressBar,
-    /// Events that a dry run has listed as missing here, and at the relay.
+    /// The number of events that a dry run has listed as missing: first here, and second at the other relay.
     missing: [AtomicU64; 2],
 }
 
@@ -29,6 +29,7 @@ impl Report {
         }
     }
 
+    /// Updates the progress bar, or prints a line.
     pub(super) fn show(&self, progress: &Progress<'_>) -> io::Result<()> {
         match progress {
             Progress::Transferred(figures) => {
@@ -56,7 +57,7 @@ impl Report {
         Ok(())
     }
 
-    /// Prints the figures, and the reasons for what was left out. `has_ended` is false after an error.
+    /// Prints the figures, and the reasons for what was left out. `has_ended` is false after an error or an interrupt.
     pub(super) fn finish(
         &self,
         status: &Status,
@@ -111,6 +112,7 @@ impl Report {
         rows.push(("invalid".to_owned(), figures.invalid));
         rows.push(("not sent by the relay".to_owned(), figures.unavailable));
         rows.push(("sent".to_owned(), figures.sent));
+
         rows.extend(figures.refused.iter().map(|(reason, count)| {
             let reason = output::printable(reason);
             (format!("refused by the relay: {reason}"), *count)

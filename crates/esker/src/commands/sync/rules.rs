@@ -1,8 +1,9 @@
-//! The rules that events pass on their way in and out (RELAY-115, 194).
+//! The rules that decide which events a sync may store and send (RELAY-115, 194).
+//!
+//! A sync must not publish what either relay keeps private. A [`Screen`] accepts or refuses each event in one direction.
 
 use std::sync::Arc;
 
-use anyhow::anyhow;
 use esker_events_api::EventStore;
 use esker_events_sync::{
     Screen,
@@ -22,20 +23,26 @@ use crate::{
 const MEMBERS_ONLY: &str =
     "restricted: only members may read this relay; to send its events anyway, add --for-member";
 
-/// The store as the other relay may see it, with the filters for it.
+/// The rules of one sync.
 pub(super) struct SyncRules {
+    /// The store, without what the other relay may not see.
     pub(super) events: Arc<dyn EventStore>,
+    /// The user's filters, adapted to that view of the store.
     pub(super) filters: Vec<Filter>,
+    /// Decides about each downloaded event.
     pub(super) down: Screen,
+    /// Decides about each event before it is sent.
     pub(super) up: Screen,
+    /// Decides which downloaded replies are hidden, and which events of private rooms are declined.
     pub(super) hold_rule: Option<HoldRule>,
 }
 
+/// A screen that gives every event the same answer.
 fn always(answer: Result<(), String>) -> Screen {
     Arc::new(move |_| Box::pin(std::future::ready(answer.clone())))
 }
 
-/// Lets all events in, and warns of those that the other relay keeps from strangers (RELAY-83).
+/// A screen that accepts all events, and warns of those that the other relay keeps from strangers (RELAY-83).
 fn warning(privacy: Privacy) -> Screen {
     let privacy = Mutex::new(privacy);
     Arc::new(move |event| {
@@ -80,19 +87,19 @@ impl SyncRules {
 
         if (sends || !args.dry_run) && administration::has_rooms(config, &*rules.events).await? {
             store.close().await;
-            let relay;
             let access = if only_reads {
                 Access::Inspect
             } else {
                 Access::Change
             };
+            let relay;
             (store, relay) = administration::open_for(config, access).await?;
+
             rules.events = Arc::clone(store.events());
-            rules.down = relay.screen().await.map_err(|error| anyhow!(error))?;
+            rules.down = relay.screen().await?;
             rules.hold_rule = Some(relay.hold_rule(args.include_private));
             if sends {
-                let view = relay.public_view(rules.filters).await;
-                (rules.events, rules.filters) = view.map_err(|error| anyhow!(error))?;
+                (rules.events, rules.filters) = relay.public_view(rules.filters).await?;
                 eprintln!("note: only what a stranger may read of the rooms is sent");
             }
         } else if has_key && !only_reads && !args.include_private && !limits_readers(config).await? {

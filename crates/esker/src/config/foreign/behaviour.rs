@@ -2,9 +2,9 @@
 
 use esker_relay::internal::Url;
 
-use super::{Entry, Origin, PRIVATE, Translator, mappings::STRFRY};
+use super::{Entry, Origin, PRIVATE_KINDS_KEY, Translator, mappings::STRFRY};
 
-/// The differences from both relays.
+/// The ways in which Esker differs from both relays.
 const ALWAYS: [&str; 2] = [
     "Esker carries out requests to vanish (NIP-62), also those among the events that you import, and answers searches (NIP-50)",
     "Esker has further limits, such as `limits.connections_per_ip`, `limits.idle_timeout_ms` and `events.query_secs`",
@@ -40,7 +40,7 @@ impl Translator<'_> {
     /// Lists what follows from the relay's URL, on which Esker depends more than the other relays do.
     pub(super) fn check_url(&mut self) {
         let Some(url) = Url::websocket(self.values.text("relay.url")) else {
-            let effect = match self.values.text(PRIVATE) {
+            let effect = match self.values.text(PRIVATE_KINDS_KEY) {
                 "" => String::new(),
                 kinds => format!(", so no recipient can read private messages (kinds {kinds})"),
             };
@@ -62,6 +62,7 @@ impl Translator<'_> {
         }
     }
 
+    /// Lists a difference that concerns the whole file.
     fn list(&mut self, difference: &str) {
         let line = format!("{}: {difference}", self.path.display());
         self.differences.0.push(line);

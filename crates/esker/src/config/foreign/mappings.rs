@@ -7,21 +7,21 @@ pub(super) enum Mapping {
     Key(&'static str),
     /// Its valid entries are the list in this key.
     List(&'static str),
-    /// The same for a list of what is allowed. If it has none, the other key gets this value.
+    /// Like `List`, for a list of what is allowed. If it has no valid entry, the second key gets the given value.
     Allowed(&'static str, (&'static str, &'static str)),
     /// It is the limit in this key, multiplied by so many thousandths.
     Limit(&'static str, i64),
-    /// The same, but 0 is no limit.
+    /// Like `Limit`, but 0 means no limit.
     OptionalLimit(&'static str, i64),
     /// The header in which a proxy names its client.
     ProxyHeader,
-    /// It gives this key a value if it is off, or if it is on.
+    /// It gives this key the first value if it is off, and the second if it is on.
     Switch(&'static str, Option<&'static str>, Option<&'static str>),
     /// A restriction on writers that Esker lacks.
     WriteRestriction,
     /// It only has a remark.
     Remark,
-    /// It is one of [`Relay::dependent`].
+    /// It is one of [`ForeignRelay::dependent`].
     Dependent,
     /// Esker needs no such setting.
     Nothing,
@@ -31,17 +31,19 @@ use Mapping::{
     Allowed, Key, Limit, List, Nothing, OptionalLimit, ProxyHeader, Remark, Switch, WriteRestriction,
 };
 
+/// The factor of a limit whose unit is the same in both relays. Factors are in thousandths.
 const SAME: i64 = 1_000;
+/// The factor from seconds to milliseconds.
 const TO_MS: i64 = 1_000 * SAME;
 
 /// The settings of another relay.
-pub(super) struct Relay {
+pub(super) struct ForeignRelay {
     pub(super) name: &'static str,
     /// A name that ends with a dot stands for a whole section.
     mappings: &'static [(&'static str, Mapping)],
     /// Its other settings and sections, which have no equivalent.
     others: &'static [&'static str],
-    /// Its address, its port and its operator's key, which depend on other values.
+    /// The settings with its address, its port and its operator's key. Their translation depends on other values.
     pub(super) dependent: [&'static str; 3],
     /// The setting with its public URL.
     pub(super) url: &'static str,
@@ -55,11 +57,11 @@ pub(super) struct Relay {
     pub(super) always: &'static [&'static str],
     /// The sections whose values count only with `enabled = true`.
     pub(super) optional: &'static [&'static str],
-    /// The differences to list for a value: always, or if it is on or off.
+    /// The differences to list for a setting: always (`None`), or only if it is on (`Some(true)`) or off.
     pub(super) remarks: &'static [(&'static str, Option<bool>, &'static str)],
 }
 
-impl Relay {
+impl ForeignRelay {
     /// Returns `true` if this relay has a setting of this name.
     pub(super) fn has(&self, name: &str) -> bool {
         self.mapping_of(name).is_some() || self.others.iter().any(|known| is_named(known, name))
@@ -77,7 +79,7 @@ fn is_named(known: &str, name: &str) -> bool {
     known == name || known.ends_with('.') && name.starts_with(known)
 }
 
-pub(super) static STRFRY: Relay = Relay {
+pub(super) static STRFRY: ForeignRelay = ForeignRelay {
     name: "strfry",
     mappings: &[
         ("relay.info.name", Key("relay.name")),
@@ -219,7 +221,7 @@ pub(super) static STRFRY: Relay = Relay {
     ],
 };
 
-pub(super) static NOSTR_RS_RELAY: Relay = Relay {
+pub(super) static NOSTR_RS_RELAY: ForeignRelay = ForeignRelay {
     name: "nostr-rs-relay",
     mappings: &[
         ("info.relay_url", Key("relay.url")),

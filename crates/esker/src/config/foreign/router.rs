@@ -1,4 +1,4 @@
-//! The streams of strfry's router, as mirrors.
+//! Translates the streams of strfry's router to mirrors.
 
 use serde_json::Value as Json;
 
@@ -26,33 +26,38 @@ impl Translator<'_> {
                 None if matches!(&*entry.name, "connectionTimeout" | "verbose") => {
                     self.unneeded.push(entry.name.clone());
                 }
-                _ => self.differ(entry, "has no equivalent"),
+                _ => self.list_difference(entry, "has no equivalent"),
             }
         }
     }
 
+    /// Adds a mirror for each URL of a stream.
     fn translate_stream(&mut self, entries: &[Entry], stream: &str, urls: &Entry) {
         let Some(table) = TABLES.iter().find(|table| table.name == "mirror") else {
             return;
         };
-        let (mut mirror, problems) = (Values::of(table.keys), self.differences.0.len());
+
+        let mut mirror = Values::of(&table.keys);
+        let earlier_differences = self.differences.0.len();
         // The router never authenticates.
         mirror.set_text("auth", "false", self.origin(urls), &mut self.differences);
         for (field, key) in FIELDS {
             let name = format!("streams.{stream}.{field}");
             if let Some(mut entry) = entries.iter().rfind(|entry| entry.name == name).cloned() {
-                // The router sets its own.
+                // The router ignores a filter's `limit`, and sets its own.
                 entry.value.as_object_mut().map(|filter| filter.remove("limit"));
                 mirror.set_text(key, &entry.text(), self.origin(&entry), &mut self.differences);
             }
         }
+
         // Without its filter or its direction, a mirror would transfer more than the stream did.
-        if self.differences.0.len() > problems {
-            return self.differ(
+        if self.differences.0.len() > earlier_differences {
+            return self.list_difference(
                 urls,
                 "is left out, because its stream has a value that Esker does not accept",
             );
         }
+
         for url in urls
             .value
             .as_array()
@@ -69,7 +74,8 @@ impl Translator<'_> {
                 self.values.tables.push((table.name, mirror));
             }
         }
-        self.differ(
+
+        self.list_difference(
             urls,
             "also transfers older events, unlike the router; to prevent that, add `since` to the filter",
         );

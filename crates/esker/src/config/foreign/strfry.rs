@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use super::Entry;
 
-/// The most blocks and lists within each other.
+/// The deepest nesting of blocks and lists.
 const DEPTH_MAX: usize = 32;
 
 /// A line, and the reason why the text cannot be read there.
@@ -17,6 +17,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, Error> {
         line: 1,
         depth: 0,
     };
+
     let is_enclosed = parser.take("{")?;
     let entries = parser.members(is_enclosed)?;
     parser.skip()?;
@@ -37,16 +38,13 @@ impl<'t> Parser<'t> {
     /// The members of a block, up to its `}` or to the end of the text.
     fn members(&mut self, is_enclosed: bool) -> Result<Vec<Entry>, Error> {
         let mut entries = Vec::new();
-        while !(if is_enclosed {
-            self.take("}")?
-        } else {
-            self.skip().map(|()| self.rest.is_empty())?
-        }) {
+        while !self.ends_block(is_enclosed)? {
             let line = self.line;
             let name = match self.string()? {
                 Some(name) => name,
                 None => self.word()?.to_owned(),
             };
+
             let is_assigned = self.take("=")? || self.take(":")?;
             if name != "filter" && self.take("{")? {
                 let inner = self.nested(|parser| parser.members(true))?.into_iter();
@@ -65,6 +63,16 @@ impl<'t> Parser<'t> {
         Ok(entries)
     }
 
+    /// Returns `true` at the end of a block, and consumes its `}` if it has one.
+    fn ends_block(&mut self, is_enclosed: bool) -> Result<bool, Error> {
+        if is_enclosed {
+            return self.take("}");
+        }
+        self.skip()?;
+        Ok(self.rest.is_empty())
+    }
+
+    /// Calls `read` one level deeper, unless the text is nested too deeply.
     fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         if self.depth == DEPTH_MAX {
             return Err((self.line, "it is nested more than 32 levels deep"));
@@ -75,6 +83,7 @@ impl<'t> Parser<'t> {
         value
     }
 
+    /// Reads an object, a list, a number, a boolean, or texts that are joined with `+`.
     fn value(&mut self) -> Result<Json, Error> {
         if self.take("{")? {
             let members = self.nested(|parser| parser.members(true))?;
@@ -85,6 +94,7 @@ impl<'t> Parser<'t> {
                     .collect(),
             ));
         }
+
         if self.take("[")? {
             let mut values = Vec::new();
             while !self.take("]")? {
@@ -92,6 +102,7 @@ impl<'t> Parser<'t> {
             }
             return Ok(values.into());
         }
+
         let Some(mut text) = self.string()? else {
             let word = self.word()?;
             let hexadecimal = word
@@ -108,6 +119,7 @@ impl<'t> Parser<'t> {
         Ok(text.into())
     }
 
+    /// Reads a name or a value that has no quotes.
     fn word(&mut self) -> Result<&'t str, Error> {
         let is_part = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
         match self
@@ -129,6 +141,7 @@ impl<'t> Parser<'t> {
     fn string(&mut self) -> Result<Option<String>, Error> {
         self.skip()?;
         let unclosed = (self.line, "a text has no closing quote");
+
         if let Some(quotes) = ["\"\"\"", "'''"]
             .into_iter()
             .find(|quotes| self.rest.starts_with(quotes))
@@ -142,6 +155,7 @@ impl<'t> Parser<'t> {
                     .to_owned(),
             ));
         }
+
         let Some(quote) = self
             .rest
             .chars()
@@ -150,7 +164,10 @@ impl<'t> Parser<'t> {
         else {
             return Ok(None);
         };
-        let (mut units, mut letters) = (Vec::new(), self.rest[1..].chars());
+
+        // The text is collected as UTF-16, because two `\u` escapes may form one character.
+        let mut units = Vec::new();
+        let mut letters = self.rest[1..].chars();
         loop {
             match letters.next().filter(|letter| *letter != '\n').ok_or(unclosed)? {
                 '\\' => units.extend(
@@ -167,10 +184,11 @@ impl<'t> Parser<'t> {
             .map_err(|_| (self.line, "a text has half of a surrogate pair"))
     }
 
-    fn take(&mut self, sign: &str) -> Result<bool, Error> {
+    /// Consumes a token if it is next, and returns whether it was.
+    fn take(&mut self, token: &str) -> Result<bool, Error> {
         self.skip()?;
-        let is_next = self.rest.starts_with(sign);
-        self.advance(if is_next { sign.len() } else { 0 });
+        let is_next = self.rest.starts_with(token);
+        self.advance(if is_next { token.len() } else { 0 });
         Ok(is_next)
     }
 
@@ -192,6 +210,7 @@ impl<'t> Parser<'t> {
         }
     }
 
+    /// Consumes `length` bytes, counts their lines, and returns them.
     fn advance(&mut self, length: usize) -> &'t str {
         let (passed, rest) = self.rest.split_at(length);
         self.rest = rest;

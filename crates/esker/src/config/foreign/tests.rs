@@ -138,6 +138,135 @@ fn relay_226_the_behaviour_that_a_file_leaves_out_is_kept_or_listed() {
     }
 }
 
+/// Asserts that a file gives exactly these keys and values, and one difference for each of these parts.
+fn assert_result(text: &str, settings: &[&str], parts: &[&str]) {
+    let (config, differences) = translated(text);
+    let setting = |key| format!("{key} = {}", config.values.setting(key).value);
+    assert_eq!(config.chosen().map(setting).collect::<Vec<_>>(), settings);
+
+    for part in parts {
+        assert_eq!(differences.matches(part).count(), 1, "{part}: {differences}");
+    }
+    assert_eq!(differences.lines().count(), parts.len(), "{differences}");
+}
+
+#[test]
+fn relay_226_every_default_of_strfry_is_kept_or_listed() {
+    assert_result(
+        "relay { auth { serviceUrl = 'wss://a.example' } }",
+        &[
+            r#"listen = "127.0.0.1:7777""#,
+            r#"relay.url = "wss://a.example""#,
+            "policy.auth_on_demand = true",
+            "policy.eose_hints = false",
+            "policy.created_at_behind_secs = 94608000",
+            "limits.message_bytes = 131072",
+            "limits.event_bytes = 65536",
+            "limits.event_tags = 2000",
+            "limits.subscriptions = 200",
+            "limits.filters = 200",
+            "limits.limit_max = 500",
+            "limits.limit_default = 500",
+            "limits.limit_extra = 0",
+            "limits.outbound_bytes = 33554432",
+        ],
+        &[
+            "`events.maxTagValSize = 1024` has no",
+            "`relay.maxTagsPerFilter = 3` has no",
+            "`relay.maxFilterLimitCount = 1000000` has no",
+            "`events.rejectEphemeralEventsOlderThanSeconds = 60` has no",
+            "`events.ephemeralEventsLifetimeSeconds = 300` has no",
+            "without `relay.auth.restrictedReadKinds`",
+            "strfry accepts clients at any path",
+            "requests to vanish",
+            "further limits",
+        ],
+    );
+    check(
+        "relay { filterValidation { enabled = true } } | limits.filters = 3 | maxKindsPerFilter = 3` has no",
+    );
+}
+
+#[test]
+fn relay_226_every_default_of_nostr_rs_relay_is_kept_or_listed() {
+    assert_result(
+        "info.relay_url = 'wss://a.example'",
+        &[
+            r#"listen = "0.0.0.0:8080""#,
+            r#"relay.url = "wss://a.example""#,
+            "policy.auth_on_demand = true",
+            "policy.eose_hints = false",
+            "limits.message_bytes = 262144",
+            "limits.event_bytes = 262144",
+            "limits.limit_extra = 0",
+        ],
+        &[
+            "lets other machines connect",
+            "when a request needs a key",
+            "without `authorization.nip42_dms`",
+            "without `options.reject_future_seconds`",
+            "returns all matches",
+            "protected events",
+            "requests to vanish",
+            "further limits",
+        ],
+    );
+
+    check("limits.max_ws_message_bytes = 1000000 | limits.event_bytes = 262144 |");
+
+    // Each of the two settings ends only its own line.
+    check(
+        r"
+        authorization.nip42_dms = true | limits.limit_extra = 0 | without `options.reject_future_seconds`
+        options.reject_future_seconds = 60 | limits.created_at_ahead_secs = 60 | without `authorization.nip42_dms`
+    ",
+    );
+    let (_, differences) = translated("authorization.nip42_auth = true");
+    assert!(
+        !differences.contains("when a request needs a key"),
+        "{differences}"
+    );
+}
+
+#[test]
+fn relay_226_private_messages_are_opened_only_by_their_own_setting_and_each_kind_is_listed() {
+    check(
+        r#"
+        relay { auth { enabled = false } } | events.private_kinds = "4,1059,21059" | clients can always authenticate
+        authorization.nip42_auth = false | events.private_kinds = "4,1059,21059" | serves private messages to everybody
+        relay { auth { restrictedReadKinds = "" } } | events.private_kinds = "" | messages of kind 4;
+        relay { auth { restrictedReadKinds = "" } } | events.private_kinds = "" | messages of kind 1059;
+        relay { auth { restrictedReadKinds = "1059" } } | events.private_kinds = "1059" | messages of kind 4;
+        authorization.nip42_dms = false | events.private_kinds = "" | messages of kind 1059;
+    "#,
+    );
+}
+
+#[test]
+fn relay_227_the_url_is_checked_in_the_file_of_any_relay_but_not_of_the_router() {
+    check(
+        r#"
+        network.port = 1 | relay.url = "" | `relay.url` is not set
+        info.relay_url = "https://a.example" | relay.url = "" | Until you set it to the relay's public URL
+        info.name = "a" | relay.url = "" | private messages (kinds 4,1059,21059)
+        relay { auth { restrictedReadKinds = "1059" } } | relay.url = "" | private messages (kinds 1059)
+        relay { auth { serviceUrl = "wss://a.example/n" } } | relay.url = "wss://a.example/n" | forward that path
+        info.relay_url = "ws://nostr.example.com" | relay.url = "ws://nostr.example.com" | placeholder
+        info.relay_url = "wss://nostr.example.com/n" | relay.url = "wss://nostr.example.com/n" | placeholder
+        info.relay_url = "wss://nostr.example.com/n" | relay.url = "wss://nostr.example.com/n" | forward that path
+    "#,
+    );
+
+    for text in [
+        "info.relay_url = 'wss://my-nostr.example.com'",
+        "info.relay_url = 'wss://nostr.example.com.au'",
+        "streams { a { dir = 'down', urls = ['wss://a.example'] } }",
+    ] {
+        let (_, differences) = translated(text);
+        assert!(!differences.contains("`relay.url`"), "{differences}");
+    }
+}
+
 #[test]
 fn relay_227_a_missing_or_doubtful_url_is_listed_with_its_effect() {
     check(

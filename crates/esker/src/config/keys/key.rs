@@ -1,4 +1,4 @@
-//! The parts of a configuration key.
+//! The parts of a configuration key, and a constructor for each kind of key.
 
 /// One key of the configuration.
 #[derive(Debug, Clone)]
@@ -49,10 +49,10 @@ pub(crate) enum Kind {
     Bool,
 }
 
-/// What else a file may have in place of a text.
+/// The TOML values that a file may have in place of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// Nothing.
+    /// None: it must be a text.
     Plain,
     /// An array of its entries, or one number.
     List,

@@ -1,4 +1,4 @@
-//! The keys of `[limits]`. Their fields and defaults are those of `esker_relay::Limits`.
+//! The keys of `[limits]`. Their fields and defaults are those of `esker_relay::Limits`, so they need no `section!`.
 
 use super::{Key, U32, integer};
 
