@@ -132,6 +132,24 @@ fn the_filter_rules_of_strfry_are_translated_only_if_they_are_enabled() {
 }
 
 #[test]
+fn relay_226_the_text_and_the_json_have_the_same_differences_and_the_kept_behaviour() {
+    let folder = Folder::new();
+    folder.write("old.conf", "relay { port = 7777 }");
+
+    let text = folder.run(&["import-config", "old.conf"]);
+    let json = folder.json(&["import-config", "old.conf"]);
+
+    let differences: Vec<_> = text.stderr.lines().collect();
+    assert_eq!(json["differences"], serde_json::json!(differences));
+    assert!(
+        text.stderr.contains("no recipient can read private messages"),
+        "{text:?}"
+    );
+    assert!(text.stdout.contains("eose_hints = false"), "{text:?}");
+    assert_eq!(json["config"]["policy.eose_hints"]["value"], false);
+}
+
+#[test]
 fn rel_02_a_deprecated_key_works_and_warns() {
     let folder = Folder::new();
     folder.write("esker.toml", "[sqlite]\nreader_cache_kib = 300\n");

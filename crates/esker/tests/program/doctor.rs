@@ -316,6 +316,22 @@ async fn relay_78_postgres_is_checked_without_creating_a_store() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn db_37_the_advised_start_creates_a_missing_store() {
+    let folder = Folder::new();
+    let database = Database::new();
+    folder.write(
+        "esker.toml",
+        format!("store = '{}'\nlisten = '127.0.0.1:0'", database.url()),
+    );
+    examine(&folder, &[]).has("store", "warning", "`esker serve` creates it");
+
+    assert!(Relay::start(&folder, &[]).stop().success());
+
+    assert_eq!(examine(&folder, &[]).statuses(&["store"]), "ok");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn relay_78_missing_rights_are_named_by_the_doctor_and_the_relay() {
     let (server, folder) = (
         esker_testing::postgres::Server::start_with("", &[]),

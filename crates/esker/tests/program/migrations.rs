@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     releases::database_of,
-    support::{Folder, words},
+    support::{Folder, lines, note, words},
 };
 
 fn assert_not_migrated(folder: &Folder, url: &str) {
@@ -102,6 +102,48 @@ fn db_37_the_advised_migration_creates_an_event_store() {
     folder.ok(&words(&command)[1..]);
 
     folder.ok(&import);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn db_37_the_doctors_migration_lets_another_role_use_a_new_relay_store() {
+    let folder = Folder::new();
+    let server = Server::start();
+    server.ask("CREATE ROLE app LOGIN");
+    let app = server.admin().replacen("postgres@", "app@", 1) + "?migrate=false";
+    folder.write("esker.toml", format!("store = '{app}'\nlisten = '127.0.0.1:0'"));
+    folder.write("in.jsonl", lines(&[note(1, 1_700_000_000, "hello")]));
+
+    let report = folder.run(&["doctor"]).stdout;
+    let quoted = |start| {
+        report
+            .split('`')
+            .find(|part| part.starts_with(start))
+            .expect(&report)
+    };
+    let command = ["esker migrate", "--grant", "--events"].map(quoted).join(" ");
+    let command = command
+        .replace("OWNER_URL", &server.admin())
+        .replace("ROLE", "app");
+    folder.ok(&words(&command)[1..]);
+
+    folder.ok(&["import", "in.jsonl"]);
+    folder.ok(&["ban", "--kind", "7"]);
+    assert_eq!(folder.ok(&["count"]).trim(), "1");
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn db_37_the_migration_that_check_advises_upgrades_a_job_database() {
+    let folder = Folder::new();
+    let database = database_of("7176708").await;
+    folder.write("esker.toml", format!("store = '{}'", database.url()));
+
+    let error = folder.run(&["check"]).stderr;
+    let command = error.split('`').nth(1).expect(&error);
+    folder.ok(&words(command)[1..]);
+
+    folder.ok(&["check"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
