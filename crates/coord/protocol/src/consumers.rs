@@ -1,7 +1,10 @@
 //! Passes a consumer's batches to a program (WORK-60), and handles the requests that move a consumer.
 //!
 //! A batch travels as a job, so a package runs it with the middleware, timeouts and error hooks of its tasks. The
-//! lock, the retries and the narrowing belong to the runtime's `Consumer`.
+//! runtime's `Consumer` holds the consumer's lock, retries a failed batch, and narrows it down to the failing event.
+//!
+//! The batches of one consumer do not overlap in a worker: a batch waits until the program has ended a cancelled
+//! run, for at most [`CANCELLED_RUN_TIMEOUT`].
 
 use std::{cell::Cell, future::pending, sync::Arc, time::Duration};
 
@@ -17,7 +20,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    failures::{Cause, FailedBatch, ReportSender},
+    failures::{FailedBatch, ReportSender, ReportedCause},
     link::{Link, OnHang, Parsed, RunChannel},
     messages::{CancelReason, Outgoing, RunMessage, to_json},
     options::{QueueSpec, ceil_seconds, duration},
@@ -27,7 +30,8 @@ use super::{
 /// The time in which a program can say where a handler was at its timeout.
 const STACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest wait for a cancelled run. Esker kills its process sooner, unless that is the app's own or has threads.
+/// The longest wait for the end of a cancelled run. Esker kills the run's process sooner, unless it is the app's own
+/// process or runs jobs on threads.
 const CANCELLED_RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Inbox = mpsc::UnboundedReceiver<Parsed<RunMessage>>;
@@ -97,7 +101,7 @@ pub(super) struct Seek {
 }
 
 impl Seek {
-    /// A mistyped name must not add a consumer, which would hold back each trim.
+    /// Returns the previous offset. A mistyped name must not add a consumer, which would hold back each trim.
     pub(super) async fn run(&self, store: &Store) -> anyhow::Result<i64> {
         let stored = engine(store).consumer(Name::new(&self.stream)?, LocalName::new(&self.consumer)?);
         anyhow::ensure!(
@@ -106,10 +110,9 @@ impl Seek {
             self.stream,
             self.consumer
         );
-        Ok(store
-            .stream(&self.stream)?
-            .seek(&self.consumer, self.offset)
-            .await?)
+
+        let stream = store.stream(&self.stream)?;
+        Ok(stream.seek(&self.consumer, self.offset).await?)
     }
 }
 
@@ -127,9 +130,9 @@ pub(super) struct BatchForwarder<'a, F> {
     reports: Option<&'a ReportSender>,
     on_hang: OnHang,
     stop: CancellationToken,
-    /// The messages of a cancelled run. They end when the program has ended it.
+    /// The inbox of the previous run. It closes when the program has ended that run.
     cancelled_run: Cell<Option<Inbox>>,
-    /// What the report of the last run needs, if that has failed.
+    /// The details for the report, if the previous run has failed.
     last_run: Cell<Option<FailedBatch>>,
 }
 
@@ -154,8 +157,11 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
 
     /// Waits until the program has ended the last run, so that batches do not overlap in a worker.
     async fn wait_for_cancelled_run(&self) {
-        let mut kept = KeepInbox(&self.cancelled_run, self.cancelled_run.take());
-        while let Some(inbox) = &mut kept.1
+        let mut guard = InboxGuard {
+            home: &self.cancelled_run,
+            receiver: self.cancelled_run.take(),
+        };
+        while let Some(inbox) = &mut guard.receiver
             && inbox.recv().await.is_some()
         {}
     }
@@ -180,7 +186,10 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
 
         BatchRun {
             channel,
-            inbox: KeepInbox(&self.cancelled_run, Some(inbox)),
+            inbox: InboxGuard {
+                home: &self.cancelled_run,
+                receiver: Some(inbox),
+            },
             stack: None,
         }
     }
@@ -189,6 +198,7 @@ impl<'a, F: AsyncFn() -> Arc<Link>> BatchForwarder<'a, F> {
 impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
     async fn handle(&self, batch: EventBatch) -> Result<(), JobError> {
         self.last_run.set(None);
+
         let ready = async {
             let _hangs = timeout(CANCELLED_RUN_TIMEOUT, self.wait_for_cancelled_run()).await;
             (self.next_program)().await
@@ -207,7 +217,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
             Err(_) => {
                 run.channel.cancel(|| CancelReason::Timeout);
                 let _goes_on = timeout(STACK_TIMEOUT, run.end(&CancellationToken::new())).await;
-                (Cause::Timeout, JobError::retry(TIMED_OUT))
+                (ReportedCause::Timeout, JobError::retry(TIMED_OUT))
             }
         };
 
@@ -221,7 +231,7 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
 
     fn report(&self, failure: ConsumerFailure) {
         let run = self.last_run.take().unwrap_or(FailedBatch {
-            cause: Cause::Esker,
+            cause: ReportedCause::Esker,
             stack: None,
             origin: None,
         });
@@ -229,32 +239,35 @@ impl<F: AsyncFn() -> Arc<Link>> BatchHandler for BatchForwarder<'_, F> {
     }
 }
 
-/// Puts a run's messages back when it is dropped, so that the next batch can wait for their end.
-struct KeepInbox<'a>(&'a Cell<Option<Inbox>>, Option<Inbox>);
+/// Puts a run's inbox into `home` when it is dropped, so that the next batch can wait for the end of that run.
+struct InboxGuard<'a> {
+    home: &'a Cell<Option<Inbox>>,
+    receiver: Option<Inbox>,
+}
 
-impl Drop for KeepInbox<'_> {
+impl Drop for InboxGuard<'_> {
     fn drop(&mut self) {
-        self.0.set(self.1.take());
+        self.home.set(self.receiver.take());
     }
 }
 
 /// One batch in a program. Dropping this cancels the run, unless it has ended.
 struct BatchRun<'a> {
     channel: RunChannel,
-    inbox: KeepInbox<'a>,
+    inbox: InboxGuard<'a>,
     /// Where the handler was at its timeout.
     stack: Option<String>,
 }
 
 impl BatchRun<'_> {
     /// Waits for the message that ends the run, and tells the program of a stop meanwhile.
-    async fn end(&mut self, stop: &CancellationToken) -> Result<(), (Cause, JobError)> {
+    async fn end(&mut self, stop: &CancellationToken) -> Result<(), (ReportedCause, JobError)> {
         let Self {
             channel,
             inbox,
             stack,
         } = self;
-        let inbox = inbox.1.as_mut().expect("it is taken only at the drop");
+        let inbox = inbox.receiver.as_mut().expect("it is taken only at the drop");
 
         let reading = async {
             loop {
@@ -270,7 +283,7 @@ impl BatchRun<'_> {
                         | RunMessage::ResultWaitEnded { .. },
                     )) => continue,
                     Some(Ok(message)) => error_of(message),
-                    Some(Err(reason)) => (Cause::Esker, JobError::retry(reason)),
+                    Some(Err(reason)) => (ReportedCause::Esker, JobError::retry(reason)),
                     None => lost_process(&channel.link),
                 };
                 return Err(error);
@@ -297,7 +310,7 @@ impl Drop for BatchRun<'_> {
 }
 
 /// A consumer never gives up, so each kind of failure is a retry.
-fn error_of(message: RunMessage) -> (Cause, JobError) {
+fn error_of(message: RunMessage) -> (ReportedCause, JobError) {
     let error = match message {
         RunMessage::Retry {
             error,
@@ -312,21 +325,22 @@ fn error_of(message: RunMessage) -> (Cause, JobError) {
         _ => {
             let error =
                 "a consumer cannot use the calls of a job, such as steps; enqueue a job for that work";
-            return (Cause::Esker, JobError::retry(error));
+            return (ReportedCause::Esker, JobError::retry(error));
         }
     };
-    (Cause::Handler, error)
+    (ReportedCause::Handler, error)
 }
 
-fn lost_process(link: &Link) -> (Cause, JobError) {
-    // Esker has killed the process because another run was stuck, so this is no failure of the consumer.
+/// The error of a batch whose process has ended during the run.
+fn lost_process(link: &Link) -> (ReportedCause, JobError) {
+    // Esker has killed the process because another run was stuck, so this consumer has not failed.
     if link.is_stuck.is_cancelled() {
-        return (Cause::Esker, JobError::release());
+        return (ReportedCause::Esker, JobError::release());
     }
 
     let how = link.ending().unwrap_or_default();
     (
-        Cause::Crash,
+        ReportedCause::Crash,
         JobError::retry(format!("the worker's process ended: {how}")),
     )
 }

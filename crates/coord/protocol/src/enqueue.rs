@@ -13,6 +13,7 @@ use super::{
     options::JobOptions,
 };
 
+/// The requests `enqueue` and `enqueue_or_find`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SingleJob {
@@ -35,6 +36,7 @@ impl SingleJob {
     }
 }
 
+/// The request `enqueue_jobs`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Batch {
@@ -52,8 +54,8 @@ impl Batch {
 
         let mut jobs = Vec::with_capacity(self.payloads.len());
         for (payload, options) in self.payloads.iter().zip(all_options.iter().cycle()) {
-            let of_queue = options.queue(store, &self.queue)?.options();
-            jobs.extend(FullJob::batch([options.job(payload)?], of_queue)?);
+            let queue_options = options.queue(store, &self.queue)?.options();
+            jobs.extend(FullJob::batch([options.job(payload)?], queue_options)?);
         }
 
         if jobs.is_empty() {

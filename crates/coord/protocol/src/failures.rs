@@ -1,4 +1,11 @@
-//! Reports each failed run to the app after the failure is stored (WORK-16), and each job that dies without a run (CJ-46).
+//! Reports failures to the app's log and error hooks: each failed run (WORK-16), each failed batch (WORK-61), and
+//! each job that dies without a run (CJ-46).
+//!
+//! - A job's failure is reported only after Esker has tried to store it, so the report can say whether the job is
+//!   dead, will be retried, or was lost to another worker.
+//! - A report goes first to the process of its run, which has the handler's exception. That process cannot retire
+//!   until then.
+//! - No report is lost silently: one that reaches no process goes to Esker's own log.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -20,11 +27,12 @@ use super::{
 /// The longest wait for a program to confirm a report.
 const CONFIRM_TIMEOUT: Duration = Duration::from_mins(1);
 
-pub(super) type ReportSender = mpsc::UnboundedSender<Report>;
+pub(super) type ReportSender = mpsc::UnboundedSender<FailureReport>;
 
+/// The field `cause` of a report.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Cause {
+pub(super) enum ReportedCause {
     Handler,
     Timeout,
     Crash,
@@ -33,13 +41,13 @@ pub(super) enum Cause {
 
 /// The message `failed`.
 #[derive(Serialize)]
-pub(super) struct Failure {
+pub(super) struct FailedMessage {
     id: i64,
     queue: String,
     attempt: i64,
     max_attempts: i64,
     state: &'static str,
-    cause: Cause,
+    cause: ReportedCause,
     error: String,
     stack: Option<String>,
     trace_context: Option<String>,
@@ -59,7 +67,7 @@ pub(super) struct RunObserver {
     run: u64,
     reports: ReportSender,
     /// The cause and the error, if the program has failed the run or died.
-    seen: OnceLock<(Cause, String)>,
+    program_error: OnceLock<(ReportedCause, String)>,
     stack: OnceLock<String>,
     stored: OnceLock<JobFailure>,
 }
@@ -76,7 +84,7 @@ impl RunObserver {
             process: channel.link.keep_in_use(),
             run: channel.run,
             reports: reports.clone(),
-            seen: OnceLock::new(),
+            program_error: OnceLock::new(),
             stack: OnceLock::new(),
             stored: OnceLock::new(),
         });
@@ -84,8 +92,8 @@ impl RunObserver {
         observer
     }
 
-    pub(super) fn note_error(&self, cause: Cause, error: &str) {
-        self.seen.get_or_init(|| (cause, error.to_owned()));
+    pub(super) fn note_error(&self, cause: ReportedCause, error: &str) {
+        self.program_error.get_or_init(|| (cause, error.to_owned()));
     }
 
     pub(super) fn note_stack(&self, stack: &str) {
@@ -101,21 +109,21 @@ impl FailureObserver for RunObserver {
 
 impl Drop for RunObserver {
     fn drop(&mut self) {
-        let (state, attempt, cause, error) = match (self.stored.take(), self.seen.take()) {
+        let (state, attempt, cause, error) = match (self.stored.take(), self.program_error.take()) {
             (None, None) => return,
             (None, Some((cause, error))) => ("lost", self.attempt, cause, error),
-            (Some(stored), seen) => {
-                let cause = match seen {
-                    _ if stored.cause == FailureCause::Timeout => Cause::Timeout,
+            (Some(stored), program_error) => {
+                let cause = match program_error {
+                    _ if stored.cause == FailureCause::Timeout => ReportedCause::Timeout,
                     Some((cause, _)) => cause,
-                    None => Cause::Esker,
+                    None => ReportedCause::Esker,
                 };
                 let state = if stored.is_dead { "dead" } else { "retrying" };
                 (state, stored.attempt, cause, stored.error)
             }
         };
 
-        let failure = Failure {
+        let failure = FailedMessage {
             id: self.id,
             queue: self.queue.to_string(),
             attempt,
@@ -130,7 +138,7 @@ impl Drop for RunObserver {
         };
 
         // If the receiver is gone, the report is dropped, which logs it.
-        let _stopped = self.reports.send(Report {
+        let _stopped = self.reports.send(FailureReport {
             failure,
             origin: Some(self.process.clone()),
             is_delivered: false,
@@ -138,7 +146,7 @@ impl Drop for RunObserver {
     }
 }
 
-/// Reports the failures that have happened in no process, such as the expiry of a job.
+/// Reports the failures that happen outside of any run, such as the expiry of a job.
 pub(super) struct WorkerObserver(ReportSender);
 
 impl WorkerObserver {
@@ -149,15 +157,15 @@ impl WorkerObserver {
 
 impl FailureObserver for WorkerObserver {
     fn on_stored(&self, job: &Attempt, stored: JobFailure) {
-        let failure = Failure {
+        let failure = FailedMessage {
             id: job.id,
             queue: job.queue.to_string(),
             attempt: stored.attempt,
             max_attempts: job.options.max_attempts,
             state: if stored.is_dead { "dead" } else { "retrying" },
             cause: match stored.cause {
-                FailureCause::Crash => Cause::Crash,
-                _ => Cause::Esker,
+                FailureCause::Crash => ReportedCause::Crash,
+                _ => ReportedCause::Esker,
             },
             error: stored.error,
             stack: None,
@@ -167,7 +175,7 @@ impl FailureObserver for WorkerObserver {
         };
 
         // If the receiver is gone, the report is dropped, which logs it.
-        let _stopped = self.0.send(Report {
+        let _stopped = self.0.send(FailureReport {
             failure,
             origin: None,
             is_delivered: false,
@@ -177,14 +185,14 @@ impl FailureObserver for WorkerObserver {
 
 /// The run of a consumer's batch that has failed (WORK-61).
 pub(super) struct FailedBatch {
-    pub(super) cause: Cause,
+    pub(super) cause: ReportedCause,
     pub(super) stack: Option<String>,
     /// The process that has the handler's exception, and the number of the run there.
     pub(super) origin: Option<(Arc<Link>, u64)>,
 }
 
 impl FailedBatch {
-    /// Reports it like a job of the queue `name`. If the program takes no reports, it is only logged.
+    /// Reports the batch like a job of the queue `name`. If the program takes no reports, the failure is only logged.
     pub(super) fn report(self, name: &str, failure: ConsumerFailure, reports: Option<&ReportSender>) {
         let batch = serde_json::json!({
             "stream": failure.stream,
@@ -197,7 +205,7 @@ impl FailedBatch {
             return;
         };
 
-        let failure = Failure {
+        let failure = FailedMessage {
             id: failure.first_offset,
             queue: name.to_owned(),
             attempt: failure.attempt,
@@ -212,7 +220,7 @@ impl FailedBatch {
         };
 
         // If the receiver is gone, the report is dropped, which logs it.
-        let _stopped = reports.send(Report {
+        let _stopped = reports.send(FailureReport {
             failure,
             origin: self.origin.map(|(link, _)| link.keep_in_use()),
             is_delivered: false,
@@ -221,20 +229,21 @@ impl FailedBatch {
 }
 
 /// A failure on its way to the app. If it never arrives, it goes to Esker's own log.
-pub(super) struct Report {
-    failure: Failure,
+pub(super) struct FailureReport {
+    failure: FailedMessage,
     /// The process of the run, if there was one.
     origin: Option<InUse>,
     is_delivered: bool,
 }
 
-impl Report {
-    /// Sends the report to the run's process, or to `another` if there is no such process. There is no third
-    /// attempt, because the app's hook may be what kills the processes.
+impl FailureReport {
+    /// Sends the report to the run's process, or to `another` if that fails. There is no third attempt, because the
+    /// app's hook may be what kills the processes.
     pub(super) async fn deliver(mut self, another: impl Future<Output = Option<Arc<Link>>>) {
         if let Some(origin) = &self.origin {
             self.is_delivered = self.send_to(&origin.link).await;
         }
+
         if !self.is_delivered
             && let Some(link) = another.await
         {
@@ -252,10 +261,10 @@ impl Report {
     }
 }
 
-impl Drop for Report {
+impl Drop for FailureReport {
     fn drop(&mut self) {
         if !self.is_delivered {
-            let Failure {
+            let FailedMessage {
                 id,
                 queue,
                 state,

@@ -7,17 +7,16 @@ use super::options::QueueSpec;
 
 /// The queues that a worker serves.
 pub struct QueueFilter<'a> {
-    /// Only these, unless there are none.
+    /// The queues to serve. An empty list selects all.
     pub only: &'a [String],
-    /// None of these.
+    /// The queues to leave out.
     pub except: &'a [String],
 }
 
 impl QueueFilter<'_> {
-    /// Returns the queues that pass. An unknown name is an error, because a typo would leave jobs to the wrong workers.
+    /// Returns the selected queues. An unknown name is an error, because a typo would leave jobs to the wrong workers.
     pub(super) fn select<'s>(&self, declared: &'s [QueueSpec]) -> anyhow::Result<Vec<&'s QueueSpec>> {
         let names: Vec<&str> = declared.iter().map(short_name).collect();
-        let is_among = |given: &[String], spec: &QueueSpec| given.iter().any(|name| name == short_name(spec));
         for name in self.only.iter().chain(self.except) {
             anyhow::ensure!(
                 names.contains(&name.as_str()),
@@ -26,6 +25,8 @@ impl QueueFilter<'_> {
                 printable(&names.join("`, `"))
             );
         }
+
+        let is_among = |given: &[String], spec: &QueueSpec| given.iter().any(|name| name == short_name(spec));
         let selected: Vec<_> = declared
             .iter()
             .filter(|spec| self.only.is_empty() || is_among(self.only, spec))
@@ -36,7 +37,7 @@ impl QueueFilter<'_> {
     }
 }
 
-/// The name of a queue in the app's code. For an outbox, that lacks the reserved prefix.
+/// The name of a queue in the app's code. An outbox's name lacks the reserved prefix there.
 pub(super) fn short_name(spec: &QueueSpec) -> &str {
     Outbox::of_queue_name(&spec.name).unwrap_or(&spec.name)
 }

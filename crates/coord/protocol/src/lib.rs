@@ -1,8 +1,20 @@
 //! Internal to Esker.
 //!
-//! The worker protocol, through which programs in other languages run jobs and use a store (WORK-*). `docs/reference/protocol.md` specifies it.
+//! The worker protocol, through which programs in other languages run jobs and use a store (WORK-*).
+//! `docs/reference/protocol.md` specifies it.
 //!
 //! This crate only supervises processes and translates messages. The runtime is in `esker-coord-api`.
+//!
+//! A *program* is the app at the other end of a connection. It sends *requests*, such as `enqueue`. Esker sends it
+//! *runs*: each is one attempt of a job, or one batch of a consumer. During a run, the program makes *calls*, such as
+//! `step` and `sleep`.
+//!
+//! | part | modules |
+//! |---|---|
+//! | the connection | `link`, `messages`, `options`, `stdio` |
+//! | requests | `requests`, and for each topic `enqueue`, `managing`, `status`, `streams`, `locks`, `setup` |
+//! | runs | `run` for jobs, `consumers` for batches, `failures` for the reports of both |
+//! | `esker worker` | `supervisor`, `process_pool`, `process`, `filter` |
 
 #![cfg_attr(
     not(unix),
@@ -40,6 +52,6 @@ pub mod internal {
     #[cfg(unix)]
     pub use crate::{filter::QueueFilter, process::Launch, supervisor::Supervisor};
 
-    /// The variable that the processes of a worker have.
+    /// The environment variable that is set in each process of a worker.
     pub const WORKER: &str = "ESKER_WORKER";
 }

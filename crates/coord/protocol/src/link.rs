@@ -1,4 +1,11 @@
-//! The lines between Esker and one program. Each has a tag, which names the run or the request that it belongs to (WORK-02).
+//! The connection between Esker and one program, which all of its runs and requests share (WORK-02).
+//!
+//! Each line is a tag, a space and a JSON message. The tag names a run (`j7`) or a request (`r7`).
+//!
+//! - Sending never waits. Lines collect in a buffer, and [`Link::write`] writes them in order.
+//! - A run stays open until the program sends its last message or ends, even after Esker has cancelled the run. An
+//!   open run keeps its slot, so a program that is still cleaning up gets no extra job.
+//! - A malformed or oversized line fails only its own run or request.
 
 use std::{
     collections::HashMap,
@@ -8,6 +15,7 @@ use std::{
 };
 
 use esker_coord_api::internal::Executor;
+use esker_support::text::printable;
 use parking_lot::Mutex;
 use tokio::{
     io::{
@@ -19,22 +27,23 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::messages::{CancelReason, Hello, Outgoing, Request, RunMessage, to_json};
-use esker_support::text::printable;
 
-/// The longest line from a program, without its end.
-const MAX_LINE: usize = 16 << 20;
+/// The longest line from a program, without its line feed.
+const MAX_LINE_BYTES: usize = 16 << 20;
 
 /// The time in which a program must end a run that was cancelled.
-const CLEAN_UP: Duration = Duration::from_secs(5);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first letter of the tag of a run, and that of a request.
-const RUN: char = 'j';
-const REQUEST: char = 'r';
+/// The first letter of a run's tag.
+const RUN_PREFIX: char = 'j';
+
+/// The first letter of a request's tag.
+const REQUEST_PREFIX: char = 'r';
 
 /// A message, or what is wrong with it.
 pub(super) type Parsed<T> = Result<T, String>;
 
-type Inbox = mpsc::UnboundedSender<Parsed<RunMessage>>;
+type InboxSender = mpsc::UnboundedSender<Parsed<RunMessage>>;
 
 /// The connection to a program.
 #[derive(Default)]
@@ -42,7 +51,7 @@ pub(crate) struct Link {
     /// The lines that are not written yet.
     unsent: Mutex<Vec<u8>>,
     has_unsent: Notify,
-    runs: Mutex<Runs>,
+    runs: Mutex<RunTable>,
     /// The program's registration with its dispatcher, while it takes jobs.
     executor: Mutex<Option<Executor>>,
     /// Cancelled when the program has not ended a cancelled run in time.
@@ -57,10 +66,11 @@ pub(crate) struct Link {
 }
 
 #[derive(Default)]
-struct Runs {
+struct RunTable {
+    /// The number of the newest run.
     last: u64,
-    /// The runs that the program has not ended, each with the place that it takes there.
-    open: HashMap<u64, (Inbox, Box<dyn Send>)>,
+    /// The runs that the program has not ended, each with the guard that was given to [`Link::open`].
+    open: HashMap<u64, (InboxSender, Box<dyn Send>)>,
 }
 
 /// The action to take if a program ignores the cancellation of a run.
@@ -70,7 +80,7 @@ pub(super) enum OnHang {
     Wait,
 }
 
-/// Keeps a program from retiring.
+/// Keeps a program's process alive after it has asked to be replaced.
 #[derive(Clone)]
 pub(super) struct InUse {
     pub(super) link: Arc<Link>,
@@ -104,10 +114,10 @@ impl Link {
         self.ending().is_none() && !self.is_stuck.is_cancelled() && !self.is_retiring.is_cancelled()
     }
 
-    /// Begins a run. `place` is dropped when the program has ended it.
+    /// Begins a run, and returns its channel and its inbox. `guard` is dropped when the program has ended the run.
     pub(super) fn open(
         self: &Arc<Self>,
-        place: impl Send + 'static,
+        guard: impl Send + 'static,
         on_hang: OnHang,
     ) -> (RunChannel, mpsc::UnboundedReceiver<Parsed<RunMessage>>) {
         let (sender, inbox) = mpsc::unbounded_channel();
@@ -116,24 +126,23 @@ impl Link {
         runs.last += 1;
         let run = runs.last;
         if self.ending().is_none() {
-            runs.open.insert(run, (sender, Box::new(place)));
+            runs.open.insert(run, (sender, Box::new(guard)));
         }
 
-        (
-            RunChannel {
-                link: Arc::clone(self),
-                run,
-                on_hang,
-                is_cancelled: OnceLock::new(),
-            },
-            inbox,
-        )
+        let channel = RunChannel {
+            link: Arc::clone(self),
+            run,
+            on_hang,
+            is_cancelled: OnceLock::new(),
+        };
+        (channel, inbox)
     }
 
     pub(super) fn answer(&self, request: u64, message: &Outgoing<'_>) {
-        self.send(REQUEST, request, message);
+        self.send(REQUEST_PREFIX, request, message);
     }
 
+    /// Answers the program's `hello`.
     pub(super) fn welcome(&self, hello: &Hello) {
         self.answer(hello.tag, &Outgoing::Ok { value: to_json(&()) });
     }
@@ -168,9 +177,9 @@ impl Link {
         let mut line = Vec::new();
 
         while let Ok(true) = read_line(&mut input, &mut line).await {
-            match split(&line) {
-                Some((RUN, run, body)) => self.deliver(run, parse(&line, body)),
-                Some((REQUEST, request, body)) => match parse(&line, body) {
+            match split_tag(&line) {
+                Some((RUN_PREFIX, run, body)) => self.deliver(run, parse(&line, body)),
+                Some((REQUEST_PREFIX, request, body)) => match parse(&line, body) {
                     // Handle `retire` immediately, so that this process gets no further job.
                     Ok(Request::Retire {}) => {
                         self.stop_taking_jobs();
@@ -217,13 +226,14 @@ impl Link {
         }
     }
 
-    /// A line without a tag fails a job only if no other can be meant.
+    /// Fails the open run if there is exactly one, and otherwise logs the line.
     fn report_untagged(&self, line: &[u8]) {
         let start = printable(String::from_utf8_lossy(&line[..line.len().min(80)]).trim_end());
-        let only = Some(self.runs.lock())
+        let only_run = Some(self.runs.lock())
             .filter(|runs| runs.open.len() == 1)
             .and_then(|runs| runs.open.keys().next().copied());
-        match only {
+
+        match only_run {
             Some(run) => self.deliver(run, Err(format!("the line has no tag: {start}"))),
             None => tracing::warn!(start, "a program has sent a line without a tag"),
         }
@@ -259,11 +269,11 @@ pub(super) struct RunChannel {
 
 impl RunChannel {
     pub(super) fn tag(run: u64) -> String {
-        format!("{RUN}{run}")
+        format!("{RUN_PREFIX}{run}")
     }
 
     pub(super) fn send(&self, message: &Outgoing<'_>) {
-        self.link.send(RUN, self.run, message);
+        self.link.send(RUN_PREFIX, self.run, message);
     }
 
     /// Ends a run that the program has not heard of.
@@ -284,7 +294,7 @@ impl RunChannel {
             }
 
             tokio::spawn(async move {
-                tokio::time::sleep(CLEAN_UP).await;
+                tokio::time::sleep(CANCEL_TIMEOUT).await;
                 if is_open(&link) {
                     link.is_stuck.cancel();
                 }
@@ -293,16 +303,22 @@ impl RunChannel {
     }
 }
 
-/// Reads a line, of which at most one byte beyond the limit is kept. Returns `false` at the end, where half a line is dropped.
+/// Reads a line. Of an oversized line, it keeps just enough to exceed the limit. Returns `false` at the end of the
+/// input, and ignores an incomplete last line.
 async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> io::Result<bool> {
     loop {
         let kept = line.len();
-        if input.take(MAX_LINE as u64 + 1).read_until(b'\n', line).await? == 0 {
+        if input
+            .take(MAX_LINE_BYTES as u64 + 1)
+            .read_until(b'\n', line)
+            .await?
+            == 0
+        {
             return Ok(false);
         }
 
         let is_complete = line.pop_if(|last| *last == b'\n').is_some();
-        if kept > MAX_LINE {
+        if kept > MAX_LINE_BYTES {
             line.truncate(kept);
         }
         if is_complete {
@@ -311,8 +327,8 @@ async fn read_line(input: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) 
     }
 }
 
-/// The letter and the number of a line's tag, and the rest.
-fn split(line: &[u8]) -> Option<(char, u64, &[u8])> {
+/// Returns the letter and the number of a line's tag, and the message after it.
+fn split_tag(line: &[u8]) -> Option<(char, u64, &[u8])> {
     let space = line.iter().take(32).position(|byte| *byte == b' ')?;
     let (letter, number) = line[..space].split_first()?;
     Some((
@@ -323,8 +339,8 @@ fn split(line: &[u8]) -> Option<(char, u64, &[u8])> {
 }
 
 fn parse<T: serde::de::DeserializeOwned>(line: &[u8], body: &[u8]) -> Parsed<T> {
-    if line.len() > MAX_LINE {
-        return Err(format!("the message is larger than {} MiB", MAX_LINE >> 20));
+    if line.len() > MAX_LINE_BYTES {
+        return Err(format!("the message is larger than {} MiB", MAX_LINE_BYTES >> 20));
     }
 
     serde_json::from_slice(body).map_err(|error| {

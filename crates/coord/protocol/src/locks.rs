@@ -41,7 +41,8 @@ impl Session<'_> {
     }
 }
 
-/// Returns `None` if the lock stays taken for `limit`, or if the request is closed. The first attempt has no limit.
+/// Returns `None` if the lock stays taken for `limit`, or if the request is closed. The first attempt always runs to
+/// its end, however short the limit is.
 async fn acquire(
     mut request: GuardRequest,
     limit: Duration,

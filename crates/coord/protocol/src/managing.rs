@@ -99,7 +99,7 @@ pub(super) struct NewSchedule {
 }
 
 impl NewSchedule {
-    /// Returns the schedule's next boundary.
+    /// Stores the schedule, and returns the time at which it fires next.
     pub(super) async fn store(&self, store: &Store) -> anyhow::Result<i64> {
         let mut job = self.options.job(&self.payload)?;
         if self.latest_only {

@@ -9,7 +9,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::{
     consumers::{AdvanceOffset, Seek},
     enqueue::{Batch, SingleJob},
-    failures::Failure,
+    failures::FailedMessage,
     managing::{Find, Listing, NewSchedule},
     options::{JobOptions, QueueSpec},
     streams::{NewEvents, Read, Subscribe},
@@ -25,7 +25,7 @@ pub(super) fn to_json(value: &impl Serialize) -> Json {
     to_raw_value(value).expect("Esker's own values are JSON")
 }
 
-/// `None` if the payload is not JSON.
+/// A payload as a part of a message, or `None` if it is not JSON.
 pub(super) fn json_of(payload: &Payload) -> Option<Json> {
     payload.decode().ok()
 }
@@ -166,7 +166,7 @@ pub(super) enum RunMessage {
 }
 
 impl RunMessage {
-    /// True if it is the last message of its run.
+    /// Returns `true` if this is the last message of its run.
     pub(super) fn is_end(&self) -> bool {
         matches!(
             self,
@@ -322,13 +322,13 @@ pub(super) struct Hello {
     /// The number of the request.
     #[serde(skip)]
     pub(super) tag: u64,
-    /// The name under which its settings and schedules are recorded.
+    /// The name under which the app's settings and schedules are recorded.
     pub(super) app: Option<String>,
-    /// The jobs that are not blocking which it takes at a time.
+    /// The number of non-blocking jobs that the process runs at once.
     pub(super) capacity: u16,
-    /// The same for threaded queues.
+    /// The number of jobs of threaded queues that the process runs at once.
     pub(super) threads: Option<NonZeroU16>,
-    /// True if it takes reports of failures.
+    /// Whether the process takes reports of failures.
     #[serde(default)]
     pub(super) failures: bool,
     pub(super) queues: Vec<QueueSpec>,
@@ -341,6 +341,7 @@ impl Hello {
         struct Versioned {
             version: u32,
         }
+
         let malformed = |error| format!("its `hello` is malformed: {error}");
         let Versioned { version } = serde_json::from_str(body.get()).map_err(malformed)?;
         if version != VERSION {
@@ -348,6 +349,7 @@ impl Hello {
                 "it speaks version {version} of the protocol, and this Esker speaks version {VERSION}"
             ));
         }
+
         let hello: Self = serde_json::from_str(body.get()).map_err(malformed)?;
         if hello.queues.is_empty() || hello.capacity == 0 {
             return Err("its `hello` has no queues, or no capacity".to_owned());
@@ -361,7 +363,7 @@ impl Hello {
 pub(super) struct AttemptFields<'a> {
     pub(super) attempt: i64,
     pub(super) max_attempts: i64,
-    /// The name under which its value is saved.
+    /// The name under which the step's value is saved.
     pub(super) name: &'a str,
 }
 
@@ -403,7 +405,7 @@ pub(super) enum Outgoing<'a> {
         call: u64,
         error: Json,
     },
-    Failed(&'a Failure),
+    Failed(&'a FailedMessage),
     Cancel {
         reason: CancelReason,
     },

@@ -1,4 +1,4 @@
-//! The options of jobs and queues in the protocol. Those of jobs have the names that they have in SQL.
+//! The options of jobs and queues in the protocol. A job's options have the same names as in the SQL interface.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(super) fn ceil_seconds(seconds: f64) -> i64 {
     seconds.ceil() as i64
 }
 
-/// Negative times count as none, and huge ones as forever.
+/// Negative times count as zero, and huge ones as forever.
 pub(super) fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
 }
@@ -47,13 +47,13 @@ pub(super) struct JobOptions {
 impl JobOptions {
     /// The queue with this name, whose jobs get these options.
     pub(super) fn queue(&self, store: &Store, name: &str) -> Result<Queue, Error> {
-        let usual = QueueOptions::default();
+        let defaults = QueueOptions::default();
         let options = QueueOptions {
             visibility_timeout_s: self
                 .visibility_timeout_s
-                .map_or(usual.visibility_timeout_s, ceil_seconds),
-            max_attempts: self.max_attempts.unwrap_or(usual.max_attempts),
-            backoff_base_s: self.backoff_base_s.map_or(usual.backoff_base_s, ceil_seconds),
+                .map_or(defaults.visibility_timeout_s, ceil_seconds),
+            max_attempts: self.max_attempts.unwrap_or(defaults.max_attempts),
+            backoff_base_s: self.backoff_base_s.map_or(defaults.backoff_base_s, ceil_seconds),
             dead_letter_retention_s: self.dead_letter_retention_s.map(ceil_seconds),
         };
         queue_or_outbox(store, name, options)
@@ -66,12 +66,15 @@ impl JobOptions {
             (None, Some(at)) => Start::At(ceil_seconds(at)),
             (None, None) => Start::Now,
         };
+
         let mut job = NewJob::new(payload.get().to_owned())
             .start(start)
             .priority(self.priority.unwrap_or(0));
         if let Some(seconds) = self.expires_after {
             job = job.expires_after(ceil_seconds(seconds));
         }
+
+        // These options prevent duplicates.
         if let Some(key) = &self.unique_key {
             job = job.unique(key, self.repeat()?);
         }
@@ -81,6 +84,7 @@ impl JobOptions {
         if let Some(seconds) = self.idempotency_ttl_s {
             job = job.idempotency_ttl(ceil_seconds(seconds));
         }
+
         if let Some(key) = &self.serial_key {
             job = job.serial(key, self.serial_limit.unwrap_or(1));
         }
@@ -92,6 +96,7 @@ impl JobOptions {
             (None, None) => {}
             _ => anyhow::bail!("tenant and tenant_limit must be given together"),
         }
+
         Ok(if self.attempts_per_step == Some(true) {
             job.attempts_per_step()
         } else {
@@ -131,7 +136,7 @@ pub(super) struct QueueSpec {
     pub(super) prefetch: usize,
     pub(super) timeout: Option<f64>,
     concurrency: Option<i64>,
-    /// Starts, and their period.
+    /// The number of jobs that may start in each period, and the period in seconds.
     rate: Option<(i64, f64)>,
     fair: Option<bool>,
     keep_done: Option<f64>,
@@ -166,7 +171,7 @@ pub(super) enum QueueKind {
 }
 
 impl QueueSpec {
-    /// The settings that it names, and its schedules.
+    /// Returns the settings and schedules that the program declares for this queue.
     pub(super) fn declaration(&self, store: &Store) -> anyhow::Result<QueueDeclaration> {
         anyhow::ensure!(
             self.workflow || !self.strict_replay,
@@ -186,6 +191,7 @@ impl QueueSpec {
         change = self
             .keep_dead
             .map_or(change, |seconds| change.keep_dead_for(ceil_seconds(seconds)));
+
         let mut declaration = QueueDeclaration::new(store.inspected_queue(&self.name)?, change);
         for schedule in self.schedule.iter().chain(&self.schedules) {
             let mut job = schedule.options.job(&schedule.payload)?;

@@ -1,4 +1,9 @@
 //! One process of `esker worker`, from its start to its exit (WORK-01, WORK-17, WORK-23).
+//!
+//! A process must say `hello` first. To stop it, Esker closes its own side of the socket, waits, and finally kills
+//! the process. A process that has ignored the cancellation of a run is killed at once.
+//!
+//! However a process ends, its [`Link`] ends too, so no run waits for a process that is gone.
 
 use std::{
     ffi::OsString,
@@ -69,7 +74,8 @@ impl fmt::Display for Launch<'_> {
 /// A process that has said `hello`. Its lines are read only while one of its methods is awaited.
 pub(super) struct Process<'a> {
     pub(super) link: Arc<Link>,
-    running: MaybeDone<LocalBoxFuture<'a, ()>>,
+    /// Serves the process's lines until it has exited.
+    serving: MaybeDone<LocalBoxFuture<'a, ()>>,
 }
 
 impl<'a> Process<'a> {
@@ -83,7 +89,7 @@ impl<'a> Process<'a> {
         let (hello_sender, hello) = oneshot::channel();
         let mut process = Self {
             link: Arc::clone(&link),
-            running: maybe_done(Box::pin(async move {
+            serving: maybe_done(Box::pin(async move {
                 let session = Session {
                     store,
                     link: &link,
@@ -121,14 +127,14 @@ impl<'a> Process<'a> {
     pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
-            never = (&mut self.running).then(|()| pending()) => never,
+            never = (&mut self.serving).then(|()| pending()) => never,
             result = work => result,
         }
     }
 
     /// Serves the process to its end, and says how it has ended.
     pub(super) async fn ended(mut self) -> String {
-        (&mut self.running).await;
+        (&mut self.serving).await;
         self.link.ended().await.to_owned()
     }
 }
@@ -158,6 +164,7 @@ async fn serve_child(
         }
     });
 
+    // `cleanup` is set once the program has closed its side. It finishes the program's open requests.
     let mut cleanup = tokio::select! {
         cleanup = &mut serving => cleanup,
         _ = program.wait() => None,
@@ -174,6 +181,7 @@ async fn serve_child(
         cleanup = timeout(EXIT_TIMEOUT, &mut serving).await.ok().flatten();
     }
 
+    // A program that has not closed its side by now has already had its time.
     let time_left = if cleanup.is_some() {
         EXIT_TIMEOUT
     } else {
@@ -216,10 +224,8 @@ fn spawn(words: &[OsString], socket_fd: bool) -> io::Result<(Program, tokio::net
             .stdin(OwnedFd::from(theirs));
     }
 
-    Ok((
-        Program::start(&mut command, Scope::Contained)?,
-        tokio::net::UnixStream::from_std(ours)?,
-    ))
+    let program = Program::start(&mut command, Scope::Contained)?;
+    Ok((program, tokio::net::UnixStream::from_std(ours)?))
 }
 
 /// Serves the parent process on standard input and output.

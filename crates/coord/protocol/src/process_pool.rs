@@ -1,4 +1,7 @@
-//! The running processes for one kind of queue. Each is an executor of that kind's dispatcher (WORK-11).
+//! The running processes for one kind of queue, or for some consumers.
+//!
+//! Each kind of queue has a dispatcher, which claims jobs and assigns them to its executors. Each process of the pool
+//! is one such executor (WORK-11).
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,7 +23,7 @@ const START_TOGETHER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct ProcessPool {
     pub(super) kind: QueueKind,
-    /// The names of its consumers. A pool of jobs has none.
+    /// The names of the pool's consumers. A pool for jobs has none.
     consumers: Vec<String>,
     pub(super) processes: usize,
     /// The number of jobs that each process takes at a time.
@@ -47,8 +50,8 @@ impl ProcessPool {
         }
     }
 
-    /// Returns the pools of some consumers: a process for each blocking one, and one for all others. So a consumer
-    /// never waits for a job, and its crashes and hangs hurt none (WORK-60).
+    /// Returns the pools of some consumers: a process for each blocking consumer, and one for all others. A consumer
+    /// therefore never waits for a job, and no job suffers from a consumer's crash or hang (WORK-60).
     pub(super) fn for_consumers(specs: Vec<&QueueSpec>) -> Vec<Self> {
         let (blocking, others): (Vec<_>, Vec<_>) = specs
             .into_iter()
@@ -65,7 +68,7 @@ impl ProcessPool {
         groups.map(pool).collect()
     }
 
-    /// True if this pool runs the jobs or batches of `spec`.
+    /// Returns `true` if this pool runs the jobs or batches of `spec`.
     pub(super) fn serves(&self, spec: &QueueSpec) -> bool {
         match spec.consumer {
             Some(_) => self.consumers.contains(&spec.name),

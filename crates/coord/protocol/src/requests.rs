@@ -1,5 +1,10 @@
 //! Handles a program's requests: jobs, streams, notifications and locks (WORK-05), and the test clock
 //! (WORK-06).
+//!
+//! - A program's requests run concurrently, so their replies can come in any order.
+//! - A request is open until its last reply. A lock, a listener and a subscription reply several times, until the
+//!   program sends `close` with their tag.
+//! - When the program ends, all of its open requests are closed, which releases its locks.
 
 use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
@@ -22,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     consumers::{BatchForwarder, consumers_of},
-    failures::{Report, WorkerObserver},
+    failures::{FailureReport, WorkerObserver},
     link::{Link, OnHang, Parsed},
     managing::{NewSchedule, warn_without_scheduler},
     messages::{Hello, Json, Outgoing, Request, to_json},
@@ -95,8 +100,10 @@ impl Session<'_> {
     ) -> impl Future<Output = ()> {
         let (sender, mut requests) = mpsc::channel(64);
         let mut open = FuturesUnordered::new();
+        // Each open request has a token, which `close` cancels. A subscription also has a signal for `more`.
         let mut close_tokens = HashMap::<u64, CancellationToken>::new();
         let mut subscriptions = HashMap::<u64, Arc<Notify>>::new();
+
         let mut lines = pin!(async {
             tokio::select! {
                 () = self.link.read(input, sender) => {}
@@ -304,7 +311,8 @@ impl Session<'_> {
         Ok(to_json(&next_at))
     }
 
-    /// Empties a queue, and returns the number of its jobs. Schedules go first, so that they add no more.
+    /// Empties a queue, and returns the number of deleted jobs. Its schedules are removed first, so that they add no
+    /// further job.
     async fn clear(&self, queue: &str, with_schedules: bool) -> anyhow::Result<u64> {
         if with_schedules {
             for schedule in inspect_without_streams(self.store).await?.schedules {
@@ -326,10 +334,11 @@ impl Session<'_> {
         reports_failures: bool,
     ) -> anyhow::Result<Json> {
         let queues = declare(self.store, app, specs).await?;
-        let (report, mut reports) = mpsc::unbounded_channel();
+
+        let (report_sender, mut reports) = mpsc::unbounded_channel();
         let forwarder = Forwarder {
             store: self.store,
-            reports: reports_failures.then_some(&report),
+            reports: reports_failures.then_some(&report_sender),
             on_hang: OnHang::Wait,
         };
         let observers = Observers {
@@ -343,7 +352,7 @@ impl Session<'_> {
         let mut runs = 0;
         fire_due_schedules(self.store).await?;
         loop {
-            let before = runs;
+            let runs_before = runs;
             for (spec, queue) in &queues {
                 let handler = async |job: &Attempt| forwarder.forward(spec, job, self.link).await;
                 runs += work_ready_observed(queue, &observers, handler).await?.claimed;
@@ -358,18 +367,19 @@ impl Session<'_> {
                 runs += ready.batches;
                 self.deliver_all(&mut reports).await;
 
+                // A consumer never gives up, so one that keeps failing would never let this loop end.
                 if !ready.is_stuck {
                     consumers.push((spec, consumer));
                 }
             }
 
-            if runs == before {
+            if runs == runs_before {
                 return Ok(to_json(&runs));
             }
         }
     }
 
-    async fn deliver_all(&self, reports: &mut mpsc::UnboundedReceiver<Report>) {
+    async fn deliver_all(&self, reports: &mut mpsc::UnboundedReceiver<FailureReport>) {
         while let Ok(report) = reports.try_recv() {
             report.deliver(async { Some(Arc::clone(self.link)) }).await;
         }

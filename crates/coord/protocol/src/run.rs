@@ -1,4 +1,12 @@
 //! The handler that forwards a job to a program, and makes the program's calls for it (WORK-03).
+//!
+//! Each call of the program, such as `step` or `sleep`, becomes the same call on the job's [`Attempt`]. The runtime's
+//! *sequencer* watches those calls, and suspends the job when the handler does nothing but wait. It cannot see into
+//! another process, so this handler tells it when the program is busy.
+//!
+//! - The program counts as busy from each call or answer until it says `idle` and has seen every answer.
+//! - The handler returns only after the program has ended the run, or the process is gone.
+//! - A message that breaks the protocol fails its own job, and no other.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -17,7 +25,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    failures::{Cause, ReportSender, RunObserver},
+    failures::{ReportSender, ReportedCause, RunObserver},
     link::{Link, OnHang, Parsed, RunChannel},
     messages::{AttemptFields, CancelReason, Json, Outgoing, RunMessage, json_of, to_json},
     options::{QueueSpec, ceil_seconds, duration},
@@ -67,7 +75,7 @@ impl Forwarder<'_> {
             payload,
         });
 
-        let run = Run {
+        let run = ForwardedRun {
             store: self.store,
             job,
             channel,
@@ -137,7 +145,8 @@ impl Forwarder<'_> {
 /// sleep.
 type Calls<'r> = BTreeMap<u64, LocalBoxFuture<'r, Result<(), JobError>>>;
 
-struct Run<'a> {
+/// One attempt of a job, while a program works on it.
+struct ForwardedRun<'a> {
     store: &'a Store,
     job: &'a Attempt,
     channel: RunChannel,
@@ -154,15 +163,15 @@ struct Run<'a> {
     result_waits: RefCell<HashMap<(String, i64), Vec<ResultWait>>>,
 }
 
-impl Run<'_> {
-    /// The first call decides whether the replay is strict.
+impl ForwardedRun<'_> {
+    /// Marks the job as a workflow. Only the first call decides whether its replay is strict.
     fn begin_workflow(&self, is_strict: bool) {
         if self.workflow.set(WorkflowRun::default()).is_ok() {
             Remote::detect_changes(self.job, is_strict);
         }
     }
 
-    /// Resolves to the message that ends the run.
+    /// Handles new messages and polls the open calls. Resolves to the message that ends the run.
     fn poll<'r>(
         &'r self,
         calls: &mut Calls<'r>,
@@ -188,6 +197,7 @@ impl Run<'_> {
         failure.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
     }
 
+    /// The error of a job whose process has ended during the run.
     fn lost_process(&self) -> JobError {
         let link = &self.channel.link;
         // Esker has killed the process because another job was stuck, so this attempt does not count.
@@ -196,7 +206,7 @@ impl Run<'_> {
         }
 
         let error = format!("{PROCESS_ENDED}: {}", link.ending().unwrap_or_default());
-        self.note_error(Cause::Crash, &error);
+        self.note_error(ReportedCause::Crash, &error);
         Remote::crash(&error)
     }
 
@@ -237,13 +247,13 @@ impl Run<'_> {
             let has_failed = error.text().is_some();
             error = workflow.conclude(self.job, error).await;
 
-            // The job runs again instead (CP-15).
+            // The workflow has turned the failure into another run (CP-15).
             if has_failed && error.text().is_none() {
                 self.cancel_report();
             }
         }
         if let Some(text) = error.text() {
-            self.note_error(Cause::Handler, text);
+            self.note_error(ReportedCause::Handler, text);
         }
         error
     }
@@ -269,7 +279,7 @@ impl Run<'_> {
         });
     }
 
-    fn note_error(&self, cause: Cause, error: &str) {
+    fn note_error(&self, cause: ReportedCause, error: &str) {
         if let Some(observer) = &self.observer {
             observer.note_error(cause, error);
         }
@@ -377,6 +387,7 @@ impl Run<'_> {
         Ok(None)
     }
 
+    /// Makes a call and returns its answer. A workflow has its own versions of `step` and `saved`.
     async fn answer_to(&self, call: u64, message: RunMessage) -> Result<Outgoing<'static>, JobError> {
         let value = match (self.workflow.get(), message) {
             (
@@ -406,6 +417,7 @@ impl Run<'_> {
         Ok(Outgoing::Answer { call, value })
     }
 
+    /// Makes a call on the job's [`Attempt`], and returns its value if it has one.
     async fn call(&self, message: RunMessage) -> Result<Option<Json>, JobError> {
         let job = self.job;
         Ok(match message {
@@ -497,11 +509,12 @@ impl Run<'_> {
         result.await.expect("the sender is dropped only with its call")
     }
 
-    fn end_work(&self, call: u64, value: StepOutcome) -> Result<(), JobError> {
+    /// Passes the outcome of a step's work to the call that waits for it in [`Self::work`].
+    fn end_work(&self, call: u64, outcome: StepOutcome) -> Result<(), JobError> {
         let work = self.running_steps.borrow_mut().remove(&call);
         let _dropped = work
             .ok_or_else(|| protocol_error(format!("the call {call} is no step that runs")))?
-            .send(value);
+            .send(outcome);
         Ok(())
     }
 
@@ -512,7 +525,7 @@ impl Run<'_> {
     }
 }
 
-impl Drop for Run<'_> {
+impl Drop for ForwardedRun<'_> {
     fn drop(&mut self) {
         self.cancel();
     }

@@ -61,7 +61,7 @@ fn declarations(store: &Store, specs: &[QueueSpec]) -> anyhow::Result<Vec<QueueD
     queue_specs(specs).map(declaration).collect()
 }
 
-/// A consumer has no stored settings or schedules.
+/// Leaves out the consumers, which have no stored settings or schedules.
 fn queue_specs(specs: &[QueueSpec]) -> impl Iterator<Item = &QueueSpec> {
     specs.iter().filter(|spec| spec.consumer.is_none())
 }

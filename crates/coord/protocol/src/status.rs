@@ -11,7 +11,7 @@ use super::messages::{Json, json_of, text_of};
 
 /// Some columns of `job_status` in SQL.
 #[derive(Serialize)]
-pub(super) struct Status {
+pub(super) struct JobStatus {
     state: &'static str,
     attempts: i64,
     last_error: Option<String>,
@@ -22,22 +22,26 @@ pub(super) struct Status {
     payload_json: Option<String>,
 }
 
+/// Returns `None` if the queue has no such job.
 pub(super) async fn status(
     queue: &Queue,
     id: i64,
     with_progress: bool,
     with_payload: bool,
-) -> anyhow::Result<Option<Status>> {
+) -> anyhow::Result<Option<JobStatus>> {
     let (engine, name) = engine_of(queue);
     let Some(details) = engine.job_details(name, id).await? else {
         return Ok(None);
     };
+
+    // A job's result is stored as one of its steps.
     let steps = if details.list() == JobList::Done {
         queue.steps(id).await?
     } else {
         Vec::new()
     };
-    Ok(Some(Status {
+
+    Ok(Some(JobStatus {
         state: match details.list().as_str() {
             "ready" | "scheduled" => "pending",
             other => other,

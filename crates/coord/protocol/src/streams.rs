@@ -26,8 +26,8 @@ const BATCH_BYTES: usize = 64 << 10;
 /// The time for which a subscription retries a failing database before it reports the error.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
 
-/// The time for which a waiting `read` keeps its subscription after its answer. The program's next `read` then
-/// finds the stream's shared reads in place.
+/// The time for which a waiting `read` keeps its subscription after its answer. The subscribers of a stream share
+/// their reads of the database, and the program's next `read` need not set that up again.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// An event whose payload travels as a string, so that a program can read the message even if its parser
@@ -37,7 +37,7 @@ pub(super) struct Event<'a> {
     offset: i64,
     key: Option<&'a str>,
     created_at: i64,
-    /// The events right before this one that were trimmed unread (CS-10).
+    /// The number of events right before this one that were trimmed unread (CS-10).
     missed: u64,
     payload_json: Option<String>,
     /// The payload if it is not UTF-8.
@@ -96,6 +96,7 @@ fn hex_of(event: &StreamEvent) -> String {
     const_hex::encode(event.payload.as_bytes())
 }
 
+/// The request `publish_events`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewEvents {
@@ -123,6 +124,7 @@ impl NewEvents {
     }
 }
 
+/// The request `read`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Read {
@@ -130,9 +132,10 @@ pub(super) struct Read {
     consumer: Option<String>,
     after: Option<i64>,
     limit: i64,
+    /// The longest wait for a first event.
     #[serde(default)]
     seconds: f64,
-    /// True if the payloads travel as strings.
+    /// Whether the payloads travel as strings.
     #[serde(default)]
     text: bool,
 }
@@ -140,18 +143,19 @@ pub(super) struct Read {
 impl Read {
     pub(super) async fn answer(&self, store: &Store, closed: &CancellationToken) -> anyhow::Result<Json> {
         let stream = store.stream(&self.stream)?;
-        let after = start(&stream, self.consumer.as_deref(), self.after).await?;
+        let after = start_offset(&stream, self.consumer.as_deref(), self.after).await?;
         let (events, missed) = self.events(&stream, after, closed).await?;
 
         if self.text {
             return Ok(to_json(&Event::list(&events, missed)));
         }
+
         let gaps = iter::once(missed).chain(iter::repeat(0));
         let events: Vec<_> = iter::zip(&events, gaps).map(EmbeddedEvent::of).collect();
         Ok(to_json(&events))
     }
 
-    /// Returns the events after an offset, and the number of those missed. If there are none, it waits for one.
+    /// Returns the events after an offset, and the number of missed events. Waits for an event if there is none.
     async fn events(
         &self,
         stream: &Stream,
@@ -176,6 +180,8 @@ impl Read {
         let limit = usize::try_from(self.limit).unwrap_or(0);
         let page = iter::once(first).chain(iter::from_fn(|| next_buffered(&mut receiver)));
         let events: Vec<_> = page.take(limit).collect();
+
+        // A subscription buffers only one page, and the program has asked for more.
         if events.len() == EVENTS_PER_PAGE && limit > EVENTS_PER_PAGE {
             return self.read_alone(stream, after).await;
         }
@@ -190,6 +196,7 @@ impl Read {
         Ok((events, missed))
     }
 
+    /// Reads from the database without a subscription.
     async fn read_alone(&self, stream: &Stream, after: i64) -> anyhow::Result<(Vec<StreamEvent>, u64)> {
         let events = stream.read_since(after, self.limit).await?;
         let missed = count_missed(stream, self.consumer.as_deref(), after, &events).await?;
@@ -197,6 +204,7 @@ impl Read {
     }
 }
 
+/// The request `subscribe`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Subscribe {
@@ -206,7 +214,7 @@ pub(super) struct Subscribe {
 }
 
 /// Returns the offset after which a reader starts: the later of the consumer's and `after`.
-async fn start(stream: &Stream, consumer: Option<&str>, after: Option<i64>) -> anyhow::Result<i64> {
+async fn start_offset(stream: &Stream, consumer: Option<&str>, after: Option<i64>) -> anyhow::Result<i64> {
     let after = after.unwrap_or(0);
     Ok(match consumer {
         Some(consumer) => stream.get_offset(consumer).await?.max(after),
@@ -225,7 +233,7 @@ impl Session<'_> {
         closed: &CancellationToken,
     ) -> anyhow::Result<Json> {
         let stream = self.store.stream(&request.stream)?;
-        let after = start(&stream, request.consumer.as_deref(), request.after).await?;
+        let after = start_offset(&stream, request.consumer.as_deref(), request.after).await?;
         let mut receiver = stream.subscribe_after(after).await?;
         self.reply(tag, Ok(to_json(&after)));
 

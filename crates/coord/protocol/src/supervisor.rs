@@ -1,4 +1,14 @@
-//! The processes of `esker worker`: replacing them, and giving them jobs (WORK-01, WORK-04).
+//! Starts the processes of `esker worker`, replaces them, and gives them jobs (WORK-01, WORK-04).
+//!
+//! The first process says in its `hello` which queues the program has. From that list, the supervisor plans a
+//! [`ProcessPool`] for each kind of queue and for the consumers.
+//!
+//! A worker stops in this order:
+//!
+//! 1. `stop` is cancelled. No further job is claimed, and no process is replaced.
+//! 2. The running jobs finish, or are released after the grace period.
+//! 3. The last failures are reported to the processes.
+//! 4. `shutdown` is cancelled, which tells the processes to exit.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -18,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     consumers::{BatchForwarder, consumers_of},
-    failures::{Report, ReportSender, WorkerObserver},
+    failures::{FailureReport, ReportSender, WorkerObserver},
     filter::{QueueFilter, short_name},
     link::{Link, OnHang},
     messages::Hello,
@@ -29,14 +39,14 @@ use super::{
     setup::declare,
 };
 
-/// The starts in a row that may fail before the worker gives up.
-const STARTS: u32 = 5;
+/// The worker gives up when a process has failed to start this many times in a row.
+const MAX_FAILED_STARTS: u32 = 5;
 
 /// The default number of processes for blocking queues. Other kinds of queues have one.
 const BLOCKING_PROCESSES: usize = 4;
 
 /// The time in which the last failures must be reported at a stop.
-const LAST_REPORTS: Duration = Duration::from_secs(5);
+const LAST_REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the processes of a worker running, and passes on the jobs that the dispatchers give them.
 pub struct Supervisor<'a> {
@@ -61,7 +71,9 @@ pub struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
-    /// Works on the queues that the program names, until the stop. The box lets this crate's optimisation apply to the future.
+    /// Works on the queues that the program names, until the stop.
+    ///
+    /// The future is boxed so that it is compiled with this crate's optimisation level, not the caller's.
     #[inline(never)]
     pub fn work(&self) -> LocalBoxFuture<'_, anyhow::Result<()>> {
         Box::pin(self.keep_working())
@@ -74,21 +86,23 @@ impl Supervisor<'_> {
         let Some((first, hello)) = self.stop.run_until_cancelled(starting).await.transpose()? else {
             return Ok(());
         };
+
         let specs = self.filter.select(&hello.queues)?;
         let pools = self.pools_for(&hello, &specs)?;
 
+        // Keep each pool full. The first process becomes a member of the first pool.
         let parent = self.is_in_parent().then(|| Arc::clone(&first.link));
         let mut first = Some(first);
         let (retire, retiring) = mpsc::unbounded_channel();
         let keepers = pools
             .iter()
             .flat_map(|pool| std::iter::repeat_n(pool, pool.processes))
-            .map(|pool| self.keep(pool, first.take(), retire.clone(), &shutdown));
+            .map(|pool| self.keep_running(pool, first.take(), retire.clone(), &shutdown));
         let keeping = join_all(keepers);
         drop(retire);
         let retiring = for_each_received(retiring, async |process: Process<'_>| drop(process.ended().await));
 
-        let (report, reports) = mpsc::unbounded_channel();
+        let (report_sender, reports) = mpsc::unbounded_channel();
         let has_worked = CancellationToken::new();
         let working = async {
             let _has_worked = has_worked.drop_guard_ref();
@@ -104,13 +118,17 @@ impl Supervisor<'_> {
                 .map(|spec| format!("`{}`", printable(short_name(spec))))
                 .collect();
             eprintln!("working on {}", names.join(", "));
-            self.work_on(&hello, &queues, &consumers, &pools, report).await
+            self.work_on(&hello, &queues, &consumers, &pools, report_sender)
+                .await
         };
+
+        // The processes must outlive the reports, so the end of this future begins the shutdown.
         let reporting = async {
             let _shutdown = shutdown.drop_guard_ref();
+            let deliver = async |report: FailureReport| report.deliver(self.any_process(&pools)).await;
             tokio::select! {
-                () = for_each_received(reports, async |report: Report| report.deliver(self.any_process(&pools)).await) => {}
-                () = async { has_worked.cancelled().await; sleep(LAST_REPORTS).await } => {}
+                () = for_each_received(reports, deliver) => {}
+                () = async { has_worked.cancelled().await; sleep(LAST_REPORTS_TIMEOUT).await } => {}
             }
         };
 
@@ -118,7 +136,7 @@ impl Supervisor<'_> {
         kept.into_iter().chain([worked]).collect()
     }
 
-    /// Returns a pool for each kind of queue that is served, and those of the consumers.
+    /// Returns a pool for each kind of queue that is served, and the pools of the consumers.
     fn pools_for(&self, hello: &Hello, specs: &[&QueueSpec]) -> anyhow::Result<Vec<ProcessPool>> {
         if let Some(spec) = specs
             .iter()
@@ -130,6 +148,7 @@ impl Supervisor<'_> {
             );
         }
 
+        // Each kind has a default number of processes, and a number of jobs that each process takes at a time.
         let kinds = [
             (QueueKind::Shared, 1, hello.capacity),
             (QueueKind::Blocking, BLOCKING_PROCESSES, 1),
@@ -167,6 +186,7 @@ impl Supervisor<'_> {
             .collect())
     }
 
+    /// Runs the dispatchers, the consumers and the schedules until the stop.
     async fn work_on(
         &self,
         hello: &Hello,
@@ -183,6 +203,7 @@ impl Supervisor<'_> {
         let consuming = consumers
             .iter()
             .map(|(spec, consumer)| self.consume(spec, consumer, pools, reports));
+
         let scheduling = async {
             if self.run_schedules || hello.queues.iter().any(QueueSpec::has_schedule) {
                 self.store.run_schedules(self.stop.clone()).await?;
@@ -269,6 +290,7 @@ impl Supervisor<'_> {
 
         let _stop = self.stop.drop_guard_ref();
         self.stop.run_until_cancelled(pool.wait_for_processes()).await;
+
         let served = queues.map(|(spec, queue)| (queue.clone(), spec.prefetch));
         let options = WorkOptions {
             concurrency: pool.size(),
@@ -301,7 +323,7 @@ impl Supervisor<'_> {
         let mut process = match Process::start(self.launch, self.store, &shutdown).await {
             Ok((process, _)) => process,
             Err(error) => {
-                self.note(&format!("{error:#}"), &shutdown);
+                self.log_exit(&format!("{error:#}"), &shutdown);
                 sleep(Duration::from_secs(1)).await;
                 return Err(JobError::release());
             }
@@ -314,8 +336,9 @@ impl Supervisor<'_> {
         result
     }
 
-    /// Keeps one process of a pool running. A process that retires is replaced at once, and finishes its runs through `retire`.
-    async fn keep<'s>(
+    /// Keeps one process of a pool running. A process that asks to be replaced goes to `retire`, where it finishes its
+    /// runs while its replacement starts.
+    async fn keep_running<'s>(
         &'s self,
         pool: &ProcessPool,
         mut next: Option<Process<'s>>,
@@ -331,7 +354,7 @@ impl Supervisor<'_> {
                 if link.is_retiring.is_cancelled() {
                     let _stopped = retire.send(process);
                 } else {
-                    self.note(&process.ended().await, shutdown);
+                    self.log_exit(&process.ended().await, shutdown);
                 }
             }
 
@@ -344,13 +367,13 @@ impl Supervisor<'_> {
 
             match Process::start(self.launch, self.store, shutdown).await {
                 Ok((process, _)) => next = Some(process),
-                Err(error) if failures + 1 == STARTS => {
+                Err(error) if failures + 1 == MAX_FAILED_STARTS => {
                     self.stop.cancel();
                     return Err(error);
                 }
                 Err(error) => {
                     failures += 1;
-                    self.note(&format!("{error:#}"), shutdown);
+                    self.log_exit(&format!("{error:#}"), shutdown);
                     shutdown
                         .run_until_cancelled(sleep(Duration::from_millis(200) * failures * failures))
                         .await;
@@ -359,7 +382,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Waits for a process that takes jobs. After the stop, no further one starts.
+    /// Waits for a process that takes jobs. Does not wait after the stop, because no further process starts then.
     async fn any_process(&self, pools: &[ProcessPool]) -> Option<Arc<Link>> {
         tokio::select! {
             biased;
@@ -368,6 +391,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Esker never kills the app's own process, or one whose other threads run jobs.
     fn on_hang(&self, kind: QueueKind) -> OnHang {
         if self.is_in_parent() || kind == QueueKind::Threaded {
             OnHang::Wait
@@ -380,7 +404,7 @@ impl Supervisor<'_> {
         matches!(self.launch, Launch::Parent)
     }
 
-    fn note(&self, how: &str, shutdown: &CancellationToken) {
+    fn log_exit(&self, how: &str, shutdown: &CancellationToken) {
         if !shutdown.is_cancelled() {
             tracing::warn!(program = %self.launch, how, "a process has ended");
         }
