@@ -25,7 +25,7 @@ use crate::{
     Program,
     client::{Reply, Socket},
     corpus::{self, Source},
-    holdings::Holdings,
+    holdings::CorpusSummary,
     measure::{self, Latencies},
     random::Random,
     relay::{Relay, Target, Usage},
@@ -75,12 +75,12 @@ pub(crate) struct AppArgs {
 
 /// The number of different users. They are used round-robin.
 const USERS: usize = 1_500;
-/// The seed of the first author of new notes, far from those of a corpus.
-const WRITERS: u64 = u64::MAX / 2;
+/// The seed of the first author of new notes. No corpus uses seeds near it.
+const FIRST_WRITER_SEED: u64 = u64::MAX / 2;
 
-/// The first screens of one connection, or of all.
+/// The totals of the first screens of one connection, or of all.
 #[derive(Default)]
-struct Tally {
+struct ScreenTotals {
     latencies: Latencies,
     screens: u64,
     events: u64,
@@ -89,13 +89,13 @@ struct Tally {
 
 /// The connection settings of a simulated user.
 #[derive(Clone)]
-struct Visit {
+struct ConnectionSettings {
     url: Arc<str>,
     is_browser: bool,
     authenticates: bool,
 }
 
-impl Visit {
+impl ConnectionSettings {
     async fn connect(&self) -> anyhow::Result<Socket> {
         let mut socket = if self.is_browser {
             Socket::connect_as_browser(&self.url).await?
@@ -108,18 +108,21 @@ impl Visit {
                 .send(&[br#"["REQ","first",{"ids":[],"kinds":[1059]}]"#])
                 .await?;
             socket.answer("answer").await?;
-            socket.authenticate(&self.url, &Keys::from_seed(WRITERS)).await?;
+            socket
+                .authenticate(&self.url, &Keys::from_seed(FIRST_WRITER_SEED))
+                .await?;
         }
         Ok(socket)
     }
 }
 
-/// What all measurements of a run share.
-struct Run {
-    visit: Visit,
+/// The state that all measurements of one relay share.
+struct AppBench {
+    visit: ConnectionSettings,
     pid: Option<u32>,
     time: Duration,
     users: Arc<[User]>,
+    /// The number of the next screen, which also selects its user.
     next: Arc<AtomicUsize>,
     /// The number of authors of new notes.
     writers: u64,
@@ -129,7 +132,10 @@ struct Run {
 
 /// The settings of a community whose only member is the first author of new notes.
 fn community() -> Vec<String> {
-    let member = format!("policy.allowed_authors={}", Keys::from_seed(WRITERS).public());
+    let member = format!(
+        "policy.allowed_authors={}",
+        Keys::from_seed(FIRST_WRITER_SEED).public()
+    );
     let recipe = [
         "policy.writers=allowed",
         "policy.readers=allowed",
@@ -149,19 +155,25 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
     for pid in args.pid.into_iter().chain(args.peer_pid) {
         Usage::of(pid).with_context(|| format!("there is no process {pid} in /proc"))?;
     }
+
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
-    let (holdings, mut random) = (Holdings::read(&corpus)?, Random::at(3, 3));
+    let holdings = CorpusSummary::read(&corpus)?;
+    let mut random = Random::at(3, 3);
     let users: Arc<[User]> = (0..USERS).map(|_| User::new(&holdings, &mut random)).collect();
+
     let settings = if args.community { community() } else { Vec::new() };
     let relay = Relay::start(program, &args.target, &settings, Some(&corpus)).await?;
+
     let bar = progress::count(None, program.json());
     bar.set_message("opening the app");
+
     let own = (relay.url.clone(), args.pid.or(relay.process()));
-    let (mut columns, mut headings) = (Vec::new(), vec![String::new()]);
+    let mut columns = Vec::new();
+    let mut headings = vec![String::new()];
     let peer = args.peer.clone().map(|url| (url, args.peer_pid));
     for ((url, pid), whose) in [own].into_iter().chain(peer).zip(["", "peer: "]) {
-        let run = Run {
-            visit: Visit {
+        let run = AppBench {
+            visit: ConnectionSettings {
                 url: url.into(),
                 is_browser: args.browser,
                 authenticates: args.auth || args.community,
@@ -173,6 +185,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
             next: Arc::default(),
             written: AtomicU64::new(0),
         };
+
         columns.extend(tokio::select! {
             measured = async { anyhow::Ok([run.measure(1).await?, run.measure(args.users).await?]) } => measured?,
             Err(error) = run.write(args.notes) => return Err(error),
@@ -202,6 +215,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
             rows.add_row([name.to_owned()].into_iter().chain(cells));
         }
     }
+
     let peer = args
         .peer
         .map(|url| json!({ "url": url, "alone": columns[2], "together": columns[3] }));
@@ -211,7 +225,7 @@ pub(crate) async fn run(program: &dyn Program, args: AppArgs) -> anyhow::Result<
     measure::report(program, args.target.out.as_deref(), &figures, &rows)
 }
 
-impl Run {
+impl AppBench {
     /// The CPU time so far of the relay and of this process, in microseconds.
     fn cpu(&self) -> [Option<u64>; 2] {
         [self.pid, Some(process::id())].map(|pid| Some(Usage::of(pid?)?.cpu_us))
@@ -227,21 +241,28 @@ impl Run {
                 Some(self.visit.connect().await?)
             });
         }
-        // Each of the two measurements has half of the users.
+
+        // A browser's user must not have asked before, so each of the two measurements has half of the users.
         let end = if self.visit.is_browser {
             self.next.load(Ordering::Relaxed) + USERS / 2
         } else {
             usize::MAX
         };
-        let (began, cpu, written) = (Instant::now(), self.cpu(), self.written.load(Ordering::Relaxed));
+
+        let began = Instant::now();
+        let cpu = self.cpu();
+        let written = self.written.load(Ordering::Relaxed);
         let mut tasks = JoinSet::new();
         for mut kept in sockets {
-            let (users, next, time) = (Arc::clone(&self.users), Arc::clone(&self.next), self.time);
+            let users = Arc::clone(&self.users);
+            let next = Arc::clone(&self.next);
+            let time = self.time;
             let visit = self.visit.clone();
             tasks.spawn(async move {
-                let mut tally = Tally::default();
+                let mut tally = ScreenTotals::default();
                 while tally.screens == 0 || began.elapsed() < time && next.load(Ordering::Relaxed) < end {
-                    let (number, opened) = (next.fetch_add(1, Ordering::Relaxed), Instant::now());
+                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    let opened = Instant::now();
                     let socket = match &mut kept {
                         Some(socket) => socket,
                         None => &mut visit.connect().await?,
@@ -254,7 +275,8 @@ impl Run {
                 anyhow::Ok(tally)
             });
         }
-        let mut all = Tally::default();
+
+        let mut all = ScreenTotals::default();
         while let Some(tally) = tasks.join_next().await {
             let tally = tally??;
             all.latencies.extend(tally.latencies);
@@ -266,7 +288,9 @@ impl Run {
             all.events > 0,
             "the relay returned no events; does it have the corpus?"
         );
-        let (took, now) = (began.elapsed(), self.cpu());
+
+        let took = began.elapsed();
+        let now = self.cpu();
         let spent = |who: usize| {
             Some(measure::per(
                 now[who]?.saturating_sub(cpu[who]?),
@@ -290,12 +314,14 @@ impl Run {
         let Some(pause) = Duration::from_secs(1).checked_div(per_second.into()) else {
             return std::future::pending().await;
         };
+
         let mut socket = Socket::connect(&self.visit.url).await?;
         let mut ticks = tokio::time::interval(pause);
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
-                    let (author, text) = (Keys::from_seed(WRITERS + fastrand::u64(..self.writers)), fastrand::u64(..));
+                    let author = Keys::from_seed(FIRST_WRITER_SEED + fastrand::u64(..self.writers));
+                    let text = fastrand::u64(..);
                     let note = author.sign::<&str>(1, Clock::system().now(), &[], &format!("note {text}"));
                     socket.send(&[b"[\"EVENT\",", note.json(), b"]"]).await?;
                 }

@@ -58,12 +58,14 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
         args.connections > 0 && args.messages > 0,
         "`--connections` and `--messages` must be greater than 0"
     );
+
     let settings = [format!(
         "limits.connections={}",
         args.connections.max(20_000) + 10
     )];
     let relay = Relay::start(program, &args.target, &settings, None).await?;
     let author = Keys::from_seed(u64::MAX);
+
     let bar = progress::count(Some(args.connections as u64), program.json());
     bar.set_message("subscribing");
     let deliveries = Arc::new(Deliveries {
@@ -75,6 +77,7 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
         "[\"REQ\",\"s\",{{\"authors\":[\"{}\"],\"kinds\":[1],\"limit\":0}}]",
         author.public()
     );
+
     let mut listeners = JoinSet::new();
     for _ in 0..args.connections {
         let mut socket = if args.deflate {
@@ -97,6 +100,7 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
             author.sign::<&str>(1, now, &[], &text[..args.characters.clamp(10, text.len())])
         })
         .collect();
+
     let mut publisher = Socket::connect(&relay.url).await?;
     let before = relay.usage();
     let began = Instant::now();
@@ -107,6 +111,7 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
     tokio::time::timeout(TIMEOUT, deliveries.complete.notified())
         .await
         .context("some events did not reach all subscribers")?;
+
     let time = began.elapsed();
     let cpu = relay.cpu_us_since(before);
     listeners.abort_all();
@@ -121,6 +126,7 @@ pub(crate) async fn run(program: &dyn Program, args: BroadcastArgs) -> anyhow::R
         "deliveries_per_second": measure::rate(deliveries.expected, time),
         "relay_cpu_us_per_delivery": cpu.map(|cpu| measure::per(cpu, deliveries.expected)),
     });
+
     let mut rows = table::new(["", "figure"]);
     rows.add_row(["deliveries".to_owned(), table::number(deliveries.expected)]);
     rows.add_row(["seconds", &figures["seconds"].to_string()]);

@@ -41,9 +41,9 @@ const CLOSE: u8 = 0x8;
 const PING: u8 = 0x9;
 const PONG: u8 = 0xA;
 /// The size of one read, in bytes.
-const READ: usize = 1 << 16;
+const READ_BYTES: usize = 1 << 16;
 /// The largest accepted message, in bytes.
-const MESSAGE: usize = 64 << 20;
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// The time limit for an answer of a relay.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -74,6 +74,7 @@ impl Socket {
         let challenge = challenge[1].as_str().context("the relay sent no challenge")?;
         let tags = [vec!["relay", url], vec!["challenge", challenge]];
         let proof = keys.sign(kind::AUTH, Clock::system().now(), &tags, "");
+
         self.send(&[b"[\"AUTH\",", proof.json(), b"]"]).await?;
         let answer = self.answer("OK").await?;
         ensure!(
@@ -92,13 +93,14 @@ impl Socket {
              Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n{headers}\r\n"
         );
         let mut stream = send(url, &request).await?;
+
         let mut incoming = Vec::new();
         let end = loop {
             if let Some(end) = incoming.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break end + 4;
             }
             ensure!(
-                incoming.len() < READ,
+                incoming.len() < READ_BYTES,
                 "{url}: the response to the handshake is too long"
             );
             ensure!(
@@ -106,9 +108,11 @@ impl Socket {
                 "{url}: the connection was closed during the handshake"
             );
         };
+
         let response = String::from_utf8_lossy(&incoming[..end]).to_lowercase();
         let status = response.lines().next().unwrap_or_default();
         ensure!(status.split(' ').nth(1) == Some("101"), "{url}: {status}");
+
         let socket = Self {
             stream,
             outgoing: Vec::new(),
@@ -155,16 +159,17 @@ impl Socket {
     /// The next text message. Dropping the future loses nothing.
     pub(crate) async fn next(&mut self) -> anyhow::Result<&[u8]> {
         loop {
-            if let Some(found) = self.take()? {
+            if let Some(found) = self.parse_frames()? {
                 return Ok(match found {
-                    Found::Whole(from, to) => &self.incoming[from..to],
-                    Found::Parts => &self.partial,
+                    MessageLocation::Whole(from, to) => &self.incoming[from..to],
+                    MessageLocation::Parts => &self.partial,
                 });
             }
+
             self.flush().await?;
             self.incoming.drain(..self.read);
             self.read = 0;
-            self.incoming.reserve(READ);
+            self.incoming.reserve(READ_BYTES);
             let read = self.stream.read_buf(&mut self.incoming).await?;
             ensure!(read > 0, "the relay closed the connection");
             self.received += read as u64;
@@ -197,20 +202,22 @@ impl Socket {
 
     /// A text message that has already arrived.
     pub(crate) fn ready(&mut self) -> anyhow::Result<Option<&[u8]>> {
-        Ok(match self.take()? {
-            Some(Found::Whole(from, to)) => Some(&self.incoming[from..to]),
-            Some(Found::Parts) => Some(&self.partial),
+        Ok(match self.parse_frames()? {
+            Some(MessageLocation::Whole(from, to)) => Some(&self.incoming[from..to]),
+            Some(MessageLocation::Parts) => Some(&self.partial),
             None => None,
         })
     }
 
-    /// Takes frames that have arrived until a message is complete.
-    fn take(&mut self) -> anyhow::Result<Option<Found>> {
+    /// Parses the frames that have arrived until a message is complete. Answers pings and stores challenges meanwhile.
+    fn parse_frames(&mut self) -> anyhow::Result<Option<MessageLocation>> {
         loop {
             let frame = &self.incoming[self.read..];
             let Some(&[first, second]) = frame.first_chunk() else {
                 return Ok(None);
             };
+
+            // RFC 6455, section 5.2: the length has 7, 16 or 64 bits.
             let (head, length) = match second & 0x7F {
                 126 => match frame.get(2..4) {
                     Some(bytes) => (4, usize::from(u16::from_be_bytes([bytes[0], bytes[1]]))),
@@ -222,43 +229,48 @@ impl Socket {
                 },
                 length => (2, usize::from(length)),
             };
+
             ensure!(
-                length <= MESSAGE && second & 0x80 == 0,
+                length <= MAX_MESSAGE_BYTES && second & 0x80 == 0,
                 "the relay sent a frame that is too long or masked"
             );
             if frame.len() < head + length {
                 return Ok(None);
             }
-            let (from, to) = (self.read + head, self.read + head + length);
+
+            let from = self.read + head;
+            let to = self.read + head + length;
             self.read = to;
-            let (last, opcode) = (first & 0x80 != 0, first & 0x0F);
+            let last = first & 0x80 != 0;
+            let opcode = first & 0x0F;
+
             match opcode {
                 TEXT if first & 0x40 != 0
                     && let Some(zlib) = &mut self.zlib =>
                 {
                     ensure!(last, "the relay sent a compressed message in several frames");
-                    zlib.inflate(&self.incoming[from..to], &mut self.partial, MESSAGE)?;
+                    zlib.inflate(&self.incoming[from..to], &mut self.partial, MAX_MESSAGE_BYTES)?;
                     if !self.partial.starts_with(b"[\"AUTH\"") {
-                        return Ok(Some(Found::Parts));
+                        return Ok(Some(MessageLocation::Parts));
                     }
                     self.challenge.clone_from(&self.partial);
                 }
-                // The relay may ask for a key at any time, so this is nobody's answer.
+                // The relay may send a challenge at any time, so a challenge is never returned as an answer.
                 TEXT if last && self.incoming[from..to].starts_with(b"[\"AUTH\"") => {
                     self.challenge = self.incoming[from..to].to_vec();
                 }
-                TEXT if last => return Ok(Some(Found::Whole(from, to))),
+                TEXT if last => return Ok(Some(MessageLocation::Whole(from, to))),
                 TEXT | 0 => {
                     if opcode == TEXT {
                         self.partial.clear();
                     }
                     self.partial.extend_from_slice(&self.incoming[from..to]);
                     ensure!(
-                        self.partial.len() <= MESSAGE,
+                        self.partial.len() <= MAX_MESSAGE_BYTES,
                         "the relay sent a message that is too long"
                     );
                     if last {
-                        return Ok(Some(Found::Parts));
+                        return Ok(Some(MessageLocation::Parts));
                     }
                 }
                 PING => {
@@ -309,7 +321,7 @@ pub(crate) async fn get(url: &str, path: &str) -> anyhow::Result<u16> {
         .with_context(|| format!("{url}: the response to GET {path} has no status"))
 }
 
-/// Waits for a response. The system accepts connections even for a relay that hangs.
+/// Waits for a response, with a timeout. The operating system accepts connections even for a relay that hangs.
 async fn in_time(url: &str, read: impl Future<Output = std::io::Result<usize>>) -> anyhow::Result<usize> {
     let read = tokio::time::timeout(ANSWER_TIMEOUT, read).await;
     Ok(read.with_context(|| format!("{url} did not respond in time"))??)
@@ -348,7 +360,8 @@ impl<'a> Address<'a> {
     }
 }
 
-enum Found {
+/// Where a complete message is.
+enum MessageLocation {
     /// A message in one frame, as a range of `incoming`.
     Whole(usize, usize),
     /// A message that was compressed or has several frames, in `partial`.
@@ -403,8 +416,8 @@ pub(crate) fn after<'a>(text: &'a [u8], mark: &[u8]) -> Option<&'a [u8]> {
         .map(|at| &text[at + mark.len()..])
 }
 
-/// The first 16 digits of the id in an event's JSON, which tell the events of a measurement apart. The search finds only
-/// the field: inside a string, its quotes would be escaped.
+/// The first 16 digits of the id in an event's JSON, which tell the events of a measurement apart. The search cannot
+/// match inside a string, where the quotes would be escaped.
 pub(crate) fn event_key(json: &[u8]) -> Option<u64> {
     key(after(json, b"\"id\":")?.trim_ascii_start().get(1..)?)
 }

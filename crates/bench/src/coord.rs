@@ -22,7 +22,7 @@ use crate::{
 
 /// The options of every measurement of a store.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Effort {
+pub(crate) struct LoadArgs {
     /// Seconds for each rate
     #[arg(long, value_name = "SECONDS", value_parser = crate::duration::seconds, default_value_t = 2.0)]
     seconds: f64,
@@ -37,7 +37,7 @@ pub(crate) struct Effort {
     pub(crate) out: Option<PathBuf>,
 }
 
-impl Effort {
+impl LoadArgs {
     /// The time for each rate. Refuses options with which nothing could be measured.
     pub(crate) fn time(&self) -> anyhow::Result<Duration> {
         ensure!(
@@ -49,7 +49,7 @@ impl Effort {
 }
 
 /// The measured store.
-pub(crate) struct Measured {
+pub(crate) struct MeasuredStore {
     pub(crate) store: Store,
     /// Its URL or path, for another process.
     pub(crate) url: String,
@@ -57,7 +57,7 @@ pub(crate) struct Measured {
     _folder: Option<tempfile::TempDir>,
 }
 
-impl Measured {
+impl MeasuredStore {
     /// The store that the user names, or a new SQLite file in a temporary folder.
     pub(crate) async fn open(program: &dyn Program) -> anyhow::Result<Self> {
         let (url, folder) = crate::relay::choose_store(program)?;
@@ -88,14 +88,14 @@ pub(crate) fn batch_sizes(count: usize, limit: usize) -> impl Iterator<Item = us
     (0..count).step_by(limit).map(move |done| limit.min(count - done))
 }
 
-/// The work of some callers.
-pub(crate) struct Work {
+/// The result of a measurement: the number of jobs or events, the time that they took, and the latency of each call.
+pub(crate) struct Throughput {
     done: u64,
     time: Duration,
     latencies: Latencies,
 }
 
-impl Work {
+impl Throughput {
     /// Work that was not repeated, so that it has no latencies.
     pub(crate) fn of(done: u64, time: Duration) -> Self {
         Self {
@@ -106,9 +106,9 @@ impl Work {
     }
 }
 
-/// Runs concurrent callers that repeat `work` until the time is over or `work` returns 0. It returns the number of jobs or
-/// events that it handled.
-pub(crate) async fn repeat<W, F>(callers: usize, time: Duration, work: W) -> anyhow::Result<Work>
+/// Runs concurrent callers that repeat `work` until the time is over or `work` returns 0. Each call of `work` returns
+/// the number of jobs or events that it has handled.
+pub(crate) async fn repeat<W, F>(callers: usize, time: Duration, work: W) -> anyhow::Result<Throughput>
 where
     W: Fn(usize) -> F + Clone + Send + 'static,
     F: Future<Output = anyhow::Result<usize>> + Send + 'static,
@@ -118,7 +118,8 @@ where
     for caller in 0..callers {
         let work = work.clone();
         tasks.spawn(async move {
-            let (mut done, mut latencies) = (0, Latencies::default());
+            let mut done = 0;
+            let mut latencies = Latencies::default();
             while began.elapsed() < time {
                 let called = Instant::now();
                 match work(caller).await? {
@@ -130,13 +131,16 @@ where
             anyhow::Ok((done, latencies))
         });
     }
-    let (mut done, mut latencies) = (0, Latencies::default());
+
+    let mut done = 0;
+    let mut latencies = Latencies::default();
     while let Some(result) = tasks.join_next().await {
         let (more, others) = result??;
         done += more;
         latencies.extend(others);
     }
-    Ok(Work {
+
+    Ok(Throughput {
         done,
         time: began.elapsed(),
         latencies,
@@ -166,7 +170,7 @@ impl Figures {
     }
 
     /// Adds the rate of some work, and the latency of its calls.
-    pub(crate) fn rate(&mut self, name: &str, mut work: Work) {
+    pub(crate) fn rate(&mut self, name: &str, mut work: Throughput) {
         let rate = measure::rate(work.done, work.time);
         self.add(name, Some(rate), &mut work.latencies);
     }
@@ -177,13 +181,15 @@ impl Figures {
     }
 
     fn add(&mut self, name: &str, rate: Option<f64>, latencies: &mut Latencies) {
-        let (p50, p99) = (latencies.percentile(50.0), latencies.percentile(99.0));
+        let p50 = latencies.percentile(50.0);
+        let p99 = latencies.percentile(99.0);
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "a rate is positive and far from the largest number"
         )]
         let shown = rate.map_or_else(String::new, |rate| table::number(rate.round() as u64));
+
         self.rows
             .add_row([name.to_owned(), shown, p50.to_string(), p99.to_string()]);
         self.values
@@ -196,7 +202,7 @@ impl Figures {
     pub(crate) async fn writes<T, F>(
         &mut self,
         verb: &str,
-        effort: &Effort,
+        load: &LoadArgs,
         new_target: impl Fn() -> anyhow::Result<T>,
         write: impl Fn(T, usize) -> F + Clone + Send + 'static,
     ) -> anyhow::Result<()>
@@ -204,19 +210,21 @@ impl Figures {
         T: Clone + Send + 'static,
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
-        let time = effort.time()?;
-        let batch = table::number(effort.batch as u64);
+        let time = load.time()?;
+        let batch = table::number(load.batch as u64);
+
         for (name, callers, count) in [
             (format!("{verb}, 1 caller"), 1, 1),
             (
-                format!("{verb}, {}", counted(effort.callers as u64, "caller")),
-                effort.callers,
+                format!("{verb}, {}", counted(load.callers as u64, "caller")),
+                load.callers,
                 1,
             ),
-            (format!("{verb} {batch} at a time"), 1, effort.batch),
+            (format!("{verb} {batch} at a time"), 1, load.batch),
         ] {
             self.begin(&name);
-            let (target, write) = (new_target()?, write.clone());
+            let target = new_target()?;
+            let write = write.clone();
             let work = repeat(callers, time, move |_| {
                 let written = write(target.clone(), count);
                 async move { written.await.map(|()| count) }
@@ -230,12 +238,12 @@ impl Figures {
     pub(crate) fn report(
         self,
         program: &dyn Program,
-        effort: &Effort,
+        load: &LoadArgs,
         bench: &str,
-        measured: &Measured,
+        measured: &MeasuredStore,
     ) -> anyhow::Result<()> {
         self.bar.finish_and_clear();
         let figures = json!({"bench": bench, "engine": measured.store.kind(), "figures": self.values});
-        measure::report(program, effort.out.as_deref(), &figures, &self.rows)
+        measure::report(program, load.out.as_deref(), &figures, &self.rows)
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct Source {
     recipe: Recipe,
 }
 
-/// What a generated corpus depends on.
+/// The parameters of a generated corpus.
 #[derive(Debug, Clone, Copy, clap::Args)]
 struct Recipe {
     /// Number of generated events
@@ -65,7 +65,7 @@ impl Recipe {
     fn begin(&self) -> anyhow::Result<i64> {
         let span = i64::try_from(self.events)
             .ok()
-            .and_then(|events| events.checked_mul(STEP));
+            .and_then(|events| events.checked_mul(STEP_SECONDS));
         let begin = span.map(|span| self.end.map_or(BEGIN, |end| end - span));
         begin
             .filter(|begin| *begin >= 0)
@@ -118,22 +118,25 @@ pub(crate) fn provide(
 
 /// Writes a corpus. Returns `false` if it was interrupted.
 fn write(program: &dyn Program, file: &Path, recipe: Recipe) -> anyhow::Result<bool> {
-    let (mut world, events) = (World::new(recipe)?, recipe.events);
+    let mut generator = CorpusGenerator::new(recipe)?;
+    let events = recipe.events;
     let failed = || format!("cannot write {}", file.display());
     let bar = progress::count(Some(events), program.json());
     bar.set_message("generating the corpus");
+
     let mut output = Output::create(file, false).with_context(failed)?;
     let mut next = 0;
     while next < events && !program.is_interrupted() {
-        let end = (next + CHUNK).min(events);
-        let chunk = world.generate(next, end);
+        let end = (next + CHUNK_EVENTS).min(events);
+        let chunk = generator.generate(next, end);
         for event in &chunk {
             output.line(event.json()).with_context(failed)?;
         }
-        world.remember(&chunk);
+        generator.remember(&chunk);
         next = end;
         bar.set_position(next);
     }
+
     if next == events || !output.is_atomic() {
         output.finish().with_context(failed)?;
     }
@@ -142,33 +145,33 @@ fn write(program: &dyn Program, file: &Path, recipe: Recipe) -> anyhow::Result<b
 }
 
 /// The number of events in a chunk. They are generated on all cores, so they refer only to earlier chunks.
-const CHUNK: u64 = 2_048;
+const CHUNK_EVENTS: u64 = 2_048;
 /// The time of the first event, in Unix seconds, unless an end is chosen.
 const BEGIN: i64 = 1_700_000_000;
 /// The seconds from one event to the next.
-const STEP: i64 = 2;
-/// So many of the busiest authors have many followers. The first is in 60 % of the contact lists.
+const STEP_SECONDS: i64 = 2;
+/// The number of the busiest authors who have many followers. The first is in 60 % of the contact lists.
 const FAMOUS: usize = 10;
 
 /// A note that later events may refer to.
 #[derive(Clone, Copy)]
-struct Note {
+struct EarlierNote {
     id: EventId,
     author: usize,
 }
 
 /// The authors, and the notes that they have written.
-struct World {
+struct CorpusGenerator {
     seed: u64,
     begin: i64,
     unsigned: bool,
     people: Vec<Keys>,
-    /// The place of each key in `people`.
-    places: HashMap<PublicKey, usize>,
-    notes: Vec<Note>,
+    /// The index of each key in `people`.
+    indexes: HashMap<PublicKey, usize>,
+    notes: Vec<EarlierNote>,
 }
 
-impl World {
+impl CorpusGenerator {
     fn new(recipe: Recipe) -> anyhow::Result<Self> {
         let begin = recipe.begin()?;
         let people: Vec<Keys> = (0..recipe.authors())
@@ -178,7 +181,7 @@ impl World {
             seed: recipe.seed,
             begin,
             unsigned: recipe.unsigned,
-            places: people.iter().map(Keys::public).zip(0..).collect(),
+            indexes: people.iter().map(Keys::public).zip(0..).collect(),
             people,
             notes: Vec::new(),
         })
@@ -194,7 +197,7 @@ impl World {
                 .map(|start| {
                     scope.spawn(move || {
                         (start..(start + share).min(to))
-                            .map(|index| Author::at(self, index).event())
+                            .map(|index| EventGenerator::at(self, index).event())
                             .collect::<Vec<_>>()
                     })
                 })
@@ -208,9 +211,9 @@ impl World {
 
     fn remember(&mut self, chunk: &[Event]) {
         let notes = chunk.iter().filter(|event| event.kind() == kind::TEXT_NOTE);
-        self.notes.extend(notes.map(|event| Note {
+        self.notes.extend(notes.map(|event| EarlierNote {
             id: event.id(),
-            author: self.places[&event.pubkey()],
+            author: self.indexes[&event.pubkey()],
         }));
     }
 }
@@ -218,8 +221,8 @@ impl World {
 type Tags = Vec<Vec<String>>;
 
 /// Generates one event.
-struct Author<'a> {
-    world: &'a World,
+struct EventGenerator<'a> {
+    generator: &'a CorpusGenerator,
     random: Random,
     person: usize,
     created_at: i64,
@@ -244,14 +247,15 @@ const KINDS: [(u16, usize); 15] = [
     (1984, 6),
 ];
 
-impl<'a> Author<'a> {
-    fn at(world: &'a World, index: u64) -> Self {
-        let mut random = Random::at(world.seed, index);
-        let person = random.zipf(world.people.len());
+impl<'a> EventGenerator<'a> {
+    fn at(generator: &'a CorpusGenerator, index: u64) -> Self {
+        let mut random = Random::at(generator.seed, index);
+        let person = random.zipf(generator.people.len());
         let jitter = i64::try_from(random.below(3)).expect("a small number");
-        let created_at = world.begin + i64::try_from(index).unwrap_or(i64::MAX / 4) * STEP + jitter;
+        let created_at =
+            generator.begin + i64::try_from(index).unwrap_or(i64::MAX / 4) * STEP_SECONDS + jitter;
         Self {
-            world,
+            generator,
             random,
             person,
             created_at,
@@ -261,13 +265,13 @@ impl<'a> Author<'a> {
     fn event(mut self) -> Event {
         let kind = self.kind();
         let (tags, content) = self.body(kind);
-        let seal = if self.world.unsigned {
+        let seal = if self.generator.unsigned {
             Keys::unsigned
         } else {
             Keys::sign
         };
         seal(
-            &self.world.people[self.person],
+            &self.generator.people[self.person],
             kind,
             self.created_at,
             &tags,
@@ -318,6 +322,7 @@ impl<'a> Author<'a> {
                 tags.extend(self.about_note(false));
             }
         }
+
         let mut content = self.words(4, 60);
         if self.random.percent(25) {
             for _ in 0..self.random.range(1, 4) {
@@ -326,6 +331,7 @@ impl<'a> Author<'a> {
                 tags.push(vec!["t".into(), tag]);
             }
         }
+
         if self.random.percent(15) {
             let link = self.letters(40, 64);
             let _ = write!(content, "\nhttps://media.example.com/{link}.jpg");
@@ -345,12 +351,12 @@ impl<'a> Author<'a> {
         vec![e, self.p(Some(note.author))]
     }
 
-    fn note_before(&mut self) -> Option<Note> {
-        let notes = &self.world.notes;
+    fn note_before(&mut self) -> Option<EarlierNote> {
+        let notes = &self.generator.notes;
         (!notes.is_empty()).then(|| notes[notes.len() - 1 - self.random.zipf(notes.len())])
     }
 
-    /// The tags of a deletion: of one of the author's notes if a short search finds one.
+    /// The tags of a deletion. It names one of the author's notes if a short search finds one, and otherwise an article.
     fn own_note(&mut self) -> Tags {
         let own = (0..200).find_map(|_| self.note_before().filter(|note| note.author == self.person));
         match own {
@@ -360,14 +366,15 @@ impl<'a> Author<'a> {
             ],
             None => vec![vec![
                 "a".into(),
-                format!("30023:{}:draft", self.world.people[self.person].public()),
+                format!("30023:{}:draft", self.generator.people[self.person].public()),
             ]],
         }
     }
 
+    /// A `p` tag for this person, or for a random one.
     fn p(&mut self, person: Option<usize>) -> Vec<String> {
-        let person = person.unwrap_or_else(|| self.random.zipf(self.world.people.len()));
-        vec!["p".into(), self.world.people[person].public().to_string()]
+        let person = person.unwrap_or_else(|| self.random.zipf(self.generator.people.len()));
+        vec!["p".into(), self.generator.people[person].public().to_string()]
     }
 
     fn contacts(&mut self) -> Tags {
@@ -376,7 +383,8 @@ impl<'a> Author<'a> {
             4..8 => self.random.range(150, 450),
             _ => self.random.range(450, 900),
         };
-        let people = self.world.people.len();
+
+        let people = self.generator.people.len();
         let famous = FAMOUS.min(people - 1);
         let first = self.random.below(people - famous);
         let mut followed: Vec<usize> = (0..famous)
@@ -390,7 +398,9 @@ impl<'a> Author<'a> {
     }
 
     fn profile(&mut self) -> String {
-        let (name, picture, about) = (self.letters(5, 14), self.letters(50, 64), self.words(5, 40));
+        let name = self.letters(5, 14);
+        let picture = self.letters(50, 64);
+        let about = self.words(5, 40);
         format!(
             "{{\"name\":\"{name}\",\"about\":\"{about}\",\"picture\":\"https://media.example.com/{picture}.png\",\
              \"nip05\":\"{name}@example.com\",\"lud16\":\"{name}@wallet.example.com\"}}"
@@ -485,10 +495,10 @@ impl<'a> Author<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{CHUNK, KINDS, Recipe, World};
+    use super::{CHUNK_EVENTS, CorpusGenerator, KINDS, Recipe};
 
     fn corpus(seed: u64, events: u64) -> Vec<esker_nostr::Event> {
-        let mut world = World::new(Recipe {
+        let mut generator = CorpusGenerator::new(Recipe {
             events,
             seed,
             authors: None,
@@ -497,9 +507,9 @@ mod tests {
         })
         .unwrap();
         let mut all = Vec::new();
-        for from in (0..events).step_by(usize::try_from(CHUNK).unwrap()) {
-            let chunk = world.generate(from, (from + CHUNK).min(events));
-            world.remember(&chunk);
+        for from in (0..events).step_by(usize::try_from(CHUNK_EVENTS).unwrap()) {
+            let chunk = generator.generate(from, (from + CHUNK_EVENTS).min(events));
+            generator.remember(&chunk);
             all.extend(chunk);
         }
         all
@@ -517,6 +527,7 @@ mod tests {
                 .all(|(one, other)| *one.json() == other.json())
         );
         assert_ne!(events[0].json(), corpus(8, 1)[0].json());
+
         for event in events.iter().step_by(50) {
             event.verify().unwrap();
             assert_eq!(
@@ -524,11 +535,13 @@ mod tests {
                 event.json()
             );
         }
+
         assert!(
             events
                 .windows(2)
                 .all(|pair| pair[0].created_at() <= pair[1].created_at() + 2)
         );
+
         let bytes = |kind: Option<u16>| -> usize {
             events
                 .iter()

@@ -45,6 +45,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
         args.connections > 0 && args.subscriptions > 0,
         "`--connections` and `--subscriptions` must be greater than 0"
     );
+
     let each = args.subscriptions.div_ceil(args.connections);
     let settings = [
         format!("limits.subscriptions={}", each.max(300)),
@@ -53,6 +54,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
     ];
     let relay = Relay::start(program, &args.target, &settings, None).await?;
     let at_start = relay.usage();
+
     let bar = progress::count(Some(args.subscriptions as u64), program.json());
     bar.set_message("subscribing");
     let mut sockets = Vec::new();
@@ -60,8 +62,9 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
         sockets.push(Socket::connect(&relay.url).await?);
     }
     let connected = relay.usage();
+
     let authors: Vec<Keys> = (0..args.subscriptions as u64)
-        .map(|seed| Keys::from_seed(AUTHORS + seed))
+        .map(|seed| Keys::from_seed(FIRST_AUTHOR_SEED + seed))
         .collect();
     for (socket, authors) in sockets.iter_mut().zip(authors.chunks(each)) {
         for (number, author) in authors.iter().enumerate() {
@@ -85,6 +88,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
     for socket in sockets {
         listeners.spawn(listen(socket, deliveries.clone()));
     }
+
     let mut latencies = publish(&relay.url, &authors, args.messages, delivered).await?;
     listeners.abort_all();
     relay.stop().await?;
@@ -96,6 +100,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
             count as u64,
         ))
     };
+
     let figures = json!({
         "bench": "fanout",
         "url": args.target.url,
@@ -109,6 +114,7 @@ pub(crate) async fn run(program: &dyn Program, args: FanoutArgs) -> anyhow::Resu
         "bytes_per_connection": memory(at_start, connected, args.connections),
         "bytes_per_subscription": memory(connected, subscribed, args.subscriptions),
     });
+
     let mut rows = table::new(["", "figure"]);
     rows.add_row([
         "subscriptions".to_owned(),
@@ -140,10 +146,12 @@ async fn publish(
     let mut latencies = Latencies::default();
     let mut random = Random::at(2, 2);
     let now = Clock::system().now();
+
     for message in 0..messages {
         let author = &authors[random.below(authors.len())];
         let event = author.sign::<&str>(1, now, &[], &format!("message {message}"));
         let key = client::key(event.id().to_string().as_bytes());
+
         let began = Instant::now();
         publisher.send(&[b"[\"EVENT\",", event.json(), b"]"]).await?;
         loop {
@@ -156,6 +164,7 @@ async fn publish(
                 break;
             }
         }
+
         // Waits for the OK, too, so that the relay is idle when the next event comes.
         while !matches!(Reply::of(publisher.next().await?), Reply::Ok { .. }) {}
     }
@@ -163,7 +172,7 @@ async fn publish(
 }
 
 /// The first seed of the authors' keys, which no corpus uses.
-const AUTHORS: u64 = 1 << 60;
+const FIRST_AUTHOR_SEED: u64 = 1 << 60;
 
 /// Reports the events that a connection receives, until the measurement ends.
 async fn listen(mut socket: Socket, deliveries: mpsc::Sender<Delivery>) -> anyhow::Result<()> {

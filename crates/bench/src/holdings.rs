@@ -21,10 +21,10 @@ pub(crate) const ARTICLE: u16 = 30_023;
 const HALF_A_YEAR: i64 = 183 * 86_400;
 
 /// The values of a corpus that filters use.
-pub(crate) struct Holdings {
+pub(crate) struct CorpusSummary {
     /// Authors of notes, those with the most notes first.
     pub(crate) authors: Vec<PublicKey>,
-    /// Those of them who wrote none of the newest notes.
+    /// The authors who wrote none of the newest notes.
     pub(crate) silent: Vec<PublicKey>,
     /// Mentioned keys, the most frequent first.
     pub(crate) mentioned: Vec<String>,
@@ -43,7 +43,7 @@ pub(crate) struct Holdings {
 }
 
 /// Picks up to `count` different values, the first ones more often than the last.
-pub(crate) fn some<T: Display>(random: &mut Random, from: &[T], count: usize) -> Vec<String> {
+pub(crate) fn skewed<T: Display>(random: &mut Random, from: &[T], count: usize) -> Vec<String> {
     pick(from, count, |bound| random.zipf(bound))
 }
 
@@ -64,21 +64,25 @@ fn pick<T: Display>(from: &[T], count: usize, mut index_below: impl FnMut(usize)
     list
 }
 
-impl Holdings {
+impl CorpusSummary {
     /// Reads a corpus, which must be varied enough.
     pub(crate) fn read(corpus: &Path) -> anyhow::Result<Self> {
         let input =
             lines::open(corpus, |raw| raw).with_context(|| format!("cannot read {}", corpus.display()))?;
+
         let mut authors: HashMap<PublicKey, u64> = HashMap::new();
         let mut posts = Vec::new();
         let mut values: HashMap<char, HashMap<String, u64>> = HashMap::new();
         let mut words: HashMap<String, u64> = HashMap::new();
-        let (mut ids, mut articles) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut articles = Vec::new();
+
         for line in BufReader::with_capacity(1 << 20, input).split(b'\n') {
             let Ok(event) = Event::parse(&line?) else { continue };
             if matches!(event.kind(), kind::TEXT_NOTE | kind::REPOST) {
                 posts.push((event.created_at(), event.pubkey()));
             }
+
             if event.kind() == ARTICLE {
                 let name = event
                     .tags()
@@ -86,11 +90,13 @@ impl Holdings {
                     .find(|(name, _)| *name == 'd');
                 articles.extend(name.map(|(_, name)| (event.pubkey(), name.to_owned())));
             }
+
             if event.kind() != kind::TEXT_NOTE {
                 continue;
             }
             *authors.entry(event.pubkey()).or_default() += 1;
             ids.push(event.id());
+
             if ids.len() <= NOTES_FOR_WORDS {
                 let content = event.content();
                 for word in content
@@ -100,6 +106,7 @@ impl Holdings {
                     *words.entry(word.to_lowercase()).or_default() += 1;
                 }
             }
+
             let indexed = event.tags().filter_map(|tag| tag.indexed());
             for (name, value) in indexed.filter(|(name, _)| matches!(name, 'e' | 'p' | 't')) {
                 let counts = values.entry(name).or_default();
@@ -109,6 +116,7 @@ impl Holdings {
                 }
             }
         }
+
         let has_three = |name| values.get(name).is_some_and(|counts| counts.len() > 2);
         ensure!(
             authors.len() > 2 && ['e', 'p', 't'].iter().all(has_three),
@@ -116,13 +124,16 @@ impl Holdings {
              are enough",
             corpus.display()
         );
+
         let mut busiest = |name| by_count(values.remove(&name).unwrap_or_default());
         let authors = by_count(authors);
-        // The newest tenth.
+
+        // An author is silent if none of the newest tenth of the posts is theirs.
         posts.sort_unstable();
         let newest = posts[posts.len() - posts.len() / 10..].iter();
         let writing: HashSet<PublicKey> = newest.map(|(_, author)| *author).collect();
         let is_silent = |author: &&PublicKey| !writing.contains(author);
+
         Ok(Self {
             silent: authors.iter().filter(is_silent).copied().collect(),
             authors,

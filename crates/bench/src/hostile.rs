@@ -18,8 +18,8 @@ use esker_terminal::progress;
 use serde_json::{Value, json};
 use tokio::{sync::oneshot, task::JoinSet};
 
-pub(crate) use self::attack::{Attack, Prepared, note};
-use self::visitor::Experience;
+pub(crate) use self::attack::{Attack, PreparedAttack, note};
+use self::visitor::ClientLatencies;
 use crate::{
     Program,
     client::{self, Socket},
@@ -62,8 +62,8 @@ pub(crate) struct HostileArgs {
 /// The duration of the attack before the relay is asked to end.
 const BEFORE_SIGNAL: Duration = Duration::from_millis(500);
 
-/// The time between two looks at the relay's memory.
-const SAMPLE: Duration = Duration::from_millis(50);
+/// The interval at which the relay's memory is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Result<()> {
@@ -77,6 +77,7 @@ pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Res
     } else {
         args.attack
     };
+
     let relay = Relay::start(program, &args.target, &[], None).await?;
     let author = Keys::from_seed(fastrand::u64(..));
     let bar = progress::count(Some(attacks.len() as u64 + 1), program.json());
@@ -99,7 +100,7 @@ pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Res
         bar.set_message(name);
         let prepared = match attack {
             None => None,
-            Some(attack) => match Prepared::new(attack, &author, &relay.url).await? {
+            Some(attack) => match PreparedAttack::new(attack, &author, &relay.url).await? {
                 None => {
                     rows.add_row([name, "the relay does not support compression"]);
                     continue;
@@ -107,16 +108,19 @@ pub(crate) async fn run(program: &dyn Program, args: HostileArgs) -> anyhow::Res
                 prepared => prepared,
             },
         };
-        let row = Row::measure(&relay, has_health_page, prepared, args.connections, time).await?;
+
+        let row = AttackFigures::measure(&relay, has_health_page, prepared, args.connections, time).await?;
         rows.add_row(row.cells(name));
         figures.push(row.figures(name));
         bar.inc(1);
     }
+
     let stop = stop(relay, &author, args.connections).await?;
     if let Some(stop) = stop {
         rows.add_row(["SIGTERM", &format!("{stop:.1}")]);
     }
     bar.finish_and_clear();
+
     let figures = json!({
         "bench": "hostile",
         "url": args.target.url,
@@ -135,9 +139,10 @@ async fn stop(relay: Relay, author: &Keys, connections: usize) -> anyhow::Result
     if !relay.is_own() {
         return Ok(None);
     }
-    let attack = Prepared::new(Attack::Req, author, &relay.url).await?;
+    let attack = PreparedAttack::new(Attack::Req, author, &relay.url).await?;
     let mut attackers = start_attackers(&relay, attack, connections);
     tokio::time::sleep(BEFORE_SIGNAL).await;
+
     let signalled = Instant::now();
     relay.terminate()?;
     while Socket::connect(&relay.url).await.is_ok() {}
@@ -148,7 +153,7 @@ async fn stop(relay: Relay, author: &Keys, connections: usize) -> anyhow::Result
 }
 
 /// Runs an attack, if there is one, on this many connections.
-fn start_attackers(relay: &Relay, attack: Option<Prepared>, connections: usize) -> JoinSet<()> {
+fn start_attackers(relay: &Relay, attack: Option<PreparedAttack>, connections: usize) -> JoinSet<()> {
     let copies = std::iter::repeat_n(attack.map(Arc::new), connections).flatten();
     copies.map(|copy| attack::run(relay.url.clone(), copy)).collect()
 }
@@ -156,7 +161,8 @@ fn start_attackers(relay: &Relay, attack: Option<Prepared>, connections: usize) 
 /// Publishes notes of one author over several connections.
 async fn publish(url: &str, author: &Keys, events: usize) -> anyhow::Result<()> {
     const CONNECTIONS: usize = 4;
-    let (author, now) = (author.clone(), Clock::system().now());
+    let author = author.clone();
+    let now = Clock::system().now();
     let notes = (0..events).map(move |number| note(&author, now, number).json().clone());
     let lines = ingest::feed(notes)?;
     let accepted = ingest::over_sockets(url, CONNECTIONS, 100, lines).await?.accepted;
@@ -168,8 +174,8 @@ async fn publish(url: &str, author: &Keys, events: usize) -> anyhow::Result<()> 
 }
 
 /// The figures of one attack.
-struct Row {
-    experience: Experience,
+struct AttackFigures {
+    observed: ClientLatencies,
     memory: Option<Memory>,
 }
 
@@ -181,41 +187,44 @@ struct Memory {
     after: u64,
 }
 
-impl Row {
+impl AttackFigures {
     /// Attacks for some time, then lets the relay recover.
     async fn measure(
         relay: &Relay,
         has_health_page: bool,
-        attack: Option<Prepared>,
+        attack: Option<PreparedAttack>,
         connections: usize,
         time: Duration,
     ) -> anyhow::Result<Self> {
         let before = memory(relay);
         let mut attackers = start_attackers(relay, attack, connections);
         let mut peak = before;
+
         let end = Instant::now() + time;
         let mut visit = visit(relay.url.clone(), has_health_page, move || Instant::now() < end)?;
-        let experience = loop {
+        let observed = loop {
             tokio::select! {
-                experience = &mut visit => break experience.context("the well-behaved client panicked")??,
-                () = tokio::time::sleep(SAMPLE) => peak = peak.max(memory(relay)),
+                observed = &mut visit => break observed.context("the well-behaved client panicked")??,
+                () = tokio::time::sleep(SAMPLE_INTERVAL) => peak = peak.max(memory(relay)),
             }
         };
+
         attackers.shutdown().await;
-        // What the attack left in the relay's queues must not delay the client of the next row.
+        // Work that the attack has left in the relay's queues must not delay the client of the next row.
         let _ = tokio::time::timeout(client::ANSWER_TIMEOUT, Socket::connect(&relay.url)).await;
         tokio::time::sleep(time / 4).await;
+
         let after = memory(relay);
         let memory =
             before
                 .zip(peak)
                 .zip(after)
                 .map(|((before, peak), after)| Memory { before, peak, after });
-        Ok(Self { experience, memory })
+        Ok(Self { observed, memory })
     }
 
     fn cells(&self, name: &str) -> Vec<String> {
-        let experience = &self.experience;
+        let observed = &self.observed;
         let memory = self.memory.map_or("-".into(), |memory| {
             [memory.before, memory.peak, memory.after]
                 .map(|bytes| (bytes >> 20).to_string())
@@ -223,24 +232,24 @@ impl Row {
         });
         vec![
             name.to_owned(),
-            times(&experience.publish),
-            times(&experience.query),
-            times(&experience.connect),
-            times(&experience.health),
-            experience.failed.to_string(),
+            times(&observed.publish),
+            times(&observed.query),
+            times(&observed.connect),
+            times(&observed.health),
+            observed.failed.to_string(),
             memory,
         ]
     }
 
     fn figures(&self, name: &str) -> Value {
-        let experience = &self.experience;
+        let observed = &self.observed;
         json!({
             "attack": name,
-            "publish_ms": percentiles(&experience.publish),
-            "query_ms": percentiles(&experience.query),
-            "connect_ms": percentiles(&experience.connect),
-            "healthz_ms": percentiles(&experience.health),
-            "failed": experience.failed,
+            "publish_ms": percentiles(&observed.publish),
+            "query_ms": percentiles(&observed.query),
+            "connect_ms": percentiles(&observed.connect),
+            "healthz_ms": percentiles(&observed.health),
+            "failed": observed.failed,
             "relay_memory": self.memory,
         })
     }
@@ -255,18 +264,18 @@ fn visit(
     url: String,
     has_health_page: bool,
     goes_on: impl Fn() -> bool + Send + 'static,
-) -> anyhow::Result<oneshot::Receiver<anyhow::Result<Experience>>> {
+) -> anyhow::Result<oneshot::Receiver<anyhow::Result<ClientLatencies>>> {
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new()
         .name("visitor".into())
         .spawn(move || {
-            let experience = tokio::runtime::Builder::new_current_thread()
+            let observed = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
                 .context("cannot start the runtime")
                 .map(|runtime| runtime.block_on(visitor::visit(&url, has_health_page, &goes_on)));
-            // An error is a measurement that was interrupted.
-            let _ = sender.send(experience);
+            // The receiver is gone if the measurement was interrupted.
+            let _ = sender.send(observed);
         })?;
     Ok(receiver)
 }
@@ -286,7 +295,7 @@ fn percentiles(latencies: &Latencies) -> Value {
         .into()
 }
 
-/// The percentiles as people read them.
+/// The percentiles as a cell of the table.
 fn times(latencies: &Latencies) -> String {
     if latencies.is_empty() {
         return "-".into();

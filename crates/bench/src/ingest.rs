@@ -47,7 +47,7 @@ pub(crate) struct IngestArgs {
 
 /// The replies to one connection, or to all.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct ReplyTotals {
     pub(crate) accepted: u64,
     refused: BTreeMap<String, u64>,
     latencies: Latencies,
@@ -104,6 +104,7 @@ pub(crate) async fn run(program: &dyn Program, args: IngestArgs) -> anyhow::Resu
         "relay_cpu_us_per_event": cpu.map(|cpu| measure::per(cpu, answered)),
         "relay_memory": resident,
     });
+
     let mut rows = table::new(["", "figure"]);
     rows.add_row(["accepted".to_owned(), table::number(tally.accepted)]);
     for (reason, count) in &tally.refused {
@@ -176,7 +177,7 @@ pub(crate) async fn over_sockets(
     connections: usize,
     window: usize,
     lines: Lines,
-) -> anyhow::Result<Tally> {
+) -> anyhow::Result<ReplyTotals> {
     let mut tasks = JoinSet::new();
     for _ in 0..connections {
         let socket = Socket::connect(url).await?;
@@ -185,8 +186,8 @@ pub(crate) async fn over_sockets(
     add_up(tasks).await
 }
 
-async fn add_up(mut tasks: JoinSet<anyhow::Result<Tally>>) -> anyhow::Result<Tally> {
-    let mut all = Tally::default();
+async fn add_up(mut tasks: JoinSet<anyhow::Result<ReplyTotals>>) -> anyhow::Result<ReplyTotals> {
+    let mut all = ReplyTotals::default();
     while let Some(tally) = tasks.join_next().await {
         let tally = tally??;
         all.accepted += tally.accepted;
@@ -199,12 +200,14 @@ async fn add_up(mut tasks: JoinSet<anyhow::Result<Tally>>) -> anyhow::Result<Tal
 }
 
 /// Publishes lines on one connection until there are none. At most `window` events are unanswered at a time.
-pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> anyhow::Result<Tally> {
-    let mut tally = Tally::default();
+pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> anyhow::Result<ReplyTotals> {
+    let mut tally = ReplyTotals::default();
     let mut unanswered: HashMap<u64, Instant> = HashMap::with_capacity(window);
     let mut waiting = Vec::new();
     let mut ended = false;
+
     loop {
+        // Fill the window.
         while unanswered.len() < window && !ended {
             if let Some(line) = waiting.pop() {
                 let line: Bytes = line;
@@ -222,9 +225,12 @@ pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> 
                 ended = true;
             }
         }
+
         if unanswered.is_empty() {
             return Ok(tally);
         }
+
+        // Wait for one reply, and take all others that have arrived with it.
         socket.flush().await?;
         tally.take(socket.answer("OK").await?, &mut unanswered);
         while let Some(message) = socket.ready()? {
@@ -233,7 +239,7 @@ pub(crate) async fn publish(mut socket: Socket, lines: Lines, window: usize) -> 
     }
 }
 
-impl Tally {
+impl ReplyTotals {
     fn take(&mut self, message: &[u8], unanswered: &mut HashMap<u64, Instant>) {
         let Reply::Ok { id, accepted } = Reply::of(message) else {
             return;
@@ -261,15 +267,16 @@ impl Tally {
 }
 
 /// Inserts into a store in this process with `connections` times `window` callers, each one event at a time.
-async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyhow::Result<Tally> {
+async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyhow::Result<ReplyTotals> {
     let folder = tempfile::tempdir().context("cannot make a temporary folder")?;
     let events = program.open_events(&folder.path().join("bench.db")).await?;
+
     let mut tasks = JoinSet::new();
     for _ in 0..args.connections * args.window {
         let events = Arc::clone(&events);
         let lines = Arc::clone(&lines);
         tasks.spawn(async move {
-            let mut tally = Tally::default();
+            let mut tally = ReplyTotals::default();
             loop {
                 let block = lines.lock().await.recv().await;
                 let Some(block) = block else { return Ok(tally) };
@@ -287,6 +294,7 @@ async fn direct(program: &dyn Program, args: &IngestArgs, lines: Lines) -> anyho
             }
         });
     }
+
     let tally = add_up(tasks).await?;
     events.close().await;
     Ok(tally)

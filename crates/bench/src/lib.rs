@@ -1,6 +1,15 @@
 //! Internal to Esker. Run these benchmarks with `esker bench`.
 //!
 //! They measure a relay, this one or another, and a coordination store.
+//!
+//! Each subcommand has a module of the same name, except `ban`, which is in `hostile`. The other modules are shared:
+//!
+//! | modules | purpose |
+//! |---|---|
+//! | `relay`, `client`, `zlib` | start a relay and talk to it |
+//! | `holdings`, `shapes`, `random` | make queries from a corpus |
+//! | `coord` | open a coordination store and call it concurrently |
+//! | `measure`, `system` | latencies, rates, processor time, memory and the report |
 
 mod app;
 mod broadcast;

@@ -1,4 +1,4 @@
-//! What the benchmarks need from the program that runs them.
+//! The interface through which the benchmarks use the program that runs them.
 
 use std::{path::Path, sync::Arc};
 

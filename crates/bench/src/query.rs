@@ -1,4 +1,6 @@
 //! `esker bench query`: the time from REQ to EOSE for typical queries, sent by one connection and by several.
+//!
+//! A *shape* is one kind of query, such as a feed of 100 authors, with many filters of that kind.
 
 mod fresh;
 mod interleaved;
@@ -14,7 +16,7 @@ use serde_json::{Value, json};
 use crate::{
     Program,
     corpus::{self, Source},
-    holdings::Holdings,
+    holdings::CorpusSummary,
     measure,
     relay::{Relay, Target},
     shapes::{self, Request, Shape},
@@ -75,9 +77,11 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
         args.peer.len() <= 1 || args.fresh.is_some(),
         "more than one `--peer` needs `--fresh`"
     );
+
     let (corpus, _folder) = corpus::provide(program, &args.source)?;
-    let holdings = Holdings::read(&corpus)?;
+    let holdings = CorpusSummary::read(&corpus)?;
     let (shapes, mut skipped) = select_shapes(&holdings, &args)?;
+
     let relay = Relay::start(program, &args.target, &[], Some(&corpus)).await?;
     let (figures, refused, rows) = if args.fresh.is_some() {
         let urls: Vec<_> = [&relay.url].into_iter().chain(&args.peer).collect();
@@ -87,8 +91,10 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
     };
     skipped.extend(refused);
     let connections = if args.fresh.is_some() { 1 } else { args.connections };
+
     let usage = relay.usage();
     relay.stop().await?;
+
     let figures = json!({
         "bench": "query", "url": args.target.url, "connections": connections, "shapes": figures,
         "not_measured": skipped, "relay_memory": usage,
@@ -97,8 +103,12 @@ pub(crate) async fn run(program: &dyn Program, args: QueryArgs) -> anyhow::Resul
 }
 
 /// Returns the shapes to measure, and the names of those that are left out.
-fn select_shapes(holdings: &Holdings, args: &QueryArgs) -> anyhow::Result<(Vec<Shape>, Vec<&'static str>)> {
+fn select_shapes(
+    holdings: &CorpusSummary,
+    args: &QueryArgs,
+) -> anyhow::Result<(Vec<Shape>, Vec<&'static str>)> {
     let mut shapes = shapes::of(holdings, args.search, args.fresh);
+
     // Many other relays do not support these, and some never answer them.
     let unusual = shapes::reconciliations(holdings)
         .into_iter()
@@ -113,6 +123,7 @@ fn select_shapes(holdings: &Holdings, args: &QueryArgs) -> anyhow::Result<(Vec<S
     } else {
         shapes.extend(unusual);
     }
+
     if let Some(only) = &args.only {
         let names: Vec<_> = shapes.iter().map(|shape| shape.name).collect();
         shapes.retain(|shape| shape.name.contains(only));
@@ -137,9 +148,12 @@ async fn measure_repeatedly(
     let bar = progress::count(Some(shapes.len() as u64), program.json());
     let mut figures = Vec::new();
     let mut rows = table::new(headings(args));
+
     for shape in shapes {
         bar.set_message(shape.name);
-        let (name, shape) = (shape.name, Arc::new(shape));
+        let name = shape.name;
+        let shape = Arc::new(shape);
+
         let mut measured = Vec::new();
         // Few relays have a change log.
         let peer = args.peer.iter().filter(|_| shape.request != Request::Changes);
@@ -160,13 +174,15 @@ async fn measure_repeatedly(
             }
         }
         bar.inc(1);
+
         let Some((own, peer)) = measured.split_first() else {
             skipped.push(name);
             continue;
         };
         rows.add_row(own.row(name, peer.first()));
         let mut own = serde_json::to_value(own)?;
-        (own["shape"], own["peer"]) = (json!(name), json!(peer.first()));
+        own["shape"] = json!(name);
+        own["peer"] = json!(peer.first());
         figures.push(own);
     }
     bar.finish_and_clear();
@@ -202,6 +218,7 @@ impl Figures {
             self.p99_ms,
             self.queries_per_second,
         ];
+
         let peer = peer.map(|peer| {
             [
                 peer.events,
@@ -211,6 +228,7 @@ impl Figures {
                 peer.queries_per_second,
             ]
         });
+
         let figures = own.into_iter().chain(peer.into_iter().flatten());
         [name.to_owned()]
             .into_iter()

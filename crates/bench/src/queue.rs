@@ -15,7 +15,7 @@ use esker_support::table;
 
 use crate::{
     Program,
-    coord::{self, Effort, Figures, Measured, Work},
+    coord::{self, Figures, LoadArgs, MeasuredStore, Throughput},
     measure::Latencies,
 };
 
@@ -28,7 +28,7 @@ acknowledgement. A claim waits for the disk unless the store has `--set sqlite.d
 The kinds of --among are ready, delayed, claimed, waiting, keyed, dead, tenant and asleep.")]
 pub(crate) struct QueueArgs {
     #[command(flatten)]
-    effort: Effort,
+    load: LoadArgs,
     /// Concurrent workers
     #[arg(long, value_name = "N", default_value_t = 16)]
     workers: usize,
@@ -45,19 +45,19 @@ pub(crate) struct QueueArgs {
         value_delimiter = ',',
         hide_possible_values = true
     )]
-    among: Vec<Others>,
+    among: Vec<OtherJobs>,
 }
 
 /// The numbers of jobs in one claim.
-const CLAIMS: [i64; 4] = [1, 8, 32, 128];
-/// The largest number of claims in one latency.
-const TIMED: usize = 1_000;
+const CLAIM_SIZES: [i64; 4] = [1, 8, 32, 128];
+/// The most claims that are timed for one figure.
+const TIMED_CLAIMS: usize = 1_000;
 /// In seconds; longer than any measurement.
 const DAY: i64 = 86_400;
 
 /// The other jobs in the queue when a claim is timed.
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum Others {
+enum OtherJobs {
     Ready,
     Delayed,
     Claimed,
@@ -74,19 +74,22 @@ enum Others {
 /// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Result<()> {
     ensure!(args.workers > 0, "`--workers` must be greater than 0");
-    let time = args.effort.time()?;
-    let measured = Measured::open(program).await?;
+    let time = args.load.time()?;
+    let measured = MeasuredStore::open(program).await?;
     let mut figures = Figures::new(program, "jobs");
+
     let mut kinds = args.among.clone();
     if kinds.is_empty() {
         rates(&mut figures, &measured, &args, time).await?;
-        kinds.extend_from_slice(Others::value_variants());
-        kinds.retain(|kind| !matches!(kind, Others::Asleep));
+        kinds.extend_from_slice(OtherJobs::value_variants());
+        kinds.retain(|kind| !matches!(kind, OtherJobs::Asleep));
     }
+
     let mut depths = args.depths;
     depths.sort_unstable();
     for others in kinds {
-        let (queue, mut present) = (queue(&measured)?, 0);
+        let queue = queue(&measured)?;
+        let mut present = 0;
         for &depth in &depths {
             let name = format!("claim 1 among {} {}", table::number(depth as u64), others.name());
             figures.begin(&name);
@@ -95,14 +98,15 @@ pub(crate) async fn run(program: &dyn Program, args: QueueArgs) -> anyhow::Resul
             figures.latency(&name, time_claims(&queue, others, time).await?);
         }
     }
-    figures.report(program, &args.effort, "queue", &measured)?;
+
+    figures.report(program, &args.load, "queue", &measured)?;
     measured.store.close().await;
     Ok(())
 }
 
 async fn rates(
     figures: &mut Figures,
-    measured: &Measured,
+    measured: &MeasuredStore,
     args: &QueueArgs,
     time: Duration,
 ) -> anyhow::Result<()> {
@@ -115,12 +119,10 @@ async fn rates(
         }
         Ok(())
     };
-    figures
-        .writes("enqueue", &args.effort, new_queue, enqueue)
-        .await?;
+    figures.writes("enqueue", &args.load, new_queue, enqueue).await?;
 
     for workers in [1, args.workers] {
-        for n in CLAIMS {
+        for n in CLAIM_SIZES {
             let name = format!("claim {n} and acknowledge, {}", counted(workers as u64, "worker"));
             figures.begin(&name);
             let queue = queue(measured)?;
@@ -131,7 +133,7 @@ async fn rates(
     Ok(())
 }
 
-async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow::Result<Work> {
+async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow::Result<Throughput> {
     let queue = queue.clone();
     coord::repeat(workers, time, move |worker| {
         let queue = queue.clone();
@@ -150,16 +152,24 @@ async fn claim(queue: &Queue, workers: usize, n: i64, time: Duration) -> anyhow:
 }
 
 /// Times claims of single jobs, without their acknowledgement.
-async fn time_claims(queue: &Queue, others: Others, time: Duration) -> anyhow::Result<Latencies> {
-    if matches!(others, Others::Tenant) {
+async fn time_claims(queue: &Queue, others: OtherJobs, time: Duration) -> anyhow::Result<Latencies> {
+    if matches!(others, OtherJobs::Tenant) {
         return time_tenants(queue, time).await;
     }
-    // Claims may take the other jobs if those are ready. These replace them.
-    let is_keyed = matches!(others, Others::Keyed);
-    fill(queue, TIMED, if is_keyed { with_hot_key } else { |job| job }).await?;
-    let (began, mut latencies) = (Instant::now(), Latencies::default());
+
+    // If the other jobs are ready, the timed claims may take some. These jobs replace them.
+    let is_keyed = matches!(others, OtherJobs::Keyed);
+    fill(
+        queue,
+        TIMED_CLAIMS,
+        if is_keyed { with_hot_key } else { |job| job },
+    )
+    .await?;
+
+    let began = Instant::now();
+    let mut latencies = Latencies::default();
     let mut claims = 0;
-    while claims < TIMED && began.elapsed() < time {
+    while claims < TIMED_CLAIMS && began.elapsed() < time {
         let called = Instant::now();
         let job = queue.claim_one("worker").await?;
         latencies.push(called.elapsed());
@@ -172,9 +182,10 @@ async fn time_claims(queue: &Queue, others: Others, time: Duration) -> anyhow::R
         );
         claims += 1;
     }
+
     // Removes the jobs that were not timed, as they do not count as other jobs.
-    if !matches!(others, Others::Ready | Others::Keyed) {
-        while claims < TIMED {
+    if !matches!(others, OtherJobs::Ready | OtherJobs::Keyed) {
+        while claims < TIMED_CLAIMS {
             let jobs = queue.claim_batch("worker", 128).await?;
             ensure!(!jobs.is_empty(), "ready jobs were not claimed");
             claims += queue.ack_batch(&jobs).await?;
@@ -186,8 +197,9 @@ async fn time_claims(queue: &Queue, others: Others, time: Duration) -> anyhow::R
 /// Times the claims of new tenants' jobs. One job of the large tenant may come before each.
 async fn time_tenants(queue: &Queue, time: Duration) -> anyhow::Result<Latencies> {
     queue.configure(SettingsChange::new().fair(true)).await?;
-    let (began, mut latencies) = (Instant::now(), Latencies::default());
-    for _ in (0..TIMED / 2).take_while(|_| began.elapsed() < time) {
+    let began = Instant::now();
+    let mut latencies = Latencies::default();
+    for _ in (0..TIMED_CLAIMS / 2).take_while(|_| began.elapsed() < time) {
         let id = queue
             .enqueue(NewJob::new("new").serial(coord::unique("tenant"), 1))
             .await?;
@@ -205,9 +217,10 @@ async fn time_tenants(queue: &Queue, time: Duration) -> anyhow::Result<Latencies
     Ok(latencies)
 }
 
-/// Lets so many ready jobs fall asleep.
+/// Runs `count` ready jobs, each of which goes to sleep.
 async fn put_to_sleep(queue: &Queue, count: usize) -> anyhow::Result<()> {
-    let (stop, begun) = (CancellationToken::new(), AtomicUsize::new(0));
+    let stop = CancellationToken::new();
+    let begun = AtomicUsize::new(0);
     let handler = async |job: &Attempt| {
         if begun.fetch_add(1, Relaxed) + 1 == count {
             stop.cancel();
@@ -227,7 +240,7 @@ async fn put_to_sleep(queue: &Queue, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Others {
+impl OtherJobs {
     fn name(self) -> &'static str {
         match self {
             Self::Ready => "ready",
@@ -241,10 +254,11 @@ impl Others {
         }
     }
 
-    /// Adds jobs.
+    /// Adds `count` jobs of this kind to the queue.
     async fn add(self, queue: &Queue, count: usize) -> anyhow::Result<()> {
         /// The largest number of jobs that one sweep handles.
-        const MOVED: usize = 10_000;
+        const SWEEP_LIMIT: usize = 10_000;
+
         let options: fn(NewJob) -> NewJob = match self {
             Self::Ready | Self::Claimed => |job| job,
             Self::Delayed => |job| job.start(Start::After(DAY)).priority(1),
@@ -254,22 +268,24 @@ impl Others {
             Self::Keyed => |job| job.serial(coord::unique("key"), 1),
             Self::Dead => |job| job.expires_after(0),
         };
-        for now in coord::batch_sizes(count, MOVED) {
-            let hot = if matches!(self, Self::Keyed) { now / 10 } else { 0 };
+
+        for size in coord::batch_sizes(count, SWEEP_LIMIT) {
+            let hot = if matches!(self, Self::Keyed) { size / 10 } else { 0 };
             fill(queue, hot, with_hot_key).await?;
-            fill(queue, now - hot, options).await?;
+            fill(queue, size - hot, options).await?;
+
             match self {
                 Self::Ready | Self::Delayed | Self::Keyed | Self::Tenant => {}
-                Self::Asleep => Box::pin(put_to_sleep(queue, now)).await?,
+                Self::Asleep => Box::pin(put_to_sleep(queue, size)).await?,
                 Self::Claimed => {
                     let mut claimed = 0;
-                    while claimed < now {
+                    while claimed < size {
                         let more = queue.claim_batch("elsewhere", 1_000).await?.len();
                         ensure!(more > 0, "ready jobs were not claimed");
                         claimed += more;
                     }
                 }
-                // The first one keeps the others back.
+                // The claimed job holds the key, so all others wait.
                 Self::Waiting => {
                     queue.claim_one("elsewhere").await?;
                 }
@@ -287,7 +303,7 @@ fn with_hot_key(job: NewJob) -> NewJob {
 }
 
 /// A new queue, whose claims do not expire during the measurement.
-fn queue(measured: &Measured) -> anyhow::Result<Queue> {
+fn queue(measured: &MeasuredStore) -> anyhow::Result<Queue> {
     let options = QueueOptions {
         visibility_timeout_s: DAY,
         ..QueueOptions::default()
@@ -297,8 +313,8 @@ fn queue(measured: &Measured) -> anyhow::Result<Queue> {
 
 async fn fill(queue: &Queue, count: usize, options: fn(NewJob) -> NewJob) -> anyhow::Result<()> {
     const BATCH: usize = 1_000;
-    for now in coord::batch_sizes(count, BATCH) {
-        queue.enqueue_batch(jobs(now).map(options)).await?;
+    for size in coord::batch_sizes(count, BATCH) {
+        queue.enqueue_batch(jobs(size).map(options)).await?;
     }
     Ok(())
 }

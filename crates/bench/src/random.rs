@@ -32,7 +32,7 @@ impl Random {
         self.below(100) < percent
     }
 
-    /// A number from `from` up to but without `to`.
+    /// A number in `from..to`.
     pub(crate) fn range(&mut self, from: usize, to: usize) -> usize {
         from + self.below(to - from)
     }

@@ -27,10 +27,11 @@ pub(crate) struct Target {
 pub(crate) struct Relay {
     /// Its address.
     pub(crate) url: String,
-    started: Option<Started>,
+    started: Option<RelayProcess>,
 }
 
-struct Started {
+/// A relay that this program has started.
+struct RelayProcess {
     process: Child,
     store: String,
     settings: Vec<String>,
@@ -39,7 +40,7 @@ struct Started {
 }
 
 impl Relay {
-    /// Uses the relay of the URL, or starts this program with `settings`, over which the user's settings win. A new store
+    /// Uses the relay of the URL, or starts this program with `settings`. The user's settings override those. A new store
     /// first gets the events of `corpus`; a store that the user names stays as it is.
     pub(crate) async fn start(
         program: &dyn Program,
@@ -53,6 +54,7 @@ impl Relay {
                 started: None,
             });
         }
+
         let (store, folder) = choose_store(program)?;
         if let (Some(corpus), Some(_)) = (corpus, &folder) {
             load(program, &store, corpus).await?;
@@ -62,7 +64,7 @@ impl Relay {
 
     /// Starts another relay on the store of this one.
     pub(crate) async fn beside(&self, program: &dyn Program) -> anyhow::Result<Self> {
-        let Started { store, settings, .. } = self.started.as_ref().context("the relay is not ours")?;
+        let RelayProcess { store, settings, .. } = self.started.as_ref().context("the relay is not ours")?;
         Self::serve(program, store.clone(), settings.clone(), None).await
     }
 
@@ -86,6 +88,7 @@ impl Relay {
             command.args(["--set", setting]);
         }
         add_user_settings(&mut command, program);
+
         let mut process = command
             .stdout(Stdio::piped())
             .spawn()
@@ -98,9 +101,10 @@ impl Relay {
         else {
             bail!("the relay did not start: {}", process.wait().await?);
         };
+
         Ok(Self {
             url: url.to_owned(),
-            started: Some(Started {
+            started: Some(RelayProcess {
                 process,
                 store,
                 settings,
@@ -115,9 +119,10 @@ impl Relay {
         program: &dyn Program,
         args: &[&str],
     ) -> anyhow::Result<serde_json::Value> {
-        let Started { store, .. } = self.started.as_ref().context("the relay is not ours")?;
+        let RelayProcess { store, .. } = self.started.as_ref().context("the relay is not ours")?;
         let mut command = command(program)?;
         add_user_settings(command.args(args).args(["--json", "--store", store]), program);
+
         let output = command.output().await.context("cannot start a command")?;
         if !output.status.success() {
             bail!(
@@ -149,7 +154,7 @@ impl Relay {
         self.process().map_or(0, system::open_files)
     }
 
-    /// Ends a relay that this program started, without a warning.
+    /// Kills a relay that this program started.
     pub(crate) async fn kill(self) -> anyhow::Result<()> {
         if let Some(mut started) = self.started {
             started.process.kill().await?;
@@ -157,7 +162,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Tells whether this program started the relay.
+    /// Returns `true` if this program started the relay.
     pub(crate) fn is_own(&self) -> bool {
         self.started.is_some()
     }

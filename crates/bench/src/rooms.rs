@@ -23,11 +23,12 @@ use crate::{
 };
 
 /// The first seed of the members' keys, which no corpus uses.
-const MEMBERS: u64 = 1 << 61;
+const FIRST_MEMBER_SEED: u64 = 1 << 61;
 /// The rounds in which notes and messages alternate, so that both meet a store of the same size.
 const ROUNDS: usize = 10;
-/// The events whose way to all members of a room is timed, of each sort.
-const TIMED: usize = 300;
+/// The number of notes, and of messages, whose delivery to all members of a room is timed.
+const TIMED_EVENTS: usize = 300;
+/// The kind of a chat message.
 const CHAT: u16 = 9;
 
 /// Arguments of `bench rooms`.
@@ -73,12 +74,14 @@ impl Community {
     }
 
     async fn create(&self, url: &str, rooms: usize) -> anyhow::Result<()> {
-        let (now, h) = (Clock::system().now(), |room| vec!["h".to_owned(), self.id(room)]);
+        let now = Clock::system().now();
+        let h = |room| vec!["h".to_owned(), self.id(room)];
         let create = |room| {
             let tags = [h(room), vec!["private".into()], vec!["restricted".into()]];
             self.member(room, 0).sign(9007, now, &tags, "")
         };
         publish(url, (0..rooms).map(create).collect()).await?;
+
         let mut puts = Vec::new();
         for room in 0..rooms {
             let others: Vec<_> = (1..self.members)
@@ -102,6 +105,7 @@ impl Community {
             socket.send(&[stranger.to_string().as_bytes()]).await?;
             socket.answer("answer").await?;
             socket.authenticate(url, self.member(0, number)).await?;
+
             let request = json!(["REQ", "room", { "#h": [self.id(0)], "limit": 0 }, { "#t": [self.id(0)], "limit": 0 }]);
             socket.send(&[request.to_string().as_bytes()]).await?;
             socket.eose().await?;
@@ -117,21 +121,28 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
         args.rooms > 0 && args.members > 0 && args.messages >= ROUNDS,
         "`--rooms` and `--members` must be at least 1, and `--messages` {ROUNDS}"
     );
+
     let settings = [
         "rooms.enabled=true".to_owned(),
         format!("rooms.max={}", args.rooms.max(10_000)),
     ];
     let relay = Relay::start(program, &args.target, &settings, None).await?;
+
     let people = (args.rooms * args.members).min(args.members.max(10_000)) as u64;
     let community = Community {
         name: format!("bench-{}", Clock::system().now()),
-        keys: (0..people).map(|seed| Keys::from_seed(MEMBERS + seed)).collect(),
+        keys: (0..people)
+            .map(|seed| Keys::from_seed(FIRST_MEMBER_SEED + seed))
+            .collect(),
         members: args.members,
     };
     community.create(&relay.url, args.rooms).await?;
 
-    let (kinds, each) = ([kind::TEXT_NOTE, CHAT], args.messages / ROUNDS);
-    let (mut random, mut times) = (Random::at(3, 3), [Duration::ZERO; 2]);
+    // Measure the rates. Each kind goes first in every other round.
+    let kinds = [kind::TEXT_NOTE, CHAT];
+    let each = args.messages / ROUNDS;
+    let mut random = Random::at(3, 3);
+    let mut times = [Duration::ZERO; 2];
     for round in 0..ROUNDS {
         for sort in [round % 2, 1 - round % 2] {
             let event = |number| {
@@ -146,16 +157,13 @@ pub(crate) async fn run(program: &dyn Program, args: RoomsArgs) -> anyhow::Resul
         }
     }
 
-    let (mut members, mut publisher) = (
-        community.gather(&relay.url).await?,
-        Socket::connect(&relay.url).await?,
-    );
+    // Measure the latency, with notes and messages in turn.
+    let mut members = community.gather(&relay.url).await?;
+    let mut publisher = Socket::connect(&relay.url).await?;
     let mut latencies = [Latencies::default(), Latencies::default()];
-    for number in 0..2 * TIMED {
-        let (event, began) = (
-            community.event(kinds[number % 2], 0, 0, args.messages + number),
-            Instant::now(),
-        );
+    for number in 0..2 * TIMED_EVENTS {
+        let event = community.event(kinds[number % 2], 0, 0, args.messages + number);
+        let began = Instant::now();
         publisher.send(&[b"[\"EVENT\",", event.json(), b"]"]).await?;
         for member in &mut members {
             member.answer("EVENT").await?;
@@ -195,10 +203,10 @@ async fn publish(url: &str, events: Vec<Event>) -> anyhow::Result<Duration> {
             .await?;
     }
     drop(sender);
-    let (lines, sockets) = (
-        Arc::new(Mutex::new(receiver)),
-        try_join_all((0..8).map(|_| Socket::connect(url))).await?,
-    );
+
+    let lines = Arc::new(Mutex::new(receiver));
+    let sockets = try_join_all((0..8).map(|_| Socket::connect(url))).await?;
+
     let began = Instant::now();
     let tallies = try_join_all(
         sockets
@@ -206,6 +214,7 @@ async fn publish(url: &str, events: Vec<Event>) -> anyhow::Result<Duration> {
             .map(|socket| ingest::publish(socket, Arc::clone(&lines), 100)),
     )
     .await?;
+
     let accepted: u64 = tallies.iter().map(|tally| tally.accepted).sum();
     ensure!(
         accepted == events.len() as u64,

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    holdings::{ARTICLE, Holdings, some, uniform},
+    holdings::{ARTICLE, CorpusSummary, skewed, uniform},
     random::Random,
 };
 
@@ -15,7 +15,7 @@ pub(crate) struct Shape {
     pub(crate) request: Request,
 }
 
-/// What a client asks about its filters.
+/// The type of message that carries a shape's filters.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Request {
     /// A subscription.
@@ -36,7 +36,7 @@ const POPULAR: usize = 3;
 const FEED_KINDS: [u16; 12] = [1, 6, 16, 20, 21, 22, 1068, 1111, 1222, 9802, ARTICLE, 30_311];
 
 /// Makes the shapes. The same corpus and seed give the same filters. A seed also adds the [`scattered`] shapes.
-pub(crate) fn of(holdings: &Holdings, with_searches: bool, seed: Option<u64>) -> Vec<Shape> {
+pub(crate) fn of(holdings: &CorpusSummary, with_searches: bool, seed: Option<u64>) -> Vec<Shape> {
     let mut random = Random::at(seed.unwrap_or(1), 1);
     let mut shape = |name, make: &dyn Fn(&mut Random) -> Value| Shape {
         name,
@@ -64,8 +64,8 @@ fn filters(value: &Value) -> String {
 type Maker<'m> = dyn FnMut(&'static str, &dyn Fn(&mut Random) -> Value) -> Shape + 'm;
 
 /// Requests with one filter and few kinds.
-fn simple(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
-    let Holdings {
+fn simple(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
+    let CorpusSummary {
         authors,
         silent,
         mentioned,
@@ -77,47 +77,47 @@ fn simple(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
     vec![
         shape(
             "feed of 100 authors, limit 100",
-            &|random| json!({ "authors": some(random, authors, 100), "kinds": [1, 6], "limit": 100 }),
+            &|random| json!({ "authors": skewed(random, authors, 100), "kinds": [1, 6], "limit": 100 }),
         ),
         shape(
             "feed of 300 authors, limit 500",
-            &|random| json!({ "authors": some(random, authors, 300), "kinds": [1, 6], "limit": 500 }),
+            &|random| json!({ "authors": skewed(random, authors, 300), "kinds": [1, 6], "limit": 500 }),
         ),
         shape(
             "the same while others write, 100",
-            &|random| json!({ "authors": some(random, silent, 100), "kinds": [1, 6], "limit": 100 }),
+            &|random| json!({ "authors": skewed(random, silent, 100), "kinds": [1, 6], "limit": 100 }),
         ),
         shape(
             "the same while others write, 300",
-            &|random| json!({ "authors": some(random, silent, 300), "kinds": [1, 6], "limit": 500 }),
+            &|random| json!({ "authors": skewed(random, silent, 300), "kinds": [1, 6], "limit": 500 }),
         ),
         shape(
             "profile, limit 50",
-            &|random| json!({ "authors": some(random, authors, 1), "kinds": [1, 6], "limit": 50 }),
+            &|random| json!({ "authors": skewed(random, authors, 1), "kinds": [1, 6], "limit": 50 }),
         ),
         shape(
             "thread",
-            &|random| json!({ "#e": some(random, threads, 1), "kinds": [1, 1111] }),
+            &|random| json!({ "#e": skewed(random, threads, 1), "kinds": [1, 1111] }),
         ),
         shape(
             "notifications, limit 100",
-            &|random| json!({ "#p": some(random, mentioned, 1), "kinds": [1, 6, 7, 9735], "limit": 100 }),
+            &|random| json!({ "#p": skewed(random, mentioned, 1), "kinds": [1, 6, 7, 9735], "limit": 100 }),
         ),
-        shape("50 ids", &|random| json!({ "ids": some(random, ids, 50) })),
+        shape("50 ids", &|random| json!({ "ids": skewed(random, ids, 50) })),
         shape(
             "three hashtags, limit 100",
-            &|random| json!({ "#t": some(random, hashtags, 3), "kinds": [1], "limit": 100 }),
+            &|random| json!({ "#t": skewed(random, hashtags, 3), "kinds": [1], "limit": 100 }),
         ),
         shape(
             "metadata of 200 authors",
-            &|random| json!({ "authors": some(random, authors, 200), "kinds": [0] }),
+            &|random| json!({ "authors": skewed(random, authors, 200), "kinds": [0] }),
         ),
     ]
 }
 
 /// Requests with many kinds or none, with two conditions, or with several filters.
-fn wide(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
-    let Holdings {
+fn wide(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
+    let CorpusSummary {
         authors,
         silent,
         threads,
@@ -128,19 +128,19 @@ fn wide(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
     vec![
         shape("scrolling back in a feed of 300 authors", &|random| {
             let until = holdings.recent_time(random);
-            json!({ "authors": some(random, authors, 300), "kinds": [1, 6], "until": until, "limit": 100 })
+            json!({ "authors": skewed(random, authors, 300), "kinds": [1, 6], "until": until, "limit": 100 })
         }),
         shape(
             "feed of 150 authors, 12 kinds",
-            &|random| json!({ "authors": some(random, authors, 150), "kinds": FEED_KINDS, "limit": 100 }),
+            &|random| json!({ "authors": skewed(random, authors, 150), "kinds": FEED_KINDS, "limit": 100 }),
         ),
         shape(
             "feed of 150 quiet authors, 12 kinds",
-            &|random| json!({ "authors": some(random, silent, 150), "kinds": FEED_KINDS, "limit": 100 }),
+            &|random| json!({ "authors": skewed(random, silent, 150), "kinds": FEED_KINDS, "limit": 100 }),
         ),
         shape(
             "100 authors, no kinds",
-            &|random| json!({ "authors": some(random, authors, 100), "limit": 100 }),
+            &|random| json!({ "authors": skewed(random, authors, 100), "limit": 100 }),
         ),
         shape(
             "reactions and replies to 100 notes",
@@ -148,7 +148,7 @@ fn wide(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
         ),
         shape(
             "articles of 300 authors, limit 20",
-            &|random| json!({ "authors": some(random, authors, 300), "kinds": [ARTICLE], "limit": 20 }),
+            &|random| json!({ "authors": skewed(random, authors, 300), "kinds": [ARTICLE], "limit": 20 }),
         ),
         shape("20 articles by author and name", &|random| {
             let chosen = (0..20).filter_map(|_| articles.get(random.below(articles.len().max(1))));
@@ -159,26 +159,26 @@ fn wide(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
         // As Damus asks.
         shape("feed of 300 authors and five hashtags", &|random| {
             json!([
-                { "authors": some(random, authors, 300), "kinds": [1, 6, 7, ARTICLE], "limit": 500 },
-                { "#t": some(random, hashtags, 5), "limit": 100 },
+                { "authors": skewed(random, authors, 300), "kinds": [1, 6, 7, ARTICLE], "limit": 500 },
+                { "#t": skewed(random, hashtags, 5), "limit": 100 },
             ])
         }),
         // As Jumble asks for each note on the screen.
         shape("reactions, reposts and zaps of a note", &|random| {
-            let note = some(random, threads, 1);
+            let note = skewed(random, threads, 1);
             json!([
                 { "#e": note, "kinds": [7], "limit": 500 },
                 { "#e": note, "kinds": [6, 16], "limit": 100 },
                 { "#e": note, "kinds": [9735], "limit": 500 },
-                { "#e": note, "kinds": [6, 7], "authors": some(random, authors, 1) },
+                { "#e": note, "kinds": [6, 7], "authors": skewed(random, authors, 1) },
             ])
         }),
     ]
 }
 
 /// Requests that favour no author, note or time, so that most of them miss the cache of a large store.
-fn scattered(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
-    let Holdings {
+fn scattered(holdings: &CorpusSummary, shape: &mut Maker<'_>) -> Vec<Shape> {
+    let CorpusSummary {
         authors,
         threads,
         ids,
@@ -216,7 +216,7 @@ fn scattered(holdings: &Holdings, shape: &mut Maker<'_>) -> Vec<Shape> {
     ]
 }
 
-fn counts(holdings: &Holdings) -> [Shape; 2] {
+fn counts(holdings: &CorpusSummary) -> [Shape; 2] {
     let count = |name, make: fn(String) -> Value| Shape {
         name,
         filters: holdings.authors[..POPULAR]
@@ -238,7 +238,7 @@ fn counts(holdings: &Holdings) -> [Shape; 2] {
 }
 
 /// The beginnings of reconciliations.
-pub(crate) fn reconciliations(holdings: &Holdings) -> [Shape; 2] {
+pub(crate) fn reconciliations(holdings: &CorpusSummary) -> [Shape; 2] {
     [
         ("first answer to a NEG-OPEN of everything", json!({})),
         (
@@ -253,7 +253,7 @@ pub(crate) fn reconciliations(holdings: &Holdings) -> [Shape; 2] {
     })
 }
 
-/// An app's first look at the change log, for the replies and reactions to a user who has none.
+/// An app's first read of the change log, for the replies and reactions to a user who has none.
 pub(crate) fn changes() -> Shape {
     let of = |number: u8| filters(&json!({ "#p": [format!("{number:064x}")], "kinds": [1, 7] }));
     Shape {
@@ -263,7 +263,7 @@ pub(crate) fn changes() -> Shape {
     }
 }
 
-/// Searches for the 100 most relevant events (NIP-50), as far as there are enough words.
+/// Searches for the 100 most relevant events (NIP-50). A search is left out if the corpus has too few words for it.
 fn searches(words: &[String]) -> impl Iterator<Item = Shape> {
     let searches: [(_, &[usize]); 3] = [
         ("search for the most frequent word", &[0]),

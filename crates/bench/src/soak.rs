@@ -22,7 +22,7 @@ use tokio::{sync::watch, task::JoinSet, time::sleep};
 use crate::{
     Program,
     client::{Reply, Socket, event_key},
-    hostile::{Attack, Prepared, attack, note},
+    hostile::{Attack, PreparedAttack, attack, note},
     measure,
     relay::{Relay, Target},
 };
@@ -60,20 +60,21 @@ const ATTACKS: [Attack; 2] = [Attack::Unread, Attack::Unfinished];
 /// The attacks that would take all processor time. They come once a second.
 const BURSTS: [Attack; 2] = [Attack::Malformed, Attack::Deflate];
 
-/// The least memory that a relay accepts. Its caches are then full after minutes, and any later growth is a leak.
+/// The smallest memory budget that a relay accepts. Its caches are then full after minutes, and any later growth is a leak.
 const SMALL_CACHES: &str = "memory_mib=128";
 
-/// The queries that clients send all the time. The pause is that of one client.
+/// The queries that clients send all the time.
 const QUERIES: [&str; 4] = [
     r#"{"limit":500}"#,
     r#"{"kinds":[1],"limit":20}"#,
     r#"{"kinds":[0,3],"limit":100}"#,
     r##"{"#t":["topic1"]}"##,
 ];
+/// The pause between two queries of one client.
 const QUERY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The time in which the last events must arrive.
-const ARRIVAL: Duration = Duration::from_mins(1);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The growth between the first and the last third of the time that counts as noise.
 const MEMORY_NOISE: u64 = 64 << 20;
@@ -81,16 +82,17 @@ const FILES_NOISE: usize = 50;
 
 /// The events that clients have seen, by the beginning of their ids.
 #[derive(Default)]
-struct Book {
+struct EventLedger {
     accepted: Mutex<HashSet<u64>>,
-    /// The number of times that each event has come, for a follower of each relay, and for the subscription.
+    /// The number of times that each event has arrived: at the follower of each relay, and at the subscription.
     received: [Mutex<HashMap<u64, u32>>; 3],
     queries: AtomicU64,
+    /// Tells the writers to stop.
     stops: AtomicBool,
 }
 
-impl Book {
-    /// The events that a follower has not got yet.
+impl EventLedger {
+    /// The number of accepted events that a follower has not received yet.
     fn missing(&self) -> usize {
         let accepted = self.accepted.lock();
         let missing = |received: &Mutex<HashMap<u64, u32>>| {
@@ -103,7 +105,7 @@ impl Book {
         self.received.iter().map(missing).sum()
     }
 
-    /// The events that a follower got more than once.
+    /// The number of events that a follower has received more than once.
     fn doubled(&self) -> usize {
         let doubled = |received: &Mutex<HashMap<u64, u32>>| {
             received.lock().values().filter(|times| **times > 1).count()
@@ -111,7 +113,7 @@ impl Book {
         self.received.iter().map(doubled).sum()
     }
 
-    fn note(&self, follower: usize, event: &Value) -> anyhow::Result<()> {
+    fn record(&self, follower: usize, event: &Value) -> anyhow::Result<()> {
         let key = event_key(event.to_string().as_bytes()).context("an event without an id")?;
         *self.received[follower].lock().entry(key).or_default() += 1;
         Ok(())
@@ -124,44 +126,54 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
         bail!("this measurement starts its own relays, because it kills one of them");
     }
     let time = Duration::try_from_secs_f64(args.minutes * 60.0).context("`--minutes` is too large")?;
+
     let stays = Relay::start(program, &args.target, &[SMALL_CACHES.to_owned()], None).await?;
     let dies = stays.beside(program).await?;
     let urls = [
         watch::Sender::new(stays.url.clone()),
         watch::Sender::new(dies.url.clone()),
     ];
-    let book = Arc::new(Book::default());
+
+    // Start the clients.
+    let ledger = Arc::new(EventLedger::default());
     let mut clients = JoinSet::new();
     for (follower, url) in urls.iter().enumerate() {
-        clients.spawn(follow(url.subscribe(), Arc::clone(&book), follower));
-        clients.spawn(query(url.subscribe(), Arc::clone(&book)));
+        clients.spawn(follow(url.subscribe(), Arc::clone(&ledger), follower));
+        clients.spawn(query(url.subscribe(), Arc::clone(&ledger)));
     }
+
     let mut subscriber = Socket::connect(&stays.url).await?;
     let request = format!(
         "[\"REQ\",\"s\",{{\"kinds\":[1],\"since\":{}}}]",
         Clock::system().now()
     );
     subscriber.send(&[request.as_bytes()]).await?;
-    let subscription = Arc::clone(&book);
+    let subscription = Arc::clone(&ledger);
     clients.spawn(async move { while hear(&mut subscriber, &subscription).await.is_ok() {} });
+
     for writer in 0..WRITERS {
         let url = urls[writer as usize % 2].subscribe();
         let pause = Duration::from_secs(1) * WRITERS / args.rate.max(1);
-        clients.spawn(write(url, Arc::clone(&book), pause));
+        clients.spawn(write(url, Arc::clone(&ledger), pause));
     }
+
     let author = Keys::from_seed(fastrand::u64(..));
     for kind in ATTACKS {
-        if let Some(prepared) = Prepared::new(kind, &author, &stays.url).await? {
+        if let Some(prepared) = PreparedAttack::new(kind, &author, &stays.url).await? {
             clients.spawn(attack::run(stays.url.clone(), Arc::new(prepared)));
         }
     }
     for kind in BURSTS {
-        if let Some(prepared) = Prepared::new(kind, &author, &stays.url).await? {
+        if let Some(prepared) = PreparedAttack::new(kind, &author, &stays.url).await? {
             clients.spawn(attack::each_second(stays.url.clone(), Arc::new(prepared)));
         }
     }
+
+    // Sample one relay each second, and replace the other at each interval.
     let bar = progress::count(Some(time.as_secs()), program.json());
-    let (began, mut dies, mut killed) = (Instant::now(), dies, 0);
+    let began = Instant::now();
+    let mut dies = dies;
+    let mut killed = 0;
     let mut samples = Vec::new();
     while began.elapsed() < time {
         sleep(Duration::from_secs(1)).await;
@@ -175,23 +187,25 @@ pub(crate) async fn run(program: &dyn Program, args: SoakArgs) -> anyhow::Result
         }
     }
     bar.finish_and_clear();
-    book.stops.store(true, Ordering::Relaxed);
+
+    ledger.stops.store(true, Ordering::Relaxed);
     let ended = Instant::now();
     // The writers first get the answers to their last events.
     sleep(Duration::from_secs(1)).await;
-    while book.missing() > 0 && ended.elapsed() < ARRIVAL {
+    while ledger.missing() > 0 && ended.elapsed() < ARRIVAL_TIMEOUT {
         sleep(Duration::from_millis(100)).await;
     }
+
     clients.abort_all();
     dies.stop().await?;
     stays.stop().await?;
-    report(program, &args, &book, killed, &samples)
+    report(program, &args, &ledger, killed, &samples)
 }
 
 fn report(
     program: &dyn Program,
     args: &SoakArgs,
-    book: &Book,
+    ledger: &EventLedger,
     killed: u64,
     samples: &[(u64, usize)],
 ) -> anyhow::Result<()> {
@@ -201,11 +215,15 @@ fn report(
         let files = part.iter().map(|(_, files)| *files).max().unwrap_or_default();
         (memory, files)
     };
-    let (first, last) = (peak(&samples[..third]), peak(&samples[samples.len() - third..]));
-    let (missing, doubled) = (book.missing(), book.doubled());
-    let accepted = book.accepted.lock().len();
-    let queries = book.queries.load(Ordering::Relaxed);
+
+    let first = peak(&samples[..third]);
+    let last = peak(&samples[samples.len() - third..]);
+    let missing = ledger.missing();
+    let doubled = ledger.doubled();
+    let accepted = ledger.accepted.lock().len();
+    let queries = ledger.queries.load(Ordering::Relaxed);
     let grows = last.0 > first.0 + MEMORY_NOISE || last.1 > first.1 + FILES_NOISE;
+
     let figures: Value = json!({
         "bench": "soak",
         "minutes": args.minutes,
@@ -218,6 +236,7 @@ fn report(
         "memory_mib_by_minute": samples.chunks(60).map(|minute| peak(minute).0 >> 20).collect::<Vec<_>>(),
         "files": [first.1, last.1],
     });
+
     let mut rows = table::new(["", "figure"]);
     for (name, figure) in [
         ("events accepted", accepted.to_string()),
@@ -237,6 +256,7 @@ fn report(
         rows.add_row([name, &figure]);
     }
     measure::report(program, args.target.out.as_deref(), &figures, &rows)?;
+
     if missing + doubled > 0 || accepted == 0 {
         bail!("events were lost or came twice");
     }
@@ -249,27 +269,27 @@ fn report(
     Ok(())
 }
 
-/// Publishes events one after the other. One without an answer is sent again.
-async fn write(url: watch::Receiver<String>, book: Arc<Book>, pause: Duration) {
+/// Publishes events one after the other. An event without an answer is sent again.
+async fn write(url: watch::Receiver<String>, ledger: Arc<EventLedger>, pause: Duration) {
     let author = Keys::from_seed(fastrand::u64(..));
     let mut number = 0;
-    while !book.stops.load(Ordering::Relaxed) {
+    while !ledger.stops.load(Ordering::Relaxed) {
         number += 1;
         let event = note(&author, Clock::system().now(), number);
         let key = event_key(event.json()).expect("an event has an id");
         while publish(&url, event.json(), pause).await.is_err() {
             sleep(Duration::from_millis(50)).await;
         }
-        book.accepted.lock().insert(key);
+        ledger.accepted.lock().insert(key);
     }
 }
 
-/// Publishes an event on a new connection, which also keeps the relay busy with these.
+/// Publishes an event on a new connection, so that the relay also keeps accepting connections.
 async fn publish(url: &watch::Receiver<String>, event: &[u8], pause: Duration) -> anyhow::Result<()> {
     let url = url.borrow().clone();
     let mut socket = Socket::connect(&url).await?;
     socket.send(&[b"[\"EVENT\",", event, b"]"]).await?;
-    let answer = tokio::time::timeout(ARRIVAL, socket.next()).await??;
+    let answer = tokio::time::timeout(ARRIVAL_TIMEOUT, socket.next()).await??;
     if !matches!(Reply::of(answer), Reply::Ok { accepted: true, .. }) {
         bail!("{}", String::from_utf8_lossy(answer));
     }
@@ -278,17 +298,17 @@ async fn publish(url: &watch::Receiver<String>, event: &[u8], pause: Duration) -
 }
 
 /// Follows the changes of a relay, and continues where it was after a lost connection.
-async fn follow(url: watch::Receiver<String>, book: Arc<Book>, follower: usize) {
+async fn follow(url: watch::Receiver<String>, ledger: Arc<EventLedger>, follower: usize) {
     let mut since = 0;
     loop {
-        let _ = receive(&url, &book, follower, &mut since).await;
+        let _ = receive(&url, &ledger, follower, &mut since).await;
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 async fn receive(
     url: &watch::Receiver<String>,
-    book: &Book,
+    ledger: &EventLedger,
     follower: usize,
     since: &mut u64,
 ) -> anyhow::Result<()> {
@@ -302,29 +322,29 @@ async fn receive(
             *since = offset;
         }
         if message[2] == "EVENT" {
-            book.note(follower, &message[4])?;
+            ledger.record(follower, &message[4])?;
         }
     }
 }
 
-/// Hears the next message of the subscription. Once the connection is lost, what follows is missing.
-async fn hear(socket: &mut Socket, book: &Book) -> anyhow::Result<()> {
+/// Reads the next message of the subscription. If its connection is lost, all later events count as missing.
+async fn hear(socket: &mut Socket, ledger: &EventLedger) -> anyhow::Result<()> {
     let message: Value = serde_json::from_slice(socket.next().await?)?;
     match message[0].as_str() {
-        Some("EVENT") => book.note(2, &message[2]),
+        Some("EVENT") => ledger.record(2, &message[2]),
         _ => Ok(()),
     }
 }
 
 /// Opens and closes subscriptions, and connects again if the relay was killed.
-async fn query(url: watch::Receiver<String>, book: Arc<Book>) {
+async fn query(url: watch::Receiver<String>, ledger: Arc<EventLedger>) {
     loop {
-        let _ = ask(&url, &book).await;
+        let _ = ask(&url, &ledger).await;
         sleep(QUERY_PAUSE).await;
     }
 }
 
-async fn ask(url: &watch::Receiver<String>, book: &Book) -> anyhow::Result<()> {
+async fn ask(url: &watch::Receiver<String>, ledger: &EventLedger) -> anyhow::Result<()> {
     let url = url.borrow().clone();
     let mut socket = Socket::connect(&url).await?;
     for filter in QUERIES.iter().cycle() {
@@ -332,7 +352,7 @@ async fn ask(url: &watch::Receiver<String>, book: &Book) -> anyhow::Result<()> {
         socket.send(&[request.as_bytes()]).await?;
         socket.eose().await?;
         socket.send(&[br#"["CLOSE","q"]"#]).await?;
-        book.queries.fetch_add(1, Ordering::Relaxed);
+        ledger.queries.fetch_add(1, Ordering::Relaxed);
         sleep(QUERY_PAUSE).await;
     }
     Ok(())

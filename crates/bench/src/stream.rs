@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     Program,
-    coord::{self, Effort, Figures, Measured},
+    coord::{self, Figures, LoadArgs, MeasuredStore},
     measure::Latencies,
 };
 
@@ -26,7 +26,7 @@ The latency is the time from publishing an event until a subscriber in the same 
 the other.")]
 pub(crate) struct StreamArgs {
     #[command(flatten)]
-    effort: Effort,
+    load: LoadArgs,
     /// Events in the stream that is read
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     events: usize,
@@ -39,10 +39,11 @@ const EVENT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: StreamArgs) -> anyhow::Result<()> {
-    let time = args.effort.time()?;
+    let time = args.load.time()?;
     ensure!(args.events > 0, "`--events` must be greater than 0");
-    let measured = Measured::open(program).await?;
+    let measured = MeasuredStore::open(program).await?;
     let mut figures = Figures::new(program, "events");
+
     let new_stream = || stream(&measured);
     let publish = |stream: Stream, count| async move {
         if count == 1 {
@@ -52,30 +53,32 @@ pub(crate) async fn run(program: &dyn Program, args: StreamArgs) -> anyhow::Resu
         }
         Ok(())
     };
-    figures
-        .writes("publish", &args.effort, new_stream, publish)
-        .await?;
+    figures.writes("publish", &args.load, new_stream, publish).await?;
 
     let stream = stream(&measured)?;
     figures.begin("filling the stream");
-    for now in coord::batch_sizes(args.events, 1_000) {
-        stream.publish_batch(events(now)).await?;
+    for size in coord::batch_sizes(args.events, 1_000) {
+        stream.publish_batch(events(size)).await?;
     }
-    read(&stream, &args.effort, time, &mut figures).await?;
+
+    read(&stream, &args.load, time, &mut figures).await?;
     follow(&stream, args.events, args.messages, &mut figures).await?;
-    figures.report(program, &args.effort, "stream", &measured)?;
+
+    figures.report(program, &args.load, "stream", &measured)?;
     measured.store.close().await;
     Ok(())
 }
 
 /// Reads the stream from its first event to its last, again and again.
-async fn read(stream: &Stream, effort: &Effort, time: Duration, figures: &mut Figures) -> anyhow::Result<()> {
-    let name = format!("read {} at a time", table::number(effort.batch as u64));
+async fn read(stream: &Stream, load: &LoadArgs, time: Duration, figures: &mut Figures) -> anyhow::Result<()> {
+    let name = format!("read {} at a time", table::number(load.batch as u64));
     figures.begin(&name);
-    let (stream, offset) = (stream.clone(), Arc::new(AtomicI64::new(0)));
-    let limit = i64::try_from(effort.batch)?;
+    let stream = stream.clone();
+    let offset = Arc::new(AtomicI64::new(0));
+    let limit = i64::try_from(load.batch)?;
     let work = coord::repeat(1, time, move |_| {
-        let (stream, offset) = (stream.clone(), Arc::clone(&offset));
+        let stream = stream.clone();
+        let offset = Arc::clone(&offset);
         async move {
             let mut page = stream.read_since(offset.load(Ordering::Relaxed), limit).await?;
             if page.is_empty() {
@@ -104,20 +107,22 @@ async fn follow(
     for _ in 0..stored {
         receiver.recv().await.context("the store is closed")??;
     }
-    figures.rate(name, coord::Work::of(stored as u64, began.elapsed()));
+    figures.rate(name, coord::Throughput::of(stored as u64, began.elapsed()));
 
     let name = "publish to a subscriber";
     figures.begin(name);
     let (seen, mut arrivals) = mpsc::channel(1);
     let follower = tokio::spawn(async move {
         while let Some(event) = receiver.recv().await {
-            let (event, at) = (event?, Instant::now());
+            let event = event?;
+            let at = Instant::now();
             if seen.send((event.offset, at)).await.is_err() {
                 break;
             }
         }
         anyhow::Ok(())
     });
+
     let mut latencies = Latencies::default();
     for number in 0..messages as u64 {
         let called = Instant::now();
@@ -133,12 +138,13 @@ async fn follow(
             }
         }
     }
+
     follower.abort();
     figures.latency(name, latencies);
     Ok(())
 }
 
-fn stream(measured: &Measured) -> anyhow::Result<Stream> {
+fn stream(measured: &MeasuredStore) -> anyhow::Result<Stream> {
     Ok(measured.store.stream(&coord::unique("stream"))?)
 }
 

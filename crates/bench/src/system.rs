@@ -11,7 +11,7 @@ pub(crate) struct Usage {
     pub(crate) cpu_us: u64,
     /// Resident memory, in bytes.
     pub(crate) resident: u64,
-    /// The part of the resident memory that is no mapped file, in bytes.
+    /// The resident memory that is not a mapped file, in bytes.
     pub(crate) anonymous: u64,
 }
 
@@ -23,6 +23,7 @@ impl Usage {
         // Fields 14 and 15 are the processor time, in hundredths of a second. The name in parentheses may have spaces.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
+
         let kib = |name: &str| -> Option<u64> {
             status
                 .lines()

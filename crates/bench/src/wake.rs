@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::{
     Program,
-    coord::{self, Measured},
+    coord::{self, MeasuredStore},
     measure::{self, Latencies},
     relay,
     system::{now, processor_time},
@@ -43,21 +43,23 @@ pub(crate) struct WakeArgs {
     listen: Option<String>,
 }
 
-/// The pauses between notifications. No pause is a multiple of the other, nor of a watcher's interval.
+/// The pauses between notifications. Neither is a multiple of the other, or of the interval at which a store polls.
 const PAUSES: [Duration; 2] = [Duration::from_micros(5_300), Duration::from_micros(8_700)];
 const WAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command.
 pub(crate) async fn run(program: &dyn Program, args: WakeArgs) -> anyhow::Result<()> {
     let time = Duration::try_from_secs_f64(args.seconds).context("`--seconds` is out of range")?;
-    let measured = Measured::open(program).await?;
+    let measured = MeasuredStore::open(program).await?;
     if let Some(channel) = args.listen {
         return listen(&measured.store, &channel).await;
     }
+
     ensure!(
         args.messages > 0 && args.listeners > 0 && args.seconds > 0.0,
         "at least one notification, one listener and some time are needed"
     );
+
     let bar = progress::count(None, program.json());
     bar.set_message("idling");
     let (idle, counted) = idle(&measured.store, args.listeners, time).await?;
@@ -75,6 +77,7 @@ pub(crate) async fn run(program: &dyn Program, args: WakeArgs) -> anyhow::Result
         "listeners": args.listeners,
         "idle_percent_of_a_core": idle,
     });
+
     let mut rows = table::new(["", "figure"]);
     for (name, figure) in [
         ("wake of another process, p50, ms", "p50_ms"),
@@ -94,6 +97,7 @@ pub(crate) async fn run(program: &dyn Program, args: WakeArgs) -> anyhow::Result
             figure.to_string(),
         ]);
     }
+
     figures["idle_per_second"] = Value::Object(counted);
     measure::report(program, args.out.as_deref(), &figures, &rows)?;
     measured.store.close().await;
@@ -113,19 +117,22 @@ async fn listen(store: &Store, channel: &str) -> anyhow::Result<()> {
 }
 
 /// The time from each notification to its wake in another process.
-async fn wake(program: &dyn Program, measured: &Measured, messages: usize) -> anyhow::Result<Latencies> {
+async fn wake(program: &dyn Program, measured: &MeasuredStore, messages: usize) -> anyhow::Result<Latencies> {
     let channel = coord::unique("wake");
     let mut command = relay::command(program)?;
     command.args(["bench", "wake", "--listen", &channel, "--store", &measured.url]);
     relay::add_user_settings(&mut command, program);
+
     let mut process = command
         .stdout(Stdio::piped())
         .spawn()
         .context("cannot start the listening process")?;
+
     let output = process.stdout.take().expect("it is piped");
     let mut lines = BufReader::new(output).lines();
     let ready = line(&mut lines).await?;
     ensure!(ready == "ready", "the listening process printed {ready:?}");
+
     let mut latencies = Latencies::default();
     for number in 0..messages {
         tokio::time::sleep(PAUSES[number % PAUSES.len()]).await;
@@ -140,6 +147,7 @@ async fn wake(program: &dyn Program, measured: &Measured, messages: usize) -> an
         };
         latencies.push(woken.saturating_sub(called));
     }
+
     process.kill().await?;
     Ok(latencies)
 }
@@ -159,12 +167,16 @@ async fn idle(store: &Store, listeners: usize, time: Duration) -> anyhow::Result
         let mut receiver = store.listen(&coord::unique("idle")).await?;
         tasks.spawn(async move { while receiver.recv().await.is_some() {} });
     }
+
     // Work left over from opening the store does not count.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let (began, used) = (now(), processor_time()?);
+    let began = now();
+    let used = processor_time()?;
     let before = store.counters();
     tokio::time::sleep(time).await;
-    let (idled, after) = (now().saturating_sub(began), store.counters());
+    let idled = now().saturating_sub(began);
+    let after = store.counters();
+
     let share = processor_time()?.saturating_sub(used).as_secs_f64() / idled.as_secs_f64();
     let counted = before.iter().zip(after).map(|((name, before), (_, after))| {
         let rate = measure::rate(after - before, idled);

@@ -6,7 +6,8 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
 /// The end of each flush, which messages leave out.
 const TAIL: [u8; 4] = [0, 0, 0xFF, 0xFF];
 
-/// It keeps the context of the relay's messages but not that of its own, which suits any answer to its offer.
+/// Compresses the client's messages and decompresses the relay's. It keeps the context of the relay's messages but not
+/// that of the client's, which is valid for any answer to the client's offer.
 pub(crate) struct Zlib {
     deflater: Compress,
     inflater: Decompress,
@@ -44,12 +45,14 @@ impl Zlib {
         for mut rest in [deflated, &TAIL] {
             while !rest.is_empty() || message.len() == message.capacity() {
                 message.reserve(4096);
-                let before = (self.inflater.total_in(), message.len());
+                let read_before = self.inflater.total_in();
+                let length_before = message.len();
                 self.inflater
                     .decompress_vec(rest, message, FlushDecompress::Sync)?;
-                let taken = usize::try_from(self.inflater.total_in() - before.0)?;
+
+                let taken = usize::try_from(self.inflater.total_in() - read_before)?;
                 ensure!(
-                    taken > 0 || rest.is_empty() || message.len() > before.1,
+                    taken > 0 || rest.is_empty() || message.len() > length_before,
                     "the relay has ended its deflate stream"
                 );
                 ensure!(message.len() <= max, "the relay sent a message that is too long");

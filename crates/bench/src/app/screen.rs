@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{
     client::{Reply, Socket, after},
-    holdings::{ARTICLE, Holdings, some},
+    holdings::{ARTICLE, CorpusSummary, skewed},
     random::Random,
 };
 
@@ -20,7 +20,7 @@ pub(super) struct User {
 
 /// The notes of a feed and their authors, each in quotes.
 #[derive(Default)]
-struct Seen {
+struct FeedContents {
     notes: BTreeSet<Vec<u8>>,
     authors: BTreeSet<Vec<u8>>,
 }
@@ -30,17 +30,17 @@ struct Screen<'s> {
     socket: &'s mut Socket,
     number: usize,
     subscriptions: usize,
-    /// Those of them that have had their `EOSE`.
+    /// The number of subscriptions that have had their `EOSE`.
     answered: usize,
     events: u64,
 }
 
 impl User {
-    pub(super) fn new(holdings: &Holdings, random: &mut Random) -> Self {
+    pub(super) fn new(holdings: &CorpusSummary, random: &mut Random) -> Self {
         let own = [holdings.authors[random.below(holdings.authors.len())].to_string()];
         let follows = random.range(50, 801);
         let mut feed = json!({
-            "authors": some(random, &holdings.authors, follows), "kinds": [1, 6, 16, 20, 1111, ARTICLE], "limit": 100,
+            "authors": skewed(random, &holdings.authors, follows), "kinds": [1, 6, 16, 20, 1111, ARTICLE], "limit": 100,
         });
         if random.percent(50) {
             feed["until"] = holdings.recent_time(random).into();
@@ -52,7 +52,8 @@ impl User {
         }
     }
 
-    /// Asks for everything on the first screen, and returns the number of events. No other screen of the socket has this number.
+    /// Asks for everything on the first screen, and returns the number of events. `number` must be unique among the
+    /// screens of the socket.
     pub(super) async fn open_app(&self, socket: &mut Socket, number: usize) -> anyhow::Result<u64> {
         let mut screen = Screen {
             socket,
@@ -64,15 +65,15 @@ impl User {
         screen.subscribe(self.lists.as_bytes());
         screen.read(|_| Ok(())).await?;
 
-        let mut seen = Seen::default();
+        let mut feed = FeedContents::default();
         screen.subscribe(self.feed.as_bytes());
-        screen.read(|event| seen.note(event)).await?;
+        screen.read(|event| feed.add(event)).await?;
 
-        if !seen.notes.is_empty() {
-            screen.subscribe(&filter(r#"{"kinds":[0,10002],"authors":["#, seen.authors));
+        if !feed.notes.is_empty() {
+            screen.subscribe(&filter(r#"{"kinds":[0,10002],"authors":["#, feed.authors));
             screen.subscribe(&filter(
                 r##"{"kinds":[1,6,7,9735],"limit":500,"#e":["##,
-                seen.notes,
+                feed.notes,
             ));
         }
         screen.subscribe(self.notifications.as_bytes());
@@ -86,8 +87,8 @@ fn filter(start: &str, values: BTreeSet<Vec<u8>>) -> Vec<u8> {
     [start.as_bytes(), &Vec::from_iter(values).join(&b','), b"]}"].concat()
 }
 
-impl Seen {
-    fn note(&mut self, event: &[u8]) -> anyhow::Result<()> {
+impl FeedContents {
+    fn add(&mut self, event: &[u8]) -> anyhow::Result<()> {
         let field = |name: &[u8]| {
             let value = after(event, name).and_then(|rest| rest.trim_ascii_start().get(..66));
             value
@@ -138,7 +139,7 @@ impl Screen<'_> {
     }
 }
 
-/// Returns `true` for the `CLOSED` of another screen than this one.
+/// Returns `true` if the message is a `CLOSED` for a screen other than `number`.
 fn is_closed_before(message: &[u8], number: usize) -> bool {
     let name = message
         .strip_prefix(b"[\"CLOSED\"")

@@ -41,7 +41,7 @@ pub(crate) enum Attack {
 }
 
 /// The size of a large message, in bytes.
-const LARGE: usize = 1 << 20;
+const LARGE_MESSAGE_BYTES: usize = 1 << 20;
 
 impl Attack {
     /// The name in the report.
@@ -64,6 +64,7 @@ impl Attack {
 
     fn bytes(self, author: &Keys) -> Vec<u8> {
         let now = Clock::system().now();
+
         match self {
             Self::Req => messages([r#"["REQ","a",{}]"#]),
             Self::Churn => messages((0..100).flat_map(|number| {
@@ -87,7 +88,7 @@ impl Attack {
             })),
             Self::Deflate => {
                 let close = r#"["CLOSE","a"]"#;
-                let message = format!("{}{close}", " ".repeat(LARGE - close.len()));
+                let message = format!("{}{close}", " ".repeat(LARGE_MESSAGE_BYTES - close.len()));
                 let mut bytes = Vec::new();
                 write_frame(&mut bytes, COMPRESSED_FRAME, &[&deflate(message.as_bytes())]);
                 bytes
@@ -95,7 +96,7 @@ impl Attack {
             Self::Unread => messages((0..40).map(|number| format!(r#"["REQ","{number}",{{}}]"#))),
             Self::Unfinished => {
                 let mut bytes = Vec::new();
-                write_frame(&mut bytes, MESSAGE_FRAME, &[&vec![b' '; LARGE]]);
+                write_frame(&mut bytes, MESSAGE_FRAME, &[&vec![b' '; LARGE_MESSAGE_BYTES]]);
                 bytes.pop();
                 bytes
             }
@@ -112,19 +113,19 @@ impl Attack {
         }
     }
 
-    /// Says whether a connection sends its bytes again and again. If not, it stays open after them.
+    /// Returns `true` if a connection sends its bytes again and again. Otherwise it sends them once and stays open.
     fn repeats(self) -> bool {
         !matches!(self, Self::Unread | Self::Unfinished | Self::Vanish)
     }
 }
 
 /// An attack with its bytes.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedAttack {
     attack: Attack,
     bytes: Vec<u8>,
 }
 
-impl Prepared {
+impl PreparedAttack {
     /// Prepares an attack. `None` if the relay does not support the compression that it needs.
     pub(crate) async fn new(attack: Attack, author: &Keys, url: &str) -> anyhow::Result<Option<Self>> {
         if attack == Attack::Deflate && Socket::connect_compressed(url).await?.is_none() {
@@ -168,7 +169,7 @@ impl Prepared {
 }
 
 /// Attacks on one connection at a time, without end.
-pub(crate) async fn run(url: String, prepared: std::sync::Arc<Prepared>) {
+pub(crate) async fn run(url: String, prepared: std::sync::Arc<PreparedAttack>) {
     loop {
         match prepared.connect(&url).await {
             Ok(Some(stream)) => prepared.attack(stream).await,
@@ -179,11 +180,11 @@ pub(crate) async fn run(url: String, prepared: std::sync::Arc<Prepared>) {
 }
 
 /// Sends the bytes of an attack once a second, each time on a new connection, without end.
-pub(crate) async fn each_second(url: String, prepared: std::sync::Arc<Prepared>) {
+pub(crate) async fn each_second(url: String, prepared: std::sync::Arc<PreparedAttack>) {
     loop {
         let mut connection = prepared.connect(&url).await;
         if let Ok(Some(stream)) = &mut connection {
-            // An error is a relay that has ended the connection.
+            // The write fails if the relay has ended the connection.
             let _ = stream.write_all(&prepared.bytes).await;
         }
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -241,7 +242,7 @@ fn deflate(message: &[u8]) -> Vec<u8> {
 mod tests {
     use esker_nostr::{Event, EventFields as _, Keys};
 
-    use super::{LARGE, deflate, forged, note};
+    use super::{LARGE_MESSAGE_BYTES, deflate, forged, note};
 
     #[test]
     #[ignore = "slow"]
@@ -254,6 +255,6 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn white_space_is_deflated_to_a_thousandth() {
-        assert!(deflate(&vec![b' '; LARGE]).len() < 1_100);
+        assert!(deflate(&vec![b' '; LARGE_MESSAGE_BYTES]).len() < 1_100);
     }
 }

@@ -43,15 +43,17 @@ pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<
     let relay = Relay::start(program, &Target { url: None, out: None }, &[], None).await?;
     let author = Keys::from_seed(fastrand::u64(..));
     publish(&relay.url, &author, args.events).await?;
-    let (mut rows, mut figures) = (
-        table::new(["", "seconds", "publish", "query", "failed"]),
-        Vec::new(),
-    );
+
+    let mut rows = table::new(["", "seconds", "publish", "query", "failed"]);
+    let mut figures = Vec::new();
     let mut argument = author.public().to_string();
     for phase in ["idle", "ban", "undo"] {
-        let (running, began) = (Arc::new(()), Instant::now());
+        // The client runs until `running` is dropped.
+        let running = Arc::new(());
+        let began = Instant::now();
         let watched = Arc::downgrade(&running);
         let visiting = visit(relay.url.clone(), false, move || watched.strong_count() > 0)?;
+
         if phase == "idle" {
             tokio::time::sleep(IDLE).await;
         } else {
@@ -65,6 +67,7 @@ pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<
             argument = made["change"].to_string();
         }
         drop(running);
+
         let seconds = measure::round(began.elapsed().as_secs_f64());
         let client = visiting.await.context("the well-behaved client panicked")??;
         rows.add_row([
@@ -82,6 +85,7 @@ pub(crate) async fn run(program: &dyn Program, args: BanArgs) -> anyhow::Result<
             "failed": client.failed,
         }));
     }
+
     relay.stop().await?;
     let figures = json!({ "bench": "ban", "events": args.events, "phases": figures });
     measure::report(program, args.out.as_deref(), &figures, &rows)

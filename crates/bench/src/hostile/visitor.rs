@@ -22,7 +22,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The latencies of the client's operations.
 #[derive(Default)]
-pub(super) struct Experience {
+pub(super) struct ClientLatencies {
     /// EVENT to OK.
     pub(super) publish: Latencies,
     /// REQ to EOSE.
@@ -35,8 +35,8 @@ pub(super) struct Experience {
     pub(super) failed: u64,
 }
 
-/// Uses the relay as long as `goes_on` says so.
-pub(super) async fn visit(url: &str, has_health_page: bool, goes_on: &dyn Fn() -> bool) -> Experience {
+/// Uses the relay as long as `goes_on` returns `true`.
+pub(super) async fn visit(url: &str, has_health_page: bool, goes_on: &dyn Fn() -> bool) -> ClientLatencies {
     let (mut talk, connect) = tokio::join!(talk(url, goes_on), connect(url, has_health_page, goes_on));
     talk.connect.extend(connect.connect);
     talk.health = connect.health;
@@ -45,35 +45,35 @@ pub(super) async fn visit(url: &str, has_health_page: bool, goes_on: &dyn Fn() -
 }
 
 /// Alternately publishes and queries on one connection, and connects again after a failure.
-async fn talk(url: &str, goes_on: &dyn Fn() -> bool) -> Experience {
-    let mut experience = Experience::default();
+async fn talk(url: &str, goes_on: &dyn Fn() -> bool) -> ClientLatencies {
+    let mut observed = ClientLatencies::default();
     let author = Keys::from_seed(fastrand::u64(..));
     let mut connected = None;
     let mut number = 0;
     while goes_on() {
         let event = note(&author, Clock::system().now(), number);
         number += 1;
-        connected = experience.exchange(url, connected, &author, &event).await;
+        connected = observed.exchange(url, connected, &author, &event).await;
         sleep(TALK_PAUSE).await;
     }
-    experience
+    observed
 }
 
-/// Opens a WebSocket and asks for the page of the relay's health, again and again.
-async fn connect(url: &str, has_health_page: bool, goes_on: &dyn Fn() -> bool) -> Experience {
-    let mut experience = Experience::default();
-    let failed = &mut experience.failed;
+/// Opens a WebSocket and requests `/healthz`, again and again.
+async fn connect(url: &str, has_health_page: bool, goes_on: &dyn Fn() -> bool) -> ClientLatencies {
+    let mut observed = ClientLatencies::default();
+    let failed = &mut observed.failed;
     while goes_on() {
-        timed(&mut experience.connect, failed, Socket::connect(url)).await;
+        timed(&mut observed.connect, failed, Socket::connect(url)).await;
         if has_health_page {
-            timed(&mut experience.health, failed, client::get(url, "/healthz")).await;
+            timed(&mut observed.health, failed, client::get(url, "/healthz")).await;
         }
         sleep(CONNECT_PAUSE).await;
     }
-    experience
+    observed
 }
 
-impl Experience {
+impl ClientLatencies {
     /// Publishes one event and queries it. Returns the connection if both succeeded.
     async fn exchange(
         &mut self,

@@ -7,7 +7,7 @@ use comfy_table::Table;
 use esker_support::{output, table};
 use serde_json::{Value, json};
 
-use super::interleaved::{Tally, connect};
+use super::interleaved::{QueryTotals, connect};
 use crate::{
     measure,
     shapes::{Request, Shape},
@@ -30,6 +30,7 @@ pub(super) async fn compare(
         "p99 ms",
         "p50 / first relay's",
     ]);
+
     for shape in shapes {
         let mut tallies = match ask_round_robin(urls, shape, is_browser).await {
             Ok(tallies) => tallies,
@@ -41,6 +42,7 @@ pub(super) async fn compare(
             }
             Err(error) => return Err(error),
         };
+
         let baseline = tallies[0].latencies.percentile(50.0);
         let mut relays = Vec::new();
         for (&url, tally) in urls.iter().zip(&mut tallies) {
@@ -61,11 +63,16 @@ pub(super) async fn compare(
 }
 
 /// Sends each distinct filter to every relay. The relay that goes first rotates.
-async fn ask_round_robin(urls: &[&String], shape: &Shape, is_browser: bool) -> anyhow::Result<Vec<Tally>> {
+async fn ask_round_robin(
+    urls: &[&String],
+    shape: &Shape,
+    is_browser: bool,
+) -> anyhow::Result<Vec<QueryTotals>> {
     let mut relays = Vec::new();
     for url in urls {
-        relays.push((url, connect(url, is_browser).await?, Tally::default()));
+        relays.push((url, connect(url, is_browser).await?, QueryTotals::default()));
     }
+
     let mut asked = HashSet::new();
     for filter in &shape.filters {
         if !asked.insert(filter) {

@@ -89,9 +89,9 @@ struct RelayMeasurement {
     received: u64,
     sockets: Vec<Socket>,
     next: Arc<AtomicUsize>,
-    first: Tally,
-    alone: Tally,
-    together: Tally,
+    first: QueryTotals,
+    alone: QueryTotals,
+    together: QueryTotals,
 }
 
 impl RelayMeasurement {
@@ -103,9 +103,9 @@ impl RelayMeasurement {
             received: 0,
             sockets: Vec::new(),
             next: Arc::default(),
-            first: Tally::default(),
-            alone: Tally::default(),
-            together: Tally::default(),
+            first: QueryTotals::default(),
+            alone: QueryTotals::default(),
+            together: QueryTotals::default(),
         }
     }
 
@@ -140,7 +140,7 @@ impl RelayMeasurement {
             let shape = Arc::clone(&self.shape);
             let next = Arc::clone(&self.next);
             tasks.spawn(async move {
-                let mut tally = Tally::default();
+                let mut tally = QueryTotals::default();
                 while tally.queries == 0 || began.elapsed() < time {
                     let filter = &shape.filters[next.fetch_add(1, Ordering::Relaxed) % shape.filters.len()];
                     tally.ask(&mut socket, &shape, filter).await?;
@@ -183,7 +183,7 @@ impl RelayMeasurement {
 
 /// The results of one connection, or of all.
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct QueryTotals {
     pub(super) latencies: Latencies,
     pub(super) queries: u64,
     pub(super) events: u64,
@@ -191,10 +191,10 @@ pub(super) struct Tally {
     took: Duration,
 }
 
-/// A message with the fingerprint of all events, which is wrong. The relay answers with those of the parts.
+/// A Negentropy message with a wrong fingerprint of all events. The relay answers with the fingerprints of subranges.
 const FINGERPRINT: &str = "6100000100000000000000000000000000000000";
 
-impl Tally {
+impl QueryTotals {
     pub(super) async fn ask(
         &mut self,
         socket: &mut Socket,
@@ -209,7 +209,7 @@ impl Tally {
         }
     }
 
-    /// Sends a COUNT, and takes its answer for the number of events.
+    /// Sends a COUNT, and adds its answer to the number of events.
     async fn count(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<()> {
         let began = Instant::now();
         socket
