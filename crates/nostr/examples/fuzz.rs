@@ -15,6 +15,7 @@ fn main() -> ExitCode {
         eprintln!("usage: fuzz [--seed N]");
         return ExitCode::from(2);
     };
+
     for seed in first..=u64::MAX {
         if let Err(failure) = fuzz::round(seed) {
             eprintln!("{failure}");

@@ -23,15 +23,18 @@ impl<'a> Canonical<'a> {
     pub fn new(json: &'a [u8]) -> Self {
         Self(json)
     }
+
     /// The bytes.
     pub fn json(&self) -> &'a [u8] {
         self.0
     }
+
     /// Returns `true` if these are the canonical bytes of the event that has their id. The signature is not verified.
     #[doc(hidden)]
     pub fn has_own_id(&self) -> bool {
         layout::has_own_id(self.0)
     }
+
     /// Returns the owner (STORE-W06), like [`crate::Event::owner`].
     pub fn owner(&self) -> PublicKey {
         if self.kind() != kind::GIFT_WRAP {
@@ -42,6 +45,7 @@ impl<'a> Canonical<'a> {
             .find_map(|(_, value)| hex::decode(value))
             .map_or_else(|| self.pubkey(), PublicKey)
     }
+
     /// Returns the expiration (NIP-40), like [`crate::Event::expiration`].
     pub fn expiration(&self) -> Option<i64> {
         let mut values = self.values().filter(|(name, _)| *name == b"expiration");
@@ -68,10 +72,10 @@ impl<'a> Canonical<'a> {
     }
 
     /// The names and values of the tags that have both, as they stand between their quotes.
-    fn values(&self) -> Values<'a> {
+    fn values(&self) -> TagReader<'a> {
         let before = CREATED_AT + self.created_at_text().len() + BEFORE_KIND.len();
         let start = before + self.kind_text().len() + BEFORE_TAGS.len();
-        Values {
+        TagReader {
             rest: self
                 .0
                 .get(start..)
@@ -115,12 +119,12 @@ pub(crate) fn decode(raw: &[u8]) -> Option<Cow<'_, str>> {
     Some(Cow::Owned(text))
 }
 
-/// Reads `["name","value",…],…]` tag by tag.
-struct Values<'a> {
+/// Reads `["name","value",…],…]` tag by tag, and yields the name and the value of each.
+struct TagReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Values<'a> {
+impl<'a> TagReader<'a> {
     /// Returns `true` if a remaining tag has this name, an ASCII letter, and one of these sorted values.
     fn contains(&mut self, letter: u8, values: &[Box<str>]) -> bool {
         let is_match = |(name, value): (&[u8], &[u8])| {
@@ -139,6 +143,7 @@ impl<'a> Values<'a> {
         if value.len() > self.rest.len() {
             return false;
         }
+
         let mut needle = vec![b'[', b'"', letter, b'"', b','];
         escape::write_string(value, &mut needle);
         // `memmem` is fastest with up to 32 bytes.
@@ -146,7 +151,7 @@ impl<'a> Values<'a> {
         memchr::memmem::find_iter(self.rest, prefix).any(|start| self.rest[start..].starts_with(&needle))
     }
 
-    /// Skips the string that begins here.
+    /// Reads the string that begins here, and returns it as it stands between its quotes.
     fn string(&mut self) -> Option<&'a [u8]> {
         let contents = self.rest.strip_prefix(b"\"")?;
         let mut at = 0;
@@ -159,6 +164,7 @@ impl<'a> Values<'a> {
                 _ => at += 1,
             }
         }
+
         let (string, after) = contents.split_at(at);
         self.rest = &after[1..];
         Some(string)
@@ -177,6 +183,7 @@ impl<'a> Values<'a> {
         if self.skip(b']') {
             return Some((b"", None));
         }
+
         let name = self.string()?;
         let mut value = None;
         while self.skip(b',') {
@@ -187,7 +194,7 @@ impl<'a> Values<'a> {
     }
 }
 
-impl<'a> Iterator for Values<'a> {
+impl<'a> Iterator for TagReader<'a> {
     type Item = (&'a [u8], &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -203,15 +210,19 @@ impl EventFields for Canonical<'_> {
     fn id(&self) -> EventId {
         EventId(hex_at(self.0, ID))
     }
+
     fn pubkey(&self) -> PublicKey {
         PublicKey(hex_at(self.0, PUBKEY))
     }
+
     fn created_at(&self) -> i64 {
         parse_integer(self.created_at_text())
     }
+
     fn kind(&self) -> u16 {
         parse_integer(self.kind_text())
     }
+
     fn any_tag(&self, test: &mut dyn FnMut(char, &str) -> bool) -> bool {
         let kind = self.kind();
         let addressable = kind::is_addressable(kind);
@@ -225,6 +236,7 @@ impl EventFields for Canonical<'_> {
                 .is_some_and(|name| decode(value).is_some_and(|value| test(name, &value)))
         })
     }
+
     fn has_indexed_tag(&self, name: char, values: &[Box<str>]) -> bool {
         match u8::try_from(name) {
             // The `d` tags of an event also depend on its kind.
@@ -234,6 +246,7 @@ impl EventFields for Canonical<'_> {
             _ => self.any_tag(&mut |found, value| found == name && event::is_among(values, value)),
         }
     }
+
     fn any_long_tag(&self, test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
         let mut tags = self.values().filter(|(name, _)| event::letter(name).is_none());
         tags.any(|(name, value)| {
@@ -242,8 +255,9 @@ impl EventFields for Canonical<'_> {
                 .is_some_and(|(name, value)| test(&name, &value))
         })
     }
+
     fn audience(&self) -> Option<Cow<'_, str>> {
-        event::audience::Parts::of(self.0).map(|parts| parts.room)
+        event::audience::StoredParts::of(self.0).map(|parts| parts.room)
     }
 }
 

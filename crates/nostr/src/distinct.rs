@@ -40,7 +40,8 @@ impl DistinctAuthors {
         self.add_mark(mark(self.offset, author));
     }
 
-    /// All that the registers for a tag value need to know of an author, so that an index can keep it. It is never 0.
+    /// Reduces an author to the two bytes that the registers of a tag value need, so that an index can store them. The
+    /// result is never 0.
     pub fn mark(value: &str, author: PublicKey) -> u16 {
         mark(offset(value), author)
     }
@@ -60,7 +61,7 @@ impl DistinctAuthors {
     }
 }
 
-/// The byte of a key that chooses a register, and one more than the zero bits at the beginning of the next seven.
+/// The high byte selects a register. The low byte is one more than the leading zero bits of the key's next seven bytes.
 fn mark(offset: usize, author: PublicKey) -> u16 {
     let bytes: [u8; 8] = *author.0[offset..].first_chunk().expect("an offset is at most 23");
     let zeros = (u64::from_be_bytes(bytes) << 8 | 0xff).leading_zeros();
@@ -82,8 +83,8 @@ impl fmt::Debug for DistinctAuthors {
     }
 }
 
-/// The place in an author's key that a tag value chooses: by the hexadecimal digit at position 32 of the id or key that it
-/// names, or of its hash.
+/// The offset of the bytes of an author's key that count for a tag value. It depends on the hexadecimal digit at position
+/// 32 of the id or key that the value names, or else of the value's hash.
 fn offset(value: &str) -> usize {
     let is_hex = |text: &&str| text.len() == 64 && hex::decode::<32>(text.as_bytes()).is_some();
     // An address is `kind:key:d`.

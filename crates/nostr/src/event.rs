@@ -160,6 +160,7 @@ impl Event {
         if memchr::memchr(b'\\', raw.as_bytes()).is_none() {
             return Cow::Borrowed(raw);
         }
+
         let mut text = String::with_capacity(raw.len());
         escape::unescape(raw, &mut text);
         Cow::Owned(text)
@@ -192,6 +193,7 @@ impl Event {
         if self.kind != kind::GIFT_WRAP {
             return self.pubkey;
         }
+
         let mut recipients = self.values().filter(|(name, _)| *name == "p");
         recipients
             .find_map(|(_, value)| PublicKey::from_hex(value))
@@ -229,15 +231,19 @@ impl EventFields for Event {
     fn id(&self) -> EventId {
         self.id
     }
+
     fn pubkey(&self) -> PublicKey {
         self.pubkey
     }
+
     fn created_at(&self) -> i64 {
         self.created_at
     }
+
     fn kind(&self) -> u16 {
         self.kind
     }
+
     fn any_tag(&self, test: &mut dyn FnMut(char, &str) -> bool) -> bool {
         let addressable = kind::is_addressable(self.kind);
         if addressable && test('d', self.identifier()) || kind::is_replaceable(self.kind) && test('d', "") {
@@ -247,10 +253,12 @@ impl EventFields for Event {
             .filter_map(|tag| tag.indexed())
             .any(|(name, value)| !(addressable && name == 'd') && test(name, value))
     }
+
     fn any_long_tag(&self, test: &mut dyn FnMut(&str, &str) -> bool) -> bool {
         let mut tags = self.tags().filter_map(|tag| Some((tag.get(0)?, tag.get(1)?)));
         tags.any(|(name, value)| letter(name.as_bytes()).is_none() && test(name, value))
     }
+
     fn audience(&self) -> Option<Cow<'_, str>> {
         self.room().map(Cow::Borrowed)
     }
@@ -312,10 +320,12 @@ impl<'a> Tag<'a> {
     pub fn name(&self) -> &'a str {
         self.get(0).unwrap_or_default()
     }
+
     /// The second element.
     pub fn value(&self) -> Option<&'a str> {
         self.get(1)
     }
+
     /// Returns the name and value if the tag is indexed (STORE-F04).
     pub fn indexed(&self) -> Option<(char, &'a str)> {
         Some((letter(self.name().as_bytes())?, self.value()?))

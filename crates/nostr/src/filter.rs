@@ -42,6 +42,7 @@ impl<T: Ord> FromIterator<T> for SortedList<T> {
 
 impl<T> std::ops::Deref for SortedList<T> {
     type Target = [T];
+
     fn deref(&self) -> &[T] {
         &self.0
     }

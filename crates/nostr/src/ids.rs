@@ -27,7 +27,7 @@ impl PublicKey {
     }
 }
 
-/// The order of the bytes. Two numbers are compared without a call of `memcmp`.
+/// Compares the bytes as two pairs of numbers, which avoids a call of `memcmp`.
 #[inline]
 fn compare(one: &[u8; 32], other: &[u8; 32]) -> Ordering {
     let numbers = |bytes: &[u8; 32]| {

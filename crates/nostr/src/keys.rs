@@ -48,6 +48,7 @@ impl Keys {
         let public = PublicKey(pair.x_only_public_key().0.to_byte_array());
         Some(Self { pair, public })
     }
+
     /// Derives a key pair from a seed, for tests and generated corpora. These keys are not secret.
     pub fn from_seed(seed: u64) -> Self {
         let mut secret = Sha256::digest(seed.to_le_bytes());
@@ -58,10 +59,12 @@ impl Keys {
             }
         }
     }
+
     /// The public key.
     pub fn public(&self) -> PublicKey {
         self.public
     }
+
     /// Creates and signs an event. The signature is deterministic (BIP-340 without auxiliary randomness).
     ///
     /// The input is not validated. Relays refuse an event with an empty tag or a `created_at` below 0, as
@@ -77,6 +80,7 @@ impl Keys {
         let json = draft.seal(id, sig.as_byte_array());
         Event::from_canonical(json).expect("a sealed draft is canonical JSON")
     }
+
     /// Like [`sign`](Self::sign), but fills the signature with zeros. This is many times faster, and is enough for
     /// testing stores, which leave signature verification to their callers.
     pub fn unsigned<S: AsRef<str>>(

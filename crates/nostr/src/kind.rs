@@ -33,10 +33,12 @@ pub const AUTH: u16 = 22242;
 pub const fn is_replaceable(kind: u16) -> bool {
     matches!(kind, 0 | 3 | 10_000..=19_999)
 }
+
 /// Broadcast and never stored: 20000 to 29999.
 pub const fn is_ephemeral(kind: u16) -> bool {
     matches!(kind, 20_000..=29_999)
 }
+
 /// One stored version per author and `d` tag: 30000 to 39999.
 pub const fn is_addressable(kind: u16) -> bool {
     matches!(kind, 30_000..=39_999)

@@ -25,7 +25,7 @@ pub(crate) const SIG_FROM_END: usize = 130;
 /// The number of bytes after the content's closing quote.
 pub(crate) const CONTENT_FROM_END: usize = 138;
 
-/// Canonical JSON in progress. Its caller writes `tags` and `content`.
+/// Canonical JSON that is being written. The caller writes the tags and the content.
 pub(crate) struct Draft {
     pub(crate) json: Vec<u8>,
     created_at_end: usize,

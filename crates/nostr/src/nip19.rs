@@ -86,10 +86,10 @@ fn decode_hex(text: &str) -> Option<[u8; 32]> {
     crate::hex::decode(text.to_ascii_lowercase().as_bytes())
 }
 
-/// Bech32 without its limit of length, which an `nevent1…` with many relays exceeds.
-enum Unlimited {}
+/// Bech32 without its length limit, which an `nevent1…` with many relays exceeds.
+enum UnlimitedBech32 {}
 
-impl Checksum for Unlimited {
+impl Checksum for UnlimitedBech32 {
     type MidstateRepr = <Bech32 as Checksum>::MidstateRepr;
     const CODE_LENGTH: usize = usize::MAX;
     const CHECKSUM_LENGTH: usize = Bech32::CHECKSUM_LENGTH;
@@ -132,6 +132,7 @@ pub fn decode(text: &str) -> Option<(Entity, [u8; 32])> {
         "nprofile" => (Entity::Key, true),
         _ => return None,
     };
+
     let bytes: Vec<u8> = checked(text)?.byte_iter().collect();
     let id = if in_fields { first_field(&bytes)? } else { &bytes };
     Some((entity, id.try_into().ok()?))
@@ -148,6 +149,7 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Some(format!("expected 64 hexadecimal digits, found {}", text.len()));
     }
+
     let (prefix, data) = text.split_once('1')?;
     let has_fixed_length = match (prefix, entity) {
         ("nsec", _) => return Some("it is a secret key, which you should never share".to_owned()),
@@ -157,10 +159,12 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
         ("nevent" | "nprofile", _) => false,
         _ => return None,
     };
+
     let is_known = |letter: char| !letter.is_uppercase() && Fe32::from_char(letter).is_ok();
     if let Some(letter) = data.chars().find(|letter| !is_known(*letter)) {
         return Some(format!("{letter:?} is not allowed after `{prefix}1`"));
     }
+
     let difference = data.len().abs_diff(FIXED_LENGTH);
     if has_fixed_length && difference > 0 {
         let plural = if difference == 1 { "" } else { "s" };
@@ -171,6 +175,7 @@ fn cause(text: &str, entity: Entity) -> Option<String> {
         };
         return Some(format!("it is {difference} character{plural} too {side}"));
     }
+
     checked(text)
         .is_none()
         .then(|| "its checksum does not match; check for a typo".to_owned())
@@ -181,7 +186,7 @@ const FIXED_LENGTH: usize = 52 + Bech32::CHECKSUM_LENGTH;
 
 /// The text, if its checksum matches.
 fn checked(text: &str) -> Option<CheckedHrpstring<'_>> {
-    CheckedHrpstring::new::<Unlimited>(text).ok()
+    CheckedHrpstring::new::<UnlimitedBech32>(text).ok()
 }
 
 /// The value of the first field with type 0: the id or the key.
@@ -205,8 +210,8 @@ mod tests {
     fn an_event_with_many_relays_is_not_too_long() {
         let relay = [&[1, 200][..], &[b'x'; 200]].concat();
         let fields = [&[0, 32][..], &[7; 32], &relay.repeat(5)].concat();
-        let text =
-            bech32::encode::<super::Unlimited>(bech32::Hrp::parse_unchecked("nevent"), &fields).unwrap();
+        let text = bech32::encode::<super::UnlimitedBech32>(bech32::Hrp::parse_unchecked("nevent"), &fields)
+            .unwrap();
         assert!(text.len() > 1023);
         assert_eq!(decode(&text), Some((Entity::Event, [7; 32])));
     }
@@ -214,7 +219,8 @@ mod tests {
     #[test]
     fn an_invalid_key_or_id_is_explained() {
         let key = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
-        let (long, mistyped) = (format!("{key}q"), format!("{}q", &key[..62]));
+        let long = format!("{key}q");
+        let mistyped = format!("{}q", &key[..62]);
         for (text, cause) in [
             (&key[..60], "it is 3 characters too short"),
             (long.as_str(), "it is 1 character too long"),
@@ -253,6 +259,7 @@ mod tests {
             let mistyped = format!("{}q", &text[..text.len() - 1]);
             assert_eq!(decode(&mistyped), None);
         }
+
         let key = hex::decode(b"7e7e9c42a91bfef19fa929e5fda1b72e0ebc1a4c1141673e2794234d86addf4e").unwrap();
         assert_eq!(
             npub(PublicKey(key)),

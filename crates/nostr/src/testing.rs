@@ -69,7 +69,7 @@ pub fn unsigned<S: AsRef<str>>(
     Event::from_canonical(draft.seal(id, &[0; 64])).expect("a sealed draft is canonical JSON")
 }
 
-/// A small set of authors without secret keys, so that generated events and filters meet.
+/// One of a few authors without secret keys, so that generated filters often match generated events.
 pub fn author(rng: &mut Rng) -> PublicKey {
     PublicKey([u8::try_from(rng.below(4)).expect("it is small"); 32])
 }
@@ -158,7 +158,7 @@ pub fn text(rng: &mut Rng, most: usize) -> String {
     rng.list(most, |rng| *rng.pick(&PIECES)).concat()
 }
 
-/// A tag's value from a small set, so that generated events and filters meet.
+/// A tag's value from a small set, so that generated filters often match generated events.
 pub fn tag_value(rng: &mut Rng) -> String {
     match rng.below(8) {
         0 => String::new(),
@@ -220,6 +220,7 @@ pub fn filter(rng: &mut Rng, known: &[Event]) -> Filter {
             rng.pick(known).id()
         }
     };
+
     let mut filter = Filter::default();
     if rng.one_in(6) {
         filter.ids = Some(rng.list(6, ids).into_iter().collect());
@@ -245,6 +246,7 @@ pub fn filter(rng: &mut Rng, known: &[Event]) -> Filter {
     if rng.one_in(4) {
         filter.limit = Some(rng.below(6) as u64);
     }
+
     filter.unindexed_tag = rng.one_in(40);
     filter
 }
@@ -269,6 +271,7 @@ fn conditions(rng: &mut Rng) -> Vec<TagCondition> {
 
 /// A second, deliberately plain [`Filter::matches`] to compare with.
 pub fn naive_match(filter: &Filter, event: &Event) -> bool {
+    // Collect the indexed tags as names and values.
     let mut pairs: Vec<(String, String)> = Vec::new();
     for tag in event.tags() {
         let elements: Vec<&str> = tag.elements().collect();
@@ -276,6 +279,7 @@ pub fn naive_match(filter: &Filter, event: &Event) -> bool {
             pairs.push((elements[0].to_owned(), elements[1].to_owned()));
         }
     }
+
     if matches!(event.kind(), 0 | 3 | 10_000..20_000) {
         pairs.push(("d".to_owned(), String::new()));
     }
@@ -287,9 +291,11 @@ pub fn naive_match(filter: &Filter, event: &Event) -> bool {
         pairs.retain(|pair| pair.0 != "d");
         pairs.push(("d".to_owned(), d));
     }
+
     let has = |condition: &TagCondition, value: &str| {
         pairs.contains(&(condition.name.to_string(), value.to_owned()))
     };
+
     if filter.unindexed_tag {
         return false;
     }
@@ -308,13 +314,14 @@ pub fn naive_match(filter: &Filter, event: &Event) -> bool {
     {
         return false;
     }
+
     for condition in &filter.tags {
         let same_name = filter.tags_all.iter().find(|all| all.name == condition.name);
         let repeated =
             |value: &str| same_name.is_some_and(|all| all.values.iter().any(|named| **named == *value));
         let (ignored, left): (Vec<_>, Vec<_>) = condition.values.iter().partition(|value| repeated(value));
-        let falls_away = left.is_empty() && !ignored.is_empty();
-        if !falls_away && !left.iter().any(|value| has(condition, value)) {
+        let is_redundant = left.is_empty() && !ignored.is_empty();
+        if !is_redundant && !left.iter().any(|value| has(condition, value)) {
             return false;
         }
     }
@@ -323,6 +330,7 @@ pub fn naive_match(filter: &Filter, event: &Event) -> bool {
             return false;
         }
     }
+
     filter.since.unwrap_or(i64::MIN) <= event.created_at()
         && event.created_at() <= filter.until.unwrap_or(i64::MAX)
 }

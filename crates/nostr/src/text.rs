@@ -1,4 +1,4 @@
-//! Texts from strangers and from users, made safe to show to a person.
+//! Makes text from clients and users safe to show to a person.
 
 use std::borrow::Cow;
 

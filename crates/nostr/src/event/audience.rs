@@ -1,4 +1,4 @@
-//! The room that a store keeps with an event (STORE-A01).
+//! The audience of an event: the room whose members may read it, which a store keeps with the event (STORE-A01).
 //!
 //! The stored form of such an event is its canonical JSON with one more field: `…,"sig":"…","audience":["room"]}`.
 //! Two optional elements can follow the room, as in `["room",17,true]`:
@@ -24,14 +24,14 @@ pub(super) struct Audience {
 }
 
 /// The parts of a stored form that has an audience.
-pub(crate) struct Parts<'j> {
+pub(crate) struct StoredParts<'j> {
     /// The canonical JSON without its last brace.
     event: &'j [u8],
     pub(crate) room: Cow<'j, str>,
     former_offset: Option<i64>,
 }
 
-impl<'j> Parts<'j> {
+impl<'j> StoredParts<'j> {
     pub(crate) fn of(stored: &'j [u8]) -> Option<Self> {
         let rest = stored.strip_suffix(b"]}")?;
         // The prefix cannot match inside a string, where its quotes would be escaped.
@@ -114,7 +114,7 @@ impl Event {
 
     /// Extracts the canonical JSON from an event's [stored](Self::stored) bytes.
     pub fn without_audience(stored: Bytes) -> Bytes {
-        Parts::of(&stored)
+        StoredParts::of(&stored)
             .map(|parts| parts.canonical())
             .unwrap_or(stored)
     }
@@ -133,7 +133,7 @@ impl Canonical<'_> {
 
 /// Divides a stored form into the canonical JSON and the audience.
 pub(super) fn split(stored: Bytes) -> (Bytes, Option<Box<Audience>>) {
-    let Some(parts) = Parts::of(&stored) else {
+    let Some(parts) = StoredParts::of(&stored) else {
         return (stored, None);
     };
 
@@ -169,7 +169,7 @@ mod tests {
                 assert_eq!((read.room(), read.former_offset()), (Some(room), former));
                 assert_eq!((read.json(), read.content()), (event.json(), event.content()));
                 assert_eq!(Event::without_audience(stored.clone()), event.json());
-                // A client cannot choose one.
+                // A client cannot choose an audience.
                 assert_eq!(Event::parse(&stored).unwrap().room(), None);
             }
         }

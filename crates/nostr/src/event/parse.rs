@@ -21,17 +21,17 @@ const CREATED_AT_MAX: i64 = (1 << 53) - 1;
 
 /// The fields of an event that have been read so far. An integer has both its source text and its value.
 #[derive(Default)]
-struct Fields<'a> {
+struct ParsedFields<'a> {
     id: Option<[u8; 32]>,
     pubkey: Option<[u8; 32]>,
     created_at: Option<(&'a str, i64)>,
     kind: Option<(&'a str, u16)>,
-    tags: Option<Tags<'a>>,
+    tags: Option<ParsedTags<'a>>,
     content: Option<RawStr<'a>>,
     sig: Option<[u8; 64]>,
 }
 
-struct Tags<'a> {
+struct ParsedTags<'a> {
     texts: TagTexts,
     /// The source text of the list, if it has no white space and no escapes, and so is already canonical.
     canonical: Option<&'a str>,
@@ -45,7 +45,7 @@ impl Event {
     /// NIP-01's escapes. Unknown fields are dropped. Each tag must have at least a name, and `created_at` must be
     /// in the range that every client can read.
     pub fn parse(json: &[u8]) -> Result<Self, EventError> {
-        let fields = Fields::read(json)?;
+        let fields = ParsedFields::read(json)?;
         let id = fields.id.ok_or(EventError::Missing("id"))?;
         let pubkey = fields.pubkey.ok_or(EventError::Missing("pubkey"))?;
         let (created_at_text, created_at) = fields.created_at.ok_or(EventError::Missing("created_at"))?;
@@ -127,7 +127,7 @@ impl Event {
     }
 }
 
-impl<'a> Fields<'a> {
+impl<'a> ParsedFields<'a> {
     fn read(json: &'a [u8]) -> Result<Self, EventError> {
         if u32::try_from(json.len()).is_err() {
             return Err(EventError::TooLarge);
@@ -236,7 +236,7 @@ fn integer_field<'a, T: std::str::FromStr + PartialOrd>(
         .ok_or(EventError::Field { field, expected })
 }
 
-fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<Tags<'a>, ScanError> {
+fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<ParsedTags<'a>, ScanError> {
     let mut text = String::new();
     let mut element_ends = Vec::new();
     let mut tag_ends = Vec::new();
@@ -270,7 +270,7 @@ fn read_tags<'a>(scanner: &mut Scanner<'a>) -> Result<Tags<'a>, ScanError> {
     }
 
     let source = scanner.since(start);
-    Ok(Tags {
+    Ok(ParsedTags {
         // Copying is cheaper than shrinking, and lets the allocator reuse the buffers for the next event.
         texts: TagTexts {
             text: text.as_str().into(),
@@ -310,12 +310,15 @@ impl TagTexts {
 pub fn peek_id(json: &[u8]) -> Option<EventId> {
     let mut depth = 0_usize;
     let mut at = 0;
+
     while let Some(byte) = json.get(at) {
         match byte {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth = depth.saturating_sub(1),
             b'"' => {
                 let end = string_end(json, at + 1)?;
+
+                // Only a key of the outermost object counts.
                 if depth == 1 && &json[at..end] == b"\"id\"" {
                     let value = json[end..]
                         .trim_ascii_start()
@@ -328,6 +331,7 @@ pub fn peek_id(json: &[u8]) -> Option<EventId> {
                         return Some(EventId(id));
                     }
                 }
+
                 at = end - 1;
             }
             _ => {}

@@ -46,6 +46,7 @@ fn relay_02_numbers_are_integers_in_range() {
             "{bad}"
         );
     }
+
     for bad in [
         "1e10",
         "1.0",
@@ -64,6 +65,7 @@ fn relay_02_numbers_are_integers_in_range() {
             "{bad}"
         );
     }
+
     for good in ["0", "4294967296", "9007199254740991"] {
         assert!(
             refusal(with("created_at", good)).starts_with("id must be the hash of the event, "),
@@ -109,6 +111,7 @@ fn relay_02_tags_are_lists_of_strings() {
         let text = refusal(with("tags", bad));
         assert!(text.starts_with("tags: expected "), "{bad}: {text}");
     }
+
     for empty in ["[[]]", "[[],[\"t\"]]", "[[\"t\"],[]]", "[[\"t\"],[ ],[\"t\"]]"] {
         assert_eq!(
             refusal(with("tags", empty)),
@@ -116,6 +119,7 @@ fn relay_02_tags_are_lists_of_strings() {
             "{empty}"
         );
     }
+
     // A wrong hash is only found if the shape was accepted.
     for good in [
         "[]",
@@ -157,6 +161,7 @@ fn relay_02_strings_are_whole_unicode_with_escapes_for_controls() {
             "{bad}: {text}"
         );
     }
+
     let mut bytes = with("content", "\"ab\"").into_bytes();
     let at = bytes.windows(2).position(|pair| pair == b"ab").unwrap();
     for bad in [[0xff, b'x'], [0xc0, 0x80], [0xed, 0xa0], [b'x', 0xc3]] {
@@ -186,6 +191,7 @@ fn relay_02_no_key_may_occur_twice_in_any_spelling() {
             "{member}"
         );
     }
+
     let long = "x".repeat(10_000);
     assert_eq!(
         refusal(with_first(&format!("\"{long}\":1,\"{long}\":1"))),
@@ -210,6 +216,7 @@ fn relay_02_unknown_fields_are_dropped_if_they_are_well_formed() {
             "{member}"
         );
     }
+
     for member in [
         "\"x\":",
         "\"x\":01",
@@ -242,6 +249,7 @@ fn relay_02_nothing_may_surround_the_object() {
             "{bad}"
         );
     }
+
     for after in ["x", "{}", ",", "\0", "]"] {
         let text = refusal(format!("{valid}{after}"));
         assert!(
@@ -249,6 +257,7 @@ fn relay_02_nothing_may_surround_the_object() {
             "{after:?}: {text}"
         );
     }
+
     for end in 0..valid.len() {
         assert!(Event::parse(&valid.as_bytes()[..end]).is_err());
     }
@@ -273,16 +282,19 @@ fn relay_02_the_id_is_the_hash_and_the_signature_is_checked() {
         refusal(with("id", &format!("\"{other}\""))),
         format!("id must be the hash of the event, {}", event.id())
     );
+
     let forged = Event::parse(with("sig", &format!("\"{}\"", "0".repeat(128))).as_bytes()).unwrap();
     assert_eq!(
         forged.verify().unwrap_err().to_string(),
         "sig must be a signature of the id by the pubkey"
     );
+
     let lost = testing::unsigned(PublicKey([0xff; 32]), 1, 1, &[] as &[Vec<&str>], "");
     assert_eq!(
         lost.verify().unwrap_err().to_string(),
         "pubkey must be a point on the curve"
     );
+
     // A valid signature, but of another event.
     let another = Keys::from_seed(1).sign(1, 1, &[] as &[Vec<&str>], "");
     let sig = format!("\"{}\"", hex::encode(&another.sig()));
@@ -310,9 +322,11 @@ fn relay_02_the_id_of_a_refused_event_is_found() {
     ] {
         assert_eq!(peek_id(json.as_bytes()), Some(id), "{json}");
     }
+
     let mut latin1 = format!("{{\"content\":\"?\",\"id\":\"{id}\"}}").into_bytes();
     latin1[12] = 0xe9;
     assert_eq!(peek_id(&latin1), Some(id));
+
     for json in [
         String::new(),
         "{".into(),
@@ -334,21 +348,26 @@ fn relay_02_the_id_of_a_refused_event_is_found() {
 fn store_w10_every_layout_gives_the_same_canonical_bytes() {
     let tags = [vec!["t", "a/\u{e9}\n", ""], vec![""], vec!["\u{0}\u{7f}\u{2028}"]];
     let event = Keys::from_seed(3).sign(7, 5, &tags, "\u{8}\u{c}\r\t\"\\/\u{1}\u{1f}\u{7f}\u{1f600}");
-    let (id, pubkey, sig) = (event.id(), event.pubkey(), hex::encode(&event.sig()));
+    let id = event.id();
+    let pubkey = event.pubkey();
+    let sig = hex::encode(&event.sig());
     let digits = id.to_string();
     let escaped_id = digits
         .bytes()
         .map(|digit| format!("\\u{digit:04X}"))
         .collect::<Vec<_>>()
         .concat();
+
     let other = format!(
         "\n{{ \"sig\" : \"{sig}\" ,\"content\":\"\\u0008\\f\\u000D\\t\\u0022\\u005c\\/\\u0001\\u001F\\u007F\\uD83D\\ude00\",\r\n\
         \"t\\u0061gs\":[ [\"\\u0074\",\"a\\/\\u00E9\\u000a\",\"\"] , [ \"\" ],[\"\\u0000\\u007f\\u2028\"]],\"extra\":[{{}}],\t\
         \"kind\":7,\"created_at\":5,\"pubkey\":\"{pubkey}\",\"id\":\"{escaped_id}\"}} "
     );
+
     let parsed = Event::parse(other.as_bytes()).unwrap();
     assert_eq!(parsed.json(), event.json());
     assert_eq!(parsed.verify(), Ok(()));
+
     let canonical = String::from_utf8(event.json().to_vec()).unwrap();
     assert!(
         canonical.contains(",\"tags\":[[\"t\",\"a/\u{e9}\\n\",\"\"],[\"\"],[\"\\u0000\u{7f}\u{2028}\"]],"),
@@ -374,6 +393,7 @@ fn store_w10_stored_bytes_are_read_unchanged() {
     );
     assert_eq!((back.content(), back.sig()), (event.content(), event.sig()));
     assert_eq!(back.json().as_ptr(), event.json().as_ptr());
+
     let json = String::from_utf8(event.json().to_vec()).unwrap();
     for bad in [
         format!(" {json}"),
@@ -383,6 +403,7 @@ fn store_w10_stored_bytes_are_read_unchanged() {
     ] {
         assert_eq!(Event::from_canonical(bad.into()), Err(EventError::NotCanonical));
     }
+
     for end in 0..json.len() {
         assert!(Event::from_canonical(event.json().slice(..end)).is_err());
     }
@@ -424,6 +445,7 @@ fn store_f05_an_event_with_an_address_shows_its_identifier() {
             });
         values
     };
+
     let two = [vec!["d"], vec!["d", "one"], vec!["d", "two"]];
     assert_eq!(d_values(30_000, &two), ["one"]);
     assert_eq!(d_values(39_999, &[vec!["e", "x"]]), [""]);
@@ -455,8 +477,10 @@ fn store_w04_the_first_expiration_above_0_counts() {
 #[test]
 fn store_w06_a_gift_wrap_belongs_to_its_recipient() {
     let keys = Keys::from_seed(1);
-    let (one, two) = (Keys::from_seed(2).public(), Keys::from_seed(3).public());
-    let (one_hex, two_hex) = (one.to_string(), two.to_string());
+    let one = Keys::from_seed(2).public();
+    let two = Keys::from_seed(3).public();
+    let one_hex = one.to_string();
+    let two_hex = two.to_string();
     let tags = [
         vec!["p"],
         vec!["p", "x"],

@@ -18,7 +18,7 @@ impl TagCondition {
         first.split('\0').next()
     }
 
-    /// One of its values, as the tag has it.
+    /// Returns one of the condition's values without the long name in front.
     pub(crate) fn plain<'v>(&self, value: &'v str) -> &'v str {
         value
             .split_once('\0')
@@ -26,7 +26,7 @@ impl TagCondition {
             .map_or(value, |(_, value)| value)
     }
 
-    /// Returns `true` if any of the event's tags that this could be about passes the test.
+    /// Returns `true` if a tag of the event passes the test. For a long name, only the tags with that name are tested.
     pub(super) fn any_tag(&self, event: &impl EventFields, test: &mut dyn FnMut(char, &str) -> bool) -> bool {
         match self.long_name() {
             Some(own) => event.any_long_tag(&mut |name, value| {
@@ -45,6 +45,7 @@ impl Filter {
         if let Some(letter) = crate::event::letter(name.as_bytes()) {
             return self.tag(letter, values);
         }
+
         self.add_long_tag(
             false,
             name,
@@ -53,7 +54,7 @@ impl Filter {
         self
     }
 
-    /// The filter for a store that indexes some names besides letters. It can match if it has no other long names.
+    /// Adapts the filter to a store that indexes some long names. The filter can match if all of its long names are indexed.
     #[must_use]
     pub fn with_indexed_tags(mut self, is_indexed: impl Fn(&str) -> bool) -> Self {
         if self.long_names().next().is_some() {
@@ -63,7 +64,7 @@ impl Filter {
         self
     }
 
-    /// The names of its tags that are not one letter.
+    /// The long tag names in the filter.
     pub fn long_names(&self) -> impl Iterator<Item = &str> {
         self.tags
             .iter()
@@ -73,14 +74,15 @@ impl Filter {
 
     /// Adds a condition. A filter that no store can match keeps only its flag, so no later call can make it match.
     pub(super) fn add_long_tag(&mut self, needs_all: bool, name: &str, values: &[Box<str>]) {
-        let is_hopeless = self.unindexed_tag && self.long_names().next().is_none();
+        let can_never_match = self.unindexed_tag && self.long_names().next().is_none();
         self.unindexed_tag = true;
-        if is_hopeless || values.is_empty() || name.contains('\0') {
+        if can_never_match || values.is_empty() || name.contains('\0') {
             for conditions in [&mut self.tags, &mut self.tags_all] {
                 conditions.retain(|condition| condition.name != TagCondition::LONG);
             }
             return;
         }
+
         let values = values
             .iter()
             .map(|value| TagCondition::long_value(name, value).into())

@@ -46,7 +46,8 @@ fn store_f01_since_and_until_are_inclusive() {
 #[test]
 fn store_f02_ids_and_authors_are_whole_lowercase_hex() {
     let event = event(1, 0, &[]);
-    let (id, author) = (event.id().to_string(), event.pubkey().to_string());
+    let id = event.id().to_string();
+    let author = event.pubkey().to_string();
     for (field, hex) in [("ids", id), ("authors", author)] {
         assert!(matches(&format!("{{\"{field}\":[\"{hex}\"]}}"), &event));
         assert!(matches(
@@ -339,7 +340,8 @@ fn a_filter_is_shown_as_the_json_that_gives_it_back() {
 
 #[test]
 fn store_f01_a_filter_that_is_built_equals_the_parsed_one() {
-    let (id, key) = ("11".repeat(32), "22".repeat(32));
+    let id = "11".repeat(32);
+    let key = "22".repeat(32);
     let parsed = filter(&format!(
         "{{\"ids\":[\"{id}\"],\"authors\":[\"{key}\"],\"kinds\":[7,1],\"#t\":[\"b\",\"a\"],\"since\":1,\"until\":2,\
          \"limit\":3,\"search\":\"x\"}}"

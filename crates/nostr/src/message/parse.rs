@@ -19,7 +19,7 @@ impl<'a> ClientMessage<'a> {
             Err(error) => (scan::text(&frame[..error.at]).unwrap_or_default(), Some(error)),
         };
 
-        let mut reader = Reader {
+        let mut reader = MessageParser {
             frame,
             scanner: Scanner::new(text),
             subject: Subject::None,
@@ -51,13 +51,13 @@ fn malformed(ScanError { at, expected }: ScanError) -> String {
 }
 
 /// Reads one message. `subject` is the subject of a refusal, as far as it is known.
-struct Reader<'a> {
+struct MessageParser<'a> {
     frame: &'a [u8],
     scanner: Scanner<'a>,
     subject: Subject,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> MessageParser<'a> {
     fn message(&mut self) -> Result<ClientMessage<'a>> {
         self.scanner.take(b'[', "a list").map_err(malformed)?;
         if self.scanner.peek() != Some(b'"') {

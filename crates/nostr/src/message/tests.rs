@@ -139,6 +139,7 @@ fn relay_01_a_refused_req_or_count_names_its_id() {
             assert!(reason.starts_with(text), "{rest}: {reason}");
             assert_eq!(subject, subscription("my \"id"), "{rest}");
         }
+
         let mut frame = format!("[\"{kind}\",\"s\",{{\"#t\":[\"?\"]}}]").into_bytes();
         let at = frame.iter().position(|byte| *byte == b'?').unwrap();
         frame[at] = 0xff;
@@ -150,6 +151,7 @@ fn relay_01_a_refused_req_or_count_names_its_id() {
             )
         );
     }
+
     assert_eq!(
         refusal(b"[\"CLOSE\",\"s\"]\xff"),
         ("invalid: expected valid UTF-8 at byte 13".into(), Subject::None)
@@ -201,6 +203,7 @@ fn relay_02_a_refused_event_is_named_when_its_id_can_be_read() {
         Subject::Event(event.id())
     );
     assert_eq!(refusal(format!("[\"AUTH\",{json}")).1, Subject::Event(event.id()));
+
     // The event parser refuses bytes after the event.
     let frame = format!("[\"EVENT\",{json},1]");
     let ClientMessage::Event(body) = parse(&frame) else {
@@ -208,6 +211,7 @@ fn relay_02_a_refused_event_is_named_when_its_id_can_be_read() {
     };
     assert!(Event::parse(body).is_err());
     assert_eq!(crate::event::peek_id(body), Some(event.id()));
+
     let mut frame = format!("[\"EVENT\",{json}]").into_bytes();
     let ClientMessage::Event(body) = ClientMessage::parse(&frame).unwrap() else {
         panic!("{json}")
@@ -232,11 +236,13 @@ fn relay_03_an_id_has_one_to_64_characters() {
         let frame = format!("[\"REQ\",\"{id}\",{{}}]");
         assert!(matches!(parse(&frame), ClientMessage::Req { .. }), "{id}");
     }
+
     for char in ["a", "\u{1f600}", "\u{e9}"] {
         let (reason, subject) = refusal(format!("[\"REQ\",\"{}\",{{}}]", char.repeat(65)));
         assert_eq!(reason, "invalid: the id must have at most 64 characters");
         assert_eq!(subject, subscription(&char.repeat(64)));
     }
+
     assert_eq!(
         refusal("[\"REQ\",\"\",{}]"),
         ("invalid: the id must not be empty".into(), subscription(""))

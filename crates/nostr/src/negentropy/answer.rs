@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::{
     Item, MESSAGE_MIN, NegentropyError, Set, Sum,
-    set::View,
+    set::SetView,
     wire::{Claim, Reader, VERSION, Writer},
 };
 use crate::EventId;
@@ -107,7 +107,7 @@ impl Set {
 
 /// Builds an answer, range by range.
 struct AnswerBuilder<'s> {
-    view: View<'s>,
+    view: SetView<'s>,
     role: Role,
     max: usize,
     out: Writer,
@@ -118,7 +118,7 @@ struct AnswerBuilder<'s> {
 impl<'s> AnswerBuilder<'s> {
     fn new(set: &'s Set, role: Role, max: usize) -> Self {
         Self {
-            view: View::new(set),
+            view: SetView::new(set),
             role,
             max: max.max(MESSAGE_MIN),
             out: Writer::new(),

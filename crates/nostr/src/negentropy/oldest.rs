@@ -9,10 +9,11 @@ use crate::EventId;
 /// A responder that needs more answers than this is considered faulty. Each answer should divide the range by 16.
 const ANSWERS_MAX: u32 = 64;
 
-/// An initiator's search for the beginning of the other side's set. A relay that caps its set keeps the newest events, so this tells
-/// how far back a reconciliation reaches.
+/// An initiator's search for the oldest events of the other side's set. A relay that caps its set keeps the newest
+/// events, so the result tells how far back a reconciliation reaches.
 ///
-/// Each message claims a wrong fingerprint for the first part of the last answer, until that part is small enough to be listed.
+/// Each message claims a wrong fingerprint for the first range of the last answer, until that range is small enough to
+/// be listed.
 #[derive(Debug, Clone)]
 pub struct Oldest {
     /// The range that has the oldest items.
@@ -114,7 +115,8 @@ mod tests {
                     id: EventId(id),
                 }
             };
-            let (set, mut oldest) = (Set::of_items((0..size).map(item).collect()), Oldest::default());
+            let set = Set::of_items((0..size).map(item).collect());
+            let mut oldest = Oldest::default();
             while let Some(message) = oldest.message() {
                 let Ok(Step::Done(answer)) = set.answer(Role::Responder, &message, MESSAGE_MIN) else {
                     panic!("it is loaded")

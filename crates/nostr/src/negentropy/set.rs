@@ -1,4 +1,12 @@
-//! A sorted set of items in runs, with the sum of each run.
+//! A sorted set of items, divided into *runs* of neighbouring items.
+//!
+//! A fingerprint needs only the [`Sum`] of a range. The set knows the sum of each run, so it reads the items of a run
+//! only if a range begins or ends inside that run.
+//!
+//! - Runs are in ascending order, and each ends where the next begins.
+//! - The sum of a run is known whether or not its items are loaded.
+//! - A [`SetView`] treats a run that is not loaded as empty, and records it. The answer is then discarded, and computed
+//!   again once the run is loaded.
 
 use super::{Item, Sum};
 
@@ -27,12 +35,12 @@ struct Run {
     start: Item,
     /// The sum of all runs before this one.
     before: Sum,
-    items: Option<Items>,
+    items: Option<RunItems>,
 }
 
 /// The items of a run.
 #[derive(Debug, Clone)]
-struct Items {
+struct RunItems {
     sorted: Box<[Item]>,
     /// Prefix sums: entry `n` is the sum of the first `n * SUM_INTERVAL` items.
     sums: Box<[Sum]>,
@@ -42,7 +50,7 @@ struct Items {
 /// thousands of sums.
 const SUM_INTERVAL: usize = 16;
 
-impl Items {
+impl RunItems {
     fn new(sorted: Box<[Item]>) -> Self {
         let mut total = Sum::default();
         let sums = sorted.chunks(SUM_INTERVAL).map(|items| {
@@ -88,7 +96,7 @@ impl Set {
         let sums = runs.iter().map(|(start, items)| (*start, sum(items)));
         let mut set = Self::of_sums(sums, Vec::new());
         for (run, (_, items)) in set.runs.iter_mut().zip(&runs) {
-            run.items = Some(Items::new((*items).into()));
+            run.items = Some(RunItems::new((*items).into()));
         }
         set
     }
@@ -170,7 +178,7 @@ impl Set {
         items.extend(&self.added[from..to]);
 
         items.sort_unstable();
-        self.runs[run].items = Some(Items::new(items.into()));
+        self.runs[run].items = Some(RunItems::new(items.into()));
     }
 
     /// [Loads](Self::load) items that may have changed since the run's sum was computed, and corrects that sum.
@@ -208,7 +216,7 @@ impl Set {
 }
 
 /// Reads a set for one answer, and records which runs the answer needs.
-pub(super) struct View<'s> {
+pub(super) struct SetView<'s> {
     set: &'s Set,
     /// The runs that were needed, loaded or not.
     pub(super) used: std::collections::BTreeSet<usize>,
@@ -216,7 +224,7 @@ pub(super) struct View<'s> {
     pub(super) missing: Vec<usize>,
 }
 
-impl<'s> View<'s> {
+impl<'s> SetView<'s> {
     pub(super) fn new(set: &'s Set) -> Self {
         Self {
             set,

@@ -9,12 +9,12 @@ use super::{Answer, Item, MESSAGE_MIN, Role, Set, Step, Sum, cut};
 use crate::{EventId, testing::Rng};
 
 /// A set whose items are loaded when they are needed, as those of a database are.
-struct Lazy {
+struct LazySet {
     set: Set,
     items: Vec<Item>,
 }
 
-impl Lazy {
+impl LazySet {
     fn new(items: &BTreeSet<Item>, size: usize, hidden: &[Item]) -> Self {
         let items: Vec<Item> = items.iter().copied().collect();
         let runs = cut(&items, size);
@@ -95,9 +95,12 @@ fn relay_11_both_sides_find_every_difference() {
         let mut rng = Rng::new(seed);
         let (ours, theirs) = sets(&mut rng);
         let size = *rng.pick(&[1, 50, 750]);
-        let (client, relay) = (Lazy::new(&ours, size, &[]), Lazy::new(&theirs, 750, &[]));
+        let client = LazySet::new(&ours, size, &[]);
+        let relay = LazySet::new(&theirs, 750, &[]);
         let max = *rng.pick(&[MESSAGE_MIN, 60_000, usize::MAX]);
-        let (mut have, mut need) = (BTreeSet::new(), BTreeSet::new());
+        let mut have = BTreeSet::new();
+        let mut need = BTreeSet::new();
+
         let mut next = client.begin(max).message;
         let mut rounds = 0;
         while let Some(message) = next {
@@ -111,6 +114,7 @@ fn relay_11_both_sides_find_every_difference() {
             need.extend(step.need);
             next = step.message;
         }
+
         assert_eq!(have, ids(ours.difference(&theirs)), "seed {seed}");
         assert_eq!(need, ids(theirs.difference(&ours)), "seed {seed}");
     }
@@ -131,10 +135,12 @@ fn relay_11_a_client_that_others_wrote_finds_every_difference() {
     for seed in sample(100..130) {
         let mut rng = Rng::new(seed);
         let (ours, theirs) = sets(&mut rng);
-        let relay = Lazy::new(&theirs, 750, &[]);
+        let relay = LazySet::new(&theirs, 750, &[]);
         let max = *rng.pick(&[MESSAGE_MIN, 60_000]);
         let mut client = Negentropy::owned(vector(&ours), max as u64).expect("a client");
-        let (mut have, mut need) = (Vec::new(), Vec::new());
+
+        let mut have = Vec::new();
+        let mut need = Vec::new();
         let mut next = Some(client.initiate().expect("a message"));
         while let Some(message) = next {
             let answer = relay.answer(Role::Responder, &message, max);
@@ -143,6 +149,7 @@ fn relay_11_a_client_that_others_wrote_finds_every_difference() {
                 .reconcile_with_ids(&answer, &mut have, &mut need)
                 .expect("a valid message");
         }
+
         let known = |ids: Vec<Id>| -> BTreeSet<_> { ids.iter().map(|id| EventId(id.to_bytes())).collect() };
         assert_eq!(known(have), ids(ours.difference(&theirs)), "seed {seed}");
         assert_eq!(known(need), ids(theirs.difference(&ours)), "seed {seed}");
@@ -154,9 +161,11 @@ fn relay_11_a_relay_that_others_wrote_is_understood() {
     for seed in sample(200..230) {
         let mut rng = Rng::new(seed);
         let (ours, theirs) = sets(&mut rng);
-        let client = Lazy::new(&ours, 750, &[]);
+        let client = LazySet::new(&ours, 750, &[]);
         let max = *rng.pick(&[MESSAGE_MIN, 60_000]);
-        let (mut have, mut need) = (BTreeSet::new(), BTreeSet::new());
+
+        let mut have = BTreeSet::new();
+        let mut need = BTreeSet::new();
         let storage = vector(&theirs);
         let mut next = client.begin(max).message;
         while let Some(message) = next {
@@ -167,6 +176,7 @@ fn relay_11_a_relay_that_others_wrote_is_understood() {
             need.extend(step.need);
             next = step.message;
         }
+
         assert_eq!(have, ids(ours.difference(&theirs)), "seed {seed}");
         assert_eq!(need, ids(theirs.difference(&ours)), "seed {seed}");
     }
@@ -179,9 +189,10 @@ fn relay_11_only_visible_items_within_the_time_range_are_reconciled() {
     // These cannot be expressed in the protocol.
     items.insert(Item::at(-1));
     items.insert(Item::at(i64::MAX));
-    let (since, until) = (100, 499);
+    let since = 100;
+    let until = 499;
     let hidden: Vec<Item> = items.iter().filter(|_| rng.one_in(50)).copied().collect();
-    let mut lazy = Lazy::new(&items, 100, &hidden);
+    let mut lazy = LazySet::new(&items, 100, &hidden);
     let visible = items.iter().filter(|item| !hidden.contains(item));
     lazy.set = lazy.set.within(Some(since), Some(until));
     let expected = ids(visible.filter(|item| (since..=until).contains(&item.time)));
@@ -207,7 +218,7 @@ fn relay_11_only_visible_items_within_the_time_range_are_reconciled() {
 fn relay_11_one_message_reads_a_bounded_number_of_runs() {
     let mut rng = Rng::new(4);
     let items: BTreeSet<Item> = (0..20_000).map(|_| item(&mut rng, 1_000_000)).collect();
-    let relay = Lazy::new(&items, 10, &[]);
+    let relay = LazySet::new(&items, 10, &[]);
     // Every range ends within a run.
     let mut message = super::wire::Writer::new();
     let all: Vec<Item> = items.iter().copied().collect();
@@ -241,6 +252,7 @@ fn relay_11_broken_messages_are_refused() {
     ] {
         assert!(refused(message), "{message:x?}");
     }
+
     assert!(!refused(&[0x61, 0, 0, 0]));
     let Ok(Step::Done(answer)) = set.answer(Role::Responder, &[0x62, 9, 9, 9], MESSAGE_MIN) else {
         panic!("a later version gets an answer");
@@ -251,14 +263,10 @@ fn relay_11_broken_messages_are_refused() {
 
 #[test]
 fn sums_are_numbers_of_256_bits() {
-    let (ones, one) = (
-        [0xff; 32],
-        Sum::from_parts(1, &{
-            let mut one = [0; 32];
-            one[0] = 1;
-            one
-        }),
-    );
+    let ones = [0xff; 32];
+    let mut lowest_bit = [0; 32];
+    lowest_bit[0] = 1;
+    let one = Sum::from_parts(1, &lowest_bit);
     let all = Sum::from_parts(u64::MAX, &ones);
     assert_eq!(all + one, Sum::default());
     assert_eq!(Sum::default() - one, all);

@@ -43,6 +43,7 @@ pub fn round(seed: u64) -> Result<(), Failure> {
             });
         }
     }
+
     for _ in 0..8 {
         let input = input(&mut rng, &events);
         let outcome = panic::catch_unwind(|| check(&input, &events));
@@ -88,38 +89,48 @@ pub fn check(input: &[u8], events: &[Event]) -> Result<(), String> {
     check_message(input)
 }
 
-fn that(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
+fn require(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(what()) }
 }
 
 fn check_event(input: &[u8]) -> Result<(), String> {
-    look_at(&Canonical::new(input));
+    // Any bytes can be read as a stored event without a panic.
+    matched_fields(&Canonical::new(input));
     if let Ok(event) = Event::from_canonical(input.to_vec().into()) {
-        look_at(&event);
+        matched_fields(&event);
     }
+
     let peeked = peek_id(input);
     let event = match Event::parse(input) {
         Ok(event) => event,
         Err(error) => return check_text(&error.to_string()),
     };
-    that(peeked == Some(event.id()) || input.contains(&b'\\'), || {
+
+    require(peeked == Some(event.id()) || input.contains(&b'\\'), || {
         format!("peek_id gave {peeked:?}")
     })?;
+
+    // The canonical form is stable, and all three views of the event agree.
     let again = Event::parse(event.json()).map_err(|error| format!("canonical JSON refused: {error}"))?;
-    that(again == event, || format!("canonical JSON changed: {again:?}"))?;
+    require(again == event, || format!("canonical JSON changed: {again:?}"))?;
     let trusted = Event::from_canonical(event.json().clone()).map_err(|error| error.to_string())?;
-    that(look_at(&trusted) == look_at(&event), || {
+    require(matched_fields(&trusted) == matched_fields(&event), || {
         "from_canonical differs".into()
     })?;
+
     let view = Canonical::new(event.json());
-    that(look_at(&view) == look_at(&event), || "Canonical differs".into())?;
-    that(view.owner() == event.owner(), || "the owner differs".into())?;
-    that(view.expiration() == event.expiration(), || {
+    require(matched_fields(&view) == matched_fields(&event), || {
+        "Canonical differs".into()
+    })?;
+    require(view.owner() == event.owner(), || "the owner differs".into())?;
+    require(view.expiration() == event.expiration(), || {
         "the expiration differs".into()
     })?;
-    that(view.identifier() == event.identifier(), || {
+    require(view.identifier() == event.identifier(), || {
         "the identifier differs".into()
     })?;
+
+    // The decoded fields hash to the same id.
     let tags: Vec<Vec<&str>> = event.tags().map(|tag| tag.elements().collect()).collect();
     let rebuilt = testing::unsigned(
         event.pubkey(),
@@ -128,22 +139,22 @@ fn check_event(input: &[u8]) -> Result<(), String> {
         &tags,
         &event.content(),
     );
-    that(rebuilt.id() == event.id(), || {
+    require(rebuilt.id() == event.id(), || {
         "the decoded fields have another id".into()
     })
 }
 
 /// All the fields that the matcher can see.
 #[derive(PartialEq)]
-struct Seen(EventId, PublicKey, i64, u16, Vec<(char, String)>);
+struct MatchedFields(EventId, PublicKey, i64, u16, Vec<(char, String)>);
 
-fn look_at(event: &impl EventFields) -> Seen {
+fn matched_fields(event: &impl EventFields) -> MatchedFields {
     let mut tags = Vec::new();
     event.any_tag(&mut |name, value| {
         tags.push((name, value.to_owned()));
         false
     });
-    Seen(event.id(), event.pubkey(), event.created_at(), event.kind(), tags)
+    MatchedFields(event.id(), event.pubkey(), event.created_at(), event.kind(), tags)
 }
 
 fn check_filter(input: &[u8], events: &[Event]) -> Result<(), String> {
@@ -153,20 +164,20 @@ fn check_filter(input: &[u8], events: &[Event]) -> Result<(), String> {
     };
     let shown = filter.to_string();
     let again = Filter::parse(shown.as_bytes()).map_err(|error| format!("{shown} refused: {error}"))?;
-    that(again == filter, || format!("shown as {shown}"))?;
+    require(again == filter, || format!("shown as {shown}"))?;
     check_matching(&filter, events)
 }
 
 fn check_matching(filter: &Filter, events: &[Event]) -> Result<(), String> {
     for event in events {
         let expected = naive_match(filter, event);
-        that(filter.matches(event) == expected, || {
+        require(filter.matches(event) == expected, || {
             format!("expected {expected} of {event:?}")
         })?;
-        that(filter.matches(&Canonical::new(event.json())) == expected, || {
+        require(filter.matches(&Canonical::new(event.json())) == expected, || {
             format!("stored, of {event:?}")
         })?;
-        that(!(expected && filter.matches_nothing()), || {
+        require(!(expected && filter.matches_nothing()), || {
             format!("matches_nothing, yet {event:?}")
         })?;
     }
@@ -177,13 +188,13 @@ fn check_message(input: &[u8]) -> Result<(), String> {
     let error = match ClientMessage::parse(input) {
         Err(error) => error,
         Ok(ClientMessage::Event(body) | ClientMessage::Auth(body)) => {
-            that(body.starts_with(b"{") && input.len() > body.len(), || {
+            require(body.starts_with(b"{") && input.len() > body.len(), || {
                 "no event".into()
             })?;
             return check_event(body);
         }
         Ok(ClientMessage::Req { id, filters } | ClientMessage::Count { id, filters }) => {
-            that(!filters.is_empty(), || "no filter".into())?;
+            require(!filters.is_empty(), || "no filter".into())?;
             return check_id(&id);
         }
         Ok(
@@ -194,13 +205,15 @@ fn check_message(input: &[u8]) -> Result<(), String> {
             | ClientMessage::NegClose(id),
         ) => return check_id(&id),
     };
+
     let prefixed = ["invalid: ", "unsupported: "]
         .iter()
         .any(|prefix| error.reason.starts_with(prefix));
-    that(prefixed, || format!("no prefix: {error}"))?;
+    require(prefixed, || format!("no prefix: {error}"))?;
     check_text(&error.reason)?;
+
     if let Subject::Subscription(id) | Subject::Changes(id) | Subject::Negentropy(id) = &error.subject {
-        that(id.chars().count() <= MAX_ID_CHARACTERS, || {
+        require(id.chars().count() <= MAX_ID_CHARACTERS, || {
             format!("long id: {id}")
         })?;
         return check_json(&RelayMessage::Closed(id, &error.reason).to_json());
@@ -209,20 +222,20 @@ fn check_message(input: &[u8]) -> Result<(), String> {
 }
 
 fn check_id(id: &str) -> Result<(), String> {
-    that((1..=MAX_ID_CHARACTERS).contains(&id.chars().count()), || {
+    require((1..=MAX_ID_CHARACTERS).contains(&id.chars().count()), || {
         format!("an id of wrong length: {id}")
     })
 }
 
-/// Asserts that the text of a refusal is short.
+/// Checks that the text of a refusal is short.
 fn check_text(text: &str) -> Result<(), String> {
-    that((1..=200).contains(&text.chars().count()), || {
+    require((1..=200).contains(&text.chars().count()), || {
         format!("a text of wrong length: {text}")
     })
 }
 
 fn check_json(json: &str) -> Result<(), String> {
-    that(is_json(json), || format!("wrote no JSON: {json}"))
+    require(is_json(json), || format!("wrote no JSON: {json}"))
 }
 
 /// True if the scanner accepts the text as one JSON value.

@@ -12,6 +12,7 @@ pub fn respelled(rng: &mut Rng, event: &Event) -> Vec<u8> {
             list(rng, '[', &elements, ']')
         })
         .collect();
+
     let fields = [
         ("id", string(rng, &event.id().to_string())),
         ("pubkey", string(rng, &event.pubkey().to_string())),
@@ -21,6 +22,7 @@ pub fn respelled(rng: &mut Rng, event: &Event) -> Vec<u8> {
         ("content", string(rng, &event.content())),
         ("sig", string(rng, &hex::encode(&event.sig()))),
     ];
+
     let mut members: Vec<String> = fields
         .iter()
         .map(|(key, value)| member(rng, key, value))
@@ -29,9 +31,12 @@ pub fn respelled(rng: &mut Rng, event: &Event) -> Vec<u8> {
         let value = value(rng, 4);
         members.push(member(rng, &format!("x{unknown}"), &value));
     }
+
+    // Shuffle the members.
     for at in (1..members.len()).rev() {
         members.swap(at, rng.below(at + 1));
     }
+
     list(rng, '{', &members, '}').into_bytes()
 }
 
@@ -50,9 +55,10 @@ fn string(rng: &mut Rng, text: &str) -> String {
             '\t' => Some("\\t"),
             _ => None,
         };
-        let may_stand = !matches!(char, '"' | '\\' | '\0'..=' ') || char == ' ';
+
+        let needs_no_escape = !matches!(char, '"' | '\\' | '\0'..=' ') || char == ' ';
         match short {
-            _ if may_stand && !rng.one_in(16) => json.push(char),
+            _ if needs_no_escape && !rng.one_in(16) => json.push(char),
             Some(short) if !rng.one_in(4) => json.push_str(short),
             _ => {
                 for unit in char.encode_utf16(&mut [0; 2]) {
@@ -77,7 +83,8 @@ fn space(rng: &mut Rng) -> &'static str {
 }
 
 fn member(rng: &mut Rng, key: &str, value: &str) -> String {
-    let (before, after) = (space(rng), space(rng));
+    let before = space(rng);
+    let after = space(rng);
     format!("{}{before}:{after}{value}", string(rng, key))
 }
 

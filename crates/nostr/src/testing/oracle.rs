@@ -15,8 +15,8 @@ struct Members(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Members {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Reader;
-        impl<'de> Visitor<'de> for Reader {
+        struct MembersVisitor;
+        impl<'de> Visitor<'de> for MembersVisitor {
             type Value = Members;
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("an object")
@@ -29,17 +29,18 @@ impl<'de> Deserialize<'de> for Members {
                 Ok(Members(members))
             }
         }
-        deserializer.deserialize_map(Reader)
+        deserializer.deserialize_map(MembersVisitor)
     }
 }
 
-/// The canonical JSON of an event, or `None` if the bytes are none.
+/// The canonical JSON of an event, or `None` if the bytes are not a valid event.
 fn canonical(input: &[u8]) -> Option<String> {
     let Members(members) = serde_json::from_slice(input).ok()?;
     let keys: HashSet<&str> = members.iter().map(|(key, _)| key.as_str()).collect();
     if keys.len() != members.len() {
         return None;
     }
+
     let get = |key: &str| {
         members
             .iter()
@@ -51,7 +52,10 @@ fn canonical(input: &[u8]) -> Option<String> {
         let lower = text.chars().all(|char| matches!(char, '0'..='9' | 'a'..='f'));
         (text.len() == length && lower).then_some(text)
     };
-    let (id, pubkey, sig) = (digits("id", 64)?, digits("pubkey", 64)?, digits("sig", 128)?);
+
+    let id = digits("id", 64)?;
+    let pubkey = digits("pubkey", 64)?;
+    let sig = digits("sig", 128)?;
     let created_at = get("created_at")?.as_u64().filter(|time| *time < 1 << 53)?;
     let kind = get("kind")?.as_u64().filter(|kind| *kind <= 65_535)?;
     let tags: Vec<Vec<String>> = serde_json::from_value(get("tags")?.clone()).ok()?;
@@ -59,10 +63,12 @@ fn canonical(input: &[u8]) -> Option<String> {
         return None;
     }
     let content = get("content")?.as_str()?;
+
     let hashed = serde_json::to_string(&json!([0, pubkey, created_at, kind, tags, content])).ok()?;
     if hex::encode(&Sha256::digest(hashed)) != id {
         return None;
     }
+
     Some(format!(
         "{{\"id\":\"{id}\",\"pubkey\":\"{pubkey}\",\"created_at\":{created_at},\"kind\":{kind},\"tags\":{},\
         \"content\":{},\"sig\":\"{sig}\"}}",
@@ -73,7 +79,8 @@ fn canonical(input: &[u8]) -> Option<String> {
 
 #[test]
 fn relay_02_a_second_parser_accepts_and_refuses_the_same_events() {
-    let (mut taken, mut refused) = (0, 0);
+    let mut taken = 0;
+    let mut refused = 0;
     let seeds = scaled(4_000, 20_000);
     for seed in 0..seeds {
         let mut rng = Rng::new(seed);
@@ -82,6 +89,7 @@ fn relay_02_a_second_parser_accepts_and_refuses_the_same_events() {
         if rng.one_in(2) {
             json::mutate(&mut rng, &mut input);
         }
+
         let ours = Event::parse(&input);
         let theirs = canonical(&input);
         match (&ours, &theirs) {
@@ -100,6 +108,7 @@ fn relay_02_a_second_parser_accepts_and_refuses_the_same_events() {
             ),
         }
     }
+
     // Both sides of the comparison must have accepted and refused some.
     assert!(
         taken > seeds / 4 && refused > seeds / 4,
