@@ -33,7 +33,7 @@ impl Authority {
         self.issue_for(hosts, 2000..4000)
     }
 
-    /// The same for one that is valid only in some years.
+    /// Like [`issue`](Self::issue), for a certificate that is valid only in these years.
     pub fn issue_for(&self, hosts: &[&str], years: Range<i32>) -> (Certificate, KeyPair) {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
         let key = KeyPair::generate().unwrap();

@@ -38,7 +38,7 @@ use crate::authority::Authority;
 pub enum Fault {
     /// The proxy answers with this status, without reading the request's body.
     Status(u16),
-    /// The same with 503, and these seconds in `Retry-After`.
+    /// Like `Status(503)`, with these seconds in `Retry-After`.
     Busy(u32),
     /// The proxy resets the connection after the request's head.
     Reset,
@@ -74,10 +74,10 @@ impl Fault {
     }
 }
 
-/// A proxy before one local server. It keeps the `Host` header, runs on its own thread, and stops when dropped.
+/// A proxy in front of one local server. It keeps the `Host` header, runs on its own thread, and stops when dropped.
 pub struct FaultProxy {
     port: u16,
-    shared: Arc<Shared>,
+    shared: Arc<SharedProxy>,
     runtime: Option<Runtime>,
 }
 
@@ -91,14 +91,14 @@ enum Upstream {
     Mock(Handler),
 }
 
-struct Shared {
+struct SharedProxy {
     upstream: Upstream,
     acceptor: Option<TlsAcceptor>,
-    state: Mutex<State>,
+    state: Mutex<ProxyState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ProxyState {
     requests: Vec<String>,
     /// Faults by the index of their request.
     planned: HashMap<usize, Fault>,
@@ -123,6 +123,7 @@ impl FaultProxy {
             .with_no_client_auth()
             .with_single_cert(vec![certificate.der().clone()], key)
             .unwrap();
+
         let mut roots = RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap())
@@ -132,6 +133,7 @@ impl FaultProxy {
             .unwrap()
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         Self::listen(
             Upstream::Tls(server_port, Arc::new(client).into()),
             Some(Arc::new(server).into()),
@@ -147,17 +149,20 @@ impl FaultProxy {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let shared = Arc::new(Shared {
+
+        let shared = Arc::new(SharedProxy {
             upstream,
             acceptor,
             state: Mutex::default(),
         });
+
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .unwrap();
         runtime.spawn(Arc::clone(&shared).accept(listener));
+
         Self {
             port,
             shared,
@@ -214,7 +219,7 @@ impl Drop for FaultProxy {
     }
 }
 
-impl State {
+impl ProxyState {
     /// Records a request, and returns its fault.
     fn record(&mut self, request: String) -> Option<Fault> {
         let by_rule = self.rule.as_mut().and_then(|rule| rule(&request));
@@ -225,8 +230,8 @@ impl State {
     }
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl SharedProxy {
+    fn state(&self) -> MutexGuard<'_, ProxyState> {
         self.state.lock().unwrap()
     }
 
@@ -241,7 +246,7 @@ impl Shared {
 
     async fn serve_socket(self: Arc<Self>, socket: TcpStream) -> io::Result<()> {
         socket.set_nodelay(true)?;
-        // Dropping the socket now sends a reset.
+        // With this option, dropping the socket sends a reset.
         socket.set_zero_linger()?;
         match self.acceptor.clone() {
             Some(acceptor) => self.serve(acceptor.accept(socket).await?).await,
@@ -260,6 +265,7 @@ impl Shared {
         let Some(fault) = self.state().record(line) else {
             return Ok(self.forward(request).await?.map(whole));
         };
+
         let refusal = match fault {
             Fault::Status(status) => Response::builder().status(status),
             Fault::Busy(seconds) => Response::builder().status(503).header(RETRY_AFTER, seconds),
@@ -315,6 +321,7 @@ async fn cut_short(response: Response<Bytes>, fault: Fault) -> io::Result<Respon
     if fault == Fault::LostAnswer || body.is_empty() {
         return fault.interrupt().await;
     }
+
     head.headers.insert(CONTENT_LENGTH, body.len().into());
     let half = Frame::data(body.slice(..body.len() / 2));
     let frames = stream::iter([Ok(half)]).chain(stream::once(fault.interrupt()));

@@ -1,9 +1,12 @@
-//! Generated histories, on which an engine and its model must agree. A failing history is shortened.
+//! Generated histories, on which an engine and its model must agree.
+//!
+//! A *history* is a sequence of operations that depends only on its seed. A failing history is shortened before it is
+//! reported.
 
 use std::{env, fmt, future::Future, ops::Range, thread};
 
-/// The largest number of runs to shorten a failing history.
-const ATTEMPTS: usize = 1_000;
+/// The most runs that are spent on shortening a failing history.
+const MAX_SHRINK_ATTEMPTS: usize = 1_000;
 
 /// A sequence of operations on an engine and its model.
 pub trait History: Clone + fmt::Display {
@@ -69,15 +72,17 @@ pub async fn compare<H: History, Run: Future<Output = Result<(), String>>>(
     for seed in seeds {
         let _seed = PrintOnPanic(seed);
         let history = H::generate(seed, steps);
+
         if let Err(difference) = run(history.clone()).await {
-            let mut shrink = Shrink {
+            let mut shrink = Shrinker {
                 history,
                 difference,
                 run: &run,
                 attempts: 0,
             };
             shrink.shrink().await;
-            let Shrink {
+
+            let Shrinker {
                 history, difference, ..
             } = shrink;
             return Err(Box::new(Failure {
@@ -88,6 +93,7 @@ pub async fn compare<H: History, Run: Future<Output = Result<(), String>>>(
                 ),
             }));
         }
+
         if seed % 1_000 == 999 {
             eprintln!("{} histories agree", seed + 1);
         }
@@ -132,20 +138,20 @@ impl Drop for PrintOnPanic {
 }
 
 /// Shortens a failing history: it removes and simplifies steps as long as the history still fails.
-struct Shrink<'r, H, R> {
+struct Shrinker<'r, H, R> {
     history: H,
     difference: String,
     run: &'r R,
     attempts: usize,
 }
 
-impl<H: History, R: Fn(H) -> Run, Run: Future<Output = Result<(), String>>> Shrink<'_, H, R> {
+impl<H: History, R: Fn(H) -> Run, Run: Future<Output = Result<(), String>>> Shrinker<'_, H, R> {
     async fn shrink(&mut self) {
         loop {
             let before = self.size();
             self.leave_out().await;
             self.simplify().await;
-            if self.size() == before || self.attempts >= ATTEMPTS {
+            if self.size() == before || self.attempts >= MAX_SHRINK_ATTEMPTS {
                 return;
             }
         }
@@ -186,10 +192,10 @@ impl<H: History, R: Fn(H) -> Run, Run: Future<Output = Result<(), String>>> Shri
         }
     }
 
-    /// Keeps a shorter history if it fails, too.
+    /// Runs a shorter history, and keeps it if it fails too.
     async fn fails_too(&mut self, shorter: H) -> bool {
         self.attempts += 1;
-        if self.attempts > ATTEMPTS {
+        if self.attempts > MAX_SHRINK_ATTEMPTS {
             return false;
         }
         match (self.run)(shorter.clone()).await {

@@ -1,6 +1,14 @@
 //! Internal to Esker. Applications use `esker-coord` and `esker-events`.
 //!
 //! Shared parts of tests. They depend on neither the coordination store nor the event store.
+//!
+//! | purpose | modules |
+//! |---|---|
+//! | run a suite on each engine | `rules`, `histories`, `thorough`, `random` |
+//! | wait and observe | `polling`, `log` |
+//! | start other processes | `processes`, `page`, `postgres` |
+//! | inject faults | `wire` for PostgreSQL, `fault_proxy` and `mock_bucket` for HTTP, `relay` for Nostr |
+//! | connect as a client | `websocket`, `authority` |
 // An unexpected error fails the test.
 #![allow(clippy::unwrap_used)]
 

@@ -54,12 +54,14 @@ impl BucketState {
         if let Some((status, code)) = self.refusal {
             return error(status, code);
         }
+
         let (head, body) = request.into_parts();
         let path = head.uri.path();
         let is_unreadable = self
             .denies_reading
             .as_deref()
             .is_some_and(|end| path.ends_with(end));
+
         match (head.method.as_str(), self.objects.get(path).cloned()) {
             ("PUT", _) if !head.headers.contains_key(CONTENT_LENGTH) => error(411, "MissingContentLength"),
             ("PUT", _) => {
@@ -97,7 +99,7 @@ fn response(status: u16, body: Bytes) -> Response<Bytes> {
     Response::builder().status(status).body(body).unwrap()
 }
 
-/// Like those of S3, its errors quote the signed request.
+/// Like an error of S3, the response quotes the signed request.
 fn error(status: u16, code: &str) -> Response<Bytes> {
     let xml =
         format!("<Error><Code>{code}</Code><CanonicalRequest>X-Amz-Credential=id</CanonicalRequest></Error>");

@@ -1,4 +1,4 @@
-//! The example on a crate's page, run as its reader would run it.
+//! Runs the example in a crate's README as its reader would run it.
 
 use std::{
     env, fs,
@@ -14,7 +14,7 @@ pub struct Example {
 }
 
 impl Example {
-    /// Starts the example with this name in a folder. Its code must be that of the README of the crate whose test this is.
+    /// Starts the example with this name in a folder. Its code must be the same as in the README of the tested crate.
     pub fn start(name: &str, folder: &Path, database_url: &str) -> Self {
         let package = env::var("CARGO_MANIFEST_DIR").expect("cargo runs the test");
         let read = |file: &str| fs::read_to_string(Path::new(&package).join(file)).expect("the file exists");
@@ -23,6 +23,7 @@ impl Example {
             read("README.md").contains(code.split_once("\n\n").expect("a heading").1),
             "{name} differs from the README"
         );
+
         // Cargo puts the examples beside the folder of this test.
         let test = env::current_exe().expect("the test has a path");
         let mut command = Command::new(
@@ -32,6 +33,7 @@ impl Example {
                 .join("examples")
                 .join(name),
         );
+
         command
             .current_dir(folder)
             .env("DATABASE_URL", database_url)
@@ -50,7 +52,7 @@ impl Example {
         );
     }
 
-    /// Sends SIGTERM, after which the example must end well.
+    /// Sends SIGTERM, after which the example must exit successfully.
     pub fn stop(mut self) {
         let kill = format!("kill {}", self.child.id());
         assert!(

@@ -40,14 +40,17 @@ impl Database {
             block_on(async move || Box::pin(create_tables(&url)).await);
             database
         };
+
         if template_cluster().is_none() {
             return create();
         }
+
         let template = format!("esker_template_{name}");
         match Self::copy_of(&template) {
             Err(error) if error.code() == Some(&SqlState::UNDEFINED_DATABASE) => {}
             copied => return copied.unwrap(),
         }
+
         // The template gets its name only when it is complete. Renaming fails if another test was faster.
         let renamed = create().administer("ALTER DATABASE", &format!(" RENAME TO {template}"));
         Self::copy_of(&template).unwrap_or_else(|error| panic!("{error:?}; saving the template: {renamed:?}"))
@@ -81,6 +84,7 @@ impl Database {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = format!("esker_test_{}_{number}", process::id());
+
         execute(admin, &format!("CREATE DATABASE {name}{options}"))?;
         Ok(Self {
             admin: admin.to_owned(),
@@ -99,7 +103,7 @@ impl Database {
         format!("{server}/{}", self.name)
     }
 
-    /// Ends every session on the database but the one that asks.
+    /// Ends every other session on the database.
     pub async fn cut_connections(&self) {
         let cut = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
             WHERE datname = current_database() AND pid <> pg_backend_pid()";

@@ -85,6 +85,7 @@ impl Process {
         let mut children: Vec<_> = (0..count)
             .map(|number| Self::start(test, &store, number))
             .collect();
+
         for child in &mut children {
             let output = child.output.as_mut().unwrap();
             let mut line = String::new();
@@ -96,6 +97,7 @@ impl Process {
                 );
             }
         }
+
         for child in &mut children {
             writeln!(child.child.stdin.as_mut().unwrap()).unwrap();
         }
@@ -184,14 +186,15 @@ pub async fn assert_each_ended_once(
     mut end_some: impl AsyncFnMut() -> Vec<i64>,
 ) {
     loop {
-        let now = end_some().await;
-        if now.is_empty() {
+        let batch = end_some().await;
+        if batch.is_empty() {
             break;
         }
-        for job in now {
+        for job in batch {
             assert!(ended.insert(job), "job {job} ended twice");
         }
     }
+
     let missing = jobs.difference(&ended).count();
     assert!(
         ended.is_subset(jobs) && missing <= unreported,

@@ -22,15 +22,15 @@ use crate::random::Random;
 
 /// A scripted relay. Clones share it.
 #[derive(Clone)]
-pub struct ScriptedRelay(Arc<Shared>);
+pub struct ScriptedRelay(Arc<SharedRelay>);
 
-struct Shared {
-    state: Mutex<State>,
-    /// Each accepted event. `None` ends all connections.
-    news: broadcast::Sender<Option<Arc<Value>>>,
+struct SharedRelay {
+    state: Mutex<RelayState>,
+    /// Carries each accepted event to the connections. `None` ends all connections.
+    live_events: broadcast::Sender<Option<Arc<Value>>>,
 }
 
-struct State {
+struct RelayState {
     script: Script,
     /// By time and id.
     events: BTreeMap<(i64, String), Arc<Value>>,
@@ -47,7 +47,7 @@ struct State {
 impl ScriptedRelay {
     /// Creates an empty relay.
     pub fn new(script: Script) -> Self {
-        let state = State {
+        let state = RelayState {
             random: Random::new(script.seed),
             script,
             events: BTreeMap::new(),
@@ -56,13 +56,13 @@ impl ScriptedRelay {
             heard: Vec::new(),
             served: Vec::new(),
         };
-        Self(Arc::new(Shared {
+        Self(Arc::new(SharedRelay {
             state: Mutex::new(state),
-            news: broadcast::Sender::new(1 << 14),
+            live_events: broadcast::Sender::new(1 << 14),
         }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RelayState> {
         self.0.state.lock().unwrap()
     }
 
@@ -81,7 +81,7 @@ impl ScriptedRelay {
         let is_ephemeral = (20_000..30_000).contains(&event["kind"].as_u64().unwrap());
         let is_new = is_ephemeral || self.state().events.insert(key, Arc::clone(&event)).is_none();
         if is_new {
-            let _nobody_listens = self.0.news.send(Some(event));
+            let _nobody_listens = self.0.live_events.send(Some(event));
         }
         is_new
     }
@@ -120,7 +120,7 @@ impl ScriptedRelay {
     pub fn set_down(&self, is_down: bool) {
         self.state().is_down = is_down;
         if is_down {
-            let _nobody_listens = self.0.news.send(None);
+            let _nobody_listens = self.0.live_events.send(None);
         }
     }
 
@@ -136,7 +136,9 @@ impl ScriptedRelay {
     pub fn listen(&self) -> String {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
-        let (url, relay) = (format!("ws://{}", listener.local_addr().unwrap()), self.clone());
+        let url = format!("ws://{}", listener.local_addr().unwrap());
+        let relay = self.clone();
+
         let serve = async move {
             let listener = TcpListener::from_std(listener).unwrap();
             while let Ok((stream, _)) = listener.accept().await {
@@ -156,7 +158,11 @@ impl ScriptedRelay {
 
     fn accept(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         if !self.state().is_down {
-            tokio::spawn(session::serve(self.clone(), stream, self.0.news.subscribe()));
+            tokio::spawn(session::serve(
+                self.clone(),
+                stream,
+                self.0.live_events.subscribe(),
+            ));
         }
     }
 }

@@ -6,7 +6,7 @@ use std::{future::Future, pin::Pin, time::Duration};
 pub type Test = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Longer than any test takes on a busy machine.
-const LONGEST: Duration = Duration::from_mins(5);
+const TEST_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Makes a `#[test]` of a function that several engines share, with the `#[ignore]` that this engine needs.
 ///
@@ -81,7 +81,7 @@ pub fn block_on<T>(test: impl Future<Output = T>) -> T {
         .enable_all()
         .build()
         .expect("a runtime");
-    let done = runtime.block_on(async { tokio::time::timeout(LONGEST, test).await });
+    let done = runtime.block_on(async { tokio::time::timeout(TEST_TIMEOUT, test).await });
     runtime.shutdown_background();
     done.expect("the test does not end: what it waits for did not come")
 }

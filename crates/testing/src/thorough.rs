@@ -2,7 +2,7 @@
 
 use std::{env, ops::Range};
 
-/// Returns the value for an ordinary run, or that for a thorough one.
+/// Returns the first value in an ordinary run, and the second in a thorough one.
 ///
 /// # Panics
 ///

@@ -1,4 +1,11 @@
-//! A connection to a Postgres server with faults: it can be cut, stalled, frozen and restored, and it can lose an answer.
+//! A TCP proxy in front of a Postgres server, which injects faults.
+//!
+//! | fault | effect |
+//! |---|---|
+//! | cut | connections are closed, and new ones are refused |
+//! | stall | data is accepted, but not forwarded |
+//! | freeze | data is not even read, as by a stopped process |
+//! | lost answer | the server executes a commit, but its answer never arrives |
 
 use std::{
     collections::HashSet,
@@ -15,11 +22,11 @@ use std::{
 /// A local port that forwards to a server. Dropping it cuts all connections.
 pub struct Wire {
     url: String,
-    state: Arc<State>,
+    state: Arc<WireState>,
 }
 
 #[derive(Default)]
-struct State {
+struct WireState {
     /// The open connections; `None` while the wire is cut.
     connections: Mutex<Option<Vec<Arc<Connection>>>>,
     /// New connections are stalled from the start.
@@ -50,6 +57,7 @@ impl Wire {
         let (user, rest) = url.rsplit_once('@').expect("a URL with a user");
         let (server, database) = rest.split_once('/').expect("a URL with a database");
         let server = server.to_socket_addrs().unwrap().next().unwrap();
+
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let wire = Self {
@@ -57,6 +65,7 @@ impl Wire {
             state: Arc::default(),
         };
         wire.mend();
+
         let state = wire.state.clone();
         thread::spawn(move || {
             for client in listener.incoming() {
@@ -148,16 +157,18 @@ impl Drop for Wire {
     }
 }
 
-impl State {
+impl WireState {
     fn connect(self: &Arc<Self>, client: TcpStream, server: SocketAddr) {
         let mut connections = self.connections.lock().unwrap();
         let Some(open) = &mut *connections else { return };
         let Ok(server) = TcpStream::connect(server) else {
             return;
         };
+
         for end in [&client, &server] {
             end.set_nodelay(true).unwrap();
         }
+
         let stalled = self.stalling.load(Ordering::SeqCst);
         self.stalled.fetch_add(usize::from(stalled), Ordering::SeqCst);
         let connection = Arc::new(Connection {
@@ -169,9 +180,11 @@ impl State {
             unanswered: AtomicUsize::new(0),
         });
         open.push(connection.clone());
-        let (wire, asking, answering) = (self.clone(), connection.clone(), connection);
-        thread::spawn(move || asking.ask(&wire));
-        thread::spawn(move || answering.answer());
+
+        let wire = self.clone();
+        let request_side = connection.clone();
+        thread::spawn(move || request_side.forward_requests(&wire));
+        thread::spawn(move || connection.forward_answers());
     }
 
     /// Records a client's data, which follows `earlier` bytes of the same request, and returns its fault.
@@ -202,13 +215,14 @@ struct Connection {
 
 impl Connection {
     /// Forwards the data of the client until one side closes.
-    fn ask(&self, wire: &State) {
+    fn forward_requests(&self, wire: &WireState) {
         let mut buffer = vec![0; 1 << 16];
         let mut publishing = HashSet::new();
         while let Ok(n @ 1..) = (&self.client).read(&mut buffer) {
             if self.stalled.load(Ordering::SeqCst) {
                 continue;
             }
+
             let message = &buffer[..n];
             match wire.record(message, self.unanswered.fetch_add(n, Ordering::SeqCst)) {
                 Some(UploadFault::Pause(time)) => thread::sleep(time),
@@ -231,7 +245,7 @@ impl Connection {
     }
 
     /// Forwards the answers of the server until one side closes, or until the answer to lose has arrived.
-    fn answer(&self) {
+    fn forward_answers(&self) {
         const READY_AND_IDLE: &[u8] = b"Z\0\0\0\x05I";
         let mut buffer = vec![0; 1 << 16];
         while let Ok(n @ 1..) = (&self.server).read(&mut buffer) {
@@ -269,11 +283,13 @@ impl Connection {
     }
 }
 
-/// True if a client runs a statement that publishes. `publishing` has the names of those that the server keeps.
+/// Returns `true` if a client runs a statement that publishes. `publishing` has the names of the prepared statements
+/// that do.
 fn publishes(mut messages: &[u8], publishing: &mut HashSet<Vec<u8>>) -> bool {
     while let [kind, l1, l2, l3, l4, body @ ..] = messages {
         let mut texts = body.split(|byte| *byte == 0);
-        let (first, second) = (texts.next().unwrap_or_default(), texts.next().unwrap_or_default());
+        let first = texts.next().unwrap_or_default();
+        let second = texts.next().unwrap_or_default();
         match kind {
             // Parse: a name and a statement.
             b'P' if contains(second, b".publish(") || contains(second, b".stream_events (") => {

@@ -46,7 +46,7 @@ impl Server {
             folder: folder("server"),
             settings: String::new(),
         };
-        run(ordinary("pg_basebackup")
+        run(unprivileged("pg_basebackup")
             .args(["-R", "-N", "-c", "fast", "-d", &self.admin(), "-D"])
             .arg(standby.data()));
         standby.start_again();
@@ -69,25 +69,27 @@ impl Server {
         standby.promote();
     }
 
-    /// Stops the server, and starts it on the files of a stopped standby. It recovers on a new timeline, as after a point-in-time
-    /// recovery, or else continues as after a snapshot of its disk.
+    /// Stops the server, and starts it on the files of a stopped standby. With `has_new_timeline`, that resembles a
+    /// point-in-time recovery. Otherwise it resembles a restored snapshot of the disk.
     pub fn restore(&self, copy: &Self, has_new_timeline: bool) {
         self.stop("immediate");
         fs::remove_dir_all(self.data()).unwrap();
-        run(ordinary("cp").arg("-a").arg(copy.data()).arg(self.data()));
+        run(unprivileged("cp").arg("-a").arg(copy.data()).arg(self.data()));
         fs::remove_file(self.data().join("standby.signal")).unwrap();
+
         if has_new_timeline {
             let recover =
                 "touch \"$0/recovery.signal\"; echo \"restore_command = 'false'\" >> \"$0/postgresql.conf\"";
-            run(ordinary("sh").args(["-c", recover]).arg(self.data()));
+            run(unprivileged("sh").args(["-c", recover]).arg(self.data()));
         }
+
         self.start_again();
         crate::poll_while!(self.ask("SELECT pg_is_in_recovery()") == "t");
     }
 
     /// Lets this standby take writes.
     pub fn promote(&self) {
-        run(ordinary("pg_ctl")
+        run(unprivileged("pg_ctl")
             .args(["promote", "-w", "-s", "-D"])
             .arg(self.data()));
     }
@@ -134,7 +136,7 @@ impl Server {
         let folder = folder("server");
         for (name, content) in files {
             // The server refuses a key that others may read.
-            let mut write = ordinary("sh")
+            let mut write = unprivileged("sh")
                 .args(["-c", "umask 077; cat > \"$0\""])
                 .arg(folder.join(name))
                 .stdin(Stdio::piped())
@@ -143,6 +145,7 @@ impl Server {
             write.stdin.take().unwrap().write_all(content.as_bytes()).unwrap();
             assert!(write.wait().unwrap().success());
         }
+
         let server = Self {
             port: free_port(),
             folder,
@@ -150,11 +153,12 @@ impl Server {
         };
         let data = server.data();
         match template_cluster() {
-            Some(template) => run(ordinary("cp").arg("-a").arg(template).arg(&data)),
-            None => run(ordinary("initdb")
+            Some(template) => run(unprivileged("cp").arg("-a").arg(template).arg(&data)),
+            None => run(unprivileged("initdb")
                 .args("-U postgres -A trust -E UTF8 --locale=C -N -D".split(' '))
                 .arg(&data)),
         }
+
         server.start_again();
         server
     }
@@ -168,7 +172,7 @@ impl Server {
             self.settings,
         );
         let log = self.folder.join("log");
-        run(ordinary("pg_ctl")
+        run(unprivileged("pg_ctl")
             .args(["start", "-w", "-s", "-o", &settings, "-D"])
             .arg(self.data())
             .arg("-l")
@@ -177,7 +181,7 @@ impl Server {
 
     /// Stops the server: `fast` ends the sessions and shuts down, `immediate` is a crash.
     pub fn stop(&self, mode: &str) {
-        run(ordinary("pg_ctl")
+        run(unprivileged("pg_ctl")
             .args(["stop", "-w", "-s", "-m", mode, "-D"])
             .arg(self.data()));
     }
@@ -194,7 +198,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let stop = ordinary("pg_ctl")
+        let stop = unprivileged("pg_ctl")
             .args(["stop", "-s", "-m", "immediate", "-D"])
             .arg(self.data())
             .output();
@@ -219,7 +223,9 @@ impl Pooler {
         let tokio_postgres::config::Host::Tcp(host) = &config.get_hosts()[0] else {
             panic!("the test server listens on TCP");
         };
-        let (server, port) = (config.get_ports()[0], free_port());
+
+        let server = config.get_ports()[0];
+        let port = free_port();
         let settings = format!(
             "[databases]\n{name} = host={host} port={server} user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
              listen_port = {port}\nauth_type = any\npool_mode = transaction\nunix_socket_dir =\n\
@@ -228,18 +234,21 @@ impl Pooler {
         );
         let file = folder.join("ini");
         fs::write(&file, settings).unwrap();
-        let mut process = ordinary("pgbouncer")
+
+        let mut process = unprivileged("pgbouncer")
             .arg(&file)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
+
         // It listens a moment after it was started.
         crate::poll_while!(TcpStream::connect(("127.0.0.1", port)).is_err(), {
             let ended = process.try_wait().unwrap();
             assert!(ended.is_none(), "pgbouncer has ended; is it installed?");
             thread::yield_now();
         });
+
         Self {
             folder,
             process,
@@ -262,8 +271,8 @@ impl Drop for Pooler {
     }
 }
 
-/// A program that refuses to run as root, as an ordinary user.
-fn ordinary(program: &str) -> Command {
+/// A command that runs as an ordinary user, for programs that refuse to run as root.
+fn unprivileged(program: &str) -> Command {
     let mut command = if is_root() {
         let mut command = Command::new("setpriv");
         command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups", program]);
@@ -280,9 +289,9 @@ fn is_root() -> bool {
     uid.stdout.trim_ascii() == b"0"
 }
 
-/// A folder that an ordinary user may write to.
+/// Creates a temporary folder that an ordinary user may write to.
 fn folder(what: &str) -> PathBuf {
-    let made = ordinary("mktemp")
+    let made = unprivileged("mktemp")
         .arg("-d")
         .arg(std::env::temp_dir().join(format!("esker-{what}.XXXXXX")))
         .output()

@@ -1,4 +1,4 @@
-//! A connection over a distance.
+//! A connection with latency.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Returns a stream that leads to the same place, but whose data takes `delay` in each direction.
+/// Wraps a stream so that its data takes `delay` in each direction.
 pub(super) fn delayed(stream: DuplexStream, delay: Duration) -> DuplexStream {
     if delay.is_zero() {
         return stream;

@@ -1,4 +1,4 @@
-//! The limits and faults of a scripted relay. Each is that of a real relay, whose name stands beside it.
+//! The limits and faults of a scripted relay. Each imitates a real relay, which is named in parentheses.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -13,7 +13,7 @@ pub struct Script {
     pub reconciliation_delay: Duration,
     /// The time that data takes in each direction of a connection from `dial`.
     pub delay: Duration,
-    /// The most events for a filter: the newest, without a word about the rest (all three).
+    /// The most events for a filter. The newest are sent, without a hint that there are more (strfry, khatru, nostr-rs-relay).
     pub cap: Option<usize>,
     /// The cap also cuts the set behind a reconciliation (khatru on SQL).
     pub caps_sets: bool,
@@ -53,7 +53,7 @@ pub struct Script {
     pub faults: HashMap<usize, Fault>,
     /// Each message has one of these faults with a chance of one in this number.
     pub random_faults: Option<(usize, Vec<Fault>)>,
-    /// The seed for those.
+    /// The seed for the random faults.
     pub seed: u64,
     /// Hangs up after sending this many messages on a connection.
     pub lifetime: Option<usize>,
@@ -70,7 +70,7 @@ pub enum Reconciliation {
     Supported,
     /// A notice that it cannot parse the message (nostr-rs-relay).
     Unknown,
-    /// None.
+    /// No answer.
     Ignored,
     /// It hangs up.
     Fatal,
@@ -117,7 +117,7 @@ impl Rate {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Auth {
-    /// None.
+    /// It demands none.
     #[default]
     Never,
     /// It sends its challenge just before it refuses a message (khatru, strfry).

@@ -25,9 +25,12 @@ const MINUTE: Duration = Duration::from_mins(1);
 struct Session {
     relay: ScriptedRelay,
     script: Script,
+    /// The key with which the client has authenticated.
     key: Option<String>,
     subscriptions: HashMap<String, Value>,
+    /// The open reconciliations, each with the time of its last use.
     sets: HashMap<String, (NegentropyStorageVector, Instant)>,
+    /// The messages that are ready to send.
     out: Vec<String>,
     /// The answers that are not ready yet, each with its time.
     slow: VecDeque<(Instant, String)>,
@@ -36,11 +39,12 @@ struct Session {
 pub(super) async fn serve(
     relay: ScriptedRelay,
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    mut news: broadcast::Receiver<Option<Arc<Value>>>,
+    mut live_events: broadcast::Receiver<Option<Arc<Value>>>,
 ) {
     let Ok(mut socket) = tokio_tungstenite::accept_async(stream).await else {
         return;
     };
+
     let script = relay.state().script.clone();
     let mut left = script.lifetime.unwrap_or(usize::MAX);
     let mut session = Session {
@@ -52,9 +56,11 @@ pub(super) async fn serve(
         out: Vec::new(),
         slow: VecDeque::new(),
     };
+
     if session.script.auth == Auth::ForPrivate {
-        session.say(&json!(["AUTH", CHALLENGE]));
+        session.send(&json!(["AUTH", CHALLENGE]));
     }
+
     loop {
         for text in std::mem::take(&mut session.out) {
             if left == 0 || socket.send(Message::text(text)).await.is_err() {
@@ -62,6 +68,7 @@ pub(super) async fn serve(
             }
             left -= 1;
         }
+
         let ready_at = session.slow.front().map(|(time, _)| *time);
         let fault = tokio::select! {
             biased;
@@ -69,16 +76,17 @@ pub(super) async fn serve(
                 session.out.extend(session.slow.pop_front().map(|(_, text)| text));
                 None
             }
-            event = news.recv() => match event {
+            event = live_events.recv() => match event {
                 Ok(Some(event)) => session.pass_on(&event),
                 _ => return,
             },
             message = socket.next() => match message {
-                Some(Ok(Message::Text(text))) => session.hear(&text),
+                Some(Ok(Message::Text(text))) => session.handle_message(&text),
                 Some(Ok(_)) => None,
                 _ => return,
             },
         };
+
         match fault {
             Some(Fault::Disconnect) => return,
             Some(Fault::Stall) => pending().await,
@@ -88,7 +96,7 @@ pub(super) async fn serve(
 }
 
 impl Session {
-    fn say(&mut self, message: &Value) {
+    fn send(&mut self, message: &Value) {
         self.out.push(message.to_string());
     }
 
@@ -112,8 +120,9 @@ impl Session {
     }
 
     /// Answers a message, or returns the fault that happens instead.
-    fn hear(&mut self, text: &str) -> Option<Fault> {
+    fn handle_message(&mut self, text: &str) -> Option<Fault> {
         let message: Value = serde_json::from_str(text).unwrap();
+
         let fault = {
             let state = &mut *self.relay.state();
             self.script = state.script.clone();
@@ -129,16 +138,15 @@ impl Session {
                 .cloned()
                 .or(random.map(|(_, faults)| state.random.pick(faults)))
         };
-        let (verb, id) = (
-            message[0].as_str().unwrap(),
-            message[1].as_str().unwrap_or_default(),
-        );
+
+        let verb = message[0].as_str().unwrap();
+        let id = message[1].as_str().unwrap_or_default();
         match (
             fault,
             self.script.most_bytes.filter(|(most, _)| text.len() > *most),
         ) {
             (_, Some((_, Oversize::Disconnect))) => return Some(Fault::Disconnect),
-            (_, Some((_, Oversize::Notice))) => self.say(&json!(["NOTICE", "event exceeded max size"])),
+            (_, Some((_, Oversize::Notice))) => self.send(&json!(["NOTICE", "event exceeded max size"])),
             (Some(Fault::Refuse(reason)), _) if !verb.contains("CLOSE") => {
                 self.refuse(&message, &reason, None);
             }
@@ -149,15 +157,15 @@ impl Session {
                 "NEG-CLOSE" => drop(self.sets.remove(id)),
                 "AUTH" => self.authenticate(&message[1]),
                 "NEG-OPEN" | "NEG-MSG" if self.script.reconciliation != Reconciliation::Supported => {
-                    return self.not_reconcile(id);
+                    return self.decline_reconciliation(id);
                 }
                 "NEG-MSG" => self.reconcile(id, &message[2]),
-                "COUNT" if !self.script.counts => self.say(&json!(["NOTICE", "could not parse command"])),
+                "COUNT" if !self.script.counts => self.send(&json!(["NOTICE", "could not parse command"])),
                 _ if !self.admits(&message) => {}
                 "EVENT" => self.accept(&message),
                 "REQ" => self.subscribe(id, &message[2]),
                 "COUNT" => {
-                    self.say(&json!(["COUNT", id, {"count": self.find(&message[2], usize::MAX).len()}]));
+                    self.send(&json!(["COUNT", id, {"count": self.find(&message[2], usize::MAX).len()}]));
                 }
                 _ => {
                     self.open(&message);
@@ -176,7 +184,7 @@ impl Session {
         };
         refusal.push(json!(reason));
         refusal.extend(wait.map(|wait| json!(wait.as_millis().to_string())));
-        self.say(&refusal.into());
+        self.send(&refusal.into());
     }
 
     fn authenticate(&mut self, event: &Value) {
@@ -185,7 +193,7 @@ impl Session {
             .as_array()
             .unwrap()
             .contains(&json!(["challenge", CHALLENGE]));
-        self.say(&json!([
+        self.send(&json!([
             "OK",
             event["id"],
             has_challenge && event["kind"] == 22_242,
@@ -194,9 +202,11 @@ impl Session {
         self.key = Some(key).filter(|_| has_challenge);
     }
 
-    /// Applies the demands and the rates. It has answered if it returns `false`.
+    /// Checks a message against the script's demands and rates. If it returns `false`, it has already sent the refusal.
     fn admits(&mut self, message: &Value) -> bool {
-        let (script, filter, is_event) = (&self.script, &message[2], message[0] == "EVENT");
+        let script = &self.script;
+        let filter = &message[2];
+        let is_event = message[0] == "EVENT";
         let longest_list = filter
             .as_object()
             .into_iter()
@@ -204,8 +214,9 @@ impl Session {
             .filter_map(|(name, list)| Some((list.as_array()?.len(), name)))
             .max();
         let is_stranger = |key: &String| !script.members.is_empty() && !script.members.contains(key);
+
         let (reason, wait) = if script.auth == Auth::OnRefusal && self.key.is_none() {
-            self.say(&json!(["AUTH", CHALLENGE]));
+            self.send(&json!(["AUTH", CHALLENGE]));
             ("auth-required: all requests must be authenticated", None)
         } else if self.key.as_ref().is_some_and(is_stranger) {
             ("restricted: not a member", None)
@@ -220,8 +231,8 @@ impl Session {
             longest_list.filter(|(length, _)| script.most_values.is_some_and(|most| *length > most))
         {
             if message[0] == "REQ" {
-                self.say(&json!(["NOTICE", format!("too many {name}")]));
-                self.say(&json!(["EOSE", message[1]]));
+                self.send(&json!(["NOTICE", format!("too many {name}")]));
+                self.send(&json!(["EOSE", message[1]]));
             } else {
                 self.refuse(message, &format!("blocked: too many {name}"), None);
             }
@@ -238,12 +249,15 @@ impl Session {
         } else {
             return true;
         };
+
         self.refuse(message, reason, wait);
         false
     }
 
+    /// Counts a message. If it exceeds the rate, returns the rate and the time until a further message would pass.
     fn over_rate(&self, rate: Option<Rate>, message: &Value) -> Option<(Rate, Duration)> {
-        let (rate, mut state) = (rate?, self.relay.state());
+        let rate = rate?;
+        let mut state = self.relay.state();
         let author = message[1]["pubkey"]
             .as_str()
             .map(|author| if rate.is_per_author { author } else { "events" });
@@ -251,6 +265,7 @@ impl Session {
             .recent
             .entry(author.unwrap_or("requests").to_owned())
             .or_default();
+
         recent.retain(|time| time.elapsed() < MINUTE);
         if recent.len() >= rate.per_minute {
             return Some((
@@ -275,7 +290,7 @@ impl Session {
             Some(reason) => self.refuse(message, &reason, None),
             None => {
                 let is_new = self.relay.add(event.to_string().as_bytes());
-                self.say(&json!([
+                self.send(&json!([
                     "OK",
                     event["id"],
                     true,
@@ -291,26 +306,29 @@ impl Session {
             .most_subscriptions
             .is_some_and(|most| self.subscriptions.len() >= most)
         {
-            return self.say(&json!(["NOTICE", "ERROR: too many concurrent REQs"]));
+            return self.send(&json!(["NOTICE", "ERROR: too many concurrent REQs"]));
         }
+
         let limit = filter["limit"]
             .as_u64()
             .map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
         for event in self.find(filter, limit.min(self.script.cap.unwrap_or(usize::MAX))) {
-            self.say(&json!(["EVENT", id, *event]));
+            self.send(&json!(["EVENT", id, *event]));
             self.relay.state().served.push(event);
         }
+
         self.out.extend(self.script.nonsense.clone());
-        self.say(&json!(["EOSE", id]));
+        self.send(&json!(["EOSE", id]));
         self.subscriptions.insert(id.to_owned(), filter.clone());
     }
 
-    fn not_reconcile(&mut self, id: &str) -> Option<Fault> {
+    /// Answers a reconciliation message for a script that does not support them.
+    fn decline_reconciliation(&mut self, id: &str) -> Option<Fault> {
         match self.script.reconciliation.clone() {
             Reconciliation::Fatal => return Some(Fault::Disconnect),
-            Reconciliation::Unknown => self.say(&json!(["NOTICE", "could not parse command"])),
-            Reconciliation::Refused(reason) => self.say(&json!(["NEG-ERROR", id, reason])),
-            Reconciliation::Faulty => self.say(&json!([
+            Reconciliation::Unknown => self.send(&json!(["NOTICE", "could not parse command"])),
+            Reconciliation::Refused(reason) => self.send(&json!(["NEG-ERROR", id, reason])),
+            Reconciliation::Faulty => self.send(&json!([
                 "NEG-MSG",
                 id,
                 "6100000100112233445566778899aabbccddeeff"
@@ -320,15 +338,15 @@ impl Session {
         None
     }
 
+    /// Handles `NEG-OPEN`.
     fn open(&mut self, message: &Value) {
-        let (id, cap) = (
-            message[1].as_str().unwrap(),
-            self.script.cap.filter(|_| self.script.caps_sets),
-        );
+        let id = message[1].as_str().unwrap();
+        let cap = self.script.cap.filter(|_| self.script.caps_sets);
         let events = self.find(&message[2], cap.unwrap_or(usize::MAX));
         if let Some(most) = self.script.set_limit.filter(|most| events.len() > *most) {
-            return self.say(&json!(["NEG-ERR", id, "blocked: too many query results", most]));
+            return self.send(&json!(["NEG-ERR", id, "blocked: too many query results", most]));
         }
+
         let mut set = NegentropyStorageVector::new();
         for event in events {
             let id = const_hex::decode_to_array(event["id"].as_str().unwrap()).unwrap();
@@ -336,6 +354,7 @@ impl Session {
                 .unwrap();
         }
         set.seal().unwrap();
+
         self.sets.insert(id.to_owned(), (set, Instant::now()));
         self.reconcile(id, &message[3]);
     }
@@ -347,23 +366,22 @@ impl Session {
             .get_mut(id)
             .filter(|(_, used)| used.elapsed() < lifetime)
         else {
-            return self.say(&json!(["NEG-ERROR", id, "CLOSED"]));
+            return self.send(&json!(["NEG-ERROR", id, "CLOSED"]));
         };
+
         *used = Instant::now();
         let message = const_hex::decode(message.as_str().unwrap()).unwrap();
         let answer = Negentropy::borrowed(&*set, 8192)
             .unwrap()
             .reconcile(&message)
             .unwrap();
-        self.say(&json!(["NEG-MSG", id, const_hex::encode(answer)]));
+        self.send(&json!(["NEG-MSG", id, const_hex::encode(answer)]));
     }
 
     fn find(&self, filter: &Value, most: usize) -> Vec<Arc<Value>> {
         let state = self.relay.state();
-        let (since, until) = (
-            filter["since"].as_i64().unwrap_or(0),
-            filter["until"].as_i64().unwrap_or(i64::MAX),
-        );
+        let since = filter["since"].as_i64().unwrap_or(0);
+        let until = filter["until"].as_i64().unwrap_or(i64::MAX);
         let in_range = state
             .events
             .iter()
@@ -380,10 +398,9 @@ impl Session {
     }
 
     fn matches(&self, filter: &Value, event: &Value) -> bool {
-        let (time, edge) = (
-            event["created_at"].as_i64().unwrap(),
-            i64::from(self.script.excludes_edges),
-        );
+        let time = event["created_at"].as_i64().unwrap();
+        let edge = i64::from(self.script.excludes_edges);
+
         let has_tag = |name: &str, value: &Value| {
             event["tags"]
                 .as_array()
@@ -393,6 +410,7 @@ impl Session {
         };
         let is_hidden =
             self.script.auth == Auth::ForPrivate && event["kind"] == 1059 && !has_tag("p", &json!(self.key));
+
         !is_hidden
             && filter.as_object().unwrap().iter().all(|(name, wanted)| {
                 match (name.as_str(), wanted.as_array()) {
