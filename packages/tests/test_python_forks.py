@@ -95,6 +95,56 @@ def test_work_58_a_task_that_forks_keeps_its_job_its_listener_and_its_lock(on_sq
     assert on_sqlite.read() == [*CHILD_FAILS_AND_PARENT_GOES_ON, "a forked process calls `report`", FORKED]
 
 
+def test_work_58_the_child_of_a_task_can_save_a_step_and_end_its_job_in_sql_but_not_set_its_timeout(on_sqlite):
+    script = """
+        import esker.testing, sqlite3
+
+        def commit(write):
+            with sqlite3.connect("app.db", timeout=60) as connection:
+                esker.prepare_sqlite(connection)
+                write(connection)
+
+        def count(table):
+            return sqlite3.connect("app.db").execute(f"SELECT count(*) FROM {table}").fetchone()[0]
+
+        @app.task
+        def forks():
+            job = esker.job()
+            in_child(
+                lambda: commit(lambda connection: job.save_in(connection, "step")) or count("esker_job_steps"),
+                lambda: commit(job.ack_in) or count("esker_jobs"),
+                lambda: job.set_timeout(1),
+            )
+
+        with esker.testing.Jobs(app, "app.db") as jobs:
+            forks.enqueue()
+            jobs.run_ready()
+    """
+    assert lines_of(on_sqlite, PRELUDE, script) == ["1", "0", "a forked process calls `set_timeout`"]
+
+
+def test_work_58_the_child_closes_no_connection_of_any_app_and_keeps_none_open(on_sqlite):
+    script = """
+        apps = [app, esker.App("app.db")]
+        blocks = [each.lock(f"lock {number}") for number, each in enumerate(apps)]
+        locks = [block.__enter__() for block in blocks]
+        held = lambda: [lock.is_held for lock in locks]
+        in_child(held, lambda: [each.publish("s", 1) for each in apps], lambda: [each.close() for each in apps])
+        print(held(), flush=True)
+        for block in blocks:
+            block.__exit__(None, None, None)
+
+        # `close` waits for the end of the program, which waits until all copies of its input are closed.
+        reader, writer = os.pipe()
+        if os.fork() == 0:
+            os.close(writer)
+            os.read(reader, 1)
+            os._exit(0)
+        app.close()
+    """
+    assert lines_of(on_sqlite, PRELUDE, script) == ["[False, False]", "[1, 2]", "[None, None]", "[True, True]"]
+
+
 def test_work_58_locks_that_other_threads_held_at_the_fork_do_not_stop_the_child(on_sqlite):
     script = """
         esker._channel.RECEIVER_TIMEOUT = 0.05

@@ -98,7 +98,12 @@ class _Base:
 
     def set_timeout(self, timeout: Duration) -> None:
         """Interrupts this run after so long, and retries the job."""
+        self._refuse_if_forked("set_timeout")
         self._run.send(("timeout", {"seconds": seconds(timeout)}))
+
+    def _refuse_if_forked(self, method: str) -> None:
+        if self._run.channel.is_inherited:
+            raise Error(f"a forked process calls `{method}`, but only the task's own process can use its job")
 
     def _saving(self, name: str, value: Any) -> _sql.Operation:
         self._run.refuse_if_interrupted()
@@ -114,8 +119,7 @@ class _Base:
 
     def _call(self, kind: str) -> "_Call":
         run, outer = self._run, _outer_step.get()
-        if run.channel.is_inherited:
-            raise Error(f"a forked process calls `{kind}`, but only the task's own process can use its job")
+        self._refuse_if_forked(kind)
         if _is_racing.get():
             raise Fail(NOT_A_WAIT)
         if kind not in ("saved", "children", "report"):
