@@ -4,7 +4,9 @@ import json
 import os
 import signal
 import sys
+from collections import defaultdict
 
+import aiosqlite
 import esker
 import pytest
 from conftest import APPS, MAX_WAIT, PROGRAM, until
@@ -58,21 +60,31 @@ def test_work_60_a_consumer_that_crashes_hurts_no_job(on_sqlite, language):
     assert entries(on_sqlite, "jobs", 2) == ["begins", "ends"]
 
 
-def test_work_60_a_consumer_does_not_wait_for_the_slots_of_jobs(on_sqlite, language):
-    consumers = ["blocking", "shared"] + ["threaded"] * (language == "python")
-    work(on_sqlite, language, " ".join(["occupies", *(f"{consumer}@events" for consumer in consumers)]))
+def test_work_60_consumers_have_their_own_processes_and_do_not_wait_for_the_slots_of_jobs(on_sqlite, language):
+    sharing = ["shared", "second_shared"] + ["threaded"] * (language == "python")
+    consumers = ["blocking", "second_blocking", *sharing]
+    work(on_sqlite, language, " ".join(["occupies", "lasts", *(f"{consumer}@events" for consumer in consumers)]))
     on_sqlite.enqueue("occupies")
     assert entries(on_sqlite, "jobs", 1) == ["occupies"]
+    on_sqlite.enqueue("lasts")
+    entries(on_sqlite, "jobs", 2)
 
     on_sqlite.app.publish("events", "first")
     for consumer in consumers:
         wait_for_offset(on_sqlite, 1, consumer)
 
+    by_process = defaultdict(set)
+    for queue, process in map(json.loads, on_sqlite.read("processes")):
+        by_process[process].add(queue.removesuffix("@events"))
+    expected = [["blocking"], ["lasts"], ["occupies"], ["second_blocking"], sorted(sharing)]
+    assert sorted(map(sorted, by_process.values())) == expected
+
 
 def test_work_60_a_consumer_runs_in_the_process_of_a_node_server(on_sqlite):
     on_sqlite.app.publish("events", "first")
-    work(on_sqlite, "node", "shared@events", IN_PROCESS="1")
+    server = work(on_sqlite, "node", "shared@events", IN_PROCESS="1")
     wait_for_offset(on_sqlite, 1, "shared")
+    assert entries(on_sqlite, "processes", 1) == [["shared@events", server.pid]]
 
 
 def test_work_62_node_refuses_a_save_that_would_commit_by_itself(on_postgres):
@@ -190,3 +202,63 @@ def test_work_60_a_test_runs_a_consumer_and_learns_what_it_does_wrong(on_sqlite)
         assert app.saved_offset("events", "saves") == 1
     assert [consumer for consumer, _ in errors] == ["forgets", "steps"]
     assert "its batch is not saved" in errors[0][1] and "cannot use the calls of a job" in errors[1][1]
+
+
+def test_work_61_a_failed_batch_is_logged_and_reported_with_its_consumer_and_its_first_offset(on_sqlite, caplog):
+    app, failures = on_sqlite.app, []
+    app.on_error(failures.append)
+    app.consumer("events", "counter")(lambda batch: 1 / 0)
+    task = app.task(name="job", max_attempts=1)(lambda: 1 / 0)
+
+    with Jobs(app) as jobs:
+        app.publish_many("events", [1, 2, 3])
+        app.save_offset("events", "counter", 1)
+        task.enqueue()
+        jobs.run_ready()
+
+    fields = [(each.consumer, each.queue, each.job_id, each.max_attempts, each.dead) for each in failures]
+    assert fields == [(None, "job", 1, 1, True), *[("counter", "counter@events", 2, 0, False)] * 2]
+    assert [(record.levelname, record.message, record.exc_info[0]) for record in caplog.records[1:]] == [
+        ("WARNING", f"the consumer counter@events has failed at {events}, in attempt {attempt}", ZeroDivisionError)
+        for events, attempt in [("events 2 to 3", 1), ("event 2", 2)]
+    ]
+
+
+def test_work_62_a_save_by_itself_fails_if_the_consumer_has_moved(on_sqlite):
+    app, saves = on_sqlite.app, []
+
+    @app.consumer("events", "sync")
+    def synchronous(batch):
+        if batch.saved_offset == 0:
+            app.seek("events", "sync", 1, new=True)
+        batch.save()
+        saves.append(("sync", batch.saved_offset))
+
+    @app.consumer("events", "async")
+    async def asynchronous(batch):
+        if batch.saved_offset == 0:
+            await app.aseek("events", "async", 1, new=True)
+        await batch.asave()
+        saves.append(("async", batch.saved_offset))
+
+    with Jobs(app) as jobs:
+        app.publish_many("events", [1, 2])
+        jobs.run_ready()
+    assert saves == [("sync", 1), ("async", 1)]
+
+
+def test_work_62_an_asynchronous_save_commits_with_its_connection(on_sqlite):
+    app, offsets = on_sqlite.app, []
+
+    @app.consumer("events", "counter")
+    async def count(batch):
+        async with aiosqlite.connect(on_sqlite.url, timeout=60) as connection:
+            for end in (connection.rollback, connection.commit):
+                await batch.asave(connection)
+                await end()
+                offsets.append(await app.asaved_offset("events", "counter"))
+
+    with Jobs(app) as jobs:
+        app.publish_many("events", [1, 2])
+        jobs.run_ready()
+    assert offsets == [0, 2]

@@ -91,8 +91,8 @@ def test_work_29_the_first_process_reaps_orphans_and_releases_its_job(on_sqlite,
         (on_sqlite.folder / "jobs.mjs").write_text(NODE_APP)
         command = ["node", "jobs.mjs"]
 
-    # A zombie still accepts signals, so the loop ends only when the orphan is reaped.
-    script = "id=$(sleep 0.1 & echo $!); while kill -0 $id; do sleep 0.1; done; echo reaped >log"
+    # A zombie still accepts signals, so each loop ends only when its orphan is reaped.
+    script = "id=$(sleep 0.1 & echo $!); while kill -0 $id; do sleep 0.1; done; " * 2 + "echo reaped >log"
     job = on_sqlite.enqueue("slow", command=script)
     container, first = start_container(on_sqlite, command)
     until(on_sqlite.read)

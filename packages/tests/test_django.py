@@ -59,6 +59,10 @@ def test_work_26_the_key_function_gets_default_arguments(on_sqlite):
     ids = shell(on_sqlite, f"[int(invoice.enqueue(*args, **kwargs).id) for args, kwargs in {calls}]")
     assert ids == [1, 1, 2, 2, 3]
 
+    # This task has no context, and takes any number of arguments.
+    ids = shell(on_sqlite, "[int(label.enqueue(*args).id) for args in ([], [7], [7, 'a', 'b', 'c'], [8])]")
+    assert ids == [4, 4, 4, 5]
+
 
 def test_work_26_django_refuses_a_constant_key(on_sqlite):
     for code in (

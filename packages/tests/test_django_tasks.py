@@ -5,6 +5,7 @@ import uuid
 from urllib.parse import urlsplit
 
 from conftest import until
+from esker.testing import Jobs
 from test_django import MANAGE
 
 SETTINGS = "--settings=studio.settings"
@@ -123,6 +124,30 @@ def test_work_13_a_django_workflow_retries_a_step_and_saves_its_error(on_sqlite)
     assert run_version(on_sqlite, "old", 2) == ["charge", "charge", "remind", "ship"]
     # The plain task in the same queue is still retried as a whole.
     assert sorted(outcomes(on_sqlite)) == [("checkout", "SUCCESSFUL"), ("divide", "FAILED")]
+
+
+def test_work_25_only_the_django_tasks_with_the_option_are_workflows(on_sqlite):
+    on_sqlite.app.migrate()
+    shell(on_sqlite, "stumbles.enqueue()\nplain_checkout.enqueue()")
+    assert run_version(on_sqlite, "declined", 0) == ["charge", "own exception"]
+    assert sorted(outcomes(on_sqlite)) == [("plain_checkout", "SUCCESSFUL"), ("stumbles", "SUCCESSFUL")]
+
+
+def test_work_26_flush_deletes_the_keys_of_each_queue_of_the_backend(on_sqlite):
+    # These settings give the site two queues. Django sends the signal of `flush` only if the site has tables.
+    on_sqlite.environment["CONCURRENCY"] = "0"
+    on_sqlite.run(*MANAGE, "migrate", check=True)
+
+    queues = [on_sqlite.app.queue(name, idempotency_key="key") for name in ("default", "mails", "foreign")]
+    for queue in queues:
+        on_sqlite.app.task(name=queue.name)(lambda: None)
+    with Jobs(on_sqlite.app) as jobs:
+        for queue in queues:
+            queue.enqueue()
+        assert jobs.run_ready() == 3
+
+    on_sqlite.run(*MANAGE, "flush", "--no-input", check=True)
+    assert [queue.enqueue().is_repeat for queue in queues] == [False, False, True]
 
 
 def test_work_25_a_django_task_that_is_no_workflow_refuses_strict_replay(on_sqlite):

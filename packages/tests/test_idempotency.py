@@ -1,4 +1,4 @@
-"""Idempotency keys in the packages and on the command line. The guide's example covers Node."""
+"""Idempotency keys in Python and on the command line. managing.test.mjs covers Node."""
 
 import json
 import sqlite3

@@ -29,7 +29,7 @@ def test_work_39_a_handle_says_whether_its_enqueue_was_a_repeat(world, key):
             assert first.id == repeat.id != other.id
         connection.commit()
 
-    assert queue.find(**{key: "a 1"}).id == first.id
+    assert queue.find(**{key: "a 1"}).id == asyncio.run(queue.afind(**{key: "a 1"})).id == first.id
     assert queue.find(**{key: "c"}) is None
     for keys in ({}, {"unique_key": "a", "idempotency_key": "a"}):
         with pytest.raises(esker.Error, match="either"):
@@ -92,6 +92,25 @@ def test_work_40_jobs_are_listed_by_state_in_pages_and_redriven(world):
         assert (fail.redrive_all(), len(fail.jobs("ready")), fail.jobs("dead")) == (2, 3, [])
 
 
+def test_work_40_a_page_has_1_to_1000_jobs(on_sqlite):
+    queue = on_sqlite.app.queue("q")
+    ids = queue.enqueue_many([{}] * 1001)
+
+    for jobs in (queue.jobs, lambda *args, **kwargs: asyncio.run(queue.ajobs(*args, **kwargs))):
+        assert [len(jobs("ready", **limit)) for limit in ({}, {"limit": 1}, {"limit": 1000})] == [100, 1, 1000]
+        assert [job.id for job in jobs("ready", after=ids[-2])] == ids[-1:]
+        assert jobs("dead") == []
+
+
+def test_work_40_all_dead_jobs_are_redriven_even_if_they_need_several_slices(on_sqlite):
+    task = on_sqlite.app.task(name="q", expires_after=60)(lambda: None)
+    with Jobs(on_sqlite.app) as jobs:
+        task.enqueue_many([{}] * 251)
+        jobs.advance(61)
+        jobs.run_ready()
+        assert (task.redrive_all(), task.jobs("dead")) == (251, [])
+
+
 def test_work_40_mistakes_are_refused(on_sqlite):
     queue = on_sqlite.app.queue("q")
     for limit in (0, 1001):
@@ -99,8 +118,12 @@ def test_work_40_mistakes_are_refused(on_sqlite):
             queue.jobs("ready", limit=limit)
     with pytest.raises(esker.Error, match="ready, scheduled, running or dead"):
         queue.jobs("pending")
-    with on_sqlite.connect() as connection, pytest.raises(TypeError, match="transaction"):
-        queue.using(connection).pause()
+    with on_sqlite.connect() as connection:
+        for change in ("pause", "resume", "redrive_all"):
+            with pytest.raises(TypeError, match="transaction"):
+                getattr(queue.using(connection), change)()
+            with pytest.raises(TypeError, match="transaction"):
+                asyncio.run(getattr(queue.using(connection), f"a{change}")())
 
 
 def test_work_40_each_call_has_an_asynchronous_form(on_sqlite):
@@ -189,11 +212,26 @@ def test_work_42_hooks_and_status_have_the_payload(world, caplog):
         jobs.run_ready()
         assert [job.status().payload for job in handles] == payloads
         assert "payload" not in asdict(handles[0].status())
+        assert "SECRET" not in repr([handles[0].status(), pay.jobs("dead")])
     assert [failure.payload for failure in failures] == payloads[:1]
+    assert "SECRET" not in repr([asdict(failures[0]), *map(vars, caplog.records)])
     assert "is dead" in caplog.text and "SECRET" not in caplog.text + repr(failures)
 
 
-@pytest.mark.parametrize("payload", ["{", "1" * 5000], ids=["malformed", "huge number"])
+def test_work_42_a_hook_gets_the_payload_of_a_job_that_has_died_without_a_run(on_sqlite):
+    failures = []
+    on_sqlite.app.on_error(failures.append)
+    task = on_sqlite.app.task(name="q", expires_after=60)(lambda user: None)
+    with Jobs(on_sqlite.app) as jobs:
+        task.enqueue("ada")
+        jobs.advance(61)
+        assert jobs.run_ready() == 0
+    assert [failure.payload for failure in failures] == [{"user": "ada"}]
+
+
+@pytest.mark.parametrize(
+    "payload", ["{", "1" * 5000, "[" * 50_000 + "]" * 50_000], ids=["malformed", "huge number", "too deep"]
+)
 def test_work_42_a_payload_that_python_cannot_read_hides_no_failure(on_sqlite, payload):
     failures = []
     on_sqlite.app.on_error(failures.append)

@@ -167,6 +167,26 @@ with second.lock("a"), default_task_backend.app().lock("b"):
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
 
+def test_work_64_the_process_of_a_store_serves_all_its_backends_and_ends_with_its_last_app(on_sqlite):
+    write_django_guide(on_sqlite)
+    with (on_sqlite.folder / "settings.py").open("a") as settings:
+        settings.write("\nDATABASES['other'] = DATABASES['default'] | {'NAME': 'other.db'}\n")
+    script = """
+from esker.django.backend import Backend
+
+first = Backend("first", {}).app()
+second = Backend("second", {}).app()
+other = Backend("other", {"OPTIONS": {"database": "other"}}).app()
+channel = first._channel()
+print(second._channel() is channel, other._channel() is channel)
+for app in (first, second):
+    app.close()
+    print(channel.is_open())
+"""
+    done = on_sqlite.run(sys.executable, "-m", "django", "shell", "--settings=settings", "-v0", "-c", script)
+    assert (done.returncode, done.stdout) == (0, "True False\nTrue\nFalse\n"), done.stderr
+
+
 def test_work_08_the_example_fulfils_an_order(on_sqlite, language):
     install(on_sqlite)
     example = ROOT / "examples" / language / ("orders.py" if language == "python" else "orders.mjs")

@@ -17,6 +17,7 @@ PM2_WRAPPER = """
 process.env.pm_exec_path = JSON.parse(process.env.pm2_env);
 delete process.env.pm2_env;
 process.stdout.write = (text) => require('node:fs').appendFileSync('output', text);
+process.stderr.write = (text) => require('node:fs').appendFileSync('errors', text);
 import(process.env.pm_exec_path);
 """
 
@@ -35,7 +36,7 @@ def helpers(world):
     return [process for process, line in world.processes().items() if "connect" in line]
 
 
-@pytest.mark.parametrize("place", ["server/chunks", "node_modules/esker/bin", f"{PNPM_FOLDER}/bin"])
+@pytest.mark.parametrize("place", ["server/chunks", "server/bin", "node_modules/esker/bin", f"{PNPM_FOLDER}/bin"])
 def test_work_33_a_bundle_that_is_not_the_main_script_finds_the_program(on_sqlite, place):
     app = on_sqlite.folder / "app"
     shutil.copytree(ROOT / "packages/node/dist/module", app / "server/chunks")
@@ -53,6 +54,25 @@ def test_work_33_a_bundle_that_is_not_the_main_script_finds_the_program(on_sqlit
     assert done.stdout.endswith("or set ESKER_PROGRAM\n1 Error: stacks work\n"), done.stderr
 
 
+@pytest.mark.parametrize(
+    ("place", "has_real_filename"),
+    [("app/server/chunks", True), ("app/node_modules/esker/bin", True), ("app/server/chunks", False), (".", False)],
+)
+def test_work_33_a_commonjs_bundle_finds_the_program(on_sqlite, place, has_real_filename):
+    bundle = on_sqlite.folder / "app/server/chunks"
+    shutil.copytree(ROOT / "packages/node/dist", bundle, ignore=shutil.ignore_patterns("module"))
+    (on_sqlite.folder / place).mkdir(parents=True, exist_ok=True)
+    if not has_real_filename:
+        # webpack can do this. The program may then be beside the main script too.
+        module = bundle / "find-program.js"
+        module.write_text(f"__dirname = '/', __filename = '/gone.js';{module.read_text()}")
+
+    (on_sqlite.folder / "launcher.mjs").write_text(LAUNCHER)
+    del on_sqlite.environment["ESKER_PROGRAM"]
+    done = on_sqlite.run("node", "launcher.mjs", PROGRAM, on_sqlite.folder / place)
+    assert done.stdout.endswith("or set ESKER_PROGRAM\n1 Error: stacks work\n"), done.stderr
+
+
 def test_work_34_modules_can_be_evaluated_again(on_sqlite):
     done = on_sqlite.run("node", APPS / "node-runs/reloading.test.mjs")
     assert done.returncode == 0, done.stdout + done.stderr
@@ -60,9 +80,11 @@ def test_work_34_modules_can_be_evaluated_again(on_sqlite):
 
 def test_work_35_a_worker_runs_the_apps_script_instead_of_pm2s_wrapper(on_sqlite):
     (on_sqlite.folder / "ProcessContainer.js").write_text(PM2_WRAPPER)
-    on_sqlite.start("node", "ProcessContainer.js", pm2_env=json.dumps(str(WORKER)))
-    on_sqlite.enqueue("prints")
+    on_sqlite.start("node", "--no-deprecation", "ProcessContainer.js", "{}", "last", pm2_env=json.dumps(str(WORKER)))
+    command = on_sqlite.enqueue("prints").result(MAX_WAIT)
+    assert command == ["--no-deprecation", str(WORKER), "{}", "last"]
     assert until(lambda: on_sqlite.read("output")) == ["printed"]
+    until(lambda: "warned" in on_sqlite.read("errors"))
 
 
 def test_work_36_listeners_and_locks_outlive_the_start_of_a_worker(on_sqlite):
@@ -70,6 +92,8 @@ def test_work_36_listeners_and_locks_outlive_the_start_of_a_worker(on_sqlite):
     on_sqlite.enqueue("prints").result(MAX_WAIT)
     on_sqlite.app.notify("prices")
     until(lambda: set(on_sqlite.read()) == {"parent", "worker"})
+    on_sqlite.app.publish("prices", 1)
+    until(lambda: len(on_sqlite.read("events")) == 2)
 
     assert len(helpers(on_sqlite)) == 2
     on_sqlite.enqueue("unlistens")
@@ -81,12 +105,13 @@ def test_work_36_listeners_and_locks_outlive_the_start_of_a_worker(on_sqlite):
     until(lambda: not on_sqlite.processes())
 
 
-def test_work_36_a_stop_signal_to_all_processes_is_not_an_error_for_listeners(on_sqlite):
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
+def test_work_36_a_stop_signal_to_all_processes_is_not_an_error_for_listeners(on_sqlite, number):
     worker = on_sqlite.start("node", WORKER)
     job = on_sqlite.enqueue("lingers")
     until(lambda: "lingering" in on_sqlite.read())
     for process in on_sqlite.processes():
-        os.kill(process, signal.SIGTERM)
+        os.kill(process, number)
     assert (worker.wait(MAX_WAIT), job.status().state) == (0, "done")
 
 
@@ -101,7 +126,7 @@ def test_work_36_a_listener_is_told_if_its_process_dies(on_sqlite):
 
 def test_work_37_a_stray_rejection_ends_the_process_by_default(on_sqlite):
     on_sqlite.start("node", WORKER)
-    with pytest.raises(esker.JobFailed):
+    with pytest.raises(esker.JobFailed, match="process ended"):
         on_sqlite.enqueue("strays", {"max_attempts": 1}).result(MAX_WAIT)
 
 
@@ -123,3 +148,14 @@ def test_work_38_a_logged_error_cannot_control_the_terminal(on_sqlite):
     assert not set(log) & set("\x1b\r\x9b\u202e")
     assert r"é\u{1b}[2J\u{d}\u{9b}\u{202e}" + "\n\tsecond line" in log
     assert text in job.status().last_error
+
+
+def test_work_38_each_control_character_and_direction_mark_is_escaped_in_the_log(on_sqlite):
+    codes = [*range(1, 0x20), *range(0x7F, 0xA0), 0x61C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A)]
+    controls = set(map(chr, codes)) - {"\t", "\n"}
+    on_sqlite.start("node", WORKER)
+    job = on_sqlite.enqueue("forges", {"max_attempts": 1}, text="".join(controls) + "end")
+    until(lambda: "end of the stack" in "".join(on_sqlite.read("stderr")))
+
+    assert controls.isdisjoint((on_sqlite.folder / "stderr").read_bytes().decode())
+    assert controls <= set(job.status().last_error)

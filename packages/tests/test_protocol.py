@@ -102,10 +102,35 @@ def test_work_59_pipes_and_sockets_need_no_threads_and_keep_their_flags(on_sqlit
     os.close(output)
 
 
+@pytest.mark.parametrize("is_log", [False, True])
+def test_work_59_the_input_keeps_its_own_flags_and_stays_blocking_if_it_is_the_log(on_sqlite, is_log):
+    requests, input = socket.socketpair()
+    answers, output = socket.socketpair()
+    input.setblocking(is_log)
+    command = [PROGRAM, "connect", "--store", on_sqlite.url]
+
+    with requests, input, answers, output, answers.makefile() as reader:
+        with subprocess.Popen(command, stdin=input, stdout=output, stderr=input if is_log else None):
+            requests.sendall(b'r1 {"newest_offset":{"stream":"s"}}\n')
+            answer = reader.readline()
+            while_running = [os.get_blocking(end.fileno()) for end in (input, output)]
+            requests.shutdown(socket.SHUT_WR)
+
+        assert (answer, while_running) == ('r1 {"ok":{"value":0}}\n', [is_log, is_log])
+        assert [os.get_blocking(end.fileno()) for end in (input, output)] == [is_log, True]
+
+
 def test_work_59_files_are_served(on_sqlite):
     (on_sqlite.folder / "requests").write_text('r1 {"publish":{"stream":"s","payload":1}}\n')
     on_sqlite.run("sh", "-c", '"$0" connect --store app.db <requests >answers', PROGRAM, check=True)
     assert on_sqlite.read("answers") == ['r1 {"ok":{"value":1}}']
+
+    # One side is a pipe.
+    script = (
+        'cat requests | "$0" connect --store app.db >answers; "$0" connect --store app.db <requests | cat >>answers'
+    )
+    on_sqlite.run("sh", "-c", script, PROGRAM, check=True)
+    assert on_sqlite.read("answers") == ['r1 {"ok":{"value":2}}', 'r1 {"ok":{"value":3}}']
 
 
 def test_cj_24_sql_has_the_state_and_the_result_of_a_job(world):

@@ -70,6 +70,31 @@ def test_work_25_strict_replay_stops_a_job_until_the_change_is_patched(world, es
     assert (old.status().state, new.status().state) == ("done", "done")
 
 
+def test_work_25_an_asynchronous_workflow_has_patches_and_retires_them(on_sqlite, esker_jobs):
+    version = "old"
+
+    @on_sqlite.app.workflow(strict_replay=True, keep_done=100 * DAY)
+    async def fulfil():
+        job = esker.async_job()
+        if version == "retired":
+            await job.retire_patch("v2")
+        name = "pay" if version == "retired" or (version == "patched" and await job.patched("v2")) else "charge"
+        await job.step(name, int)
+        await job.sleep("rest", DAY)
+        return name
+
+    jobs = esker_jobs(on_sqlite.app, on_sqlite.url)
+    results = []
+    for versions in [("old", "patched"), ("patched", "retired"), ("retired", "patched")]:
+        job = fulfil.enqueue()
+        for each in versions:
+            version = each
+            jobs.run_ready()
+            jobs.advance(DAY)
+        results.append(job.status().result)
+    assert results == ["charge", "pay", "pay"]
+
+
 def test_cp_21_a_retired_patch_can_be_rolled_back(on_sqlite, esker_jobs):
     shop = Shop(on_sqlite, esker_jobs, strict_replay=True)
     job = shop.task.enqueue()
@@ -111,3 +136,7 @@ def test_work_25_a_slow_branch_that_nothing_awaits_yet_is_no_change(on_sqlite, e
 def test_work_25_only_a_workflow_takes_strict_replay(on_sqlite):
     with pytest.raises(TypeError, match="app.workflow"):
         on_sqlite.app.task(name="plain", strict_replay=True)(lambda: None)
+
+    # Esker checks that too, for programs without a package.
+    with pytest.raises(esker.Error, match="is not a workflow"):
+        on_sqlite.app._channel().ask("run_ready", {"queues": [{"name": "plain", "strict_replay": True}]})

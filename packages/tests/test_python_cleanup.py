@@ -27,26 +27,36 @@ def change():
 """
 
 QUERYING_APP = """
-import os, concurrent.futures, esker, psycopg
+import os, concurrent.futures, esker, itertools, psycopg
 url = os.environ["DATABASE_URL"]
 app = esker.App(url)
 
-def query(job):
+ENDLESS = "DO $$ BEGIN RAISE NOTICE 'running'; PERFORM pg_sleep(3600); END $$"
+running = itertools.count(1)
+
+def query(job, queries=1):
     with psycopg.connect(url) as connection:
-        connection.add_notice_handler(lambda _: job.set_timeout(1))
-        connection.execute("DO $$ BEGIN RAISE NOTICE 'running'; PERFORM pg_sleep(3600); END $$")
+        connection.add_notice_handler(lambda _: next(running) == queries and job.set_timeout(0.3))
+        connection.execute(ENDLESS)
 
 @app.task
 def in_process():
     query(esker.job())
 
 @app.task
-def in_own_thread():
-    concurrent.futures.ThreadPoolExecutor().submit(query, esker.job()).result()
+def in_own_threads():
+    list(concurrent.futures.ThreadPoolExecutor().map(query, [esker.job()] * 2, [2, 2]))
 
 @app.task(pool="threads")
 def in_pool():
     query(esker.job())
+
+@app.task
+async def on_loop():
+    job = esker.async_job()
+    async with await psycopg.AsyncConnection.connect(url) as connection:
+        connection.add_notice_handler(lambda _: job.set_timeout(0.3))
+        await connection.execute(ENDLESS)
 """
 
 
@@ -79,10 +89,23 @@ def test_work_30_a_logged_traceback_has_no_control_characters(on_sqlite, esker_j
     assert caplog.records[0].exc_info[1].__cause__.args == (text,)
 
 
-@pytest.mark.parametrize(
-    "task",
-    ["in_process", *(pytest.param(each, marks=pytest.mark.full_matrix) for each in ("in_own_thread", "in_pool"))],
-)
+def test_work_30_each_control_character_is_escaped_except_tab_and_line_feed(on_sqlite, esker_jobs, caplog):
+    @on_sqlite.app.task
+    def parse(text):
+        raise ValueError(text)
+
+    codes = [*range(1, 0x20), *range(0x7F, 0xA0), *range(0x202A, 0x202F), *range(0x2066, 0x206A)]
+    controls = set(map(chr, codes))
+    jobs = esker_jobs(on_sqlite.app)
+    parse.enqueue("".join(sorted(controls)) + " ~\xa0")
+    jobs.run_ready()
+
+    logged = caplog.records[0].exc_text
+    assert controls & set(logged) == {"\t", "\n"}
+    assert "\\x08\t\n\\x0b" in logged and logged.endswith(" ~\xa0")
+
+
+@pytest.mark.parametrize("task", ["in_process", "in_own_threads", "in_pool", "on_loop"])
 def test_work_31_a_timeout_cancels_the_query_on_the_server(on_postgres, task):
     job = on_postgres.enqueue(task, {"max_attempts": 1})
     work(on_postgres, QUERYING_APP, f"--queue={task}")

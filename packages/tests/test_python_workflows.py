@@ -124,6 +124,51 @@ def test_work_13_running_steps_are_saved_and_a_redrive_retries_the_fatal_one(app
     assert (jobs.run_ready(), job.status().state, effects) == (1, "done", ["began", "ended"])
 
 
+@pytest.mark.parametrize("wrapper", [RuntimeError, esker.Fail])
+def test_work_13_a_redrive_retries_the_fatal_step_after_a_compensation_but_no_handled_one(app, jobs, wrapper):
+    effects, broken = [], {"card", "ship"}
+
+    def call(service):
+        effects.append(service)
+        if service in broken:
+            raise OSError(service)
+
+    @app.workflow(**KEPT)
+    def flow():
+        # The step's own `retry_on` leaves it one attempt.
+        job = esker.job().using(retry_on=KeyError)
+        with suppress(esker.StepError):
+            job.step("card", call, "card")
+        try:
+            job.step("ship", call, "ship")
+        except esker.StepError as error:
+            job.step("apologise", call, "apologise")
+            raise wrapper("cannot ship") from error
+
+    job = flow.enqueue()
+    assert (jobs.run_ready(), job.status().state, effects) == (1, "dead", ["card", "ship", "apologise"])
+
+    broken.clear()
+    job.redrive()
+    finish(jobs)
+    assert (job.status().state, effects[3:]) == ("done", ["ship"])
+
+
+def test_work_13_each_step_gives_a_workflow_its_attempts_back(app, jobs):
+    failures = ["second", "first"]
+
+    @app.workflow(max_attempts=2, **KEPT)
+    def flow():
+        for name in ("first", "second"):
+            esker.job().step(name, int)
+            if name in failures[-1:]:
+                raise OSError(failures.pop())
+
+    job = flow.enqueue()
+    finish(jobs)
+    assert job.status().state == "done"
+
+
 def test_work_13_a_later_attempt_saves_its_step_in_the_apps_transaction(app, jobs, on_sqlite):
     attempts = []
 
@@ -260,6 +305,7 @@ def test_work_15_only_work_that_is_cut_off_is_reported(app, jobs):
     ids = app.workflow(flow).enqueue_many({"way": way} for way in ways)
     assert jobs.run_ready() == 1 + len(ways)
     assert [(each.job_id, each.cause, each.dead) for each in failures] == [(ids[-1], "suspended", False)]
+    assert failures[0].payload == {"way": "endless"}
 
 
 def test_cp_15_a_run_that_a_redrive_covers_is_not_logged_and_its_error_is_freed(app, jobs, on_sqlite, caplog):

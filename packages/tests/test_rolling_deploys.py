@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 from contextlib import closing
+from datetime import UTC, datetime
 
 import esker
 import pytest
@@ -53,6 +54,8 @@ def test_work_27_an_old_django_worker_leaves_new_jobs_to_a_new_one(on_sqlite):
     assert [(job.status().state, job.status().attempts) for job in jobs] == [("pending", 0)] * 4
     reason = "unexpected keyword argument 'title'"
     assert re.fullmatch(f"{WAITING}.*Z: .*{reason}\nrefused from .*Z to .*Z", jobs[0].status().last_error)
+    end, first_refusal, _ = map(datetime.fromisoformat, re.findall(r"\S+Z\b", jobs[0].status().last_error))
+    assert (end - first_refusal).total_seconds() == 3600
     assert world.sql(f"SELECT name FROM esker_job_steps WHERE job_id = {jobs[0].id}") == []
     assert broken.status().state == "dead"
 
@@ -83,7 +86,9 @@ def test_work_27_the_wait_begins_at_the_first_refusal_and_ends_in_time(world, es
         return job.status().state, job.status().attempts, len(failures)
 
     assert after(86_400) == ("pending", 0, 0)
+    end = datetime.fromtimestamp(world.app._now + 600, UTC)
     assert after(599) == ("pending", 0, 0)
+    assert job.status().last_error.startswith(f"{WAITING}{end:%FT%TZ}: builtins.TypeError")
     assert after(1) == ("pending", 1, 1)
     assert after(60) == ("dead", 2, 2)
     assert isinstance(failures[1].error, TypeError)
@@ -110,6 +115,32 @@ def test_work_27_a_job_that_has_slept_waits_again_at_the_next_deploy(on_sqlite, 
     assert (jobs.run_ready(), job.status().state) == (1, "dead")
 
 
+def test_work_27_a_job_that_has_failed_for_another_reason_still_waits(on_sqlite, esker_jobs, as_in_a_worker):
+    app = on_sqlite.app
+    jobs = esker_jobs(app)
+    job = on_sqlite.enqueue("greet", title="Dr")
+
+    for function in (lambda title: 1 / 0, lambda: None):
+        app._tasks.clear()
+        app.task(name="greet")(function)
+        jobs.advance(3600)
+        assert (jobs.run_ready(), job.status().attempts) == (1, 1)
+    assert job.status().last_error.startswith(WAITING)
+
+
+def test_work_27_a_process_without_the_task_leaves_its_job_to_another(on_sqlite, esker_jobs, as_in_a_worker):
+    app, failures = on_sqlite.app, []
+    app.on_error(failures.append)
+    jobs = esker_jobs(app)
+
+    # The worker keeps its queues if a later process loads other code.
+    app.task(name="deploy")(lambda: app._tasks.pop("greet").name).enqueue()
+    job = app.task(name="greet")(lambda: None).enqueue()
+    jobs.run_ready()
+    assert (job.status().attempts, failures) == (0, [])
+    assert re.match(f"{WAITING}.*Z: this process has no task 'greet'", job.status().last_error)
+
+
 def test_work_27_only_arguments_that_do_not_fit_cause_a_wait(on_sqlite, esker_jobs, as_in_a_worker):
     def recursive(name, session=None):
         recursive()
@@ -127,6 +158,20 @@ def test_work_27_only_arguments_that_do_not_fit_cause_a_wait(on_sqlite, esker_jo
         assert [job.status().attempts for job in enqueued] == [0, 0, 1], number
 
 
+def test_work_27_an_error_of_a_decorator_causes_no_wait(on_sqlite, esker_jobs, as_in_a_worker):
+    def greet():
+        pass
+
+    @on_sqlite.app.task
+    @functools.wraps(greet)
+    def decorated(*args, **kwargs):
+        raise TypeError("a mistake in the decorator")
+
+    jobs = esker_jobs(on_sqlite.app)
+    job = decorated.enqueue()
+    assert (jobs.run_ready(), job.status().attempts) == (1, 1)
+
+
 def test_work_27_a_test_does_not_wait(on_sqlite, esker_jobs):
     on_sqlite.app.task(name="greet")(lambda: None)
     jobs = esker_jobs(on_sqlite.app)
@@ -142,9 +187,9 @@ def test_work_09_flush_removes_the_schedules_of_the_backend_s_queues(on_sqlite):
     assert [each["name"] for each in json.loads(on_sqlite.esker("schedule", "list", "--json"))] == ["to-foreign"]
 
 
-def start_app(world, **settings):
+def start_app(world, app="shop", **settings):
     """Declares a queue as a worker's start does, and returns the log."""
-    request = {"run_ready": {"app": "shop", "queues": [{"name": "mails", **settings}]}}
+    request = {"run_ready": {"app": app, "queues": [{"name": "mails", **settings}]}}
     command = [PROGRAM, "connect", "--store", world.url]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as program:
@@ -175,8 +220,24 @@ def test_work_32_the_command_and_the_worker_say_that_a_start_resets_a_limit(worl
     assert configure(world) == ""
 
 
+def test_work_32_a_start_warns_only_of_the_values_that_it_replaces_and_no_app_has_declared(on_sqlite):
+    def reset(log):
+        return re.findall(r"resets (\S+) to", log)
+
+    declared = {"concurrency": 5, "rate": [9, 60], "fair": False, "keep_done": 60, "keep_dead": 60}
+    operators = ["--rate=1/60s", "--fair", "--keep-done=1s", "--keep-dead=1s"]
+    on_sqlite.enqueue("mails", {"delay": 3600})
+    assert configure(on_sqlite, "--concurrency=5", *operators) == ""
+    replaced = reset(start_app(on_sqlite, **declared))
+    assert len(replaced) == len(operators) and "concurrency" not in replaced
+
+    assert reset(configure(on_sqlite, "--concurrency=1", "--rate=1/60s")) == ["concurrency", "rate"]
+    start_app(on_sqlite, **declared)
+    assert reset(start_app(on_sqlite, app="another", concurrency=6)) == []
+
+
 def test_work_32_the_dashboard_says_that_a_start_resets_a_limit(on_sqlite):
-    start_app(on_sqlite, concurrency=5)
+    start_app(on_sqlite, concurrency=5, rate=[9, 60])
     command = [PROGRAM, "dashboard", "--store", on_sqlite.url, "--listen=127.0.0.1:0"]
     on_sqlite.start("sh", "-c", 'exec "$@" >&2', "sh", *command)
     link = until(lambda: re.search(r"http://([^/]+)(\S+)", "\n".join(on_sqlite.read("stderr"))))
@@ -194,4 +255,4 @@ def test_work_32_the_dashboard_says_that_a_start_resets_a_limit(on_sqlite):
     assert "resets" not in page()
     form = b"action=configure&name=mails&concurrency=1&rate=&period=&keep_done=&keep_dead=&keep_journal="
     page(form=form)
-    assert "resets concurrency to 5" in page()
+    assert "resets concurrency to 5" in page() and "resets rate to 9/60s" in page()

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from itertools import islice
 
+import aiosqlite
 import asyncpg
 import esker
 import psycopg
@@ -37,7 +38,7 @@ def publish_bytes(world, stream, payload):
 
 @contextmanager
 def conversation(world):
-    """Yields a function that sends requests by their numbers, and one that returns the next tag and answer."""
+    """Yields a function that sends requests by their numbers, and one that returns the next tag and value or error."""
     ours, theirs = socket.socketpair()
     ours.settimeout(MAX_WAIT)
     with theirs:
@@ -49,7 +50,8 @@ def conversation(world):
 
     def receive():
         tag, answer = answers.readline().split(" ", 1)
-        return tag, json.loads(answer)["ok"]["value"]
+        [(kind, body)] = json.loads(answer).items()
+        return tag, body["value"] if kind == "ok" else body["text"]
 
     with ours, ours.makefile() as answers:
         yield send, receive
@@ -77,6 +79,30 @@ def test_work_50_a_subscription_starts_after_the_later_offset_and_follows(world)
 
     with pytest.raises(esker.Error, match="invalid"):
         next(app.subscribe(" "))
+
+
+def test_work_50_asynchronous_readers_start_after_the_later_offset_and_save_nothing(on_sqlite):
+    app = on_sqlite.app
+    app.publish_many("s", range(9))
+    app.save_offset("s", "c", 5)
+
+    async def main():
+        for consumer, after, first in [(None, 0, 1), ("c", 4, 6), ("c", 7, 8)]:
+            assert offsets(await app.aread("s", consumer, after=after, limit=1)) == [first]
+            async with app.asubscribe("s", consumer, after=after) as events:
+                assert (await anext(events)).offset == first
+            # The rest of the batch is dropped.
+            assert await anext(events, "closed") == "closed"
+
+    asyncio.run(asyncio.wait_for(main(), MAX_WAIT))
+    assert app.saved_offset("s", "c") == 5
+
+
+def test_work_50_closing_drops_the_rest_of_a_batch(on_sqlite):
+    on_sqlite.app.publish_many("s", [1, 2])
+    with on_sqlite.app.subscribe("s") as events:
+        next(events)
+    assert list(events) == []
 
 
 def test_work_50_closing_ends_a_wait_in_another_thread_and_dropping_ends_the_request(on_sqlite):
@@ -114,7 +140,7 @@ def test_work_51_asynchronous_readers_need_no_threads_and_can_be_cancelled(world
         async with app.alisten("news") as listener:
             assert not await listener.wait(0)
             await ready.wait()
-            return await listener.wait()
+            return [await listener.wait(), await listener.wait(0)]
 
     async def main():
         reads = [asyncio.create_task(app.aread("s", after=1, wait=MAX_WAIT)) for _ in range(100)]
@@ -129,9 +155,9 @@ def test_work_51_asynchronous_readers_need_no_threads_and_can_be_cancelled(world
         assert await closing == "closed"
         await app.apublish_many("s", ["second"])
         await app.anotify("news")
-        is_woken, *events = await others
+        wakes, *events = await others
         events += [event for [event] in await asyncio.gather(*reads)]
-        assert is_woken and [event.payload for event in events] == ["second"] * 199
+        assert wakes == [True, False] and [event.payload for event in events] == ["second"] * 199
 
     ready = asyncio.Barrier(102)
     asyncio.run(asyncio.wait_for(main(), MAX_WAIT))
@@ -156,6 +182,41 @@ def test_work_52_a_reader_gets_one_bounded_batch_for_each_more(on_sqlite):
         assert receive() == ("r2", None)
 
 
+def test_work_52_a_batch_ends_with_the_event_that_brings_it_to_64_kib(on_sqlite):
+    limit = 64 << 10
+    cases = [([limit], 1), ([limit - 1, 2], 2), ([100, limit - 100], 2), ([100, limit - 101, 2], 3)]
+    with conversation(on_sqlite) as (send, receive):
+        for number, (sizes, expected) in enumerate(cases):
+            # The quotes take two bytes.
+            on_sqlite.app.publish_many(f"s{number}", ["x" * (size - 2) for size in [*sizes, 2]])
+            send([number], "subscribe", stream=f"s{number}")
+            receive()
+            send([number], "more")
+            assert len(receive()[1]) == expected, sizes
+
+
+def test_work_52_python_asks_for_a_batch_only_when_it_has_no_event_left(on_sqlite, monkeypatch):
+    app, sent = on_sqlite.app, []
+    app.publish_many("s", [1, 2])
+    post = app._channel().post
+    monkeypatch.setattr(app._channel(), "post", lambda tag, message: [sent.append(message[0]), post(tag, message)])
+
+    events = app.subscribe("s")
+    assert (offsets(events, 2), sent) == ([1, 2], ["subscribe", "more"])
+    for _ in range(2):
+        with pytest.raises(TimeoutError):
+            events.receive(0)
+    assert sent == ["subscribe", "more", "more"]
+
+    async def read_two():
+        events = app.asubscribe("s")
+        sent.clear()
+        assert [(await anext(events)).offset for _ in range(2)] == [1, 2]
+        assert sent == ["subscribe", "more"]
+
+    asyncio.run(read_two())
+
+
 def test_work_52_subscriptions_do_not_count_as_open_requests(on_sqlite):
     readers = range(1, 10_002)
     with conversation(on_sqlite) as (send, receive):
@@ -163,6 +224,15 @@ def test_work_52_subscriptions_do_not_count_as_open_requests(on_sqlite):
         assert {receive()[1] for _ in readers} == {0}
         send([0], "publish", stream="s", payload=1)
         assert receive() == ("r0", 1)
+
+        # Other requests still have their whole limit, which does not apply to a further subscription.
+        listeners = range(20_000, 30_000)
+        send(listeners, "listen", channel="news")
+        assert {receive()[1] for _ in listeners} == {True}
+        send([30_000], "newest_offset", stream="s")
+        assert receive() == ("r30000", "10000 requests are open")
+        send([30_001], "subscribe", stream="s")
+        assert receive() == ("r30001", 0)
 
 
 def test_work_53_a_payload_that_cannot_be_decoded_arrives_as_bytes_and_hides_no_other(world):
@@ -191,6 +261,24 @@ def test_work_54_a_reader_continues_without_a_gap_after_its_process_has_ended(on
         assert next(events).offset == offset
 
 
+def test_work_54_an_asynchronous_reader_continues_after_its_last_event_whatever_its_consumer_has_saved(on_sqlite):
+    app = on_sqlite.app
+    app.publish_many("s", [1, 2])
+
+    async def main():
+        events = app.asubscribe("s", "c")
+        assert [(await anext(events)).offset for _ in range(2)] == [1, 2]
+        app.close()
+        with pytest.raises(esker.Error, match="has ended"):
+            await anext(events)
+
+        app.publish_many("s", [3, 4])
+        app.save_offset("s", "c", 3)
+        assert (await anext(events)).offset == 3
+
+    asyncio.run(asyncio.wait_for(main(), MAX_WAIT))
+
+
 def test_work_54_a_subscription_survives_an_outage_of_the_database(on_postgres):
     app = on_postgres.app
     app.publish("s", 1)
@@ -209,8 +297,9 @@ def test_work_54_a_subscription_survives_an_outage_of_the_database(on_postgres):
         connection.commit()
         with pytest.raises(esker.Error):
             app.read("s")
+        # Several reads fail meanwhile.
         with pytest.raises(TimeoutError):
-            events.receive(0.1)
+            events.receive(1.5)
         admin.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS true")
     assert events.receive(MAX_WAIT).offset == 2
 
@@ -282,6 +371,40 @@ def test_work_55_events_of_a_transaction_commit_with_it_and_wake_readers(world):
     assert [(event.offset, event.payload) for event in islice(events, 3)] == [(2, 1), (3, 2), (4, 3)]
 
 
+def test_work_55_each_call_keeps_its_key_and_leaves_the_stream_unlocked_until_the_commit(world):
+    app = world.app
+    app.migrate()
+    expected = [(0, None)] * world.is_postgres + [(number, f"k{number}") for number in range(1, 5)]
+
+    def overtake(stream):
+        """SQLite has one writer, so only on PostgreSQL can another publisher come first."""
+        if world.is_postgres:
+            app.publish(stream, 0)
+
+    async def main():
+        if world.is_postgres:
+            connection = await psycopg.AsyncConnection.connect(world.url)
+        else:
+            connection = await aiosqlite.connect(world.url)
+        await app.apublish_at_commit("async", 1, key="k1", connection=connection)
+        await app.apublish_many_at_commit("async", [2, 3], keys=["k2", "k3"], connection=connection)
+        overtake("async")
+        await app.apublish("async", 4, key="k4", connection=connection)
+        await connection.commit()
+        await connection.close()
+
+    asyncio.run(main())
+    with world.connect() as connection:
+        app.publish_at_commit("sync", 1, key="k1", connection=connection)
+        app.publish_many_at_commit("sync", [2, 3], keys=["k2", "k3"], connection=connection)
+        overtake("sync")
+        app.publish("sync", 4, key="k4", connection=connection)
+        connection.commit()
+
+    for stream in ("sync", "async"):
+        assert [(event.payload, event.key) for event in app.read(stream)] == expected, stream
+
+
 def test_work_55_publishing_at_commit_cannot_deadlock_with_a_row_of_the_app(on_postgres):
     app = on_postgres.app
     app.migrate()
@@ -334,3 +457,27 @@ def test_work_56_offsets_can_be_read_and_moved_and_events_deleted(world):
         ]
 
     assert asyncio.run(main()) == [10, 0, 10, 0, 1, True, 0]
+
+
+def test_work_56_the_asynchronous_forms_move_a_consumer_and_delete_events(on_sqlite):
+    app = on_sqlite.app
+    app.publish_many("s", range(9))
+
+    async def main():
+        with pytest.raises(esker.Error, match="no consumer"):
+            await app.aseek("s", "a", 8)
+        assert not await app.adelete_consumer("s", "a")
+
+        assert (await app.aseek("s", "a", 8, new=True), await app.arewind("s", "a")) == (0, 8)
+        # A consumer at offset 0 exists too.
+        assert await app.aseek("s", "a", 3) == 0
+        assert (await app.askip("s", "a", 5), await app.askip("s", "a", 4)) == (False, True)
+        assert (await app.asaved_offset("s", "a"), await app.anewest_offset("s")) == (4, 9)
+        assert (await app.atrim("s", 1), await app.atrim_consumed("s"), await app.adelete_stream("s")) == (1, 3, 5)
+
+    asyncio.run(main())
+
+
+def test_work_56_a_trim_deletes_more_events_than_fit_into_one_slice(on_sqlite):
+    on_sqlite.app.publish_many("s", range(5002))
+    assert (on_sqlite.app.trim("s", 5001), offsets(on_sqlite.app.read("s"))) == (5001, [5002])

@@ -2,11 +2,16 @@
 
 import asyncio
 import json
+import os
+import re
 import signal
 import sys
+import time
+from types import SimpleNamespace
 
 import pytest
 from conftest import APPS, MAX_WAIT, until
+from esker import _processes
 from esker.testing import Jobs
 
 STALL = "all slots of this worker"
@@ -31,8 +36,8 @@ def test_work_43_an_event_in_sentry_has_the_context_of_its_job_alone(on_sqlite, 
         [("overlaps", "ada"), ("overlaps", "bob")],
         [("hangs", "cy")],
         [("blocks", "dee")],
-        [("blocks", None)],
         [("crashes", None)],
+        [("blocks", None)],
     ]
 
     expected = []
@@ -43,7 +48,8 @@ def test_work_43_an_event_in_sentry_has_the_context_of_its_job_alone(on_sqlite, 
                 "esker.job_id": str(on_sqlite.enqueue(queue, {"max_attempts": 1}, user=user).id),
             }
             tags |= ({user: "yes"} if user else {}) | ({"app": "shop"} if setup == "tagged" else {})
-            expected.append({"user": user and {"id": user}, "tags": tags})
+            # The logger and a hook each make an event, and so does a run that has a user.
+            expected += [{"user": user and {"id": user}, "tags": tags}] * (3 if user else 2)
         events = entries(on_sqlite, "events", len(expected))
     assert sorted(events, key=lambda event: event["tags"]["esker.job_id"]) == expected
 
@@ -52,6 +58,7 @@ def test_work_42_the_hook_of_another_process_gets_the_payload_after_a_crash(on_s
     on_sqlite.enqueue("crashes", {"max_attempts": 1}, user="ada")
     work(on_sqlite, language, "crashes")
     assert entries(on_sqlite, "failures", 1) == [["crash", {"user": "ada"}]]
+    assert not re.search(r"\bada\b", "".join(on_sqlite.read("stderr")))
 
 
 @pytest.mark.parametrize(("prefix", "slots"), [("", 2), ("blocking_", 1)])
@@ -87,6 +94,33 @@ def test_work_45_a_timeout_stops_a_shell_before_its_next_command(on_sqlite, lang
     [[cause, _]] = entries(on_sqlite, "failures", 1)
     until(lambda: all(line[0] not in ("sleep", "/bin/sh") for line in on_sqlite.processes().values()))
     assert (cause, on_sqlite.read(), worker.poll()) == ("timeout", ["a"], None)
+
+
+def test_work_45_python_stops_each_generation_of_subprocesses_before_the_next(monkeypatch):
+    """subprocesses.test.mjs has the same for Node."""
+    me, recent = 100, sys.maxsize
+    table = [
+        _processes.Process(id=11, parent=12, group=13, start_tick=recent),
+        _processes.Process(id=12, parent=13, group=me, start_tick=recent),
+        # This child has its own session, and the next process is an orphan.
+        _processes.Process(id=13, parent=me, group=13, start_tick=recent),
+        _processes.Process(id=14, parent=1, group=me, start_tick=recent),
+        # These are older than the run, or not the task's.
+        _processes.Process(id=15, parent=me, group=me, start_tick=0),
+        _processes.Process(id=16, parent=1, group=16, start_tick=recent),
+    ]
+    signals = []
+    system = SimpleNamespace(getpid=lambda: me, sysconf=os.sysconf, kill=lambda *call: signals.append(call))
+    monkeypatch.setattr(_processes, "os", system)
+    monkeypatch.setattr(_processes, "_others", lambda: table)
+
+    _processes.kill(_processes.freeze_started_since(time.monotonic()))
+    assert signals == [(id, number) for number in (signal.SIGSTOP, signal.SIGKILL) for id in (13, 14, 12, 11)]
+
+
+def test_work_45_node_stops_each_generation_of_subprocesses_before_the_next(on_sqlite):
+    done = on_sqlite.run("node", APPS / "node-runs/subprocesses.test.mjs")
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 HOOKS = """
@@ -127,14 +161,19 @@ async def use_pool():
     log(f"task {loops == [asyncio.get_running_loop()]}")
     return os.getpid()
 
+@app.task(max_attempts=1, timeout=0.1)
+def hangs():
+    log("hangs")
+    threading.Event().wait()
+
 if __name__ == "__main__":
-    app.work()
+    app.work("--processes=1", f"--queue={os.environ['QUEUE']}")
 """
 
 
-def work_with_hooks(world, **variables):
+def work_with_hooks(world, queue="use_pool", **variables):
     (world.folder / "hooks.py").write_text(HOOKS)
-    return world.start(sys.executable, "hooks.py", **variables)
+    return world.start(sys.executable, "hooks.py", QUEUE=queue, **variables)
 
 
 def test_work_41_each_process_calls_the_hooks_around_its_jobs_on_their_event_loop(on_sqlite):
@@ -149,6 +188,17 @@ def test_work_41_each_process_calls_the_hooks_around_its_jobs_on_their_event_loo
     assert on_sqlite.read("stderr").count("ValueError: cannot stop") == 2
 
 
+def test_work_41_a_process_that_is_replaced_after_a_timeout_calls_its_stop_hooks(on_sqlite):
+    on_sqlite.enqueue("hangs", {"max_attempts": 1})
+    work_with_hooks(on_sqlite, "hangs")
+    first = until(on_sqlite.read)[0].split()[0]
+    until(lambda: int(first) not in on_sqlite.processes())
+    assert [line for line in on_sqlite.read() if line.startswith(f"{first} ")][-2:] == [
+        f"{first} fails",
+        f"{first} close True",
+    ]
+
+
 def test_work_41_a_failed_start_hook_keeps_the_worker_from_starting(on_sqlite):
     job = on_sqlite.enqueue("use_pool")
     assert work_with_hooks(on_sqlite, FAILS="1").wait(MAX_WAIT) == 1
@@ -159,9 +209,12 @@ def test_work_41_a_failed_start_hook_keeps_the_worker_from_starting(on_sqlite):
 def test_work_41_a_stop_hook_that_hangs_is_cut_off_and_logged(on_sqlite):
     worker = work_with_hooks(on_sqlite, HANGS="1")
     on_sqlite.enqueue("use_pool").result(MAX_WAIT)
+    stopped_at = time.monotonic()
     worker.terminate()
     assert worker.wait(MAX_WAIT) == 0
-    assert any("before its stop hooks have finished" in line for line in on_sqlite.read("stderr"))
+    # A busy machine can only make this longer.
+    assert time.monotonic() - stopped_at >= 3
+    assert any("before its stop hooks have finished; they have 3 s" in line for line in on_sqlite.read("stderr"))
 
 
 def test_work_41_a_test_calls_the_hooks_around_its_jobs(on_sqlite):
@@ -184,3 +237,5 @@ def test_work_41_a_test_calls_the_hooks_around_its_jobs(on_sqlite):
     with Jobs(app) as jobs:
         task.enqueue()
         asyncio.run(run(jobs))
+        jobs.run_ready()
+    assert [name for name, _ in calls[3:]] == ["start", "stop"]

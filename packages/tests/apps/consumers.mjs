@@ -50,6 +50,9 @@ app.consumer('events', 'shared', async (batch) => {
   await batch.save();
 }, { timeout: Number(timeout) });
 
+app.consumer('events', 'second_blocking', (batch) => batch.save(), { blocking: true });
+app.consumer('events', 'second_shared', (batch) => batch.save());
+
 app.task('occupies', () => (log('jobs', 'occupies'), sleep(600_000)), { blocking: true });
 
 app.task('lasts', async () => {
@@ -69,7 +72,11 @@ app.outbox('webhooks', ({ name: delivery }, job) => {
   if (delivery === 'a1' && job.attempt === 1) throw new Retry('unreachable', { delay: 1 });
 });
 
-app.use((job, next) => (log('runs', job.queue), next()));
+app.use((job, next) => {
+  log('runs', job.queue);
+  log('processes', [job.queue, process.pid]);
+  return next();
+});
 app.onError(({ consumer = null, queue, jobId, attempt, cause, error }) => log('failures', [consumer, queue, jobId, attempt, cause, error instanceof RangeError]));
 
 await (process.env.IN_PROCESS ? app.start({ queues: queues.split(' ') }) : app.work({ processes: 1, queues: queues.split(' ') }));

@@ -72,6 +72,16 @@ def threaded(batch):
     batch.save()
 
 
+@app.consumer("events", "second_blocking")
+def second_blocking(batch):
+    batch.save()
+
+
+@app.consumer("events", "second_shared")
+async def second_shared(batch):
+    await batch.asave()
+
+
 @app.task
 def occupies():
     log("jobs", "occupies")
@@ -97,6 +107,7 @@ def deliver(name):
 @app.middleware
 def note(job):
     log("runs", job.queue)
+    log("processes", [job.queue, os.getpid()])
     yield
 
 

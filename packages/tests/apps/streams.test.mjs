@@ -2,8 +2,9 @@
 import assert from 'node:assert/strict';
 import { getEventListeners } from 'node:events';
 import { after, test } from 'node:test';
+import { Channel } from '../../node/dist/channel.js';
 import { App, EskerError } from '../../node/dist/index.js';
-import { require, url } from './node-runs/support.mjs';
+import { require, testApp, url } from './node-runs/support.mjs';
 
 const isPostgres = url.startsWith('postgres');
 const app = new App(url);
@@ -27,7 +28,20 @@ test('a subscription starts after the later offset, follows, and continues in a 
   const events = app.subscribe('follow', { consumer: 'c', after: 4 });
   assert.deepEqual([...(await take(events, 1)), ...(await take(events, 594))], offsets.slice(5));
   assert.deepEqual(await Promise.all([take(events, 1), app.publish('follow', 1)]), [[601], 601]);
+  assert.equal(await app.savedOffset('follow', 'c'), 5);
   await assert.rejects(take(app.subscribe(' '), 1), /invalid/);
+});
+
+test('WORK-52 a loop asks for a batch only when it has no event left', async (context) => {
+  await app.publishMany('lazy', Array(257).fill(0));
+  const { mock } = context.mock.method(Channel.prototype, 'post');
+  const iterator = app.subscribe('lazy')[Symbol.asyncIterator]();
+
+  for (let taken = 0; taken < 256; taken++) await iterator.next();
+  assert.equal(mock.callCount(), 1);
+  await iterator.next();
+  assert.equal(mock.callCount(), 2);
+  await iterator.return();
 });
 
 test('a signal or `close` ends a loop, whether it waits or not', async () => {
@@ -56,6 +70,66 @@ test('a loop fails when its process ends, and the next one has no gap', async ()
   await Promise.all([assert.rejects(iterator.next(), EskerError), app.close()]);
   await app.publish('resumed', 2);
   assert.deepEqual(await take(events, 1), [2]);
+});
+
+test("WORK-54 the next loop continues after the last event, and does not read its consumer's offset again", async () => {
+  await app.publish('moved', 1);
+  const events = app.subscribe('moved', { consumer: 'c' });
+  assert.deepEqual(await take(events, 1), [1]);
+
+  await app.publishMany('moved', [2, 3]);
+  await app.saveOffset('moved', 'c', 2);
+  assert.deepEqual(await take(events, 1), [2]);
+});
+
+test('WORK-55 PostgreSQL appends the events only at the commit', async () => {
+  await exec('BEGIN');
+  await app.publishAtCommitIn(database, 'late', 1);
+  await app.publishManyAtCommitIn(database, 'late', [2], { keys: ['k'] });
+  if (isPostgres) await app.publish('late', 0);
+  await exec('COMMIT');
+
+  const events = (await app.read('late')).map(({ payload, key }) => [payload, key]);
+  assert.deepEqual(events, [...(isPostgres ? [[0, null]] : []), [1, null], [2, 'k']]);
+});
+
+test('WORK-60 a test runs a consumer inside the middleware', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const seen = [];
+  app.use((job, next) => (seen.push(job.queue), next()));
+  app.consumer('tested', 'counter', (batch) => (seen.push([batch.savedOffset, batch.events.length]), batch.save()), { batchSize: 2 });
+
+  await app.publishMany('tested', [1, 2, 3]);
+  assert.equal(await jobs.runReady(), 2);
+  assert.deepEqual(seen, ['counter@tested', [0, 2], 'counter@tested', [2, 1]]);
+  assert.equal(await app.savedOffset('tested', 'counter'), 3);
+});
+
+test('WORK-61 a failed batch is logged and reported with its consumer and its first offset', async (context) => {
+  const { app, jobs, logged, failures } = await testApp(context);
+  const error = new RangeError('on purpose');
+  app.consumer('failing', 'counter', () => Promise.reject(error));
+  await app.publishMany('failing', [1, 2, 3]);
+  await app.saveOffset('failing', 'counter', 1);
+
+  await jobs.runReady();
+  const common = { consumer: 'counter', queue: 'counter@failing', jobId: 2, maxAttempts: 0, dead: false, cause: 'handler', error };
+  assert.deepEqual(failures, [1, 2].map((attempt) => ({ ...common, attempt })));
+  const entry = (events, attempt) => ['warn', `the consumer counter@failing has failed at ${events}, in attempt ${attempt}:`];
+  assert.deepEqual(logged.map(({ level, message }) => [level, message]), [entry('events 2 to 3', 1), entry('event 2', 2)]);
+});
+
+test('WORK-62 a save by itself fails if the consumer has moved', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const saves = [];
+  app.consumer('sought', 'counter', async (batch) => {
+    if (batch.savedOffset === 0) await app.seek('sought', 'counter', 1, { new: true });
+    saves.push([batch.savedOffset, await batch.save().then(() => 'saved', (error) => error.name)]);
+  });
+
+  await app.publishMany('sought', [1, 2]);
+  await jobs.runReady();
+  assert.deepEqual(saves, [[0, 'EskerError'], [1, 'saved']]);
 });
 
 test('a payload that is not JSON is a buffer', async () => {
@@ -92,6 +166,7 @@ test('offsets can be read and moved, and events deleted', async () => {
   for (const wrong of [2, { afer: 2 }, { after: NaN }, { after: '2' }]) assert.throws(() => app.subscribe('admin', wrong), TypeError);
   assert.deepEqual([await app.seek('admin', 'a', 3, { new: true }), await app.rewind('admin', 'a'), await app.skip('admin', 'a', 1)], [0, 3, true]);
   assert.deepEqual([await app.seek('admin', 'a', 5), await app.seek('admin', 'b', 2, { new: true }), await app.savedOffset('admin', 'a')], [1, 0, 5]);
+  assert.deepEqual([await app.skip('admin', 'a', 7), await app.deleteConsumer('admin', 'unknown')], [false, false]);
   assert.deepEqual([await app.trimConsumed('admin'), await app.trim('admin', 4)], [2, 2]);
   assert.deepEqual(await take(app.subscribe('admin', { consumer: 'b' }), 2, 'missed'), [2, undefined]);
   assert.deepEqual([await app.deleteConsumer('admin', 'b'), await app.newestOffset('admin'), await app.deleteStream('admin')], [true, 9, 5]);

@@ -21,10 +21,16 @@ Sentry?.init({
 });
 if (process.env.SENTRY === 'tagged') Sentry.setTag('app', 'shop');
 
-const app = new App(process.env.DATABASE_URL, { sentry: Sentry });
+// A dead job makes one event in the logger, and one in a hook.
+const logger = { warn: console.warn, error: (message, error) => [console.error(message, error), Sentry?.captureMessage(message)] };
+const app = new App(process.env.DATABASE_URL, { sentry: Sentry, logger });
 const ONCE = { maxAttempts: 1, keepDone: 60 };
 app.onError(({ dead, error }) => dead && Sentry?.captureException(error));
-app.onError(({ cause, payload }) => log('failures', [cause, payload]));
+app.onError(({ cause, payload }) => {
+  Sentry?.setTag('hook', 'must not reach another job');
+  log('failures', [cause, payload]);
+});
+if (process.env.SENTRY === 'tagged') app.use((_, next) => Sentry.withIsolationScope(Sentry.getIsolationScope().clone(), next));
 
 const second = gate();
 let started = 0;
@@ -36,6 +42,7 @@ function bothHaveStarted() {
 function identify(user) {
   Sentry.setUser({ id: user });
   Sentry.setTag(user, 'yes');
+  Sentry.captureMessage(`inside the run of ${user}`);
 }
 
 app.task('overlaps', async ({ user }) => {
@@ -56,7 +63,10 @@ app.task('crashes', () => process.exit(3), ONCE);
 const child = app.task('child', () => 1, ONCE);
 app.task('parent', async () => {
   await bothHaveStarted();
-  return (await child.enqueue()).result();
+  const job = await child.enqueue();
+  // The end of a second wait for the same job does not end the first.
+  const [result] = await Promise.all([job.result(), job.result({ signal: AbortSignal.timeout(10) }).catch(String)]);
+  return result;
 }, ONCE);
 app.task('patient_parent', async (_, job) => {
   await bothHaveStarted();

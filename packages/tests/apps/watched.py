@@ -33,6 +33,13 @@ if "SENTRY" in os.environ:
     sentry_sdk.init(transport=ToFile(), integrations=integrations, auto_enabling_integrations=False)
     if os.environ["SENTRY"] == "tagged":
         sentry_sdk.set_tag("app", "shop")
+        app.middleware(lambda _: sentry_sdk.isolation_scope())
+
+    # A dead job makes one event in the logger, and one in this hook.
+    @app.on_error
+    def capture(failure):
+        sentry_sdk.capture_message(f"a hook for job {failure.job_id}")
+        sentry_sdk.set_tag("hook", "must not reach another job")
 
 
 @app.on_error
@@ -42,7 +49,8 @@ def note(failure):
 
 def identify(user):
     sentry_sdk.set_user({"id": user})
-    sentry_sdk.set_tag(user, "yes")
+    sentry_sdk.get_current_scope().set_tag(user, "yes")
+    sentry_sdk.capture_message(f"inside the run of {user}")
 
 
 @once
@@ -78,7 +86,10 @@ async def child():
 @once
 async def parent():
     await both_have_started.wait()
-    return await (await child.aenqueue()).aresult()
+    job = await child.aenqueue()
+    # The end of a second wait for the same job does not end the first.
+    result, _ = await asyncio.gather(job.aresult(), job.aresult(timeout=0.01), return_exceptions=True)
+    return result
 
 
 @once

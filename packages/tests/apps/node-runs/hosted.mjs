@@ -13,8 +13,18 @@ const prices = new EventEmitter().on('change', () => log(app.isWorker ? 'worker'
 const listener = await app.listen('prices', (error) => prices.emit(error ? 'error' : 'change', error));
 process.on('unhandledRejection', (error) => log(error.message));
 
-app.task('prints', () => console.log('printed'), KEPT);
-app.task('unlistens', () => listener.close(), KEPT);
+// A subscription counts as a listener. An error of this loop is an unhandled rejection.
+const subscription = app.subscribe('prices');
+void (async () => {
+  for await (const { offset } of subscription) appendFileSync('events', `${offset}\n`);
+})();
+
+app.task('prints', () => {
+  console.log('printed');
+  console.error('warned');
+  return [...process.execArgv, ...process.argv.slice(1)];
+}, KEPT);
+app.task('unlistens', () => [listener, subscription].forEach((each) => each.close()), KEPT);
 app.task('lingers', async (_, job) => {
   log('lingering');
   await once(job.stopping, 'abort');
@@ -28,6 +38,9 @@ app.task('strays', async () => {
 }, KEPT);
 app.task('quotes', ({ text }) => {
   throw Object.assign(new Error(`${text}\n\tsecond line`, { cause: text }), { name: text });
+});
+app.task('forges', ({ text }) => {
+  throw Object.assign(new Error('forged'), { stack: `Error: forged\n    at ${text} of the stack` });
 });
 
 const work = () => app.work(JSON.parse(process.argv[2] ?? '{}'));

@@ -1,8 +1,24 @@
 // An app finds, lists, pauses, redrives and schedules its own jobs. test_managing.py runs this.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
+import { inspect } from 'node:util';
 import { App, Fail } from '../../../node/dist/index.js';
-import { KEPT, connect, testApp } from './support.mjs';
+import { KEPT, connect, testApp, url } from './support.mjs';
+
+test('WORK-26: a repeat has the result of the first job, until its key has expired', async (context) => {
+  const { app, jobs } = await testApp(context);
+  const charge = app.task('charge', (amount) => amount, KEPT);
+  const options = { idempotencyKey: 'order 7', idempotencyTtl: 600 };
+  await charge.enqueue(1, options);
+  await jobs.runReady();
+
+  await jobs.advance(599);
+  const repeat = await charge.enqueue(2, options);
+  assert.deepEqual([repeat.isRepeat, (await repeat.status()).result], [true, 1]);
+  await jobs.advance(1);
+  assert.equal((await charge.enqueue(3, options)).isRepeat, false);
+});
 
 test('WORK-39: a handle says whether its enqueue was a repeat, and a key finds its job', async (context) => {
   const { app } = await testApp(context);
@@ -19,6 +35,9 @@ test('WORK-39: a handle says whether its enqueue was a repeat, and a key finds i
       assert.equal(await queue.find({ [key]: 'unknown' }), null);
     }
   }
+  const withOwnKey = app.queue('keyed', { uniqueKey: 'direct' });
+  assert.deepEqual([(await withOwnKey.enqueue({})).isRepeat, (await withOwnKey.enqueueIn(connection, {})).isRepeat], [true, true]);
+
   await assert.rejects(queue.find({}), /either/);
   await assert.rejects(queue.find('key'), /uniqueKey/);
 });
@@ -40,7 +59,12 @@ test('WORK-40: jobs are listed by state in pages, paused and redriven', async (c
   assert.equal(await jobs.runReady(), 3);
   assert.deepEqual((await fail.jobs('dead')).map(({ attempts, lastError }) => [attempts, lastError]), Array(3).fill([1, 'no']));
   assert.deepEqual([await fail.job(ids[0]).redrive(), await later.redrive(), await fail.redriveAll()], [true, false, 2]);
-  await assert.rejects(fail.jobs('ready', { limit: 1001 }), /from 1 to 1000/);
+  for (const limit of [0, 1001]) await assert.rejects(fail.jobs('ready', { limit }), /from 1 to 1000/);
+
+  const many = app.queue('many');
+  await many.enqueueMany(Array(101).fill(0));
+  const lengths = await Promise.all([undefined, 1, 1000].map(async (limit) => (await many.jobs('ready', { limit })).length));
+  assert.deepEqual(lengths, [100, 1, 101]);
 });
 
 test('CD-08: a schedule from run time outlives the declarations of its app', async (context) => {
@@ -66,13 +90,25 @@ test('WORK-42: hooks and `status` have the payload, and the log does not', async
   const log = (...entry) => logged.push(entry);
   const app = new App(process.env.DATABASE_URL, { logger: { transports: [], warn: log, error: log } });
   context.after(() => app.close());
-  const payloads = [];
-  app.onError(({ payload }) => payloads.push(payload));
+  const failures = [];
+  app.onError((failure) => failures.push(failure));
   const pay = app.task('pay', () => Promise.reject(new Fail('no')), KEPT);
 
   const jobs = await app.test();
   const job = await pay.enqueue({ card: 'SECRET' });
   await jobs.runReady();
-  assert.deepEqual([...payloads, (await job.status()).payload], Array(2).fill({ card: 'SECRET' }));
+  assert.deepEqual([...failures, await job.status()].map(({ payload }) => payload), Array(2).fill({ card: 'SECRET' }));
   assert.ok(logged.length === 1 && !JSON.stringify([logged, await job.status()]).includes('SECRET'));
+  assert.doesNotMatch(inspect([failures, await job.status()], { depth: null }), /SECRET/);
+});
+
+test('WORK-42: a payload that is not JSON is null', async (context) => {
+  const { app, jobs, failures } = await testApp(context);
+  const task = app.task('malformed', assert.fail);
+  const id = execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'queue', 'enqueue', 'malformed', '{']);
+  await jobs.advance(3600);
+  await jobs.runReady();
+
+  const seen = [...failures, await task.job(Number(id)).status(), ...(await task.jobs('dead'))];
+  assert.deepEqual(seen.map(({ payload }) => payload), [null, null, null]);
 });

@@ -15,9 +15,9 @@ function loadCopy(variables) {
   return require('./dist/index.js');
 }
 
-function newApp(context, variables, options) {
+function newApp(context, variables, { store = url, ...options } = {}) {
   const { App } = loadCopy(variables);
-  const app = new App(url, options);
+  const app = new App(store, options);
   context.after(() => app.close());
   return app;
 }
@@ -36,6 +36,8 @@ for (const [name, variables, hotReload, processes, replacesTasks] of [
     const define = () => app.task('mail', String);
     const mail = define();
     assert.throws(define, /two tasks have the name mail/);
+    app.consumer('orders', 'sales', String);
+    assert.throws(() => app.consumer('orders', 'sales', String), /two tasks have the name sales@orders/);
 
     await mail.enqueue();
     await newApp(context, variables, { hotReload }).queue('mail').enqueue();
@@ -66,9 +68,50 @@ test('a worker runs the newest code, and replaces only its earlier version', asy
   assert.equal((await failure).dead, true);
 });
 
+test('a reload stops each worker with the same store, app and selection that has one of its tasks', async (context) => {
+  const stopped = [];
+  const start = async (label, tasks, appOptions, startOptions) => {
+    const app = newApp(context, PLAIN, { hotReload: true, ...appOptions });
+    for (const name of tasks) app.task(name, String);
+    const worker = await app.start(startOptions);
+    const { stop } = worker;
+    context.after(stop);
+    worker.stop = () => stop().then(() => stopped.push(label));
+  };
+  await start('first', ['a']);
+  await start('second', ['b', 'removed']);
+
+  await start('another store', ['a'], { store: 'another.db' });
+  await start('another app', ['a'], { name: 'another' });
+  await start('a selection', ['a'], {}, { queues: ['a'] });
+  await start('an exclusion', ['a', 'c'], {}, { excludeQueues: ['c'] });
+  await start('no reloading', ['a'], { hotReload: false });
+  assert.deepEqual(stopped, []);
+
+  await start('merged', ['added', 'a', 'b']);
+  assert.deepEqual(stopped.splice(0).sort(), ['first', 'second']);
+  await start('edited', ['a']);
+  assert.deepEqual(stopped, ['merged']);
+});
+
+test('the apps of another store, and tests, do not share the process', async (context) => {
+  const app = newApp(context, NEXT_DEV);
+  await app.publish('orders', 1);
+  assert.equal(await newApp(context, NEXT_DEV, { store: 'empty.db' }).newestOffset('orders'), 0);
+
+  // The shared process has no manual clock.
+  await newApp(context, NEXT_DEV).test();
+});
+
 test('errors keep their classes across copies', () => {
   const first = loadCopy(PLAIN);
   const second = loadCopy(PLAIN);
+  const names = ['JobFailed', 'Fail', 'Retry', 'Snooze', 'Interrupted', 'StepError'];
+  for (const name of names) {
+    const error = Object.create(first[name].prototype);
+    assert.deepEqual(names.filter((other) => error instanceof second[other]), [name]);
+  }
+
   class Declined extends first.Fail {}
   assert.ok(new first.JobFailed() instanceof second.EskerError);
   assert.ok(new Declined() instanceof second.Fail && new Declined() instanceof Declined);

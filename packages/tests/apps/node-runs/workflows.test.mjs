@@ -99,6 +99,42 @@ test('WORK-13 an escaping error kills the job once its running steps are saved, 
   assert.deepEqual([await outcome(handle), effects], ['repaired', ['broken', 'apologise', 'slow', 'broken']]);
 });
 
+test('WORK-13 a redrive retries the step that is the cause of a `Fail`, but no handled one', async (context) => {
+  const { app, runDays } = await testApp(context);
+  const effects = [];
+  let isBroken = true;
+  const call = (service) => () => effects.push(service) && isBroken && Promise.reject(new Fail(service));
+  const handle = await app.workflow('compensates', async (_, job) => {
+    await job.step('card', call('card')).catch(() => undefined);
+    try {
+      return await job.step('ship', call('ship'));
+    } catch (cause) {
+      await job.step('apologise', () => effects.push('apologise'));
+      throw new Fail('cannot ship', { cause });
+    }
+  }, KEPT).enqueue();
+  await runDays(1);
+
+  isBroken = false;
+  assert.ok(await handle.redrive());
+  await runDays(1);
+  assert.deepEqual([await outcome(handle), effects], [false, ['card', 'ship', 'apologise', 'ship']]);
+});
+
+test('WORK-13 each step gives a workflow its attempts back', async (context) => {
+  const { app, runDays } = await testApp(context);
+  const failures = ['first', 'second'];
+  const handle = await app.workflow('stumbles', async (_, job) => {
+    for (const name of ['first', 'second']) {
+      await job.step(name, () => 0);
+      if (failures[0] === name) throw new Error(failures.shift());
+    }
+    return 'finished';
+  }, { ...KEPT, maxAttempts: 2 }).enqueue();
+  await runDays(3);
+  assert.equal(await outcome(handle), 'finished');
+});
+
 test('WORK-13 a step whose result is not JSON does not lead into the fallback', async (context) => {
   const { app, jobs } = await testApp(context);
   const handle = await app.workflow('bigint', (_, job) => job.step('card', () => 1n).catch(() => 'wallet'), KEPT).enqueue();
@@ -225,6 +261,7 @@ for (const kind of ['task', 'workflow']) {
       const [failure, ...others] = failures.splice(0);
       assert.deepEqual([failure.cause, failure.dead, others, logged.pop().level], ['suspended', false, [], 'error']);
       assert.match(failure.error.message, new RegExp(`the handler (${activity}|kept running)`));
+      assert.deepEqual([failure.payload, Object.keys(failure).includes('payload')], [activity, false]);
     }
   });
 }
@@ -279,6 +316,24 @@ test('WORK-25 a patch applies to the jobs that have not passed it, and old code 
   hasPatch = true;
   await runDays(1);
   assert.equal(await outcome(recent), 'pay');
+});
+
+test('WORK-25 without strict replay, a renamed step runs and leaves a warning', async (context) => {
+  const { app, runDays } = await testApp(context);
+  let name = 'charge';
+  const handle = await app.workflow('lenient', async (_, job) => {
+    const result = await job.step(name, () => name);
+    await job.sleep('rest', DAY);
+    return result;
+  }, { ...KEPT, timeout: 8 }).enqueue();
+  await runDays(1);
+
+  // The replay waits for the missing step, but only for a part of the timeout.
+  name = 'pay';
+  await runDays(2);
+  const shown = execFileSync(process.env.ESKER_PROGRAM, ['--store', url, 'queue', 'show', 'lenient', `${handle.id}`, '--json']);
+  assert.equal(await outcome(handle), 'pay');
+  assert.match(JSON.parse(shown).replay_warnings.join(), /"pay".*"charge"/);
 });
 
 test('CP-21 a job inside a patched step survives the removal of its retired patch', async (context) => {

@@ -29,6 +29,12 @@ def invoice(context, order=7, /, language="en", *, copy=False):
 
 
 @task
+@options(idempotency_key_from=lambda order, *notes, copy: f"label {order} {copy}")
+def label(order=7, *notes, copy=False):
+    return order
+
+
+@task
 async def count():
     return await esker.async_job().step("count", Group.objects.acount)
 

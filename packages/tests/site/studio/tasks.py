@@ -133,3 +133,22 @@ async def lenient_checkout():
     await job.step(first_step(job), charge)
     await job.sleep("rest", 3600)
     await job.step("ship", log, "log", "ship")
+
+
+@task
+def plain_checkout():
+    try:
+        esker.job().step("charge", charge)
+    except OSError:
+        log("log", "own exception")
+
+
+@task
+@options(workflow=True, max_attempts=2)
+def stumbles():
+    """Fails once after each of its steps."""
+    for name in ("first", "second"):
+        is_new = not esker.job().saved(name)
+        esker.job().step(name, lambda: True)
+        if is_new:
+            raise esker.Retry("at once", delay=0)
