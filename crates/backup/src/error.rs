@@ -10,6 +10,7 @@ use esker_support::format::bytes;
 
 pub type Result<T, E = BackupError> = std::result::Result<T, E>;
 
+/// A backup or a restore has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("cannot use {}", .0.display())]

@@ -1,4 +1,8 @@
 //! Internal to Esker. Makes, verifies and restores the backups of a SQLite store, with its uploaded files.
+//!
+//! - `schedule.rs`: the backups that a running relay makes, and their line in the health report.
+//! - `restore.rs` prepares a backup in a temporary copy, and `staging.rs` swaps that copy with the store.
+//! - `uploads.rs` copies the uploaded files along with their store.
 #![doc(hidden)]
 
 mod error;
@@ -23,17 +27,25 @@ async fn open_events(file: &Path) -> Result<SqliteStore> {
         cached_bytes: 0,
         ..Options::default()
     };
+
     let opened = tokio::task::spawn_blocking(move || SqliteStore::open(&file, options, settings)).await;
     Ok(opened.map_err(std::io::Error::from)??)
 }
 
-/// Returns `true` if every event of a backup has its bytes.
-pub async fn is_intact(file: &Path) -> Result<bool> {
-    let store = open_events(file).await?;
-    let mut tail = LogTail::new(&store as &dyn EventStore, None);
+/// Reads every event, because a store knows only of the damaged events that it has read since it was opened.
+async fn read_all_events(store: &dyn EventStore) -> Result<()> {
+    let mut tail = LogTail::new(store, None);
     while !tail.is_at_end() {
         tail.read().await?;
     }
+    Ok(())
+}
+
+/// Returns `true` if no event of a backup is damaged.
+pub async fn is_intact(file: &Path) -> Result<bool> {
+    let store = open_events(file).await?;
+
+    read_all_events(&store).await?;
     let is_intact = store.damaged().await?.is_empty();
     store.close().await;
     Ok(is_intact)

@@ -1,4 +1,14 @@
-//! Brings back a backup, without undoing bans and deletions (RELAY-104, 105).
+//! Restores a backup without undoing later bans and deletions (RELAY-104, 105).
+//!
+//! A restore copies the backup to the store's disk, verifies the copy, and *carries over* the decisions that the
+//! previous store has recorded since the backup: it repeats them in the copy. Only then does the copy replace the
+//! store (`staging.rs`).
+//!
+//! # Invariants
+//!
+//! - The backup itself is never changed, and the previous store is kept under another name.
+//! - Nothing is replaced while another process has the store open, or in a dry run.
+//! - A previous store that cannot be read does not prevent the restore. The report gives the reason.
 
 use std::{
     path::{Path, PathBuf},
@@ -31,6 +41,7 @@ use crate::{
 pub struct Restorer {
     /// The store's file. Temporary copies are made beside it.
     pub file: PathBuf,
+    /// The options of the database handle, of the event store, and of its SQLite engine.
     pub database: Options,
     pub events: esker_events_api::Options,
     pub rows: esker_events_sqlite::Settings,
@@ -49,19 +60,22 @@ pub struct RestoreMode {
     pub is_dry_run: bool,
 }
 
-/// Another state of the store, which a restore only reads, or the temporary copy of a dry run.
+/// An open store that a restore or a merge reads from, such as a backup or the previous store. A dry run also writes
+/// to one, which is then a temporary copy.
 pub struct SourceStore {
     pub relay: Relay,
-    /// The file of an older version is upgraded in a copy.
+    /// Keeps the temporary copy, if the store is one. A file of an older version is upgraded in such a copy.
     _copy: Option<StagedCopy>,
 }
 
+/// The outcome of a restore, for the operator.
 #[derive(Default)]
 pub struct RestoreReport {
-    /// The events of the restored store, if the restore has replaced one that has any.
+    /// The number of events in the restored store. `None` for a job database, which has no event tables.
     pub events: Option<u64>,
     /// The new name of the previous store.
     pub aside: Option<PathBuf>,
+    /// The previous store's decisions that were repeated in the restored one.
     pub carried: Option<Carried>,
     /// The reason why the previous store's decisions were not all carried over.
     pub unreadable: Option<BackupError>,
@@ -94,7 +108,8 @@ impl RestoreReport {
         }
     }
 
-    /// Makes the restored store ready for clients. A store for which that fails is still worth having.
+    /// Checks the restored store's access rules and its lists of rooms. A failure is only reported, because the store
+    /// is still worth having.
     pub async fn finish(&mut self, restored: &Relay) {
         match finish_restore(restored).await {
             Ok(missing) => self.missing_access = missing,
@@ -111,10 +126,13 @@ impl Restorer {
         if !self.mode.is_dry_run {
             self.ensure_unused()?;
         }
+
         let unchanged = |error| BackupError::Unchanged(Box::new(error));
         let staged = self.stage(backup, options).await.map_err(unchanged)?;
-        staged.follow(&self.file)?;
+        staged.inherit_note(&self.file)?;
         let mut report = self.prepare(&staged.file, backup).await.map_err(unchanged)?;
+
+        // A process may have opened the store while the copy was prepared.
         if !self.mode.is_dry_run {
             self.ensure_unused()?;
             report.aside = staged.swap(&self.file)?;
@@ -128,6 +146,8 @@ impl Restorer {
             Ok(database) => return Ok(self.relay(coordination(&database), database)?.into()),
             Err(error) => error,
         };
+
+        // A store with only events gets empty coordination in memory. Other missing or old tables need a copy to migrate.
         match (error, open_read_only(path, options, &[EVENTS])) {
             (Error::NoTables(_), Ok(database)) => {
                 Ok(self.relay(esker_coord::open("memory:").await?, database)?.into())
@@ -145,6 +165,7 @@ impl Restorer {
     /// Opens a temporary copy of a store on another engine, which is only read.
     pub async fn copy_of_relay(&self, relay: &Relay) -> Result<SourceStore> {
         let target = self.open_copy(StagedCopy::empty(&self.file)?)?;
+
         let stores = |relay: &Relay| (Arc::clone(&relay.0), relay.1.clone());
         let mut copy = copy_store(stores(relay), stores(&target.relay), CopySource::Backup(0), false).await?;
         while !copy.copy_events().await? {}
@@ -160,6 +181,7 @@ impl Restorer {
         })
     }
 
+    /// Copies a backup to the store's disk. Fails if the backup has no tables of a store.
     async fn stage(&self, backup: &Path, options: &Options) -> Result<StagedCopy> {
         let copy = StagedCopy::copy(backup, &self.file, options.clone()).await?;
         let is_store = self.has_tables(&copy.file, EVENTS) || self.has_tables(&copy.file, COORDINATION);
@@ -169,23 +191,9 @@ impl Restorer {
     /// Makes the copy of a backup ready to become the store.
     async fn prepare(&self, copy: &Path, backup: &Path) -> Result<RestoreReport> {
         if !self.has_tables(copy, EVENTS) {
-            let store = coordination(&Database::open(copy, self.database.clone(), &[COORDINATION])?);
-            let rotated = rotate_sessions(&store).await;
-            store.close().await;
-            rotated?;
-            let mut report = RestoreReport::default();
-            if matches!(
-                open_read_only(&self.file, &self.database, &[EVENTS]),
-                Ok(_) | Err(Error::OldTables { .. })
-            ) {
-                report
-                    .problems
-                    .push("the backup is a job database, but the previous store was a relay's".into());
-            } else {
-                report.has_only_jobs = !self.file.exists() || matches!(self.has_settings().await, Ok(false));
-            }
-            return Ok(report);
+            return self.prepare_job_database(copy).await;
         }
+
         let database = Database::open(copy, self.database.clone(), &[COORDINATION, EVENTS])?;
         let restored = self.relay(coordination(&database), database)?;
         let report = self.prepare_relay(&restored, backup).await;
@@ -193,15 +201,39 @@ impl Restorer {
         report
     }
 
+    /// Prepares a copy that has no events, and so carries nothing over.
+    async fn prepare_job_database(&self, copy: &Path) -> Result<RestoreReport> {
+        let store = coordination(&Database::open(copy, self.database.clone(), &[COORDINATION])?);
+        let rotated = rotate_sessions(&store).await;
+        store.close().await;
+        rotated?;
+
+        let mut report = RestoreReport::default();
+        let had_events = matches!(
+            open_read_only(&self.file, &self.database, &[EVENTS]),
+            Ok(_) | Err(Error::OldTables { .. })
+        );
+        if had_events {
+            let problem = "the backup is a job database, but the previous store was a relay's";
+            report.problems.push(problem.into());
+        } else {
+            report.has_only_jobs = !self.file.exists() || matches!(self.has_settings().await, Ok(false));
+        }
+        Ok(report)
+    }
+
+    /// Verifies the copy, carries over the previous store's decisions, and brings back the uploaded files.
     async fn prepare_relay(&self, restored: &Relay, backup: &Path) -> Result<RestoreReport> {
         let Relay(events, coordination, _) = restored;
         let mut report = RestoreReport::default();
         report.problems.extend(verify(&**events).await?);
+
         if self.file.exists() {
             let previous = self.open_source(&self.file, &self.database).await;
             report.carry_over(previous, restored, self.mode).await;
         }
         report.finish(restored).await;
+
         if let Some((folder, user)) = &self.media {
             let sources = [media_folder(backup)];
             let transfer = if self.mode.is_dry_run {
@@ -212,6 +244,7 @@ impl Restorer {
             let files = mirror(&**events, &sources, folder, *user, transfer).await?;
             report.problems.extend(files.problem());
         }
+
         events.check_writable().await?;
         report.events = Some(events.stats().await?.events);
         rotate_sessions(coordination).await?;
@@ -249,15 +282,16 @@ fn open_read_only(path: &Path, options: &Options, schemas: &[Schema]) -> Result<
     Database::open(path, options, schemas)
 }
 
-/// The reads of a restore have no time limit.
+/// The coordination store in a database, with no time limit for its reads.
 fn coordination(database: &Database) -> Store {
     Store::new(SqliteEngine::on(database.clone(), Clock::system(), Duration::MAX))
 }
 
-/// Repairs what follows from the events, and returns the other problems.
+/// Repairs the data that is derived from the events, such as indexes, and returns the remaining problems. Fails if the
+/// file itself is damaged.
 async fn verify(store: &dyn EventStore) -> Result<Vec<String>> {
     let mut findings = Vec::new();
-    let mut note = |report| match report {
+    let mut collect = |report| match report {
         CheckReport::Found(finding) if !finding.is_mended => findings.push(finding),
         _ => {}
     };
@@ -265,7 +299,8 @@ async fn verify(store: &dyn EventStore) -> Result<Vec<String>> {
         repair: true,
         signatures: false,
     };
-    store.check(check, &mut note).await?;
+    store.check(check, &mut collect).await?;
+
     if let Some(finding) = findings.iter().find(|finding| finding.part == Part::File) {
         return Err(BackupError::Damaged(finding.text.clone()));
     }

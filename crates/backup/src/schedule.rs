@@ -1,7 +1,14 @@
 //! The backups that a running relay makes of its SQLite store (RELAY-106).
 //!
-//! They are numbered, so that a wrong clock cannot make a good one look like the oldest. Each name has the id of its store, so that
-//! the backups of an empty store cannot replace those of a lost one.
+//! A backup is named `STORE-NUMBER-DATE-ID.db`, as in `esker-000012-2026-12-29-1a2b3c4d.db`. The folder is the only
+//! record: each round lists it to find out whether a backup is due, and which ones to remove.
+//!
+//! # Invariants
+//!
+//! - Backups are ordered by their number, so a wrong clock cannot make a good one look like the oldest.
+//! - Only backups with this store's id are removed, so those of an empty store cannot replace those of a lost one.
+//! - A backup gets its final name after its events are verified and its uploaded files are in place.
+//! - A damaged backup does not count towards the number that is kept, so it never pushes out an intact one.
 
 mod foreign;
 mod repairs;
@@ -41,17 +48,23 @@ use crate::{
 /// The name of the line in the health report.
 pub const CHECK: &str = "backup";
 
-/// The end of a name until the events are verified, and that of a backup with damaged ones.
+/// The suffix of a backup's name until its events are verified.
 const UNVERIFIED: &str = ".unverified";
+/// The suffix of a backup whose events are all intact.
+const INTACT: &str = ".db";
+/// The suffix of a backup that has damaged events.
 const DAMAGED: &str = "-damaged.db";
 
-/// The longest pause between two looks at the clock, and before another attempt.
+/// The longest pause between two checks whether a backup is due.
 const POLL_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The longest pause after a backup that has failed while it was copied or verified.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The free space that a backup must leave, unless half the size of the store is more.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 
+/// Where and how often a relay backs up its store.
 pub struct BackupSchedule {
     pub folder: PathBuf,
     pub interval: Duration,
@@ -61,11 +74,12 @@ pub struct BackupSchedule {
     pub media: Option<PathBuf>,
 }
 
+/// The state that the backup task, `repairs.rs` and the health report share.
 struct BackupService {
     schedule: BackupSchedule,
     /// The beginning of each name.
     prefix: String,
-    /// The part of a name that tells the store, once it is read.
+    /// The store's id as it appears in the names, once it is read.
     id: OnceLock<String>,
     /// The reason why the last attempt has failed.
     failure: Mutex<Option<String>>,
@@ -83,8 +97,8 @@ struct BackupFile {
     store_id: String,
     /// False if its name has the id of another store.
     is_own: bool,
-    /// The rest of the name.
-    end: String,
+    /// The part of the name after the id, such as [`INTACT`].
+    suffix: String,
     path: PathBuf,
     made: SystemTime,
 }
@@ -98,6 +112,7 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Returns `true` if a backup of `size` bytes leaves the store enough space to grow.
 fn has_free_space(free: u64, size: u64) -> bool {
     free.saturating_sub(size) >= MIN_FREE_BYTES.max(size / 2)
 }
@@ -115,6 +130,7 @@ impl BackupSchedule {
             lacks_files: AtomicBool::default(),
             repaired_after: AtomicU64::default(),
         });
+
         let builder = builder.service(repairs::service(Arc::clone(&backups)));
         let reported = Arc::clone(&backups);
         let service = Service::on_leader("backups", move |node| {
@@ -125,6 +141,7 @@ impl BackupSchedule {
 }
 
 impl BackupService {
+    /// All files in the folder that are named like this store's backups, including unfinished ones.
     fn files(&self) -> io::Result<Vec<BackupFile>> {
         let parse = |file: fs::DirEntry| {
             let name = file.file_name().into_string().ok()?;
@@ -132,30 +149,32 @@ impl BackupService {
                 .strip_prefix(&self.prefix)?
                 .split_once('-')
                 .filter(|(number, _)| number.len() >= 6)?;
-            let (id, end) = rest.get("2026-12-29-".len()..)?.split_at_checked(8)?;
+            let (id, suffix) = rest.get("2026-12-29-".len()..)?.split_at_checked(8)?;
             Some(BackupFile {
                 number: number.parse().ok()?,
                 is_own: self.id.get().is_none_or(|own| own == id),
                 store_id: id.to_owned(),
-                end: end.to_owned(),
+                suffix: suffix.to_owned(),
                 path: file.path(),
                 made: fs::metadata(file.path()).ok()?.modified().ok()?,
             })
         };
+
         match fs::read_dir(&self.schedule.folder) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             files => files?.filter_map(|file| file.map(parse).transpose()).collect(),
         }
     }
 
-    /// The newest first.
+    /// The finished backups, newest first. That includes those of other stores with the same file name.
     fn list(&self) -> io::Result<Vec<BackupFile>> {
         let mut backups = self.files()?;
-        backups.retain(|file| file.end == ".db" || file.end == DAMAGED);
+        backups.retain(|file| file.suffix == INTACT || file.suffix == DAMAGED);
         backups.sort_unstable_by_key(|backup| std::cmp::Reverse(backup.number));
         Ok(backups)
     }
 
+    /// Makes backups when they are due, and keeps the state of the health report up to date.
     async fn run(
         self: Arc<Self>,
         node: Arc<Node>,
@@ -168,11 +187,13 @@ impl BackupService {
                 tracing::error!(error, "no backup was made");
             }
             *self.failure.lock() = failure;
+
             let backups = self.list().unwrap_or_default();
             let foreign = ForeignBackup::choose(backups, &**node.store()).await;
             *self.foreign.lock() = foreign;
+
             let retry = match &done {
-                // These fail before anything is copied.
+                // These fail before anything is copied, so another attempt costs little.
                 Err(BackupError::Folder(..) | BackupError::NoRoom { .. }) => POLL_INTERVAL,
                 _ => RETRY_INTERVAL,
             };
@@ -180,17 +201,19 @@ impl BackupService {
         }
     }
 
-    /// Returns the pause until the next call.
+    /// Makes a backup if the newest one is older than the interval. Returns the pause until the next call.
     async fn back_up_if_due(&self, database: &Database) -> Result<Duration> {
         let failed = |error| BackupError::Folder(self.schedule.folder.clone(), error);
         let id = store_id(database).await?;
         let id = self.id.get_or_init(|| format!("{id:08x}"));
+
         let newest = self.remove_old().map_err(failed)?;
-        // One that is dated ahead shows that the clock was wrong.
+        // A backup that is dated in the future has no age. The clock was wrong then, so a new backup is due.
         let age = newest.as_ref().and_then(|newest| newest.made.elapsed().ok());
         if let Some(left) = age.and_then(|age| self.schedule.interval.checked_sub(age)) {
             return Ok(left.min(POLL_INTERVAL));
         }
+
         create_private_folder(&self.schedule.folder).map_err(failed)?;
         flush_name(&self.schedule.folder)?;
         let free = disk(&self.schedule.folder)?.free;
@@ -198,25 +221,26 @@ impl BackupService {
         if !has_free_space(free, size) {
             return Err(BackupError::NoRoom { size, free });
         }
+
         let number = self.list()?.first().map_or(1, |newest| newest.number + 1);
         let today = time(Clock::system().now());
-        let named = |end: &str| {
+        let named = |suffix: &str| {
             self.schedule
                 .folder
-                .join(format!("{}{number:06}-{today:.10}-{id}{end}", self.prefix))
+                .join(format!("{}{number:06}-{today:.10}-{id}{suffix}", self.prefix))
         };
+
         // The copy stops when this future is dropped.
         let running = Arc::new(());
         let is_running = Arc::downgrade(&running);
         database
             .back_up(&named(UNVERIFIED), move |_| is_running.strong_count() > 0)
             .await?;
-        let file = named(if is_intact(&named(UNVERIFIED)).await? {
-            ".db"
-        } else {
-            DAMAGED
-        });
-        // On another disk, the files that the last backup has need no further space.
+        let is_intact = is_intact(&named(UNVERIFIED)).await?;
+        let file = named(if is_intact { INTACT } else { DAMAGED });
+
+        // The last backup is a further source of uploaded files. If the backups are on another disk than the store,
+        // its files can be hard-linked, and need no further space.
         let earlier = newest
             .filter(|_| self.schedule.media.is_some())
             .map(|newest| media_folder(&newest.path));
@@ -230,6 +254,8 @@ impl BackupService {
                 "the backup lacks some uploaded files; unless they were deleted just now, run `esker check`"
             );
         }
+
+        // The backup gets its name last, so a finished backup always has its files.
         if unverified.exists() {
             remove(&media_folder(&file))?;
             fs::rename(unverified, media_folder(&file))?;
@@ -237,23 +263,26 @@ impl BackupService {
         fs::rename(named(UNVERIFIED), &file)?;
         flush_name(&file)?;
         tracing::info!(file = %file.display(), "made a backup");
+
         self.remove_old().map_err(failed)?;
         Ok(self.schedule.interval.min(POLL_INTERVAL))
     }
 
-    /// Removes unfinished backups and those beyond the number, and returns the newest. A damaged one replaces no intact one.
+    /// Removes unfinished backups, intact ones beyond the number to keep, and damaged ones other than the newest.
+    /// Returns this store's newest backup.
     fn remove_old(&self) -> io::Result<Option<BackupFile>> {
         for file in self.files()? {
-            if file.end.starts_with(UNVERIFIED) {
+            if file.suffix.starts_with(UNVERIFIED) {
                 remove(&file.path)?;
             }
         }
+
         let mut backups = self.list()?;
         let mut intact = 0;
         backups.retain(|backup| backup.is_own);
         for (index, backup) in backups.iter().enumerate() {
-            intact += usize::from(backup.end != DAMAGED);
-            if intact > self.schedule.keep || backup.end == DAMAGED && index > 0 {
+            intact += usize::from(backup.suffix != DAMAGED);
+            if intact > self.schedule.keep || backup.suffix == DAMAGED && index > 0 {
                 remove(&media_folder(&backup.path))?;
                 remove(&backup.path)?;
             }
@@ -261,6 +290,7 @@ impl BackupService {
         Ok(backups.into_iter().next())
     }
 
+    /// The line of the health report.
     fn check(&self) -> Finding {
         let newest = self
             .list()
@@ -275,24 +305,28 @@ impl BackupService {
             "the last one is {} old",
             duration(age.unwrap_or_default().as_secs().cast_signed())
         );
+
         let finding = match (self.failure.lock().as_ref(), &newest) {
             (Some(failure), _) => Level::Problem
                 .of(CHECK, format!("none was made: {}", failure.replace('\n', " ")))
                 .remedy("see that `backup.folder` has free space and belongs to the relay's user, or run `esker check` for damage; the relay tries again within an hour"),
-            (None, Some(newest)) if newest.end == DAMAGED && newest.number != self.repaired_after.load(Relaxed) => {
+            (None, Some(newest)) if newest.suffix == DAMAGED && newest.number != self.repaired_after.load(Relaxed) => {
                 Level::Problem.of(CHECK, "the last one has damaged events, so the older ones are kept").remedy("run `esker check`")
             }
             (None, Some(_)) if self.lacks_files.load(Relaxed) => Level::Warning
                 .of(CHECK, "the last one lacks some uploaded files")
                 .remedy("run `esker check`; this warning ends when the store lacks no file"),
             (None, Some(_)) if age > Some(self.schedule.interval + RETRY_INTERVAL) => Level::Warning.of(CHECK, found).remedy("the relay's log names the cause"),
-            (None, Some(newest)) if newest.end == DAMAGED => Level::Ok.of(CHECK, format!("{found}, and has damage that was repaired since; the older ones are kept")),
+            (None, Some(newest)) if newest.suffix == DAMAGED => Level::Ok.of(CHECK, format!("{found}, and has damage that was repaired since; the older ones are kept")),
             (None, Some(_)) => Level::Ok.of(CHECK, found),
             (None, None) => Level::Ok.of(CHECK, "the first one is being made"),
         };
+
+        // The warning about another store's backup replaces any finding but a problem.
         let finding = foreign
             .filter(|_| finding.status != Level::Problem)
             .unwrap_or(finding);
+
         let made = newest.and_then(|newest| newest.made.duration_since(SystemTime::UNIX_EPOCH).ok());
         finding.gauge(
             "esker_backup_timestamp_seconds",

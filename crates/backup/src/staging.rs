@@ -1,4 +1,12 @@
-//! The files of a restore. The backup is prepared in a copy, so the store is either the present or the restored one.
+//! The temporary copy in which a restore prepares a backup, and its swap with the store.
+//!
+//! The copy is on the store's disk, so that a rename can put it in place.
+//!
+//! # Invariants
+//!
+//! - The copy is flushed before it gets the store's name.
+//! - The present store and its write-ahead log have their new names on the disk before anything is removed.
+//! - The present store's log is gone before the copy gets its name, so SQLite never applies that log to the copy.
 
 use std::{
     fs::{self, File},
@@ -22,7 +30,7 @@ pub(super) struct StagedCopy {
 }
 
 impl StagedCopy {
-    /// Reserves the name of a new file on the disk of the store.
+    /// Creates a temporary folder beside the store. The file in it does not exist yet.
     pub(super) fn empty(store: &Path) -> Result<Self> {
         let store = std::path::absolute(store)?;
         let parent = store.parent().unwrap_or(&store);
@@ -44,6 +52,7 @@ impl StagedCopy {
             Error::NotADatabase(_) | Error::ForeignFile { .. } => BackupError::NotABackup,
             _ => BackupError::Open(backup.to_owned(), error),
         })?;
+
         let copied = database.back_up(&staged.file, |_| true).await;
         database.close().await;
         copied.map_err(|error| match error {
@@ -54,18 +63,23 @@ impl StagedCopy {
         Ok(staged)
     }
 
-    /// Lets its counters jump beyond those of a store, whatever the clock says.
-    pub(super) fn follow(&self, store: &Path) -> io::Result<()> {
+    /// Gives the copy the store's note (`-seen`), which records how far the store's counters have come. The copy's
+    /// counters then jump beyond those, even if the clock is wrong.
+    pub(super) fn inherit_note(&self, store: &Path) -> io::Result<()> {
         unless_missing(fs::copy(note_path(store), note_path(&self.file))).map(drop)
     }
 
-    /// Makes it the store, and returns the new name of the present one.
+    /// Makes the copy the store. Returns the new name of the previous store, if there was one.
     pub(super) fn swap(self, store: &Path) -> Result<Option<PathBuf>> {
+        // Closing the copy has emptied its log, unless the checkpoint has failed.
         let [staged, staged_log, _] = store_files(&self.file);
         if staged_log.metadata().is_ok_and(|log| log.len() > 0) {
             return Err(BackupError::Incomplete);
         }
-        let ([database, log, index], note) = (store_files(store), note_path(&self.file));
+
+        // The restored store gets the owner and the permissions of the present one.
+        let [database, log, index] = store_files(store);
+        let note = note_path(&self.file);
         if let Ok(present) = database.metadata() {
             for file in [&staged, &note] {
                 unless_missing(
@@ -77,6 +91,7 @@ impl StagedCopy {
             }
         }
         File::options().write(true).open(&staged)?.sync_all()?;
+
         let is_free = |name: &PathBuf| {
             store_files(name)
                 .iter()
@@ -87,15 +102,17 @@ impl StagedCopy {
             .find(is_free);
         let aside = aside.filter(|_| database.exists() || log.exists());
         if let Some(aside) = &aside {
-            // With a link, there is a store at every moment.
+            // A hard link, unlike a rename, leaves a store under the usual name at every moment.
             for (file, name) in [&database, &log].into_iter().zip(store_files(aside)) {
                 unless_missing(fs::hard_link(file, &name).or_else(|_| fs::rename(file, &name)))?;
             }
             flush_name(aside)?;
         }
+
         unless_missing(fs::remove_file(log))?;
         unless_missing(fs::remove_file(index))?;
         flush_name(store)?;
+
         fs::rename(staged, &database)?;
         unless_missing(fs::rename(note, note_path(store)))?;
         flush_name(store)?;

@@ -7,16 +7,16 @@ pub use esker_relay::internal::FileCounts;
 
 use crate::{BackupError, Result, open_events};
 
-/// The reason for which files go to another folder.
+/// Why uploaded files are copied to another folder. That decides how existing files are compared.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Transfer {
-    /// Backups and copies are made often, so they compare only sizes.
+    /// For a backup or a copy. These are made often, so only the sizes of files are compared.
     Copy,
-    /// Compares hashes too.
+    /// For a restore. The hashes of files are compared too.
     Restore,
-    /// Also leaves disk space for the events of the running relay.
+    /// Like a restore, but leaves disk space for the events of the running relay.
     Merge,
-    /// Counts what a restore or a merge would do.
+    /// Only counts the files that a restore or a merge would copy.
     DryRun,
 }
 
@@ -25,12 +25,16 @@ pub fn media_folder(file: &Path) -> PathBuf {
     esker_db_sqlite::internal::with_suffix(file, "-media")
 }
 
+/// The free bytes of the disk that has this path.
 pub fn free_space(path: &Path) -> Option<u64> {
     Some(esker_db_sqlite::internal::disk(path).ok()?.free)
 }
 
-/// Gives a folder the files of a store. Without sources, it only counts them. If the files must belong to a
-/// `user`, those of others are copied, since a hard link keeps its owner.
+/// Fills `folder` with the uploaded files that `store` lists, taking them from the folders in `sources`. Without
+/// sources, it only counts the missing files.
+///
+/// Files are hard-linked where possible. If they must belong to a `user`, the files of other users are copied instead,
+/// because a hard link keeps its owner.
 #[cfg(feature = "media")]
 pub async fn mirror(
     store: &dyn EventStore,
@@ -47,6 +51,7 @@ pub async fn mirror(
                 .is_ok_and(|found| esker_support::files::file_status(&found).user == user)
         })
     };
+
     let mirror = FileMirror {
         folder: Folder {
             path: folder.to_owned(),
@@ -61,10 +66,12 @@ pub async fn mirror(
         is_dry_run: transfer == Transfer::DryRun,
         may_link: Box::new(may_link),
     };
+
     let counts = mirror.fill(store).await;
     counts.map_err(|error| BackupError::Uploads(folder.to_owned(), error))
 }
 
+/// A build without uploads can only confirm that the store has no uploaded files.
 #[cfg(not(feature = "media"))]
 pub async fn mirror(
     store: &dyn EventStore,
@@ -81,13 +88,15 @@ pub async fn mirror(
     counts.ok_or(BackupError::UploadsUnsupported)
 }
 
-/// Gives a backup's uploaded files a folder. There are no sources if the files are in a bucket.
+/// Fills `folder` with the uploaded files that a backup lists. `sources` is empty if the files are in a bucket, and
+/// nothing is copied then.
 pub async fn add_media(backup: &Path, sources: &[PathBuf], folder: &Path) -> Result<FileCounts> {
     if sources.is_empty() {
         return Ok(FileCounts::default());
     }
+
     let store = match open_events(backup).await {
-        // A store without events, or of an older version, does not open.
+        // A backup without events, or of an older version, does not open. That is harmless if there are no uploads.
         Err(_) if !sources.iter().any(|source| source.is_dir()) => return Ok(FileCounts::default()),
         store => store?,
     };

@@ -11,12 +11,12 @@ use esker_support::format::counted;
 use super::{BackupFile, CHECK, DAMAGED};
 use crate::{Result, open_events};
 
-/// The best backup of the other store that has the most events.
+/// The newest intact backup of another store. Among several other stores, it is that with the most events.
 pub(super) struct ForeignBackup {
     path: PathBuf,
-    /// `None` if it does not open, as with the backup of an older version.
+    /// The number of its events. `None` if it does not open, as with the backup of an older version.
     events: Option<u64>,
-    /// The events of the present store.
+    /// The number of events in the present store.
     own_events: u64,
 }
 
@@ -28,16 +28,20 @@ async fn count_events(backup: &Path) -> Result<u64> {
 }
 
 impl ForeignBackup {
-    /// Compares the newest intact backup of each other store, unless it has no events. `backups` has the newest first.
+    /// Chooses among the backups of other stores, and ignores those without events. `backups` has the newest first.
     pub(super) async fn choose(mut backups: Vec<BackupFile>, store: &dyn EventStore) -> Option<Self> {
+        // The sort is stable, so this keeps each store's newest intact backup, or else its newest damaged one.
         backups.retain(|backup| !backup.is_own);
-        backups.sort_by_key(|backup| (backup.store_id.clone(), backup.end == DAMAGED));
+        backups.sort_by_key(|backup| (backup.store_id.clone(), backup.suffix == DAMAGED));
         backups.dedup_by_key(|backup| backup.store_id.clone());
+
         let mut candidates = Vec::new();
         for backup in backups {
             let events = count_events(&backup.path).await.ok();
             candidates.push((backup.path, events));
         }
+
+        // A backup that does not open may have any number of events, so it comes first.
         let (path, events) = candidates
             .into_iter()
             .filter(|(_, events)| *events != Some(0))
@@ -50,7 +54,7 @@ impl ForeignBackup {
         })
     }
 
-    /// Returns `None` once the backup is removed.
+    /// The warning for the health report, or `None` once the backup is removed.
     pub(super) fn finding(&self) -> Option<Finding> {
         let path = self.path.display();
         let size = self.events.map_or_else(
@@ -61,6 +65,7 @@ impl ForeignBackup {
             "{path} is the backup of another store, with {size}; this store has {}",
             counted(self.own_events, "event")
         );
+
         let remedy = if self.events.is_none_or(|events| events > self.own_events) {
             format!(
                 "if that store was lost, stop the relay and run `esker restore {path}`; otherwise remove its backups"
@@ -70,6 +75,7 @@ impl ForeignBackup {
                 "if you need its events, run `esker restore --merge {path}`; then remove that store's backups"
             )
         };
+
         self.path
             .exists()
             .then(|| Level::Warning.of(CHECK, found).remedy(remedy))
@@ -99,7 +105,7 @@ mod tests {
                 number: 1,
                 store_id: "00000001".to_owned(),
                 is_own: false,
-                end: ".db".to_owned(),
+                suffix: ".db".to_owned(),
                 path: path(name),
                 made: SystemTime::UNIX_EPOCH,
             };

@@ -1,25 +1,26 @@
-//! Ends the alarms about the newest backup once the store is repaired (RELAY-173).
+//! Clears the health report's alarms about the newest backup once the store is repaired (RELAY-173).
 //!
-//! A new backup would end them too, but could push out the one from which the operator is about to merge.
+//! There are two alarms: the backup has damaged events, or it lacks uploaded files. Making a new backup would clear
+//! them too, but could push out the backup from which the operator is about to merge.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use esker_events_api::{EventStore, LogTail};
+use esker_events_api::EventStore;
 use esker_relay::{Service, ServiceError};
 use tokio::time::{Instant, sleep};
 
 use super::{BackupFile, BackupService, DAMAGED, POLL_INTERVAL};
 use crate::{
-    Result,
+    Result, read_all_events,
     uploads::{Transfer, add_media, media_folder, mirror},
 };
 
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause is this many times as long as the look at the uploaded files.
+/// The pause between two rounds is this many times as long as the check of the uploaded files took.
 const REST_FACTOR: u32 = 20;
 
 pub(super) fn service(backups: Arc<BackupService>) -> Service {
@@ -32,38 +33,35 @@ fn newest(backups: &BackupService) -> Option<BackupFile> {
     backups.list().ok()?.into_iter().find(|backup| backup.is_own)
 }
 
+/// Checks regularly whether the store still has the faults of its newest backup.
 async fn watch(backups: Arc<BackupService>, store: Arc<dyn EventStore>) -> Result<(), ServiceError> {
-    // Damage that the store never had is a fault of the backup's disk, which no repair of the store ends.
-    let mut was_damaged = newest(&backups).is_some_and(|backup| backup.end == DAMAGED);
+    // The alarm is cleared only if the store was damaged. Otherwise the backup's disk is at fault, which no repair of
+    // the store can change.
+    let mut was_damaged = newest(&backups).is_some_and(|backup| backup.suffix == DAMAGED);
+    // The number of the damaged backup for which the store was last read in full.
     let mut scanned_for = None;
+
     loop {
         let mut pause = MIN_PAUSE;
         if let Some(backup) = newest(&backups) {
-            if backup.end == DAMAGED && scanned_for != Some(backup.number) {
-                read_all(&*store).await?;
+            if backup.suffix == DAMAGED && scanned_for != Some(backup.number) {
+                read_all_events(&*store).await?;
                 scanned_for = Some(backup.number);
             }
+
             if has_damage(&*store).await? {
                 was_damaged = true;
-            } else if was_damaged && backup.end == DAMAGED {
+            } else if was_damaged && backup.suffix == DAMAGED {
                 backups.repaired_after.store(backup.number, Relaxed);
                 was_damaged = false;
             }
+
             let began = Instant::now();
             complete_files(&backups, &backup, &*store).await?;
             pause = (REST_FACTOR * began.elapsed()).clamp(MIN_PAUSE, POLL_INTERVAL);
         }
         sleep(pause).await;
     }
-}
-
-/// A store knows only of the damaged events that it has read since it was opened.
-async fn read_all(store: &dyn EventStore) -> Result<()> {
-    let mut tail = LogTail::new(store, None);
-    while !tail.is_at_end() {
-        tail.read().await?;
-    }
-    Ok(())
 }
 
 async fn has_damage(store: &dyn EventStore) -> Result<bool> {

@@ -23,6 +23,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let seconds = env::args().nth(1).map_or(Ok(3), |text| text.parse())?;
     let parent = env::args().nth(2).map_or_else(env::temp_dir, PathBuf::from);
     let folder = tempfile::tempdir_in(parent)?;
+
     println!(
         "{:>8} {:>12} {:>12} {:>10} {:>12}",
         "callers", "writes/s", "commits/s", "batch", "reads/s"
@@ -31,6 +32,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let path = folder.path().join(format!("{callers}.db"));
         let db = Database::open(&path, Options::default(), &[ROWS])?;
         let span = Duration::from_secs(seconds);
+
         run(callers, span, &db, |db| async move {
             db.write(|tx| {
                 let insert = "INSERT INTO row (body) VALUES (zeroblob(200))";
@@ -40,6 +42,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             .await
         })
         .await?;
+
         run(callers, span, &db, |db| async move {
             db.read(Duration::from_secs(1), |snapshot| {
                 let one = "SELECT n FROM row WHERE n = 1";
@@ -52,6 +55,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             .await
         })
         .await?;
+
         let stats = db.stats();
         println!(
             "{callers:>8} {:>12.0} {:>12.0} {:>10.1} {:>12.0}",
@@ -65,6 +69,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
+/// Lets `callers` tasks each repeat `call` for the time `span`.
 async fn run<F>(
     callers: usize,
     span: Duration,
@@ -77,7 +82,8 @@ where
     let end = Instant::now() + span;
     let tasks: Vec<_> = (0..callers)
         .map(|_| {
-            let (db, call) = (db.clone(), call.clone());
+            let db = db.clone();
+            let call = call.clone();
             tokio::spawn(async move {
                 while Instant::now() < end {
                     call(db.clone()).await?;
@@ -86,6 +92,7 @@ where
             })
         })
         .collect();
+
     for task in tasks {
         task.await.map_err(|_| Error::Lost)??;
     }

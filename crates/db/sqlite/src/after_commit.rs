@@ -13,14 +13,14 @@ use crate::wakes::Wakes;
 
 pub(crate) type Hook = Box<dyn FnOnce() + Send>;
 
-/// The after-commit hooks and the wakes of one transaction, and what its writes have found.
+/// The after-commit hooks and the wakes of one transaction, and the other state that its writes share.
 #[derive(Default)]
 pub(crate) struct AfterCommit {
     pub(crate) hooks: Vec<Hook>,
     pub(crate) wakes: Wakes,
     /// A write of the transaction found the file damaged.
     pub(crate) found_damage: bool,
-    /// A write was refused because it took reserved pages, whether or not its caller passes that on.
+    /// A write was refused because it took reserved pages (`space.rs`). This is set even if the closure hides the error.
     pub(crate) found_no_space: bool,
     /// The pages that the file may have, if that is limited now.
     pub(crate) page_limit: Option<u32>,
@@ -29,12 +29,12 @@ pub(crate) struct AfterCommit {
 }
 
 impl AfterCommit {
-    /// The present state, for [`truncate`](Self::truncate).
+    /// The numbers of hooks and wakes so far, for [`truncate`](Self::truncate).
     pub(crate) fn len(&self) -> (usize, usize) {
         (self.hooks.len(), self.wakes.len())
     }
 
-    /// Drops all that was added since the transaction had this length.
+    /// Drops the hooks and wakes that were added since [`len`](Self::len) returned these numbers.
     pub(crate) fn truncate(&mut self, (hooks, wakes): (usize, usize)) {
         self.hooks.truncate(hooks);
         self.wakes.truncate(wakes);

@@ -1,4 +1,11 @@
-//! Backups: copies of one snapshot, made while others write (DB-06).
+//! Online backups: copies of one snapshot, made while others write (DB-06).
+//!
+//! # Invariants
+//!
+//! - The copy has a temporary name until it is verified and flushed. A backup that fails or is stopped leaves no file.
+//! - A backup never replaces an existing file.
+//! - The copy needs no write-ahead log, and holds nothing of deleted rows (DB-26).
+//! - The copy is recognisable as a backup, so its counters jump when it becomes a store (`history.rs`).
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -21,12 +28,12 @@ use crate::{
     open::{Location, open_reader, page_size},
     pairing::mark,
     path_check,
-    scrub::Pages,
+    scrub::Scrubber,
     system,
 };
 
 /// The pages that are copied between two reports of progress.
-const PAGES: i32 = 2_000;
+const PAGES_PER_STEP: i32 = 2_000;
 
 /// Copies the newest snapshot of a store to a new file, checks the copy, and then gives it its name. `progress` gets the
 /// number of copied bytes, and returns `false` to stop. Returns `false` if it was stopped.
@@ -36,24 +43,11 @@ pub(crate) fn back_up(
     to: &Path,
     mut progress: impl FnMut(u64) -> bool,
 ) -> Result<bool, Error> {
-    if to.is_dir() {
-        // The usual example, `esker.db`, may be the store itself.
-        return Err(Error::NotAFile {
-            path: to.to_owned(),
-            is: "is a folder",
-            instead: format!(
-                "specify a new file, for example {}",
-                to.join("backup.db").display()
-            ),
-        });
-    }
-    path_check::check(to)?;
-    if to.exists() {
-        return Err(Error::Exists(to.to_owned()));
-    }
-    let copy = Unfinished::create(to)?;
+    check_destination(to)?;
+    let copy = UnfinishedCopy::create(to)?;
+
     let source = open_reader(store, options)?;
-    // One transaction for all steps: otherwise each commit of another process would begin the copy anew.
+    // All steps share one read transaction. Otherwise each commit of another process would restart the copy.
     source.execute_batch("BEGIN")?;
     if !source
         .prepare("SELECT 1 FROM sqlite_schema WHERE name = 'esker_schema'")?
@@ -61,6 +55,7 @@ pub(crate) fn back_up(
     {
         return Err(Error::NoTables("Esker"));
     }
+
     let page_size = page_size(&source)?;
     let mut target = copy.connect()?;
     {
@@ -71,7 +66,7 @@ pub(crate) fn back_up(
             if !progress(pages * page_size) {
                 return Ok(false);
             }
-            match backup.step(PAGES)? {
+            match backup.step(PAGES_PER_STEP)? {
                 StepResult::Done => break,
                 StepResult::More => {}
                 _ => sleep(LOCK_POLL),
@@ -79,31 +74,55 @@ pub(crate) fn back_up(
         }
     }
     drop(source);
-    epoch::leave(&target)?;
-    check(&target)?;
+
+    epoch::retire(&target)?;
+    verify(&target)?;
+
     // Free pages may have the content of deleted rows.
     target
         .prepare("PRAGMA incremental_vacuum")?
         .query_map([], |_| Ok(()))?
         .collect::<Result<(), _>>()?;
     target.close().map_err(|(_, error)| error)?;
+
     copy.finish(to)?;
     Ok(true)
 }
 
+/// Refuses a path at which no new file can be created.
+fn check_destination(to: &Path) -> Result<(), Error> {
+    if to.is_dir() {
+        // `path_check` would suggest `esker.db`, which may be the store itself.
+        return Err(Error::NotAFile {
+            path: to.to_owned(),
+            is: "is a folder",
+            instead: format!(
+                "specify a new file, for example {}",
+                to.join("backup.db").display()
+            ),
+        });
+    }
+
+    path_check::check(to)?;
+    if to.exists() {
+        return Err(Error::Exists(to.to_owned()));
+    }
+    Ok(())
+}
+
 /// Makes a copy a single file, without a write-ahead log, and checks that it is intact.
-fn check(copy: &Connection) -> Result<(), Error> {
+fn verify(copy: &Connection) -> Result<(), Error> {
     copy.pragma_update(None, "locking_mode", "exclusive")?;
     copy.query_row("PRAGMA journal_mode = delete", [], |_| Ok(()))?;
-    // They may call an application's functions, and say nothing about the copy.
+    // Check constraints may call an application's functions, and say nothing about the copy.
     copy.pragma_update(None, "ignore_check_constraints", true)?;
     integrity::check_file(copy)?.map_or(Ok(()), |problem| Err(Error::DamagedCopy(problem)))
 }
 
 /// A copy without its final name. Dropping it removes the file.
-struct Unfinished(PathBuf);
+struct UnfinishedCopy(PathBuf);
 
-impl Unfinished {
+impl UnfinishedCopy {
     fn create(to: &Path) -> Result<Self, Error> {
         let mut path = to.as_os_str().to_owned();
         path.push(format!(".unfinished-{:08x}", fastrand::u32(..)));
@@ -121,18 +140,20 @@ impl Unfinished {
         Ok(conn)
     }
 
+    /// Scrubs the copy, marks it as a backup, flushes it, and gives it its final name.
     fn finish(&self, to: &Path) -> Result<(), Error> {
         let failed = |error: io::Error| Error::io(to, error);
-        let mark = |mut file: File| {
-            if let Some(mut pages) = Pages::of(&file)? {
-                pages.scrub(0..usize::MAX)?;
+        let seal = |mut file: File| {
+            if let Some(mut scrubber) = Scrubber::of(&file)? {
+                scrubber.scrub(0..usize::MAX)?;
             }
             file.seek(SeekFrom::End(0))?;
             file.write_all(&mark::OF_BACKUP)?;
             file.sync_all()
         };
         let file = OpenOptions::new().read(true).write(true).open(&self.0);
-        file.and_then(mark).map_err(failed)?;
+        file.and_then(seal).map_err(failed)?;
+
         match system::rename_new(&self.0, to) {
             Ok(()) => system::flush_name(to).map_err(|error| {
                 let _ = fs::remove_file(to);
@@ -144,7 +165,7 @@ impl Unfinished {
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for UnfinishedCopy {
     fn drop(&mut self) {
         for path in [log_path(&self.0), index_path(&self.0), self.0.clone()] {
             // After `finish` there is nothing to remove.

@@ -1,7 +1,7 @@
-//! One checkpoint, and what follows if its flush fails (DB-21).
+//! Runs one checkpoint, and handles a failure of its flush (DB-21).
 //!
-//! Linux reports a failed flush once, and then treats the unwritten pages as written. A second flush would succeed without
-//! them, and SQLite would reuse the log that has their only copy. So a failed flush is never repeated.
+//! Linux reports a failed flush once, and then treats the unwritten pages as written. A second flush would succeed
+//! without them, and SQLite would reuse the log that has their only copy. So a failed flush is never repeated.
 
 use std::{
     fs::OpenOptions,
@@ -14,8 +14,8 @@ use rusqlite::{Connection, MAIN_DB, config::DbConfig, ffi, wal::CheckpointMode};
 
 use crate::{Error, error::extended_code, files::index_path, system};
 
-/// The place of `nBackfill` in the log's index: the number of frames that checkpoints have copied.
-const COPIED_FRAMES: u64 = 96;
+/// The offset of `nBackfill` in the log's index (`-shm`). That field counts the frames that checkpoints have copied.
+const BACKFILL_OFFSET: u64 = 96;
 
 /// Returns the number of frames in the log, and how many of them the database file has.
 pub(crate) fn run(conn: &Connection, database: &Path, mode: CheckpointMode) -> Result<(i32, i32), Error> {
@@ -23,6 +23,7 @@ pub(crate) fn run(conn: &Connection, database: &Path, mode: CheckpointMode) -> R
         let Some(error) = failed_flush(&cause, database) else {
             return cause.into();
         };
+
         keep_log(conn);
         if let Err(error) = rewind(database) {
             tracing::error!(%error, "stop every process that has the store open, or it may lose commits");
@@ -64,10 +65,10 @@ pub(crate) fn keep_log(conn: &Connection) {
     drop(conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true));
 }
 
-/// Makes the next checkpoint of any process copy the whole log. One that a reader has cut short does not flush, so its
-/// pages may be among the lost ones.
+/// Makes the next checkpoint of any process copy the whole log. A checkpoint that a reader has cut short does not
+/// flush, so the pages that it copied may be among the lost ones.
 fn rewind(database: &Path) -> io::Result<()> {
     let mut index = system::keep_open(OpenOptions::new().write(true).open(index_path(database))?);
-    index.seek(SeekFrom::Start(COPIED_FRAMES))?;
+    index.seek(SeekFrom::Start(BACKFILL_OFFSET))?;
     index.write_all(&[0; 4])
 }

@@ -1,8 +1,12 @@
-//! Gives the free pages of a file back to the disk (DB-10).
+//! Compaction: returns the file's free pages to the file system (DB-10), and erases deleted content (DB-26).
 //!
-//! SQLite keeps the pages of deleted rows for later ones. In a file that notes where each page is referred to, it can move the last
-//! pages to the free places and cut the file, some pages at a time. New files are made so. An older one is written anew once, which
-//! takes its lock for as long as that lasts, and as much space again.
+//! SQLite keeps the pages of deleted rows for reuse, so a file never shrinks by itself. Compaction has three steps:
+//!
+//! 1. Esker creates files with `auto_vacuum = INCREMENTAL`. Any other file is converted once by a full `VACUUM`,
+//!    which holds the write lock throughout and needs disk space for a second copy.
+//! 2. `PRAGMA incremental_vacuum` moves the last pages into free ones and truncates the file. Each write handles a
+//!    slice of the pages, so other writes run in between.
+//! 3. The unused bytes within the remaining pages are overwritten (`scrub.rs`), and the write-ahead log is emptied.
 
 use std::{
     fs::OpenOptions,
@@ -17,82 +21,91 @@ use crate::{
     Database, Error, Savepoint, Snapshot, checkpoint, integrity,
     open::{connect, page_size},
     savepoint::write_header,
-    scrub,
+    scrub::Scrubber,
     shared::Shared,
     system::{self, lock_holders},
 };
 
 /// The pages that one write moves or cuts off. That takes some milliseconds.
-const SLICE: u64 = 250;
+const VACUUM_PAGES: u64 = 250;
 
-/// The pages that are scrubbed under one lock, and the pause in which others write.
-const SCRUBBED: usize = 1024;
-const PAUSE: Duration = Duration::from_millis(3);
+/// The pages that are scrubbed while the write lock is held once.
+const SCRUB_PAGES: usize = 1024;
+
+/// The pause between two slices of scrubbing, in which others can write.
+const SCRUB_PAUSE: Duration = Duration::from_millis(3);
 
 /// The time for which scrubbing waits for a long read.
 const LONG_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for reading the numbers of pages.
-const READ: Duration = Duration::from_secs(10);
+const READ_BUDGET: Duration = Duration::from_secs(10);
 
-/// The value of `PRAGMA auto_vacuum` for a file that can be cut in slices.
+/// The value of `PRAGMA auto_vacuum` that allows `PRAGMA incremental_vacuum`.
 const INCREMENTAL: i64 = 2;
 
-struct Pages {
+struct PageCounts {
     all: u64,
     free: u64,
-    size: u64,
+    page_size: u64,
 }
 
-impl Pages {
+impl PageCounts {
     fn read(conn: &Connection) -> rusqlite::Result<Self> {
         let number = |pragma: &str| conn.query_row(&format!("PRAGMA {pragma}"), [], |row| row.get(0));
         Ok(Self {
             all: number("page_count")?,
             free: number("freelist_count")?,
-            size: page_size(conn)?,
+            page_size: page_size(conn)?,
         })
     }
 
     fn bytes(&self) -> u64 {
-        self.all * self.size
+        self.all * self.page_size
     }
 }
 
 impl Database {
-    /// Gives free pages back to the disk, while others read and write. `report` gets the number of pages that are done, and that of
-    /// all. Returns the size of the database before and after, in bytes. The file itself shrinks with the next complete copy of the
-    /// log, about a second later. Then it erases what is left of deleted rows, or warns that a long read prevents that (DB-26).
+    /// Returns free pages to the file system, while others read and write. `report` gets the number of pages that are
+    /// done, and their total. Returns the size of the database before and after, in bytes.
     ///
-    /// A file that an older version has made is written anew once. That fails with [`Error::OthersUse`] while another process has it
-    /// open, and with [`Error::NeedsApplication`] if a table needs an application's own code.
+    /// The file itself shrinks with the next complete checkpoint, about a second later. The call also erases what is
+    /// left of deleted rows, or warns that a long read prevents that (DB-26).
+    ///
+    /// A file without `auto_vacuum = INCREMENTAL`, as older versions made them, is rebuilt once. That fails with
+    /// [`Error::OthersUse`] while another process has the file open, and with [`Error::NeedsApplication`] if a table
+    /// needs an application's own code.
     pub async fn compact(&self, mut report: impl FnMut(u64, u64) + Send) -> Result<(u64, u64), Error> {
         let read = |snapshot: &mut Snapshot<'_>| {
             let conn = snapshot.connection();
-            let mode: i64 = conn.query_row("PRAGMA auto_vacuum", [], |row| row.get(0))?;
-            Ok::<_, Error>((Pages::read(conn)?, mode))
+            let auto_vacuum: i64 = conn.query_row("PRAGMA auto_vacuum", [], |row| row.get(0))?;
+            Ok::<_, Error>((PageCounts::read(conn)?, auto_vacuum))
         };
-        let (before, mode) = self.read(READ, read).await?;
-        if mode != INCREMENTAL {
-            self.on_thread(write_anew).await?;
+        let (before, auto_vacuum) = self.read(READ_BUDGET, read).await?;
+        if auto_vacuum != INCREMENTAL {
+            self.on_thread(rebuild).await?;
         }
-        let (total, mut left) = (before.free, self.read(READ, read).await?.0);
+
+        let total = before.free;
+        let (mut counts, _) = self.read(READ_BUDGET, read).await?;
         let mut done = 0;
-        // Others may free pages all the time.
-        while left.free > 0 && done < total {
-            left = self.write(cut).await?;
-            done += SLICE;
+        // The total bounds the loop, because other writers may keep freeing pages.
+        while counts.free > 0 && done < total {
+            counts = self.write(vacuum_slice).await?;
+            done += VACUUM_PAGES;
             report(done.min(total), total);
         }
-        if !self.on_thread(erase).await? {
+
+        if !self.on_thread(scrub_file).await? {
             tracing::warn!(
                 "deleted content may still be in the file, because {} is reading an old snapshot; compact again after that",
                 lock_holders::readers(self.path())
             );
         }
-        Ok((before.bytes(), left.bytes()))
+        Ok((before.bytes(), counts.bytes()))
     }
 
+    /// Runs blocking work on a thread of its own.
     async fn on_thread<T: Send + 'static>(&self, work: fn(&Shared) -> Result<T, Error>) -> Result<T, Error> {
         let (caller, answer) = oneshot::channel();
         let shared = self.shared().clone();
@@ -103,18 +116,20 @@ impl Database {
     }
 }
 
-/// Moves the last pages to free places, and cuts them off.
-fn cut(savepoint: &mut Savepoint<'_>) -> Result<Pages, Error> {
+/// Moves up to [`VACUUM_PAGES`] pages from the end of the file into free ones, and truncates the file.
+fn vacuum_slice(savepoint: &mut Savepoint<'_>) -> Result<PageCounts, Error> {
     let conn = savepoint.connection();
-    // The log mark is added by commits that change a row.
+    // Only a commit that changes a row gets the log mark, which protects it (see `pairing.rs`).
     conn.execute("UPDATE esker_schema SET version = version", [])?;
-    let mut vacuum = conn.prepare_cached(&format!("PRAGMA incremental_vacuum({SLICE})"))?;
-    // There is an empty row for each page.
+
+    let mut vacuum = conn.prepare_cached(&format!("PRAGMA incremental_vacuum({VACUUM_PAGES})"))?;
+    // The statement does its work as it is stepped, and returns an empty row for each page.
     let mut pages = vacuum.query([])?;
     while pages.next()?.is_some() {}
-    Ok(Pages::read(conn)?)
+    Ok(PageCounts::read(conn)?)
 }
 
+/// Opens a further connection that can write. Closing it causes no checkpoint.
 fn connect_writer(shared: &Shared) -> Result<Connection, Error> {
     let conn = connect(
         &shared.location,
@@ -128,15 +143,17 @@ fn connect_writer(shared: &Shared) -> Result<Connection, Error> {
 
 /// Scrubs the file in slices, and empties the log. Returns `false` if a long read prevents that.
 ///
-/// With the write lock and a log that is all copied, nobody writes the file.
-fn erase(shared: &Shared) -> Result<bool, Error> {
+/// Scrubbing writes to the file directly. That is safe while one connection holds the write lock and the log is
+/// checkpointed completely, because no checkpoint has anything to write then.
+fn scrub_file(shared: &Shared) -> Result<bool, Error> {
     let path = &shared.location.path;
     let failed = |error| Error::io(path, error);
     let locker = connect_writer(shared)?;
     let copier = connect_writer(shared)?;
-    copier.busy_timeout(PAUSE)?;
+    copier.busy_timeout(SCRUB_PAUSE)?;
     // A connection opens the log with its first read.
-    Pages::read(&copier)?;
+    PageCounts::read(&copier)?;
+
     let file = system::keep_open(
         OpenOptions::new()
             .read(true)
@@ -144,25 +161,28 @@ fn erase(shared: &Shared) -> Result<bool, Error> {
             .open(path)
             .map_err(failed)?,
     );
+
+    // The first page of the next slice, or `None` when only the log is left to empty.
     let mut next = Some(0);
     let mut progress_at = Instant::now();
     while progress_at.elapsed() < LONG_READ_TIMEOUT {
-        sleep(PAUSE);
+        sleep(SCRUB_PAUSE);
         let Some(first) = next else {
             match shared.checkpoint(&copier, CheckpointMode::TRUNCATE) {
                 Err(Error::Busy) => continue,
                 done => return done.map(|_| true),
             }
         };
+
         locker.execute_batch("BEGIN IMMEDIATE")?;
         shared.check_files()?;
         if shared.copy_log(&copier) {
             next = None;
-            if let Some(mut pages) = scrub::Pages::of(&file).map_err(failed)? {
-                pages.scrub(first..first + SCRUBBED).map_err(failed)?;
-                next = Some(first + SCRUBBED).filter(|next| *next <= pages.count);
-                // Other connections then drop their cached pages, which they could write back.
-                if pages.has_changed {
+            if let Some(mut scrubber) = Scrubber::of(&file).map_err(failed)? {
+                scrubber.scrub(first..first + SCRUB_PAGES).map_err(failed)?;
+                next = Some(first + SCRUB_PAGES).filter(|next| *next <= scrubber.page_count);
+                // A commit makes other connections drop their cached pages, which they could write back.
+                if scrubber.has_changed {
                     write_header(&locker)?;
                 }
             }
@@ -173,10 +193,12 @@ fn erase(shared: &Shared) -> Result<bool, Error> {
     Ok(false)
 }
 
-fn write_anew(shared: &Shared) -> Result<(), Error> {
+/// Rewrites the whole file with `VACUUM`, which turns `auto_vacuum` on.
+fn rebuild(shared: &Shared) -> Result<(), Error> {
     if let Some(others) = lock_holders::others(&shared.location.path) {
         return Err(Error::OthersUse(others));
     }
+
     let conn = connect_writer(shared)?;
     // The copy may be larger than the memory.
     conn.pragma_update(None, "temp_store", "file")?;
@@ -187,6 +209,7 @@ fn write_anew(shared: &Shared) -> Result<(), Error> {
         error if integrity::needs_application(&error) => Error::NeedsApplication(error.to_string()),
         error => error.into(),
     })?;
+
     // The log has become as large as the database.
     shared.checkpoint(&conn, CheckpointMode::TRUNCATE).map(drop)
 }

@@ -1,6 +1,7 @@
 //! Finds commits that SQLite has ignored when it recovered the write-ahead log (DB-25).
 //!
-//! Recovery ends silently at the first frame with a wrong checksum. The later frames still have the log's salt.
+//! Recovery ends silently at the first frame with a wrong checksum. The later frames still have the log's *salt*: a
+//! random number in its header, which distinguishes its frames from those that an earlier log has left in the file.
 
 use std::{
     fs::File,
@@ -19,16 +20,17 @@ const FRAME_HEADER: usize = 24;
 ///
 /// No process may have had the store open before this connection.
 pub(crate) fn has_lost_commits(conn: &Connection, database: &Path) -> bool {
-    let count = || -> Result<bool, Box<dyn std::error::Error>> {
+    let check = || -> Result<bool, Box<dyn std::error::Error>> {
         let mut log = File::open(log_path(database))?;
         let salt = salt_of(&mut log)?;
         let recovered: u64 = conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(1))?;
         let commits = commits_after(&mut log, salt, recovered, page_size(conn)?);
+
         // Another process may have opened the store meanwhile, and may write or restart the log.
-        let now: u64 = conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(1))?;
-        Ok(commits > 1 && now == recovered && salt_of(&mut log)? == salt)
+        let recovered_now: u64 = conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(1))?;
+        Ok(commits > 1 && recovered_now == recovered && salt_of(&mut log)? == salt)
     };
-    count().unwrap_or(false)
+    check().unwrap_or(false)
 }
 
 fn salt_of(log: &mut File) -> io::Result<u64> {
@@ -38,17 +40,21 @@ fn salt_of(log: &mut File) -> io::Result<u64> {
     Ok(u64::from_be_bytes(salt))
 }
 
+/// Counts the commits with this salt that follow the log's first `frames` frames.
 fn commits_after(log: &mut File, salt: u64, frames: u64, page_size: u64) -> usize {
     let header = |frame: u64| {
         let mut header = [0; FRAME_HEADER];
-        let place = LOG_HEADER + frame * (FRAME_HEADER as u64 + page_size);
-        log.seek(SeekFrom::Start(place)).ok()?;
+        let offset = LOG_HEADER + frame * (FRAME_HEADER as u64 + page_size);
+        log.seek(SeekFrom::Start(offset)).ok()?;
         log.read_exact(&mut header).ok().map(|()| header)
     };
+
+    // Only the last frame of a commit has the database's size in bytes 4 to 8.
     let is_commit = |header: &[u8; FRAME_HEADER]| {
-        let own = u64::from_be_bytes(header.as_chunks().0[1]);
-        // The damage may be a bit of the log's own salt.
-        header[4..8] != [0; 4] && (own ^ salt).count_ones() <= 1
+        let frame_salt = u64::from_be_bytes(header.as_chunks().0[1]);
+        // The damage may be a flipped bit in the salt of the log's header.
+        header[4..8] != [0; 4] && (frame_salt ^ salt).count_ones() <= 1
     };
+
     (frames..).map_while(header).filter(is_commit).count()
 }

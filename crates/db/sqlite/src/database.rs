@@ -1,4 +1,4 @@
-//! The handle as its callers use it.
+//! [`Database`], the handle on one SQLite file, and the calls on it that only Esker's own crates use.
 
 use std::{
     fmt,
@@ -38,7 +38,7 @@ pub struct Database {
     pub(crate) handle: Arc<Handle>,
 }
 
-/// A reference to a handle that ends with the last [`Database`].
+/// A reference to a handle that does not keep it open.
 #[derive(Clone)]
 pub struct WeakDatabase(Weak<Handle>);
 
@@ -98,7 +98,7 @@ impl Database {
     }
 
     /// Runs `work` as [`read`](Self::read) does, but on this thread if a reader is free. That saves two
-    /// changes of thread, and blocks this one: use it for reads of a millisecond at most.
+    /// context switches, and blocks this thread: use it for reads of a millisecond at most.
     pub async fn read_short<T, E, F>(&self, budget: Duration, work: F) -> Result<T, E>
     where
         F: FnOnce(&mut Snapshot<'_>) -> Result<T, E> + Send + 'static,
@@ -151,15 +151,16 @@ impl Database {
         Ok(receiver)
     }
 
-    /// The number that tells this store from its [backups](Self::back_up). An offset of one means nothing in
-    /// another. A backup chooses its own when it is first asked for. It has the number 0 while it is open for
-    /// reading only.
+    /// The random number that distinguishes this store from its [backups](Self::back_up). An offset from one epoch
+    /// means nothing in another. A backup chooses its own epoch when it is first written, and has the epoch 0 while it
+    /// is only open for reading.
     pub async fn epoch(&self) -> Result<u64, Error> {
         let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(epoch::read(snapshot.connection())?);
         loop {
             if let Some(epoch) = self.read(READ_ROW, read).await? {
                 return Ok(epoch);
             }
+
             let choose =
                 |savepoint: &mut Savepoint<'_>| Ok::<_, Error>(epoch::choose(savepoint.connection())?);
             match self.write(choose).await {
@@ -184,6 +185,7 @@ impl Database {
     ) -> Result<bool, Error> {
         self.handle.check_process()?;
         let to = absolute(to).map_err(|error| Error::io(to, error))?;
+
         let (caller, answer) = oneshot::channel();
         let shared = self.handle.shared.clone();
         self.shared().spawn("esker-backup".to_owned(), move || {
@@ -197,7 +199,7 @@ impl Database {
     /// reads only their metadata.
     pub fn check_files(&self) -> Result<(), Error> {
         let shared = self.shared();
-        // SQLite has removed the log by then.
+        // SQLite removes the log of a closed store, which is not a fault.
         if shared.writes.is_closed() {
             return Err(Error::Closed);
         }
@@ -211,6 +213,7 @@ impl Database {
         let shared = self.shared();
         shared.check_damage()?;
         space::check_writable(shared)?;
+
         if !shared.is_failing.load(Relaxed) {
             return Ok(());
         }

@@ -1,16 +1,19 @@
-//! The number that tells a store from its copies.
+//! The epoch: a random number that distinguishes a store from its backups.
+//!
+//! An offset is only meaningful together with the epoch of the store that assigned it. A backup *retires* the epoch
+//! that it was copied with, and chooses its own when it is first written.
 
 use rusqlite::{Connection, OptionalExtension};
 
-/// It stands beside the versions of the components.
+/// The epochs are rows of the table that also has the components' versions.
 const READ: &str = "SELECT version FROM esker_schema WHERE component = 'epoch'";
 const CHOOSE: &str = "INSERT OR IGNORE INTO esker_schema (component, version) VALUES ('epoch', ?1)";
-const LEAVE: &str =
+const RETIRE: &str =
     "UPDATE esker_schema SET component = 'former epoch ' || version WHERE component = 'epoch'";
 const HAS_FORMER: &str = "SELECT 1 FROM esker_schema WHERE component GLOB 'former epoch *'";
-const WAS: &str = "SELECT EXISTS (SELECT 1 FROM esker_schema WHERE component = 'former epoch ' || ?1)";
+const WAS_FORMER: &str = "SELECT EXISTS (SELECT 1 FROM esker_schema WHERE component = 'former epoch ' || ?1)";
 
-/// The store's number, if it was asked for before.
+/// The store's epoch, or `None` if it has not chosen one yet.
 pub(crate) fn read(conn: &Connection) -> rusqlite::Result<Option<u64>> {
     let epoch: Option<i64> = conn
         .prepare_cached(READ)?
@@ -19,25 +22,25 @@ pub(crate) fn read(conn: &Connection) -> rusqlite::Result<Option<u64>> {
     Ok(epoch.map(i64::cast_unsigned))
 }
 
-/// Returns `true` for a backup that has no number of its own yet.
-pub(crate) fn is_left(conn: &Connection) -> rusqlite::Result<bool> {
+/// Returns `true` for a backup that has retired its original's epoch, and has not chosen its own yet.
+pub(crate) fn is_retired(conn: &Connection) -> rusqlite::Result<bool> {
     Ok(read(conn)?.is_none() && conn.prepare_cached(HAS_FORMER)?.exists([])?)
 }
 
-/// Gives the store a number, unless it has one.
+/// Gives the store an epoch, unless it has one.
 pub(crate) fn choose(conn: &Connection) -> rusqlite::Result<()> {
     conn.prepare_cached(CHOOSE)?.execute([fastrand::i64(..)])?;
     Ok(())
 }
 
-/// Makes the number of a copy a former one. The copy chooses another when it is asked.
-pub(crate) fn leave(copy: &Connection) -> rusqlite::Result<()> {
-    copy.execute(LEAVE, []).map(drop)
+/// Records a copy's epoch as a former one, which leaves the copy without an epoch.
+pub(crate) fn retire(copy: &Connection) -> rusqlite::Result<()> {
+    copy.execute(RETIRE, []).map(drop)
 }
 
-/// Returns `true` if a store of this number was copied, and the copy is this store. What the store had noted about itself until
-/// then still holds.
+/// Returns `true` if this store descends from a backup of a store that had `epoch`. What that store had recorded
+/// about itself before the backup is then true of this one too.
 pub fn was(conn: &Connection, epoch: u64) -> rusqlite::Result<bool> {
-    conn.prepare_cached(WAS)?
+    conn.prepare_cached(WAS_FORMER)?
         .query_one([epoch.cast_signed()], |row| row.get(0))
 }

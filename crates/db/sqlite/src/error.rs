@@ -104,10 +104,10 @@ pub enum Error {
     /// The handle was opened with [`Options::read_only`](crate::Options::read_only).
     #[error("the store was opened read-only")]
     ReadOnly,
-    /// The store has no tables of this component, and they are not created for reading only.
+    /// The store has no tables of this component, and a read-only handle cannot create them.
     #[error("the store has no {0} tables yet")]
     NoTables(&'static str),
-    /// The tables have an older version, and they are not upgraded for reading only.
+    /// The tables have an older version, and a read-only handle cannot upgrade them.
     #[error(
         "the store's {component} tables are at version {found}, but reading them requires version {known}: \
          upgrade the store first"
@@ -120,7 +120,7 @@ pub enum Error {
         /// The version that this build reads.
         known: i64,
     },
-    /// The file has tables of a component, but their version is missing.
+    /// The file has a component's tables, but records no version for them.
     #[error(
         "the store has {0} tables, but `esker_schema` records no version for them; nothing was changed: \
          restore the file from a backup"
@@ -132,13 +132,13 @@ pub enum Error {
          process first"
     )]
     InUse(String),
-    /// The file must be written anew to become smaller, but other processes have it open.
+    /// The file must be rebuilt to become smaller, but other processes have it open.
     #[error(
         "{0} has the store open: stop that process and try again; this is only needed once, because an \
          older version or another program created the file"
     )]
     OthersUse(String),
-    /// The file must be written anew to become smaller, but that needs a collation or function of the
+    /// The file must be rebuilt to become smaller, but that needs a collation or function of the
     /// application that shares it (DB-19). Nothing was changed.
     #[error(
         "the file must be rewritten once, which needs your application's own code ({0}); nothing was \
@@ -146,7 +146,7 @@ pub enum Error {
          compacting works without it"
     )]
     NeedsApplication(String),
-    /// A backup does not replace a file.
+    /// The destination of a backup exists. A backup never replaces a file.
     #[error("{0} already exists; choose another file, or remove it first")]
     Exists(PathBuf),
     /// A backup was found damaged and was removed.
@@ -163,7 +163,7 @@ pub enum Error {
     /// The folder of the file does not exist. Nothing was created.
     #[error("the folder {0} does not exist: create it, or choose a file in an existing folder")]
     NoFolder(PathBuf),
-    /// The path leads to something that is no regular file, such as a folder.
+    /// The path leads to something that is not a regular file, such as a folder.
     #[error("{path} {is}; {instead}")]
     NotAFile {
         /// The path.
@@ -346,7 +346,7 @@ impl From<rusqlite::Error> for Error {
     }
 }
 
-/// The exact reason of a failure. Its type differs between the releases of rusqlite.
+/// SQLite's extended result code. The field's type differs between the releases of rusqlite.
 pub(crate) fn extended_code(error: ffi::Error) -> i32 {
     fn number(code: impl Into<i32>) -> i32 {
         code.into()

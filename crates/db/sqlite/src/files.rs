@@ -19,23 +19,25 @@ use crate::{
 /// The identities of the files that this process has open.
 #[derive(Default)]
 pub(crate) struct Files {
-    list: Vec<File>,
+    /// The database file, its log and the log's index, in that order, as far as they exist.
+    list: Vec<TrackedFile>,
     /// The database file had the mark of a backup when it was opened.
     was_backup: bool,
 }
 
-struct File {
+struct TrackedFile {
     path: PathBuf,
+    /// The device and the inode.
     id: (u64, u64),
 }
 
 impl Files {
-    /// Notes the files of this database, which an open connection keeps in their places. A file that is only read may have no
-    /// log.
+    /// Records the identities of the database's files. A connection must be open, so that SQLite does not remove them.
+    /// A file that is only read may have no log.
     pub(crate) fn of(database: &Path) -> Self {
         let files = store_files(database).into_iter().filter_map(|path| {
             let id = identity(&path).ok()?.id;
-            Some(File { path, id })
+            Some(TrackedFile { path, id })
         });
         Self {
             list: files.collect(),
@@ -61,15 +63,17 @@ impl Files {
         let [database, log, index] = self.list.as_slice() else {
             return false;
         };
-        let is_new =
-            |file: &File| identity(&file.path).is_ok_and(|found| found.id != file.id && found.size > 0);
+        let is_new = |file: &TrackedFile| {
+            identity(&file.path).is_ok_and(|found| found.id != file.id && found.size > 0)
+        };
         identity(&database.path).is_ok_and(|found| self.is_same(database, &found))
             && !is_new(log)
             && !is_new(index)
     }
 
-    /// A backup that is copied over the database file keeps its inode.
-    fn is_same(&self, file: &File, found: &Identity) -> bool {
+    /// Returns `true` if `found` is still the file that was opened. A backup that is copied over the database file
+    /// keeps the inode, so it is recognised by its mark (`pairing/mark.rs`).
+    fn is_same(&self, file: &TrackedFile, found: &Identity) -> bool {
         let is_database = self.list[0].path == file.path;
         // Wine extends a file one byte too far and then truncates it, so a new log mark briefly looks like a backup's.
         // It opens no file meanwhile, so the second read has the final size.

@@ -21,6 +21,7 @@ pub(crate) fn is_read_only(file: &Path) -> bool {
     system::disk(existing(file)).is_ok_and(|disk| disk.is_read_only)
 }
 
+/// The file if it exists, and otherwise its folder.
 fn existing(file: &Path) -> &Path {
     file.parent().filter(|_| !file.exists()).unwrap_or(file)
 }

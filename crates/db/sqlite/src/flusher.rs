@@ -93,34 +93,34 @@ impl Flusher {
     pub(crate) fn start(shared: &Arc<Shared>) -> Result<Self, Error> {
         let log = log_path(&shared.location.path);
         let file = system::open_for_flush(&log).map_err(|error| Error::io(&log, error))?;
-        let confirming = shared.clone();
-        let queue = shared.clone();
+        let of_flush = shared.clone();
+        let of_idle = shared.clone();
         let flush = move || {
-            let tickets = confirming.flushes.tickets.load(SeqCst);
-            if *confirming.flushes.covered.borrow() >= tickets {
-                return confirming.confirm_commits();
+            let tickets = of_flush.flushes.tickets.load(SeqCst);
+            if *of_flush.flushes.covered.borrow() >= tickets {
+                return of_flush.confirm_commits();
             }
 
             let flushed = match file.sync_data() {
                 // Nobody can have written a log on a read-only file system.
-                Err(_) if confirming.options.read_only && filesystem::is_read_only(&log) => Ok(()),
+                Err(_) if of_flush.options.read_only && filesystem::is_read_only(&log) => Ok(()),
                 flushed => flushed.map_err(|error| Error::Flush {
                     path: log.clone(),
                     cause: Arc::new(error),
                 }),
             };
-            let confirmed = confirming
-                .watch(flushed)
-                .and_then(|()| confirming.confirm_commits())
-                .inspect(|()| confirming.counters.flushes.increment());
+            let confirmed = of_flush
+                .stop_on_failed_flush(flushed)
+                .and_then(|()| of_flush.confirm_commits())
+                .inspect(|()| of_flush.counters.flushes.increment());
 
             // No flush follows a failed one.
             let covered = if confirmed.is_ok() { tickets } else { u64::MAX };
-            confirming.flushes.covered.send_replace(covered);
+            of_flush.flushes.covered.send_replace(covered);
             confirmed
         };
 
-        let flusher = Self::with(move || queue.writes.recheck(), flush)?;
+        let flusher = Self::with(move || of_idle.writes.recheck(), flush)?;
         let sender = flusher.sender.as_ref().map_or_else(Weak::new, Arc::downgrade);
         drop(shared.flushes.queue.set((sender, flusher.waiting.clone())));
         Ok(flusher)

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::{
     Error, Options, Schema, Synchronous,
     flusher::Flusher,
-    open::{self, Opened, open_reader},
+    open::{self, OpenedFile, open_reader},
     read_only::TemporaryCopy,
     readers::Reader,
     requests::Request,
@@ -26,7 +26,7 @@ pub(crate) struct Handle {
     pub(crate) shared: Arc<Shared>,
     /// The process that opened the file.
     process: u32,
-    /// Closed by the end of the writer, which ends after all other threads.
+    /// This channel closes when the writer ends, which it does after all other threads.
     ended: watch::Receiver<()>,
     writer: Mutex<Option<JoinHandle<()>>>,
     /// Set if the file is the temporary copy of a backup.
@@ -37,7 +37,7 @@ impl Handle {
     /// Opens the file at this absolute path and starts the threads.
     pub(crate) fn open(path: PathBuf, options: Options, schemas: &[Schema]) -> Result<Self, Error> {
         let counters = Arc::new(Counters::default());
-        let Opened {
+        let OpenedFile {
             writer,
             location,
             files,

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use crate::{
     Error, Savepoint,
     handle::Handle,
-    requests::{Begin, HeldCall, HeldCalls, Request},
+    requests::{BeginHeld, HeldCall, HeldCalls, Request},
     write::write,
 };
 
@@ -25,14 +25,15 @@ pub struct HeldTransaction {
 impl HeldTransaction {
     pub(crate) async fn begin(handle: Arc<Handle>) -> Result<Self, Error> {
         let calls = Arc::new(HeldCalls::new());
-        // Made first: if this future is dropped from here on, the drop of this frees the writer.
+        // The transaction is made before the request. If this future is dropped, dropping the transaction frees the writer.
         let held = Self {
             handle,
             calls: calls.clone(),
         };
+
         let (caller, begun) = oneshot::channel();
         held.handle
-            .submit(Request::Begin(Begin { calls, caller }))
+            .submit(Request::Begin(BeginHeld { calls, caller }))
             .await?;
         begun.await.unwrap_or(Err(Error::Lost))?;
         Ok(held)

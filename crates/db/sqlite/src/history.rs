@@ -1,7 +1,18 @@
-//! Notices that a store has gone back to an earlier state, and lets its counters jump (DB-23).
+//! Detects that a store was restored to an earlier state, and moves its counters past the lost values (DB-23).
 //!
-//! A jump is an update of `esker_history.jumped_to`. Each component has a trigger that moves its own counters, so a process
-//! also moves those of components that it does not use.
+//! Clients remember offsets, job ids and fences. A restored store would hand out the same numbers again, with
+//! other meanings. So all of its counters *jump*: they skip far more values than the store can have used.
+//!
+//! Some restores leave evidence in the database file itself ([`RestoreEvidence`]). For the others, the writer keeps
+//! a *note*: a small file beside the store with the newest [`StoreVersion`] that it has seen (`history/note.rs`).
+//!
+//! # Invariants
+//!
+//! - The jump comes during the open, before the first write. A handle whose store is restored while it is open
+//!   stops instead (DB-24).
+//! - A jump is one update of `esker_history.jumped_to`. Each component has a trigger that moves its own counters,
+//!   so a process also moves the counters of components that it does not use.
+//! - The note is written after the commits that it describes. A store that is behind its note has lost commits.
 
 mod note;
 
@@ -14,10 +25,10 @@ use std::{
 use rusqlite::{Connection, ErrorCode, Transaction, TransactionBehavior};
 
 pub use self::note::note_path;
-use self::note::{Note, Progress};
+use self::note::{NoteWriter, StoreVersion};
 use crate::{Database, Error, Savepoint, Schema, Snapshot, epoch, open::open_reader, shared::Shared};
 
-/// The table whose update is a jump. `AUTOINCREMENT` creates `sqlite_sequence`, from which the progress is read.
+/// The table whose update is a jump. `AUTOINCREMENT` creates `sqlite_sequence`, which the store's version is read from.
 pub const SCHEMA: Schema = Schema {
     component: "history",
     tables: "CREATE TABLE esker_history (
@@ -36,42 +47,49 @@ pub const SCHEMA: Schema = Schema {
     upgrades: &[],
 };
 
-const PROGRESS: &str = "SELECT id, jumped_to, ticks + (SELECT ifnull(max(id), 0) FROM esker_wakes) \
+/// The fields of [`StoreVersion`].
+const READ_VERSION: &str = "SELECT id, jumped_to, ticks + (SELECT ifnull(max(id), 0) FROM esker_wakes) \
     + (SELECT ifnull(sum(seq), 0) FROM sqlite_sequence WHERE name GLOB 'esker_*') FROM esker_history";
 
-const ID: &str = "SELECT id & 0xffffffff FROM esker_history";
+const READ_STORE_ID: &str = "SELECT id & 0xffffffff FROM esker_history";
 
+/// `?1` is the note's `jumped_to`, and `?2` the time in milliseconds since 2026. The jump includes the milliseconds
+/// since the last one, so that two restores of one backup get different counters.
 const JUMP: &str = "UPDATE esker_history \
     SET jumped_to = max(jumped_to + max(?2 - jumped_at, 0), ?1) + step, jumped_at = max(jumped_at, ?2)";
 
-/// The start of 2026. A jump also adds the milliseconds since the last one, or since this time, so that two restores of one backup differ.
-const ORIGIN: Duration = Duration::from_hours(490_896);
+/// The time from the Unix epoch to the start of 2026.
+const START_OF_2026: Duration = Duration::from_hours(490_896);
 
-/// The highest value that a clock can cause. It leaves a stream half of its offsets.
-const LATEST: i64 = 1 << 39;
+/// The most that a wrong clock can add to the counters. It leaves a stream half of its offsets.
+const MAX_CLOCK_MS: i64 = 1 << 39;
 
 /// The shortest time between two updates of the note after commits.
-const PAUSE: Duration = Duration::from_millis(100);
+const NOTE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The reason to believe that a store has gone back.
+/// The reason to believe that a store has lost its latest commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sign {
+pub(crate) enum RestoreEvidence {
+    /// The file was made by [`Database::back_up`], and has not been written since.
     Backup,
-    /// `VACUUM INTO` and `.dump` make files without a write-ahead log.
+    /// The file is not in WAL mode, like those that `VACUUM INTO` and `.dump` make.
     Copy,
+    /// The file needs a write-ahead log, but has none (DB-62).
     MissingLog,
+    /// SQLite has ignored commits after a damaged frame of the log (DB-25).
     DamagedLog,
-    Note,
+    /// The note has a later version than the store.
+    BehindNote,
 }
 
-impl Sign {
-    fn text(self) -> &'static str {
+impl RestoreEvidence {
+    fn description(self) -> &'static str {
         match self {
             Self::Backup => "is a restored backup",
             Self::Copy => "is a restored copy",
             Self::MissingLog => "has lost its write-ahead log",
             Self::DamagedLog => "has lost the commits after a damaged part of its write-ahead log",
-            Self::Note => "has lost its latest commits, as after a restore or a crash of the machine",
+            Self::BehindNote => "has lost its latest commits, as after a restore or a crash of the machine",
         }
     }
 
@@ -79,14 +97,14 @@ impl Sign {
         tracing::warn!(
             path = %database.display(),
             "the store {}; later events, deletions, bans and jobs are missing, and offsets and fences jump ahead",
-            self.text()
+            self.description()
         );
     }
 }
 
-fn progress(conn: &Connection) -> rusqlite::Result<Progress> {
-    conn.prepare_cached(PROGRESS)?.query_one([], |row| {
-        Ok(Progress {
+fn read_version(conn: &Connection) -> rusqlite::Result<StoreVersion> {
+    conn.prepare_cached(READ_VERSION)?.query_one([], |row| {
+        Ok(StoreVersion {
             id: row.get(0)?,
             jumped_to: row.get(1)?,
             count: row.get(2)?,
@@ -96,49 +114,66 @@ fn progress(conn: &Connection) -> rusqlite::Result<Progress> {
 
 /// The number that all copies of a store share.
 pub async fn store_id(database: &Database) -> Result<u32, Error> {
-    let read = |snapshot: &mut Snapshot<'_>| Ok(snapshot.connection().query_one(ID, [], |row| row.get(0))?);
+    let read = |snapshot: &mut Snapshot<'_>| {
+        Ok(snapshot
+            .connection()
+            .query_one(READ_STORE_ID, [], |row| row.get(0))?)
+    };
     database.read(Duration::MAX, read).await
 }
 
-/// Returns `true` if the file has the table, which older versions lack.
-pub(crate) fn exists(conn: &Connection) -> rusqlite::Result<bool> {
+/// Returns `true` if the file has `esker_history`, which the stores of older releases lack.
+pub(crate) fn has_table(conn: &Connection) -> rusqlite::Result<bool> {
     conn.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'esker_history'")?
         .exists([])
 }
 
-/// Returns `true` if the note beside the file has seen a later state.
+/// Returns `true` if the note has a later version than the store.
 pub(crate) fn is_behind_note(conn: &Connection, database: &Path) -> bool {
-    // The note is read first, because it follows the commits.
-    note::read(database).is_some_and(|noted| progress(conn).is_ok_and(|own| noted.is_ahead_of(own)))
+    // The note must be read first. Otherwise another process could commit and update it between the two reads.
+    note::read(database).is_some_and(|noted| read_version(conn).is_ok_and(|own| noted.is_ahead_of(own)))
 }
 
-/// Lets the counters jump if the store has gone back. `earlier` is a sign that opening the file has removed.
-pub(crate) fn resume(conn: &Connection, database: &Path, earlier: Option<Sign>) -> Result<(), Error> {
-    let sign = |conn: &Connection| {
-        let backup = epoch::is_left(conn)?.then_some(Sign::Backup);
-        let note = || is_behind_note(conn, database).then_some(Sign::Note);
+/// Lets the counters jump if the store has lost commits. `earlier` is evidence that the caller found before it
+/// prepared the file, which has removed that evidence.
+pub(crate) fn jump_if_restored(
+    conn: &Connection,
+    database: &Path,
+    earlier: Option<RestoreEvidence>,
+) -> Result<(), Error> {
+    let find_evidence = |conn: &Connection| {
+        let backup = epoch::is_retired(conn)?.then_some(RestoreEvidence::Backup);
+        let note = || is_behind_note(conn, database).then_some(RestoreEvidence::BehindNote);
         Ok::<_, Error>(backup.or(earlier).or_else(note))
     };
-    if sign(conn)?.is_none() {
+    if find_evidence(conn)?.is_none() {
         return Ok(());
     }
+
+    // Another process may have made the jump before this one got the write lock.
     let tx = Transaction::new_unchecked(conn, TransactionBehavior::Immediate)?;
-    let Some(sign) = sign(&tx)? else { return Ok(()) };
+    let Some(evidence) = find_evidence(&tx)? else {
+        return Ok(());
+    };
     jump_in(&tx, database)?;
     epoch::choose(&tx)?;
     tx.commit().map_err(Error::of_commit)?;
-    sign.warn(database);
+
+    evidence.warn(database);
     Ok(())
 }
 
+/// Makes the jump in the open transaction. It also passes any jump that the note records and the store has lost.
 fn jump_in(conn: &Connection, database: &Path) -> rusqlite::Result<()> {
-    let noted = note::read(database).map_or(0, |noted| noted.jumped_to.min(2 * LATEST));
-    let age = (SystemTime::UNIX_EPOCH + ORIGIN).elapsed().unwrap_or_default();
-    let now = i64::try_from(age.as_millis()).map_or(LATEST, |now| now.min(LATEST));
+    let noted = note::read(database).map_or(0, |noted| noted.jumped_to.min(2 * MAX_CLOCK_MS));
+    let age = (SystemTime::UNIX_EPOCH + START_OF_2026)
+        .elapsed()
+        .unwrap_or_default();
+    let now = i64::try_from(age.as_millis()).map_or(MAX_CLOCK_MS, |now| now.min(MAX_CLOCK_MS));
     conn.execute(JUMP, [noted, now]).map(drop)
 }
 
-/// Lets all counters of a store jump, because it has gone back without a sign.
+/// Lets all counters of a store jump. This is for a restore that has left no evidence.
 pub async fn jump(database: &Database) -> Result<(), Error> {
     let path = database.path().to_owned();
     database
@@ -146,65 +181,72 @@ pub async fn jump(database: &Database) -> Result<(), Error> {
         .await
 }
 
-/// The writer's memory of how far the store has come.
-pub(crate) struct History {
-    seen: Option<Progress>,
-    note: Note,
+/// Keeps the note up to date, and stops the handle if the store is restored while it is open (DB-24).
+pub(crate) struct RestoreDetector {
+    /// The newest version that this handle has read.
+    seen: Option<StoreVersion>,
+    note: NoteWriter,
+    /// The earliest time at which a commit updates the note.
     next_update: Instant,
-    /// The time at which the database file was last seen to change.
+    /// The modification time of the database file when a new connection last checked its version.
     modified: Option<SystemTime>,
 }
 
-impl History {
+impl RestoreDetector {
     pub(crate) fn new(conn: &Connection, database: &Path) -> Self {
         Self {
-            seen: progress(conn).ok(),
-            note: Note::default(),
+            seen: read_version(conn).ok(),
+            note: NoteWriter::default(),
             next_update: Instant::now(),
             modified: modified(database),
         }
     }
 
-    /// Notes the store's progress. If that is less than before, the handle stops.
+    /// Writes the store's version to the note. Stops the handle if the version has gone back.
     pub(crate) fn update(&mut self, conn: &Connection, shared: &Shared) -> Result<(), Error> {
         shared.check_intact()?;
-        if let Some(now) = self.compare(conn, shared)? {
+        if let Some(now) = self.checked_version(conn, shared)? {
             self.seen = Some(now);
             self.note.write(&shared.location.path, now);
         }
         Ok(())
     }
 
+    /// Calls [`update`](Self::update), at most once in [`NOTE_INTERVAL`].
     pub(crate) fn after_commit(&mut self, conn: &Connection, shared: &Shared) {
         let now = Instant::now();
         if self.next_update <= now {
-            self.next_update = now + PAUSE;
+            self.next_update = now + NOTE_INTERVAL;
             drop(self.update(conn, shared));
         }
     }
 
-    /// Also notices a file that was copied over the store. Only a new connection sees that, because it has no cached pages.
+    /// Like [`update`](Self::update), but also detects a file that was copied over the store. Only a new connection
+    /// sees that file's content, because it has no cached pages.
     pub(crate) fn poll(&mut self, conn: &Connection, shared: &Shared) {
         let modified = modified(&shared.location.path);
         if modified != self.modified
             && shared.check_files().is_ok()
             && let Ok(fresh) = open_reader(&shared.location, &shared.options)
-            && matches!(self.compare(&fresh, shared), Ok(Some(_)))
+            && matches!(self.checked_version(&fresh, shared), Ok(Some(_)))
         {
             self.modified = modified;
         }
         drop(self.update(conn, shared));
     }
 
-    /// The progress, unless it cannot be read now.
-    fn compare(&self, conn: &Connection, shared: &Shared) -> Result<Option<Progress>, Error> {
-        let is_replaced = |now: Progress| {
+    /// Reads the store's version, or returns `None` if that is not possible now. Stops the handle if the file has an
+    /// earlier version than before, or is another store.
+    fn checked_version(&self, conn: &Connection, shared: &Shared) -> Result<Option<StoreVersion>, Error> {
+        let is_replaced = |now: StoreVersion| {
             self.seen
                 .is_some_and(|seen| seen.id != now.id || seen.is_ahead_of(now))
         };
-        match progress(conn) {
+
+        match read_version(conn) {
             Ok(now) if !is_replaced(now) => return Ok(Some(now)),
-            // The table is missing in the store of an older version.
+            // `ErrorCode::Unknown` means that the table is missing. If it was there before, the store of an older
+            // release was restored. Other errors, such as a lock, prove nothing.
             Err(error) if error.sqlite_error_code() != Some(ErrorCode::Unknown) || self.seen.is_none() => {
                 return Ok(None);
             }

@@ -5,7 +5,8 @@
 
 use rusqlite::{Connection, ErrorCode};
 
-/// `sqlite_schema` stands for the free pages too. A virtual table keeps its data in ordinary ones.
+/// The tables to check. Checking `sqlite_schema` covers the free pages too. Virtual tables are left out, because they
+/// keep their data in ordinary tables.
 const TABLES: &str = "SELECT 'sqlite_schema' \
     UNION ALL SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0";
 
@@ -13,8 +14,8 @@ const QUICK_CHECK: &str = "SELECT quick_check FROM pragma_quick_check(?1) WHERE 
 const FULL_CHECK: &str =
     "SELECT integrity_check FROM pragma_integrity_check(?1) WHERE integrity_check <> 'ok'";
 
-/// Returns `true` if a check or a rewrite failed for want of an application's code. SQLite has no
-/// code for that, but has one for damage, locks and each fault of the system.
+/// Returns `true` if a check or a rebuild failed because an application's code is missing. SQLite reports that with
+/// its generic error code, whereas damage, locks and faults of the system have their own codes.
 pub(crate) fn needs_application(error: &rusqlite::Error) -> bool {
     matches!(error, rusqlite::Error::SqlInputError { .. })
         || error.sqlite_error_code() == Some(ErrorCode::Unknown)
@@ -47,6 +48,7 @@ pub(crate) fn check_table(conn: &Connection, table: &str) -> rusqlite::Result<Ve
     } else {
         QUICK_CHECK
     };
+
     match texts(conn, check, [table]) {
         Err(cause) if needs_application(&cause) => {
             tracing::warn!(

@@ -45,7 +45,7 @@
 //! - `readers.rs`: the pool of readers.
 //! - `wal.rs`: checkpoints of the write-ahead log. `wal/copier.rs`: checkpoints during a bulk load.
 //! - `watcher.rs` and `wakes.rs` detect the commits of other processes.
-//! - `files.rs` detects lost files, `pairing.rs` a missing or foreign log, and `history.rs` a store that has gone back.
+//! - `files.rs` detects lost files, `pairing.rs` a missing or foreign log, and `history.rs` a restored store.
 //! - `backup.rs`: online backups. `compact.rs` returns free space to the file system. Both use `scrub.rs`.
 
 pub use rusqlite;
@@ -71,7 +71,7 @@ mod requests;
 mod shared;
 mod watcher_thread;
 
-// One closure: on its way, and in its transaction.
+// A caller's closure, and the transaction in which it runs.
 mod after_commit;
 mod read;
 mod savepoint;

@@ -11,12 +11,13 @@ pub(crate) fn check(version: i32) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Library {
-        found: text(version),
-        needed: text(OLDEST),
+        found: dotted(version),
+        needed: dotted(OLDEST),
     })
 }
 
-fn text(version: i32) -> String {
+/// Formats a version number such as 3051003 as `3.51.3`.
+fn dotted(version: i32) -> String {
     format!(
         "{}.{}.{}",
         version / 1_000_000,

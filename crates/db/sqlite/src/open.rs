@@ -21,7 +21,7 @@ use crate::{
     checkpoint, damaged_log, epoch,
     files::{Files, log_path, size},
     filesystem,
-    history::{self, Sign},
+    history::{self, RestoreEvidence},
     library,
     options::PAGE_SIZE,
     pairing::{self, LogState, Stamper, mark, stamp},
@@ -90,7 +90,7 @@ pub(crate) struct Location {
 }
 
 /// An open file: the writer's connection, the location that readers connect to, and the files to check.
-pub(crate) struct Opened {
+pub(crate) struct OpenedFile {
     pub(crate) writer: WriterConnection,
     pub(crate) location: Location,
     pub(crate) files: Files,
@@ -131,7 +131,7 @@ pub(crate) fn open(
     options: &Options,
     schemas: &[Schema],
     counters: &Arc<Counters>,
-) -> Result<Opened, Error> {
+) -> Result<OpenedFile, Error> {
     library::check(rusqlite::version_number())?;
     path_check::check(&path)?;
     filesystem::check(&path)?;
@@ -168,7 +168,7 @@ pub(crate) fn open(
     } else {
         Files::of(&location.path)
     };
-    Ok(Opened {
+    Ok(OpenedFile {
         writer,
         location,
         files,
@@ -226,11 +226,11 @@ fn open_writable(
     conn.busy_handler(Some(busy_timeout.handler()))?;
 
     let began = Instant::now();
-    let mut sign = None;
+    let mut evidence = None;
     loop {
-        let prepared = inspect(&conn, &location.path, options, log, &mut sign)
-            .and_then(|()| prepare_file(&mut conn, &location.path, options, &schemas, sign))
-            .and_then(|()| stamp_found_file(&conn, &location.path, log, sign));
+        let prepared = inspect(&conn, &location.path, options, log, &mut evidence)
+            .and_then(|()| prepare_file(&mut conn, &location.path, options, &schemas, evidence))
+            .and_then(|()| stamp_found_file(&conn, &location.path, log, evidence));
         match prepared {
             // SQLite does not wait where that could cause a deadlock, for example when two processes change the journal
             // mode.
@@ -249,7 +249,8 @@ fn open_writable(
     WriterConnection::new(conn, busy_timeout, counters)
 }
 
-/// Keeps the evidence in the log after a failed open. The empty log beside an incomplete copy is not kept.
+/// After a failed open, keeps SQLite from checkpointing a log that has no final stamp (see `pairing.rs`). The empty
+/// log that the open has created beside an incomplete copy is not kept.
 fn spare_log(conn: &Connection, path: &Path, log: LogState) {
     if matches!(pairing::lacks_log(conn, path, log), Ok(false)) {
         pairing::spare_unstamped_log(conn, path);
@@ -277,6 +278,7 @@ fn open_read_only(
     WriterConnection::new(conn, BusyTimeout::new(options.busy_timeout), counters)
 }
 
+/// Connects for a read-only handle. Warns if the file has lost commits, and fails if its tables are out of date.
 fn connect_and_check(
     location: &mut Location,
     options: &Options,
@@ -295,9 +297,9 @@ fn connect_and_check(
     } else if log == LogState::Abandoned && damaged_log::has_lost_commits(&conn, path) {
         // The log must stay, so that the next writer detects the damage too.
         checkpoint::keep_log(&conn);
-        Sign::DamagedLog.warn(path);
+        RestoreEvidence::DamagedLog.warn(path);
     } else if history::is_behind_note(&conn, path) {
-        Sign::Note.warn(path);
+        RestoreEvidence::BehindNote.warn(path);
     }
 
     schema::check(&conn, schemas).inspect_err(|_| spare_log(&conn, path, log))?;
@@ -380,14 +382,14 @@ fn warn_of_missing_log(path: &Path) {
     );
 }
 
-/// Refuses a file that must not be written, and sets `sign` if the file may have lost commits, as a restored
+/// Refuses a file that must not be written, and sets `evidence` if the file may have lost commits, as a restored
 /// copy has. This must run before [`prepare_file`], which removes the evidence.
 fn inspect(
     conn: &Connection,
     path: &Path,
     options: &Options,
     log: LogState,
-    sign: &mut Option<Sign>,
+    evidence: &mut Option<RestoreEvidence>,
 ) -> Result<(), Error> {
     // This comes first: a foreign file must not be changed.
     check_owner(conn, path, options)?;
@@ -400,13 +402,13 @@ fn inspect(
             return Err(Error::MissingLog(path.to_owned()));
         }
         warn_of_missing_log(path);
-        *sign = Some(Sign::MissingLog);
+        *evidence = Some(RestoreEvidence::MissingLog);
     } else if log == LogState::Abandoned && damaged_log::has_lost_commits(conn, path) {
-        *sign = Some(Sign::DamagedLog);
-    } else if history::exists(conn)? && !has_wal_mode(conn)? {
-        *sign = Some(Sign::Copy);
+        *evidence = Some(RestoreEvidence::DamagedLog);
+    } else if history::has_table(conn)? && !has_wal_mode(conn)? {
+        *evidence = Some(RestoreEvidence::Copy);
     } else if mark::is_of_backup(size(path)) && matches!(epoch::read(conn), Ok(None)) {
-        *sign = Some(Sign::Backup);
+        *evidence = Some(RestoreEvidence::Backup);
     }
 
     // After a failed flush, the system's cache has frames that the disk lacks. No commit may follow them.
@@ -422,12 +424,14 @@ fn has_wal_mode(conn: &Connection) -> rusqlite::Result<bool> {
     })
 }
 
+/// Switches the file to WAL mode, configures the connection and migrates the tables. The counters jump if the file
+/// was restored (DB-23).
 fn prepare_file(
     conn: &mut Connection,
     path: &Path,
     options: &Options,
     schemas: &[Schema],
-    sign: Option<Sign>,
+    evidence: Option<RestoreEvidence>,
 ) -> Result<(), Error> {
     if !has_wal_mode(conn)? {
         conn.pragma_update(None, "page_size", PAGE_SIZE)?;
@@ -458,13 +462,18 @@ fn prepare_file(
     }
 
     schema::migrate(conn, path, options.adopt, schemas)?;
-    history::resume(conn, path, sign)
+    history::jump_if_restored(conn, path, evidence)
 }
 
 /// Stamps a file that was restored or recovered. The checkpoint also removes any mark, unless a reader is in the way.
-fn stamp_found_file(conn: &Connection, path: &Path, log: LogState, sign: Option<Sign>) -> Result<(), Error> {
+fn stamp_found_file(
+    conn: &Connection,
+    path: &Path,
+    log: LogState,
+    evidence: Option<RestoreEvidence>,
+) -> Result<(), Error> {
     let is_recovered = log == LogState::Abandoned && pairing::is_stamp_due(conn, path);
-    if !is_recovered && sign.is_none() && !mark::is_of_backup(size(path)) {
+    if !is_recovered && evidence.is_none() && !mark::is_of_backup(size(path)) {
         return Ok(());
     }
 

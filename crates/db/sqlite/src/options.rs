@@ -7,7 +7,7 @@ use crate::Error;
 /// The size of a database page, in bytes.
 pub(crate) const PAGE_SIZE: u32 = 4096;
 
-/// The time at which a write is answered: after its commit, or after the flush of the commit (CX-08).
+/// Whether a write is answered right after its commit, or only after that commit is flushed (CX-08).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Synchronous {
     /// A write is answered after its commit was flushed to the disk. Neither a crash nor a power cut loses it. Readers
@@ -107,10 +107,10 @@ impl Default for Options {
 
 impl Options {
     /// The most entries that a queue, a batch or a pool may have.
-    const MOST: usize = 1 << 20;
+    const MAX_COUNT: usize = 1 << 20;
 
     /// The largest log, in bytes. SQLite cannot count the pages of a larger one.
-    const LARGEST_LOG: u64 = 1 << 40;
+    const MAX_WAL_LIMIT: u64 = 1 << 40;
 
     pub(crate) fn check(&self) -> Result<(), Error> {
         let counts = [
@@ -121,13 +121,14 @@ impl Options {
             ("statement_cache", self.statement_cache),
         ];
         for (option, value) in counts {
-            if !(1..=Self::MOST).contains(&value) {
+            if !(1..=Self::MAX_COUNT).contains(&value) {
                 return Err(Error::InvalidOption {
                     option,
                     reason: "must be between 1 and 1048576",
                 });
             }
         }
+
         for (option, kib) in [
             ("writer_cache", self.writer_cache),
             ("reader_cache", self.reader_cache),
@@ -139,8 +140,9 @@ impl Options {
                 });
             }
         }
-        let least = 16 * u64::from(PAGE_SIZE);
-        if !(least..=Self::LARGEST_LOG).contains(&self.wal_limit) {
+
+        let min_wal_limit = 16 * u64::from(PAGE_SIZE);
+        if !(min_wal_limit..=Self::MAX_WAL_LIMIT).contains(&self.wal_limit) {
             return Err(Error::InvalidOption {
                 option: "wal_limit",
                 reason: "must be between 65536 and 1099511627776",
@@ -152,6 +154,7 @@ impl Options {
                 reason: "must be more than zero",
             });
         }
+
         // Zero is allowed here: a write need not wait at all.
         check_duration("busy_timeout", self.busy_timeout.max(Duration::from_millis(1)))?;
         check_duration("idle_checkpoint", self.idle_checkpoint)?;

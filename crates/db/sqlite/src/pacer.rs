@@ -24,10 +24,10 @@ const PERIOD_MS: u32 = 500;
 /// The pause at the end of a period. It outlasts the busy handler's sleep and a transaction that has just begun.
 const GAP_MS: u32 = 130;
 
-/// A writer pauses after so many waits, if those of the last two periods took so long. One slow transaction is
-/// no competition.
-const MANY_WAITS: u32 = 3;
-const LONG_WAIT: Duration = Duration::from_millis(100);
+/// A writer pauses once it has waited [`MIN_WAITS`] times, and for [`MIN_WAIT_TIME`] in the last two periods. Both
+/// are needed, because a wait for one slow transaction does not show competition.
+const MIN_WAITS: u32 = 3;
+const MIN_WAIT_TIME: Duration = Duration::from_millis(100);
 
 /// The most pauses before one transaction. Others may leave the lock free only during the pauses.
 const MAX_PAUSES: u32 = 10;
@@ -61,13 +61,17 @@ impl Pacer {
         execute(conn, "BEGIN IMMEDIATE")
     }
 
-    /// Counts a wait for the lock, and returns the rest of the pause if one is due.
+    /// Records a wait for the lock that has ended at `unix_time`, and returns the rest of the pause if one is due.
     fn pause_after(&mut self, wait: Duration, unix_time: Duration) -> Option<Duration> {
         let period_of = |time: Duration| time.as_millis() / u128::from(PERIOD_MS);
         let period = period_of(unix_time);
+
+        // A whole period without a wait means that the competition has ended.
         if period_of(unix_time.saturating_sub(wait)) > self.period + 1 {
             *self = Self::default();
         }
+
+        // A shorter time means that the first attempt got the lock.
         if wait >= LOCK_POLL {
             if std::mem::replace(&mut self.period, period) != period {
                 self.waited_before = std::mem::take(&mut self.waited);
@@ -77,7 +81,7 @@ impl Pacer {
         }
 
         let rest_ms = PERIOD_MS - unix_time.subsec_millis() % PERIOD_MS;
-        let competes = self.waits >= MANY_WAITS && self.waited + self.waited_before >= LONG_WAIT;
+        let competes = self.waits >= MIN_WAITS && self.waited + self.waited_before >= MIN_WAIT_TIME;
         (competes && rest_ms <= GAP_MS).then(|| Duration::from_millis(rest_ms.into()))
     }
 }
@@ -110,7 +114,8 @@ mod tests {
 
     #[test]
     fn db_53_waits_count_across_periods_but_short_ones_do_not_add_up() {
-        let (mut among_many, mut beside_an_app) = (Pacer::default(), Pacer::default());
+        let mut among_many = Pacer::default();
+        let mut beside_an_app = Pacer::default();
         for round in 0..100 {
             let pause = among_many.pause_after(ms(1400), ms(7400 + 1500 * round));
             assert_eq!(pause, (round >= 2).then_some(ms(100)));

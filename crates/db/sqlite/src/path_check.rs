@@ -1,4 +1,4 @@
-//! The path check before opening, and the reasons behind SQLite's refusals, which are only numbers.
+//! Checks a store's path before it is opened, and finds the cause when SQLite refuses a file with only an error code.
 
 use std::{
     fs, io,
@@ -15,7 +15,7 @@ use crate::{
     system::{Access, has_access},
 };
 
-/// Refuses a path that leads to something else than a file, or into no folder. Opens and creates nothing.
+/// Refuses a path that is not a regular file, or whose folder does not exist. Opens and creates nothing.
 pub(crate) fn check(file: &Path) -> Result<(), Error> {
     let folder = file.parent().unwrap_or(file);
     match fs::metadata(folder) {
@@ -29,6 +29,7 @@ pub(crate) fn check(file: &Path) -> Result<(), Error> {
         }
         Err(error) => return Err(inaccessible(folder, folder, error)),
     }
+
     match fs::metadata(file) {
         Ok(found) if found.is_file() => Ok(()),
         Ok(found) if found.is_dir() => Err(Error::NotAFile {
@@ -97,6 +98,7 @@ fn explain_with(file: &Path, error: Error, has_access: impl Fn(&Path, Access) ->
     let Some(code) = cause.sqlite_error().filter(|_| is_refusal(cause)) else {
         return error;
     };
+
     let folder = file.parent().unwrap_or(file);
     if let Some(refused) = existing_files(file).find(|path| !has_access(path, Access::ReadWrite)) {
         Error::NotWritable(refused)

@@ -1,4 +1,4 @@
-//! A caller's read on its way to a reader, and the result on its way back.
+//! A caller's read as the readers' queue holds it: the closure, its result, and the channel back to the caller.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::{Error, Snapshot};
 
-/// A read of any type.
+/// A read, with the types of its closure and its result erased.
 pub(crate) trait Read: Send {
     /// Returns `true` if the caller still waits.
     fn is_wanted(&self) -> bool;
@@ -25,7 +25,7 @@ pub(crate) trait Read: Send {
 }
 
 /// One allocation holds the closure and its result.
-struct Closure<T, E, F> {
+struct QueuedRead<T, E, F> {
     budget: Duration,
     work: Option<F>,
     result: Option<Result<T, E>>,
@@ -41,7 +41,7 @@ where
 {
     let (caller, answer) = oneshot::channel();
     (
-        Box::new(Closure {
+        Box::new(QueuedRead {
             budget,
             work: Some(work),
             result: None,
@@ -51,7 +51,7 @@ where
     )
 }
 
-impl<T, E, F> Read for Closure<T, E, F>
+impl<T, E, F> Read for QueuedRead<T, E, F>
 where
     F: FnOnce(&mut Snapshot<'_>) -> Result<T, E> + Send,
     T: Send,

@@ -1,4 +1,7 @@
 //! Opens a file for a command that only reads, so that a backup stays as it is (DB-30).
+//!
+//! A read-only handle cannot upgrade old tables. A live store is then opened for writing. A backup would be changed
+//! by that, so a temporary copy of it is upgraded instead.
 
 use std::{
     fs::{self, File},
@@ -41,14 +44,16 @@ pub fn open_sparing_backup(path: &Path, mut options: Options, schemas: &[Schema]
     if !is_backup(path) {
         return Database::open(path, options, schemas);
     }
-    // This refuses a foreign file, or a foreign log beside it, under its own name.
+
+    // Opening the backup itself first lets an error, such as for a foreign log, name the backup and not its copy.
     let read_only = Options {
         read_only: true,
         ..options.clone()
     };
     Database::open(path, read_only, &[])?;
+
     let copy = TemporaryCopy::of(path)?;
-    // The log would say that the store was restored and upgraded.
+    // Logging is off, because the open would report that the store was restored and upgraded.
     let database = with_default(NoSubscriber::new(), || {
         Database::open(&copy.file(), options, schemas)
     })?;
@@ -63,11 +68,13 @@ pub(crate) struct TemporaryCopy {
 }
 
 impl TemporaryCopy {
+    /// Returns the latest copy if it is of this backup, and otherwise makes one.
     fn of(backup: &Path) -> Result<Arc<Self>, Error> {
         let mut latest = LATEST_COPY.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(copy) = latest.upgrade().filter(|copy| copy.backup == backup) {
             return Ok(copy);
         }
+
         let parent = std::env::temp_dir();
         let copy = Arc::new(Self::create(backup, &parent).map_err(|error| {
             let advice = format!(
@@ -86,6 +93,7 @@ impl TemporaryCopy {
             backup: backup.to_owned(),
             folder,
         };
+
         // `fs::copy` would keep the permissions of the backup, which may be read-only or readable by all.
         system::create_private(&copy.file())?;
         io::copy(&mut File::open(backup)?, &mut File::create(copy.file())?)?;

@@ -23,11 +23,11 @@ use crate::{
     snapshot::Deadline,
 };
 
-/// The steps of SQLite's virtual machine between two looks at the clock: some tens of microseconds.
-const STEPS: i32 = 1000;
+/// The steps of SQLite's virtual machine between two checks of the deadline: some tens of microseconds.
+const DEADLINE_CHECK_STEPS: i32 = 1000;
 
 /// The time between a reader's checks that no file was replaced. The writer checks at each commit.
-const FILE_CHECK: Duration = Duration::from_millis(100);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pool of idle readers. The one returned last is used first, because its page cache is warm.
 #[derive(Default)]
@@ -117,7 +117,7 @@ impl Reader {
         set_cache(&conn, options.reader_cache)?;
         let deadline = Arc::new(Deadline::new());
         let checked = deadline.clone();
-        conn.progress_handler(STEPS, Some(move || checked.has_passed()))?;
+        conn.progress_handler(DEADLINE_CHECK_STEPS, Some(move || checked.has_passed()))?;
         Ok(Self {
             conn,
             deadline,
@@ -160,7 +160,7 @@ impl Reader {
     fn check_file(&mut self, shared: &Shared, now: Instant) -> Result<(), Error> {
         let due = self
             .file_checked
-            .is_none_or(|checked| now.duration_since(checked) >= FILE_CHECK);
+            .is_none_or(|checked| now.duration_since(checked) >= FILE_CHECK_INTERVAL);
         if due {
             self.file_checked = Some(now);
             return shared.check_files().map(drop);

@@ -11,11 +11,11 @@ pub(crate) enum Request {
     /// A write, for the next group commit.
     Write(Box<dyn Write>),
     /// A held transaction, which occupies the writer until it ends.
-    Begin(Begin),
+    Begin(BeginHeld),
 }
 
 /// The request for a held transaction.
-pub(crate) struct Begin {
+pub(crate) struct BeginHeld {
     pub(crate) calls: Arc<HeldCalls>,
     pub(crate) caller: oneshot::Sender<Result<(), Error>>,
 }
@@ -30,6 +30,7 @@ pub(crate) enum HeldCall {
 /// The queue of calls from a held transaction to the writer. It holds one call.
 pub(crate) struct HeldCalls {
     pub(crate) queue: WorkQueue<HeldCall>,
+    /// The reason why the transaction ended, once it has.
     end: Mutex<Option<Error>>,
 }
 

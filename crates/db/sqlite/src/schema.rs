@@ -1,4 +1,12 @@
-//! The tables of a file: the version of each component, and the upgrades.
+//! Creates and upgrades the tables of a file.
+//!
+//! Each *component*, such as events or coordination, has its own [`Schema`], and its version in `esker_schema`.
+//!
+//! # Invariants
+//!
+//! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
+//! - A file that is up to date is only read.
+//! - An upgrade that older programs cannot work with is refused while one of them is known to have the file open.
 
 use std::path::Path;
 
@@ -32,7 +40,7 @@ impl Schema {
     }
 
     /// The statement that records that version.
-    fn record(&self) -> String {
+    fn record_version(&self) -> String {
         format!(
             "INSERT OR REPLACE INTO esker_schema VALUES {};",
             versions::rows(self.component, self.upgrades)
@@ -85,6 +93,7 @@ pub(crate) fn migrate(
     if is_ours(conn, path, adopt)? && outdated(conn, schemas)?.is_empty() {
         return Ok(());
     }
+
     let tx = conn.transaction_with_behavior(TransactionBehavior::Immediate)?;
     // Checked again: another process may have done it before this one got the lock.
     let is_new = !is_ours(&tx, path, adopt)?;
@@ -95,11 +104,13 @@ pub(crate) fn migrate(
         }
         tx.execute_batch(VERSION_TABLE)?;
     }
+
     let outdated = outdated(&tx, schemas)?;
     let is_upgrade = outdated.iter().any(|(_, version)| *version > 0);
     let is_breaking = outdated
         .iter()
         .any(|(schema, version)| (1..versions::oldest_user(schema.upgrades)).contains(version));
+
     // A program that has the old tables open would fail from now on.
     if is_breaking && let Some(others) = lock_holders::other_programs(path) {
         return Err(Error::InUse(others));
@@ -110,6 +121,7 @@ pub(crate) fn migrate(
              that uses it"
         );
     }
+
     if let Some(cause) = unresolvable(&tx)? {
         if is_upgrade {
             tracing::warn!(
@@ -120,18 +132,21 @@ pub(crate) fn migrate(
         // With this, `ALTER TABLE` leaves alone what it cannot resolve.
         tx.pragma_update(None, "writable_schema", true)?;
     }
+
     for (schema, version) in outdated {
         upgrade(&tx, schema, version)?;
     }
     tx.pragma_update(None, "writable_schema", false)?;
-    // A backup gets its number together with its jump.
-    if !epoch::is_left(&tx)? {
+
+    // A backup chooses its epoch later, when its counters jump (`history.rs`).
+    if !epoch::is_retired(&tx)? {
         epoch::choose(&tx)?;
     }
     stamp::add(&tx, path)?;
     tx.commit().map_err(Error::of_commit)?;
     // From now on, a copy of the file alone has the tables. If this fails, the writer does it later.
     checkpoint::try_copy(conn, path)?;
+
     let path = path.display();
     if is_new {
         tracing::info!(%path, adopted = adopt, "a new store was created");
@@ -170,6 +185,7 @@ pub fn read_versions(conn: &Connection) -> rusqlite::Result<Versions> {
         .collect()
 }
 
+/// Like [`outdated`], for versions that were read already. Fails if the tables are newer than this build.
 fn pending<'s>(versions: &Versions, schemas: &'s [Schema]) -> Result<Vec<(&'s Schema, i64)>, Error> {
     let mut outdated = Vec::new();
     for schema in schemas {
@@ -198,8 +214,9 @@ pub fn script(versions: &Versions, schemas: &[Schema]) -> Result<String, Error> 
                 .into_iter()
                 .map(str::to_owned),
         );
-        statements.push(schema.record());
+        statements.push(schema.record_version());
     }
+
     if !statements.is_empty() {
         statements.insert(0, format!("{VERSION_TABLE};"));
     }
@@ -216,6 +233,7 @@ fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error
     if from == 0 && has_tables(tx, schema)? {
         return Err(Error::NoVersion(component));
     }
+
     let scripts = versions::scripts(tables, upgrades, from);
     for (script, version) in scripts.iter().zip(from..) {
         tx.execute_batch(script)
@@ -228,23 +246,26 @@ fn upgrade(tx: &Transaction<'_>, schema: &Schema, from: i64) -> Result<(), Error
                 other => other,
             })?;
     }
+
     let to = schema.version();
-    tx.execute_batch(&schema.record())?;
+    tx.execute_batch(&schema.record_version())?;
     tracing::debug!(component, from, to, "the database tables were brought up to date");
     Ok(())
 }
 
-/// Returns `true` if the file has one of the component's tables, or all those that the first version had under other names.
-/// An app may have some of these names, too.
+/// Returns `true` if the file has one of the component's tables, or all the tables that the first upgrade renames.
+/// One of those old names alone proves nothing, because an application may use it too.
 fn has_tables(tx: &Transaction<'_>, schema: &Schema) -> rusqlite::Result<bool> {
     let mut exists = tx.prepare("SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ?1")?;
     let mut exists = |name: &str| exists.query_row([name], |row| row.get::<_, bool>(0));
+
     for statement in schema.tables.split("CREATE TABLE ").skip(1) {
         let name = statement.split([' ', '(']).next().unwrap_or_default();
         if exists(name)? {
             return Ok(true);
         }
     }
+
     let first = schema.upgrades.first().copied().unwrap_or_default();
     let mut renamed = first
         .split("ALTER TABLE ")

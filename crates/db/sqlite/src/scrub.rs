@@ -10,55 +10,64 @@ use std::{
     ops::Range,
 };
 
-/// The page with this byte is never used.
+/// SQLite locks the byte at this offset, and never uses the page that contains it.
 const LOCK_BYTE: usize = 1 << 30;
 
-/// The entries of the pointer map for a root page and for any other page of a b-tree.
+/// The kinds that the pointer map gives the root page of a b-tree, and its other pages.
 const IN_TREE: [u8; 2] = [1, 5];
-/// Those for the first page of an overflow chain and for a later one.
+/// The kinds that it gives the first page of an overflow chain, and the later pages.
 const IN_CHAIN: [u8; 2] = [3, 4];
 
+/// The first byte of a b-tree page tells its type.
+const INDEX_INTERIOR: u8 = 2;
+const TABLE_INTERIOR: u8 = 5;
+const INDEX_LEAF: u8 = 10;
 const TABLE_LEAF: u8 = 13;
 
-/// A database file that nobody else writes now.
-pub(crate) struct Pages<'f> {
+/// Scrubs the pages of a database file. Nobody else may write the file meanwhile.
+pub(crate) struct Scrubber<'f> {
     file: &'f File,
-    size: usize,
-    /// The number of pages.
-    pub(crate) count: usize,
+    page_size: usize,
+    pub(crate) page_count: usize,
+    /// True once any byte has been overwritten.
     pub(crate) has_changed: bool,
 }
 
-impl<'f> Pages<'f> {
-    /// Returns `None` for a file without a pointer map, which tells the kinds of pages, and for one whose pages have
-    /// reserved bytes, which may be a checksum.
+impl<'f> Scrubber<'f> {
+    /// Returns `None` if the file cannot be scrubbed. Only a file with `auto_vacuum` has a pointer map, which tells the
+    /// kind of each page. A file whose pages have reserved bytes may keep checksums in them.
     pub(crate) fn of(file: &'f File) -> io::Result<Option<Self>> {
         let mut header = [0; 100];
         read_at(file, 0, &mut header)?;
-        let pages = Self {
+        let scrubber = Self {
             file,
-            size: match number(&header[16..18]) {
+            page_size: match big_endian(&header[16..18]) {
                 1 => 1 << 16,
-                size => size,
+                page_size => page_size,
             },
-            count: number(&header[28..32]),
+            page_count: big_endian(&header[28..32]),
             has_changed: false,
         };
-        Ok((header[20] == 0 && number(&header[52..56]) > 0).then_some(pages))
+
+        let has_reserved_bytes = header[20] > 0;
+        let has_pointer_map = big_endian(&header[52..56]) > 0;
+        Ok((has_pointer_map && !has_reserved_bytes).then_some(scrubber))
     }
 
     /// Scrubs the pages with these numbers, and the ends of their overflow chains.
     pub(crate) fn scrub(&mut self, numbers: Range<usize>) -> io::Result<()> {
-        let mut page = vec![0; self.size];
-        for number in numbers.start..numbers.end.min(self.count + 1) {
-            if !self.is(number, IN_TREE)? {
+        let mut page = vec![0; self.page_size];
+        for number in numbers.start..numbers.end.min(self.page_count + 1) {
+            if !self.has_kind(number, IN_TREE)? {
                 continue;
             }
-            read_at(self.file, self.start(number), &mut page)?;
+
+            read_at(self.file, self.offset_of(number), &mut page)?;
             let Some((cells, unused)) = layout(&page) else {
                 continue;
             };
             self.clear(number, &page, unused)?;
+
             for cell in cells.into_iter().filter(|_| page[0] == TABLE_LEAF) {
                 if let Some((first, bytes)) = overflow(&page, cell) {
                     self.scrub_chain(first, bytes)?;
@@ -68,21 +77,24 @@ impl<'f> Pages<'f> {
         Ok(())
     }
 
+    /// Scrubs the rest of the last page of an overflow chain, which begins at page `next` and holds `bytes` bytes.
     fn scrub_chain(&mut self, mut next: usize, mut bytes: usize) -> io::Result<()> {
-        let capacity = self.size - 4;
-        let mut page = vec![0; self.size];
-        while !bytes.is_multiple_of(capacity) && self.is(next, IN_CHAIN)? {
-            read_at(self.file, self.start(next), &mut page)?;
+        // Each page begins with the number of the next one.
+        let capacity = self.page_size - 4;
+        let mut page = vec![0; self.page_size];
+        while !bytes.is_multiple_of(capacity) && self.has_kind(next, IN_CHAIN)? {
+            read_at(self.file, self.offset_of(next), &mut page)?;
             if bytes < capacity {
-                let tail = (number(&page[..4]) == 0).then_some(4 + bytes..self.size);
+                let tail = (big_endian(&page[..4]) == 0).then_some(4 + bytes..self.page_size);
                 return self.clear(next, &page, tail);
             }
-            next = number(&page[..4]);
+            next = big_endian(&page[..4]);
             bytes -= capacity;
         }
         Ok(())
     }
 
+    /// Fills these ranges of a page with zeros. The page is written only if that changes it.
     fn clear(
         &mut self,
         number: usize,
@@ -93,80 +105,89 @@ impl<'f> Pages<'f> {
         for range in unused {
             cleared[range].fill(0);
         }
+
         if cleared != page {
             self.has_changed = true;
-            self.file.seek(SeekFrom::Start(self.start(number)))?;
+            self.file.seek(SeekFrom::Start(self.offset_of(number)))?;
             self.file.write_all(&cleared)?;
         }
         Ok(())
     }
 
     /// Returns `true` if the pointer map gives a page one of these kinds.
-    fn is(&self, number: usize, kinds: [u8; 2]) -> io::Result<bool> {
-        let lock_page = LOCK_BYTE / self.size + 1;
-        let group = self.size / 5 + 1;
+    fn has_kind(&self, number: usize, kinds: [u8; 2]) -> io::Result<bool> {
+        // A page of the pointer map has an entry of five bytes for each of the pages that follow it.
+        let lock_page = LOCK_BYTE / self.page_size + 1;
+        let group = self.page_size / 5 + 1;
         let map = number.saturating_sub(2) / group * group + 2;
         let map = map + usize::from(map == lock_page);
-        if number <= map || number == lock_page || number > self.count {
+        if number <= map || number == lock_page || number > self.page_count {
             return Ok(false);
         }
+
         let mut kind = [0];
         read_at(
             self.file,
-            self.start(map) + 5 * (number - map - 1) as u64,
+            self.offset_of(map) + 5 * (number - map - 1) as u64,
             &mut kind,
         )?;
         Ok(kinds.contains(&kind[0]))
     }
 
-    fn start(&self, number: usize) -> u64 {
-        (number as u64 - 1) * self.size as u64
+    fn offset_of(&self, number: usize) -> u64 {
+        (number as u64 - 1) * self.page_size as u64
     }
 }
 
-fn read_at(mut file: &File, place: u64, bytes: &mut [u8]) -> io::Result<()> {
-    file.seek(SeekFrom::Start(place))?;
+fn read_at(mut file: &File, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+    file.seek(SeekFrom::Start(offset))?;
     file.read_exact(bytes)
 }
 
-fn number(big_endian: &[u8]) -> usize {
-    big_endian
+fn big_endian(bytes: &[u8]) -> usize {
+    bytes
         .iter()
         .fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
-/// The places of a b-tree page's cells, and its unused ranges. `None` if the page is damaged.
+/// The offsets of a b-tree page's cells, and its unused ranges. `None` if the page is damaged.
 fn layout(page: &[u8]) -> Option<(Vec<usize>, Vec<Range<usize>>)> {
-    let short = |at: usize| page.get(at..at + 2).map(number);
+    let u16_at = |at: usize| page.get(at..at + 2).map(big_endian);
     let header = match page[0] {
-        2 | 5 => 12,
-        10 | TABLE_LEAF => 8,
+        INDEX_INTERIOR | TABLE_INTERIOR => 12,
+        INDEX_LEAF | TABLE_LEAF => 8,
         _ => return None,
     };
-    let pointers = header..header + 2 * short(3)?;
-    let cells: Vec<usize> = pointers.clone().step_by(2).map(short).collect::<Option<_>>()?;
-    let content = Some(short(5)?).filter(|start| *start > 0).unwrap_or(1 << 16);
+    let pointers = header..header + 2 * u16_at(3)?;
+    let cells: Vec<usize> = pointers.clone().step_by(2).map(u16_at).collect::<Option<_>>()?;
+
+    // The gap between the cell pointers and the cells is unused, and so is each block of the page's free list.
+    let content = Some(u16_at(5)?).filter(|start| *start > 0).unwrap_or(1 << 16);
     let mut unused = Vec::from([pointers.end..content; 1]);
-    let mut free = short(1)?;
+    let mut free = u16_at(1)?;
     while free > 0 {
         if free < unused.last()?.end {
             return None;
         }
         // The first bytes of a free block link it to the next.
-        unused.push(free + 4..free + short(free + 2)?.max(4));
-        free = short(free)?;
+        unused.push(free + 4..free + u16_at(free + 2)?.max(4));
+        free = u16_at(free)?;
     }
+
     let is_sound = |range: &Range<usize>| {
         page.get(range.clone()).is_some() && !cells.iter().any(|cell| range.contains(cell))
     };
     unused.iter().all(is_sound).then_some((cells, unused))
 }
 
-/// The first overflow page of a table's row, and the bytes of the row that are in its chain.
+/// The first overflow page of a table's row, and the number of the row's bytes that are in its chain. `None` if the
+/// row fits into its page.
 fn overflow(page: &[u8], cell: usize) -> Option<(usize, usize)> {
     let (bytes, rest) = varint(page.get(cell..)?)?;
     let (_rowid, payload) = varint(rest)?;
     let bytes = usize::try_from(bytes).ok()?;
+
+    // These are the file format's formulas for the part of a row that stays in the b-tree page.
     let most = page.len() - 35;
     if bytes <= most {
         return None;
@@ -174,9 +195,10 @@ fn overflow(page: &[u8], cell: usize) -> Option<(usize, usize)> {
     let least = (page.len() - 12) * 32 / 255 - 23;
     let fitting = least + (bytes - least) % (page.len() - 4);
     let local = if fitting <= most { fitting } else { least };
-    Some((number(payload.get(local..local + 4)?), bytes - local))
+    Some((big_endian(payload.get(local..local + 4)?), bytes - local))
 }
 
+/// Parses one of SQLite's variable-length integers, and returns it with the bytes after it.
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for (index, byte) in bytes.iter().enumerate() {

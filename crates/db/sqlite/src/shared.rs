@@ -27,6 +27,7 @@ use crate::{
     work_queue::WorkQueue,
 };
 
+/// The queues, flags and counters of one handle.
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) writes: WorkQueue<Request>,
@@ -37,7 +38,7 @@ pub(crate) struct Shared {
     held: Mutex<Option<Arc<HeldCalls>>>,
     pub(crate) location: Location,
     pub(crate) files: Files,
-    /// A file was replaced, or could not be flushed. The handle never works again after that.
+    /// The error that has stopped the handle permanently: a file was replaced, or could not be flushed.
     fault: AssertUnwindSafe<OnceLock<Error>>,
     pub(crate) flushes: Flushes,
     /// The ids of the wakes that are durable.
@@ -46,11 +47,11 @@ pub(crate) struct Shared {
     pub(crate) is_failing: AtomicBool,
     /// The writer is asking for the file's write lock.
     pub(crate) awaits_lock: AtomicBool,
-    /// The next restart of the log comes early.
+    /// Set by [`Database::checkpoint_early`](crate::Database::checkpoint_early).
     pub(crate) wants_short_log: AtomicBool,
-    /// The log may grow beyond its limit.
+    /// Set by [`Database::checkpoint_late`](crate::Database::checkpoint_late).
     pub(crate) wants_long_log: AtomicBool,
-    /// A write found the file damaged. That does not end by itself.
+    /// A write found the file damaged. The flag is never cleared.
     is_damaged: AtomicBool,
     /// The listeners of this process.
     pub(crate) hub: WakeHub,
@@ -115,12 +116,12 @@ impl Shared {
         self.awaits_lock.load(Relaxed) || self.held().is_some()
     }
 
-    /// Fails if a file of the store was found replaced or removed, or could not be flushed.
+    /// Fails if the handle has stopped. Unlike [`check_files`](Self::check_files), this makes no system call.
     pub(crate) fn check_intact(&self) -> Result<(), Error> {
         self.fault.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// Looks whether a file of the store was replaced or removed, and fails then. Returns the size of the database file.
+    /// Checks the files now, and stops the handle if one was replaced or removed. Returns the size of the database file.
     pub(crate) fn check_files(&self) -> Result<u64, Error> {
         self.check_intact()?;
         let checked = self.files.check();
@@ -165,7 +166,7 @@ impl Shared {
     }
 
     /// Stops the handle if the result is a failed flush (DB-21).
-    pub(crate) fn watch<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn stop_on_failed_flush<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         result.map_err(|error| match error {
             Error::Flush { .. } => self.stop(error),
             other => other,
@@ -177,7 +178,7 @@ impl Shared {
         if let Err(error @ Error::Flush { .. }) = self.check_intact() {
             return Err(error);
         }
-        self.watch(checkpoint::run(conn, &self.location.path, mode))
+        self.stop_on_failed_flush(checkpoint::run(conn, &self.location.path, mode))
     }
 
     /// Copies as much of the log as possible without waiting. Returns `true` if the database file then has every

@@ -70,6 +70,7 @@ pub(crate) struct Deadline {
     origin: Instant,
     /// Nanoseconds since `origin`.
     at: AtomicU64,
+    /// A check has found the deadline passed.
     found_passed: AtomicBool,
 }
 

@@ -13,48 +13,51 @@ use crate::{
     Database, Error, Options, Savepoint, Snapshot, filesystem, options::PAGE_SIZE, shared::Shared, system,
 };
 
-/// The largest default reserve.
-const RESERVE: u64 = 64 << 20;
+/// The most bytes that are kept free on the disk, unless the options set a reserve.
+const MAX_DEFAULT_RESERVE: u64 = 64 << 20;
 
 /// The pages by which the file may still grow when there is little space, because a deletion can need some.
-const SLACK: u32 = 256;
+const SLACK_PAGES: u32 = 256;
 
 /// The largest number of pages that SQLite supports.
-const MOST_PAGES: u32 = 0xFFFF_FFFE;
+const SQLITE_MAX_PAGES: u32 = 0xFFFF_FFFE;
 
 /// Limits the size of the database file.
-pub(crate) struct Growth {
+pub(crate) struct GrowthLimit {
+    /// The limit from the options, which applies while the disk has enough space.
     max_pages: u32,
-    /// The file does not grow now.
+    /// The disk is low on space, so the file may not grow.
     pub(crate) is_stopped: bool,
-    /// The pages that it may have now, unless only SQLite limits them.
+    /// The number of pages that the file may have now, or `None` if only SQLite's maximum applies.
     pub(crate) limit: Option<u32>,
 }
 
-impl Growth {
+impl GrowthLimit {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
-            max_pages: options.max_pages.unwrap_or(MOST_PAGES),
+            max_pages: options.max_pages.unwrap_or(SQLITE_MAX_PAGES),
             is_stopped: false,
             limit: options.max_pages,
         }
     }
 
-    /// Stops or allows the growth, as the free space demands. The connection has a transaction.
+    /// Sets `max_page_count` when the disk becomes low on space, and resets it afterwards. Call it in a transaction.
     pub(crate) fn check(&mut self, conn: &Connection, shared: &Shared) -> rusqlite::Result<()> {
         let stop = is_low(shared);
         if stop == self.is_stopped {
             return Ok(());
         }
+
         let max_pages = if stop {
             let pages: u32 = conn.query_row("PRAGMA page_count", [], |row| row.get(0))?;
-            pages.saturating_add(SLACK).min(self.max_pages)
+            pages.saturating_add(SLACK_PAGES).min(self.max_pages)
         } else {
             self.max_pages
         };
         conn.query_row(&format!("PRAGMA max_page_count = {max_pages}"), [], |_| Ok(()))?;
+
         self.is_stopped = stop;
-        self.limit = (max_pages < MOST_PAGES).then_some(max_pages);
+        self.limit = (max_pages < SQLITE_MAX_PAGES).then_some(max_pages);
         Ok(())
     }
 }
@@ -64,7 +67,11 @@ pub(crate) fn is_low(shared: &Shared) -> bool {
     let Ok(disk) = system::disk(&shared.location.path) else {
         return false;
     };
-    let reserve = shared.options.disk_reserve.unwrap_or(RESERVE.min(disk.total / 8));
+
+    let reserve = shared
+        .options
+        .disk_reserve
+        .unwrap_or(MAX_DEFAULT_RESERVE.min(disk.total / 8));
     let log = shared.counters.wal_pages.get() * u64::from(PAGE_SIZE);
     // Some file systems do not tell their size.
     disk.total > 0 && disk.free < reserve.saturating_add(log)
@@ -85,16 +92,16 @@ pub(crate) fn check_writable(shared: &Shared) -> Result<(), Error> {
 /// The share of the file that a write may fill. Writes without a [`Headroom`] may fill all of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// New data. It leaves two shares free.
+    /// New data. It leaves twice as many pages free as an urgent write.
     Bulk,
-    /// Moderation and withdrawals. They leave one.
+    /// Moderation and withdrawals. They leave a 32nd of the file's limit free, but between 8 and 128 pages.
     Urgent,
 }
 
 impl Priority {
     /// The pages that must stay free.
     fn reserved(self, limit: u32) -> u32 {
-        let share = (limit / 32).clamp(8, SLACK / 2);
+        let share = (limit / 32).clamp(8, SLACK_PAGES / 2);
         match self {
             Self::Bulk => 2 * share,
             Self::Urgent => share,
@@ -109,7 +116,9 @@ fn pages(conn: &Connection) -> rusqlite::Result<(u32, u32)> {
     Ok((all.saturating_sub(free), all))
 }
 
-/// The limit of the file, and the pages that were in use when a write began.
+/// Keeps a write from taking the pages that are reserved for more urgent ones.
+///
+/// It holds the file's limit and the number of pages in use when the write began, or `None` if there is no limit.
 #[derive(Debug)]
 pub struct Headroom(Option<(u32, u32)>);
 
@@ -146,6 +155,7 @@ pub async fn check_free_space(database: &Database) -> Result<(), Error> {
     let read = |snapshot: &mut Snapshot<'_>| Ok::<_, Error>(pages(snapshot.connection())?);
     let (used, all) = database.read(Duration::MAX, read).await?;
     let limit = limit.max(all);
+
     // Refused writes leave some space, since each needs several pages.
     let needed = Priority::Bulk.reserved(limit) + Priority::Urgent.reserved(limit).min(32);
     if limit - used < needed {

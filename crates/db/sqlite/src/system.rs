@@ -46,7 +46,7 @@ pub(crate) fn file_id(file: &fs::Metadata) -> (u64, u64) {
     (status.device, status.inode)
 }
 
-/// What tells a file from another at the same path, and its size.
+/// The numbers that distinguish a file from a later one at the same path, and its size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// As from [`file_id`].

@@ -6,7 +6,7 @@ use esker_db_api::{internal::parse_duration, location::decode};
 
 use crate::{Database, Error, Options, Schema, Synchronous};
 
-const NAMES: &str = "adopt, synchronous, readers, busy_timeout_ms, read_budget_ms, idle_transaction_ms, inotify, watch_interval_ms, \
+const OPTION_NAMES: &str = "adopt, synchronous, readers, busy_timeout_ms, read_budget_ms, idle_transaction_ms, inotify, watch_interval_ms, \
     safety_poll_ms, writer_cache_kib, reader_cache_kib, wal_limit_bytes, max_pages, migrate, mode";
 
 impl Options {
@@ -17,11 +17,13 @@ impl Options {
         for pair in options.split('&').filter(|pair| !pair.is_empty()) {
             let (name, raw) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decode(raw)?;
+
             let wrong = |takes| format!("the option `{name}` takes {takes}, not `{raw}`");
             let flag = || value.parse::<bool>().map_err(|_| wrong("`true` or `false`"));
             let not_whole = |_| wrong("a whole number");
             let millis =
                 || parse_duration(&value, "ms").map_err(|_| wrong("milliseconds, or a duration such as 5s"));
+
             match name {
                 "adopt" => self.adopt = flag()?,
                 "synchronous" if value == "full" => self.synchronous = Synchronous::Full,
@@ -38,12 +40,12 @@ impl Options {
                 "reader_cache_kib" => self.reader_cache = value.parse().map_err(not_whole)?,
                 "wal_limit_bytes" => self.wal_limit = value.parse().map_err(not_whole)?,
                 "max_pages" => self.max_pages = Some(value.parse().map_err(not_whole)?),
-                // `ensure_migrated` obeys it.
+                // The value is only validated here. `ensure_migrated` acts on it.
                 "migrate" => drop(flag()?),
                 // Other libraries create a file only with this option.
                 "mode" if value == "rwc" => {}
                 "mode" => return Err(wrong("`rwc`")),
-                _ => return Err(format!("unknown option `{name}`; the options are {NAMES}")),
+                _ => return Err(format!("unknown option `{name}`; the options are {OPTION_NAMES}")),
             }
         }
         Ok(read_budget)
@@ -51,11 +53,15 @@ impl Options {
 }
 
 /// Fails if the options of a URL have `migrate=false`, and opening the file would create or upgrade tables (DB-29).
-pub fn ensure_migrated(path: &Path, of_url: &str, schemas: &[Schema]) -> Result<(), Error> {
-    let migrates = of_url.rsplit('&').find_map(|pair| pair.strip_prefix("migrate="));
+pub fn ensure_migrated(path: &Path, url_options: &str, schemas: &[Schema]) -> Result<(), Error> {
+    let migrates = url_options
+        .rsplit('&')
+        .find_map(|pair| pair.strip_prefix("migrate="));
     if migrates.is_none_or(|value| decode(value).is_ok_and(|value| value == "true")) {
         return Ok(());
     }
+
+    // A read-only open reports missing or old tables instead of migrating them.
     let options = Options {
         read_only: true,
         adopt: true,

@@ -1,4 +1,7 @@
-//! Wakes between the processes that share a file: rows that are written with each commit (CW-01, CW-05, CW-07).
+//! Wakes between the processes that share a file (CW-01, CW-05, CW-07).
+//!
+//! A *wake* tells the listeners of a channel that something has committed. The writer adds a row to `esker_wakes` for
+//! each channel that a transaction wakes, and the watchers of other processes read the new rows (`watcher.rs`).
 
 use std::collections::HashSet;
 
@@ -40,7 +43,7 @@ const SINCE: &str = "SELECT id, origin, channel FROM esker_wakes WHERE id > ?1 O
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Listeners {
     All,
-    /// Those of other handles.
+    /// Only the listeners of other handles.
     Others,
 }
 
@@ -52,8 +55,8 @@ pub(crate) struct Wakes {
 }
 
 impl Wakes {
-    /// Adds a channel. One that is there already belongs to this savepoint or to an outer one, so it is not dropped
-    /// earlier.
+    /// Adds a channel, unless it is there already. The existing entry belongs to this savepoint or to an outer one, so
+    /// no rollback can drop it and keep the new one.
     pub(crate) fn push(&mut self, channel: &Channel, listeners: Listeners) {
         let wake = (channel.clone(), listeners);
         if self.known.insert(wake.clone()) {
@@ -76,6 +79,7 @@ impl Wakes {
         if self.order.is_empty() {
             return Ok(0);
         }
+
         let mut insert = conn.prepare_cached(INSERT)?;
         for (channel, _) in &self.order {
             insert.execute(params![origin, channel.as_str()])?;
@@ -94,7 +98,7 @@ impl Wakes {
 }
 
 /// The wakes that a watcher has not read yet.
-pub(crate) struct News {
+pub(crate) struct UnreadWakes {
     /// The id of the newest row.
     pub(crate) newest: i64,
     /// The channels that other handles woke, each with the id of its row.
@@ -109,23 +113,24 @@ pub(crate) fn newest(conn: &Connection) -> rusqlite::Result<i64> {
 }
 
 /// The rows after `last`, without those of the handle `own`.
-pub(crate) fn since(conn: &Connection, last: i64, own: i64) -> rusqlite::Result<News> {
+pub(crate) fn since(conn: &Connection, last: i64, own: i64) -> rusqlite::Result<UnreadWakes> {
     let mut statement = conn.prepare_cached(SINCE)?;
     let mut rows = statement.query([last])?;
-    let mut news = News {
+    let mut unread = UnreadWakes {
         newest: last,
         channels: Vec::new(),
         incomplete: false,
     };
+
     while let Some(row) = rows.next()? {
         let id: i64 = row.get(0)?;
-        news.incomplete |= id != news.newest + 1;
-        news.newest = id;
+        unread.incomplete |= id != unread.newest + 1;
+        unread.newest = id;
         if row.get::<_, i64>(1)? != own {
-            news.channels.push((id, Channel::new(row.get::<_, String>(2)?)));
+            unread.channels.push((id, Channel::new(row.get::<_, String>(2)?)));
         }
     }
-    Ok(news)
+    Ok(unread)
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The time that one attempt to restart the log waits for readers. Writes wait meanwhile.
-const WAIT: Duration = Duration::from_millis(50);
+const RESTART_WAIT: Duration = Duration::from_millis(50);
 
 /// The time between two attempts while readers prevent the restart. It is long, so that writes keep their speed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const SAVE_WAIT: Duration = Duration::from_secs(5);
 
 /// The longest pause between two attempts to copy the log of an idle store.
-const LONGEST_PAUSE: Duration = Duration::from_mins(1);
+const MAX_COPY_DELAY: Duration = Duration::from_mins(1);
 
 /// The limit of the log, in pages, while the disk has little space.
 const LOW_SPACE_LIMIT: u64 = 256;
@@ -58,7 +58,7 @@ pub(crate) struct Checkpoints {
     limit: u64,
     busy_timeout: Duration,
     /// The failure of the last attempt to restart the log.
-    held_up: Option<HeldUp>,
+    failed_restart: Option<FailedRestart>,
     /// The size of the log, in pages, at which the next warning is due.
     warn_at: u64,
     /// The time without commits after which the log is copied.
@@ -66,7 +66,7 @@ pub(crate) struct Checkpoints {
     /// The time of the next idle checkpoint. `None` if the database file has every commit.
     copy_at: Option<Instant>,
     /// The delay that `copy_at` was set with. It doubles after each incomplete copy.
-    pause: Duration,
+    copy_delay: Duration,
     /// The thread that copies a bulk load's log when it has nearly reached its limit.
     copier: Option<Copier>,
     others: OtherWriters,
@@ -74,7 +74,7 @@ pub(crate) struct Checkpoints {
     is_active: bool,
 }
 
-struct HeldUp {
+struct FailedRestart {
     reason: Error,
     retry_at: Instant,
 }
@@ -85,11 +85,11 @@ impl Checkpoints {
         let mut this = Self {
             limit,
             busy_timeout: options.busy_timeout,
-            held_up: None,
+            failed_restart: None,
             warn_at: 2 * limit,
             idle: options.idle_checkpoint,
             copy_at: None,
-            pause: options.idle_checkpoint,
+            copy_delay: options.idle_checkpoint,
             copier: None,
             others: OtherWriters::new(),
             is_active: !options.read_only,
@@ -106,30 +106,30 @@ impl Checkpoints {
         self.copy_after(self.idle);
     }
 
-    fn copy_after(&mut self, pause: Duration) {
-        self.pause = pause;
-        self.copy_at = Instant::now().checked_add(pause);
+    fn copy_after(&mut self, copy_delay: Duration) {
+        self.copy_delay = copy_delay;
+        self.copy_at = Instant::now().checked_add(copy_delay);
     }
 
     /// The time until the log should be copied if no request comes before. `None` if there is nothing to copy.
-    pub(crate) fn pause(&self) -> Option<Duration> {
+    pub(crate) fn until_copy(&self) -> Option<Duration> {
         let at = self.copy_at?;
         Some(at.saturating_duration_since(Instant::now()))
     }
 
     /// The time until [`run_due`](Self::run_due) has work. `None` if it never has.
     pub(crate) fn next_due(&self) -> Option<Duration> {
-        let poll = self.is_active.then(|| self.others.pause());
-        poll.into_iter().chain(self.pause()).min()
+        let poll = self.is_active.then(|| self.others.until_poll());
+        poll.into_iter().chain(self.until_copy()).min()
     }
 
     /// Polls for other processes' commits and copies an idle log, if either is due.
     pub(crate) fn run_due(&mut self, db: &WriterConnection, shared: &Shared) {
-        if self.is_active && self.others.pause().is_zero() {
+        if self.is_active && self.others.until_poll().is_zero() {
             self.run_for_others(db, shared);
         }
 
-        if self.pause() != Some(Duration::ZERO) {
+        if self.until_copy() != Some(Duration::ZERO) {
             return;
         }
         if shared.check_files().is_ok() {
@@ -150,12 +150,12 @@ impl Checkpoints {
         self.copier = None;
         let is_stamped = stamp_before_checkpoint(db, shared);
         if shared.copy_log(&db.conn) && is_stamped && !mark::is_in(size(&shared.location.path)) {
-            // The next commit begins the log anew.
+            // The next commit restarts the log.
             shared.counters.wal_pages.set(0);
             self.copy_at = None;
         } else {
             // A reader needs the old pages, or another process writes or copies the log now.
-            self.copy_after((2 * self.pause).min(LONGEST_PAUSE));
+            self.copy_after((2 * self.copy_delay).min(MAX_COPY_DELAY));
         }
     }
 
@@ -177,8 +177,9 @@ impl Checkpoints {
             self.limit
         };
 
+        // Shortly before a bulk load's long log reaches its limit, a second thread begins to copy it.
         if pages < limit && !self.copier.as_ref().is_some_and(Copier::is_finished) {
-            if pages >= self.limit.max(limit / 8 * 7) && self.held_up.is_none() {
+            if pages >= self.limit.max(limit / 8 * 7) && self.failed_restart.is_none() {
                 self.copier.get_or_insert_with(|| Copier::start(shared));
             }
             return;
@@ -187,9 +188,9 @@ impl Checkpoints {
         self.copier = None;
         shared.wants_short_log.store(false, Ordering::Relaxed);
         let is_due = self
-            .held_up
+            .failed_restart
             .as_ref()
-            .is_none_or(|held_up| held_up.retry_at <= Instant::now());
+            .is_none_or(|failed_restart| failed_restart.retry_at <= Instant::now());
         if is_due {
             let kept_bytes = self.limit.max(limit) * u64::from(PAGE_SIZE);
             // SQLite cuts a restarted log to this size. If this fails, the earlier size applies, which is harmless.
@@ -197,17 +198,17 @@ impl Checkpoints {
             self.restart(db, shared);
         }
 
-        if let Some(held_up) = &self.held_up
+        if let Some(failed_restart) = &self.failed_restart
             && pages >= self.warn_at.max(2 * limit)
         {
             self.warn_at = 2 * pages;
-            warn(&held_up.reason, pages, shared);
+            warn(&failed_restart.reason, pages, shared);
         }
     }
 
     fn restart(&mut self, db: &WriterConnection, shared: &Shared) {
         stamp_before_checkpoint(db, shared);
-        db.busy_timeout.set(WAIT.min(self.busy_timeout));
+        db.busy_timeout.set(RESTART_WAIT.min(self.busy_timeout));
         let restarted = shared
             .checkpoint(&db.conn, CheckpointMode::PASSIVE)
             .and_then(|_| shared.checkpoint(&db.conn, CheckpointMode::RESTART));
@@ -215,7 +216,7 @@ impl Checkpoints {
 
         if let Err(error) = restarted {
             shared.counters.checkpoints_held_up.increment();
-            self.held_up = Some(HeldUp {
+            self.failed_restart = Some(FailedRestart {
                 reason: error,
                 retry_at: Instant::now() + RETRY_INTERVAL,
             });
@@ -231,7 +232,7 @@ impl Checkpoints {
             tracing::info!("the write-ahead log was reset");
         }
         self.warn_at = 2 * self.limit;
-        self.held_up = None;
+        self.failed_restart = None;
     }
 
     /// Ends the checkpoints of a handle that has stopped.

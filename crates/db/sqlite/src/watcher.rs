@@ -22,14 +22,14 @@ use crate::{
     open::open_reader,
     savepoint::data_version,
     shared::Shared,
-    system::file_changes::{Change, FileChanges},
+    system::file_changes::{FileChange, FileChanges},
     wakes,
-    watcher_thread::Report,
+    watcher_thread::StartReport,
 };
 
 /// The intervals between the checks after a notification. Their sum is the time that a slow disk takes to flush a
 /// commit.
-const INTERVALS: [Duration; 9] = [
+const RECHECK_INTERVALS: [Duration; 9] = [
     Duration::from_micros(50),
     Duration::from_micros(100),
     Duration::from_micros(200),
@@ -43,11 +43,11 @@ const INTERVALS: [Duration; 9] = [
 
 /// The pause after a check that a notification caused. Notifications that come during it share the next check, so a
 /// busy file costs little.
-const REST: Duration = Duration::from_micros(100);
+const PAUSE_AFTER_CHECK: Duration = Duration::from_micros(100);
 
 /// Starts the handle's watcher, unless it runs. Resolves when it notices all later commits.
 pub(crate) async fn start(shared: &Arc<Shared>) -> Result<(), Error> {
-    let spawn = |report: Report| {
+    let spawn = |report: StartReport| {
         let of_watcher = shared.clone();
         shared.spawn("esker-watcher".to_owned(), move || {
             match Watcher::open(of_watcher) {
@@ -75,18 +75,20 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Notices every commit from here on: it causes a notification or changes the data version.
+    /// Opens the watcher's connection. Every later commit causes a notification or changes the data version.
     fn open(shared: Arc<Shared>) -> Result<Self, Error> {
         let own_commits = shared.counters.commits.get();
         // A backup that is only read has no log to watch.
         let has_log = !shared.options.read_only || log_path(&shared.location.path).exists();
         let changes = FileChanges::new(&shared.location.path, shared.options.inotify && has_log);
         let changes = Arc::new(changes.map_err(|error| Error::io(&shared.location.path, error))?);
+
         let conn = open_reader(&shared.location, &shared.options)?;
         let data_version = data_version(&conn)?;
         let newest = wakes::newest(&conn)?;
         // A check that meets a lock is repeated later.
         conn.busy_timeout(Duration::ZERO)?;
+
         shared.watcher.waits_for(&changes);
         Ok(Self {
             shared,
@@ -115,33 +117,35 @@ impl Watcher {
         } else {
             self.shared.options.watch_interval
         };
+
         // The number of checks since the last notification.
-        let mut checks = INTERVALS.len();
+        let mut checks = RECHECK_INTERVALS.len();
         while !self.shared.watcher.is_stopped() {
             if !self.shared.hub.has_listeners() {
                 park();
                 continue;
             }
 
-            let interval = INTERVALS.get(checks).copied();
+            let interval = RECHECK_INTERVALS.get(checks).copied();
             let change = self.changes.wait(interval.unwrap_or(idle_interval));
             let change = change.map_err(|error| Error::io(&self.shared.location.path, error))?;
             checks = match change {
-                Change::None => (checks + 1).min(INTERVALS.len()),
-                Change::Log if self.has_committed() => INTERVALS.len() - 1,
-                Change::Log | Change::File => 0,
+                FileChange::None => (checks + 1).min(RECHECK_INTERVALS.len()),
+                FileChange::Log if self.has_committed() => RECHECK_INTERVALS.len() - 1,
+                FileChange::Log | FileChange::File => 0,
             };
-            if change == Change::File || interval.is_none() {
+
+            if change == FileChange::File || interval.is_none() {
                 self.shared.check_files()?;
             }
             match self.check() {
                 Ok(()) => {}
                 // Nothing was noted, so the next check finds what this one would have found.
-                Err(Error::Busy) => checks = checks.min(INTERVALS.len() - 1),
+                Err(Error::Busy) => checks = checks.min(RECHECK_INTERVALS.len() - 1),
                 Err(error) => return Err(error),
             }
-            if change == Change::Log {
-                sleep(REST);
+            if change == FileChange::Log {
+                sleep(PAUSE_AFTER_CHECK);
             }
         }
         Ok(())
@@ -160,14 +164,17 @@ impl Watcher {
         if data_version == self.data_version {
             return Ok(());
         }
+
         self.shared.counters.watcher_reads.increment();
         let after = self.newest.max(self.shared.watcher.skipped());
-        let news = wakes::since(&self.conn, after, self.shared.origin)?;
-        (self.newest, self.data_version) = (news.newest, data_version);
-        if news.incomplete {
+        let unread = wakes::since(&self.conn, after, self.shared.origin)?;
+        self.newest = unread.newest;
+        self.data_version = data_version;
+
+        if unread.incomplete {
             self.shared.hub.wake_all();
         } else {
-            for (id, channel) in &news.channels {
+            for (id, channel) in &unread.channels {
                 self.shared.hub.wake_late(channel, *id);
             }
         }

@@ -12,35 +12,36 @@ use tokio::sync::watch;
 
 use crate::{Error, system::file_changes::FileChanges};
 
+/// Starts, parks and stops the thread that detects other processes' commits (`watcher.rs`).
 #[derive(Default)]
 pub(crate) struct WatcherThread {
     stopped: AtomicBool,
     /// The notifications that the thread waits for.
     changes: OnceLock<Arc<FileChanges>>,
-    thread: Mutex<Option<Thread>>,
+    thread: Mutex<Option<SpawnedThread>>,
     /// The running thread, which parks while nobody listens.
     running: OnceLock<thread::Thread>,
     /// No listener needs the wakes up to this id.
     skipped: AtomicI64,
 }
 
-struct Thread {
+struct SpawnedThread {
     handle: JoinHandle<()>,
-    started: Started,
+    started: StartResult,
 }
 
 /// The result of the watcher's start, or `None` while it is starting.
-type Started = watch::Receiver<Option<Result<(), Error>>>;
+type StartResult = watch::Receiver<Option<Result<(), Error>>>;
 
 /// The thread sends the result of its start here, once.
-pub(crate) type Report = watch::Sender<Option<Result<(), Error>>>;
+pub(crate) type StartReport = watch::Sender<Option<Result<(), Error>>>;
 
 impl WatcherThread {
-    /// Starts the thread with `spawn`, unless it runs. Resolves when the watcher has started. A caller that stops
-    /// waiting leaves the starting thread to the next.
+    /// Starts the thread with `spawn`, unless it runs. Resolves when the watcher has started. If the caller stops
+    /// waiting, the thread keeps starting, and the next caller waits for it.
     pub(crate) async fn start(
         &self,
-        spawn: impl FnOnce(Report) -> Result<JoinHandle<()>, Error>,
+        spawn: impl FnOnce(StartReport) -> Result<JoinHandle<()>, Error>,
     ) -> Result<(), Error> {
         let mut started = self.thread(spawn)?;
         let result = started.wait_for(Option::is_some).await;
@@ -54,20 +55,25 @@ impl WatcherThread {
     }
 
     /// The running thread, or a new one if there is none or the last one could not start.
-    fn thread(&self, spawn: impl FnOnce(Report) -> Result<JoinHandle<()>, Error>) -> Result<Started, Error> {
+    fn thread(
+        &self,
+        spawn: impl FnOnce(StartReport) -> Result<JoinHandle<()>, Error>,
+    ) -> Result<StartResult, Error> {
         let mut thread = self.lock();
         // Checked under the lock: `join` comes later and finds the new thread, or came before and is noticed here.
         if self.is_stopped() {
             return Err(Error::Closed);
         }
+
         if let Some(failed) = thread.take_if(|thread| thread.has_failed()) {
             drop(failed.handle.join());
         }
         if let Some(running) = &*thread {
             return Ok(running.started.clone());
         }
+
         let (report, started) = watch::channel(None);
-        *thread = Some(Thread {
+        *thread = Some(SpawnedThread {
             handle: spawn(report)?,
             started: started.clone(),
         });
@@ -119,12 +125,12 @@ impl WatcherThread {
     }
 
     /// No code panics while it holds this lock, so the value behind a poisoned one is valid.
-    fn lock(&self) -> MutexGuard<'_, Option<Thread>> {
+    fn lock(&self) -> MutexGuard<'_, Option<SpawnedThread>> {
         self.thread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Thread {
+impl SpawnedThread {
     /// Returns `true` if the watcher could not start, so that the thread has ended or is about to.
     fn has_failed(&self) -> bool {
         let started = self.started.borrow();

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 use crate::{Database, Error, Snapshot, wakes};
 
-/// The part of a counter that is durable. The counter must grow in commit order.
+/// Tracks up to which value a counter, such as an offset, is durable. The counter must grow in commit order.
 #[derive(Debug, Default)]
 pub struct Watermark {
     /// The highest value that this handle has committed.
     committed: AtomicI64,
+    /// The highest value that is known to be on the disk.
     flushed: AtomicI64,
 }
 
@@ -25,6 +26,7 @@ impl Watermark {
         if value <= self.flushed.load(SeqCst) {
             return Ok(());
         }
+
         let shared = database.shared();
         let is_own = value <= self.committed.load(SeqCst);
         shared.flushes.wait(is_own).await?;
@@ -39,12 +41,12 @@ impl Watermark {
 pub struct SeenWake(i64);
 
 impl SeenWake {
-    /// Reads it.
+    /// Reads the newest wake in a snapshot.
     pub fn of(snapshot: &Snapshot<'_>) -> Result<Self, Error> {
         Ok(Self(wakes::newest(snapshot.connection())?))
     }
 
-    /// Resolves when its commit is durable.
+    /// Resolves when the wake's commit is durable.
     pub async fn flushed(self, database: &Database) -> Result<(), Error> {
         database.shared().wakes.wait(database, self.0).await
     }

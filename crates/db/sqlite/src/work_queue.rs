@@ -11,12 +11,12 @@ use tokio::sync::Semaphore;
 /// Callers wait for capacity asynchronously, threads block until there is an item. A closed queue accepts no
 /// more items, but threads still get those that it has.
 pub(crate) struct WorkQueue<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<QueueState<T>>,
     ready: Condvar,
     free_slots: Semaphore,
 }
 
-struct State<T> {
+struct QueueState<T> {
     items: VecDeque<T>,
     /// An upper bound of the threads that sleep and were not woken. A push wakes one only if this is not
     /// zero, which saves a system call.
@@ -37,7 +37,7 @@ pub(crate) enum Popped<T> {
 
 impl<T> WorkQueue<T> {
     pub(crate) fn new(capacity: usize) -> Self {
-        let state = State {
+        let state = QueueState {
             items: VecDeque::new(),
             asleep: 0,
             closed: false,
@@ -78,7 +78,7 @@ impl<T> WorkQueue<T> {
 
     /// Waits for the next item, for at most `wait`.
     pub(crate) fn pop_within(&self, wait: Duration) -> Popped<T> {
-        let sleeps = |state: &mut State<T>| {
+        let sleeps = |state: &mut QueueState<T>| {
             let sleeps = state.items.is_empty() && !state.closed;
             state.asleep += usize::from(sleeps);
             sleeps
@@ -154,7 +154,7 @@ impl<T> WorkQueue<T> {
     }
 
     /// No code panics while it holds this lock, so the value behind a poisoned one is valid.
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
+    fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

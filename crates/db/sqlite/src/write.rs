@@ -1,4 +1,4 @@
-//! A caller's write on its way to the writer, and the result on its way back.
+//! A caller's write as the writer's queue holds it: the closure, its result, and the channel back to the caller.
 
 use std::{
     any::Any,
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::{Error, Savepoint};
 
-/// A write of any type. It keeps its result until the commit has succeeded or failed.
+/// A write, with its types erased. It keeps its result until the commit has succeeded or failed.
 pub(crate) trait Write: Send {
     /// Runs the closure in a savepoint, once, and keeps its result. Returns `false` when the savepoint was
     /// rolled back.
@@ -31,6 +31,7 @@ pub(crate) trait Write: Send {
 /// How a write is committed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommitMode {
+    /// In a savepoint of a group commit.
     Grouped,
     /// See [`Write::is_alone`].
     Alone,
@@ -39,7 +40,7 @@ pub(crate) enum CommitMode {
 }
 
 /// One allocation holds the closure and its result.
-struct Closure<T, E, F> {
+struct QueuedWrite<T, E, F> {
     work: Option<F>,
     mode: CommitMode,
     result: Option<Result<T, E>>,
@@ -68,7 +69,7 @@ where
 {
     let (caller, answer) = oneshot::channel();
     (
-        Box::new(Closure {
+        Box::new(QueuedWrite {
             work: Some(work),
             mode,
             result: None,
@@ -78,7 +79,7 @@ where
     )
 }
 
-impl<T, E, F> Write for Closure<T, E, F>
+impl<T, E, F> Write for QueuedWrite<T, E, F>
 where
     F: FnOnce(&mut Savepoint<'_>) -> Result<T, E> + Send,
     T: Send,

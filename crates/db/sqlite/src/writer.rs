@@ -33,14 +33,14 @@ use crate::{
     busy_timeout::LOCK_POLL,
     checkpoint,
     flusher::Flusher,
-    history::History,
+    history::RestoreDetector,
     open::WriterConnection,
     pacer::Pacer,
     pairing::{self, CommitEvidence},
-    requests::{Begin, HeldCall, HeldCalls, Request},
+    requests::{BeginHeld, HeldCall, HeldCalls, Request},
     savepoint::{data_version, execute, roll_back},
     shared::Shared,
-    space::Growth,
+    space::GrowthLimit,
     wal::Checkpoints,
     work_queue::Popped,
     write::Write,
@@ -68,7 +68,7 @@ pub(crate) struct Writer {
     /// Requests that were taken from the queue, in order.
     pending: VecDeque<Request>,
     checkpoints: Checkpoints,
-    growth: Growth,
+    growth: GrowthLimit,
     /// `None` if a commit need not be flushed before its callers are answered.
     flusher: Option<Flusher>,
     /// The commits since a request last had to wait for another, or has come during a flush.
@@ -78,7 +78,7 @@ pub(crate) struct Writer {
     /// The data version and SQLite's counter of changed rows at the last commit that needed a flush.
     last_commit: Option<(i64, u64)>,
     evidence: CommitEvidence,
-    history: History,
+    restore_detector: RestoreDetector,
     /// Other processes count as writing until then.
     contended_until: Option<Instant>,
     /// The lock stays free for other processes until then.
@@ -102,8 +102,8 @@ impl Writer {
         ended: watch::Sender<()>,
     ) -> Self {
         let checkpoints = Checkpoints::new(&shared.options);
-        let growth = Growth::new(&shared.options);
-        let history = History::new(&db.conn, &shared.location.path);
+        let growth = GrowthLimit::new(&shared.options);
+        let restore_detector = RestoreDetector::new(&db.conn, &shared.location.path);
         Self {
             shared,
             db,
@@ -116,7 +116,7 @@ impl Writer {
             data_version: 0,
             last_commit: None,
             evidence: CommitEvidence::default(),
-            history,
+            restore_detector,
             contended_until: None,
             yields_until: None,
             pacer: Pacer::default(),
@@ -155,7 +155,9 @@ impl Writer {
             }
             return;
         }
-        if self.shared.check_files().is_ok() && self.history.update(&self.db.conn, &self.shared).is_ok() {
+        if self.shared.check_files().is_ok()
+            && self.restore_detector.update(&self.db.conn, &self.shared).is_ok()
+        {
             self.checkpoints.copy(&self.db, &self.shared);
             pairing::spare_log_of_stale_mark(&self.db.conn, &location.path);
         }
@@ -182,7 +184,7 @@ impl Writer {
                     Popped::TimedOut => {}
                 }
             }
-            self.history.poll(&self.db.conn, &self.shared);
+            self.restore_detector.poll(&self.db.conn, &self.shared);
             self.checkpoints.run_due(&self.db, &self.shared);
         }
         self.shared.writes.pop()
@@ -234,7 +236,7 @@ impl Writer {
                 }
             }
 
-            // Wakes count as the store's progress (DB-23), so they are always flushed.
+            // Wakes count towards the store's version (DB-23), so they are always flushed.
             let needs_flush = after.wakes.len() > 0 || done.iter().any(|write| write.needs_flush());
             self.commit(&after, needs_flush)
         });
@@ -258,7 +260,7 @@ impl Writer {
                         answer(write);
                     }
                 });
-                self.history.after_commit(&self.db.conn, &self.shared);
+                self.restore_detector.after_commit(&self.db.conn, &self.shared);
             }
             Err(error) => {
                 // If the transaction could not begin, the writes behind the first have waited for the lock as
@@ -364,7 +366,7 @@ impl Writer {
 
         let begun = data_version(conn).map_err(Error::from).and_then(|version| {
             if version != self.data_version {
-                self.history.update(conn, &self.shared)?;
+                self.restore_detector.update(conn, &self.shared)?;
             }
             if version != self.data_version && self.data_version != 0 {
                 self.contended_until = Some(Instant::now() + CONTENDED);
@@ -450,8 +452,8 @@ impl Writer {
     }
 
     /// Serves one held transaction from its begin to its end. All other writes wait.
-    fn hold(&mut self, begin: Begin) {
-        let Begin { calls, caller } = begin;
+    fn hold(&mut self, begin: BeginHeld) {
+        let BeginHeld { calls, caller } = begin;
         if caller.is_closed() {
             return;
         }
@@ -502,7 +504,7 @@ impl Writer {
                             self.note_disk_full(false);
                             after.run(&self.shared.hub);
                             self.when_durable(move |flushed| drop(caller.send(flushed)));
-                            self.history.after_commit(&self.db.conn, &self.shared);
+                            self.restore_detector.after_commit(&self.db.conn, &self.shared);
                         }
                         Err(error) => {
                             if error.is_full() {

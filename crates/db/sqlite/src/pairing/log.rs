@@ -17,7 +17,7 @@ const FRAME_HEADER: usize = 24;
 const MAGIC: u32 = 0x377f_0682;
 
 /// A log with a valid header.
-pub(super) struct Log {
+pub(super) struct LogReader {
     file: File,
     /// A random number that SQLite changes whenever it restarts the log.
     pub(super) salt: u64,
@@ -35,14 +35,15 @@ pub(super) struct Frame<'l> {
     pub(super) page: &'l [u8],
 }
 
-impl Log {
+impl LogReader {
     /// Returns `None` for a log that cannot be read, or that SQLite would ignore.
     pub(super) fn open(database: &Path) -> Option<Self> {
         let mut file = File::open(log_path(database)).ok()?;
         let mut header = [0; LOG_HEADER];
         file.read_exact(&mut header).ok()?;
 
-        let (magic, page_size) = (word(&header, 0), usize::try_from(word(&header, 8)).ok()?);
+        let magic = word(&header, 0);
+        let page_size = usize::try_from(word(&header, 8)).ok()?;
         let mut checksum = Checksum {
             is_big_endian: magic & 1 == 1,
             sums: [0; 2],
@@ -99,7 +100,7 @@ impl Log {
 
 /// The salt of a database's present log.
 pub(super) fn salt(database: &Path) -> Option<u64> {
-    Log::open(database).map(|log| log.salt)
+    LogReader::open(database).map(|log| log.salt)
 }
 
 /// The running checksum of a log's header and frames.

@@ -1,14 +1,15 @@
-//! The stamp: one row of `esker_schema`, named `log stamp ID PREVIOUS SALT`. Older releases ignore it.
+//! The stamp: one row of `esker_schema`, named `log stamp ID PREVIOUS SALT`. It shows whether a write-ahead log
+//! continues a database file (see `pairing.rs`). Older releases ignore it.
 //!
-//! The salt is that of the log in which the stamp was made. So a plain search of the log's pages finds the
-//! stamps that were made there. It finds neither a restored stamp, nor an imitation in stored content, whose author
-//! cannot know the salt.
+//! `PREVIOUS` is the id of the stamp that this one replaces. `SALT` is the random number in the header of the log
+//! in which the stamp was made. So a plain search of the log's pages finds the stamps that were made there. It finds
+//! neither a restored stamp, nor an imitation in stored content, whose author cannot know the salt.
 
 use std::{collections::HashSet, io, path::Path};
 
 use rusqlite::{Connection, OptionalExtension as _, Transaction, TransactionBehavior, params};
 
-use super::log::{self, Log};
+use super::log::{self, LogReader};
 use crate::{Error, checkpoint, open::connect_to_file_alone};
 
 const PREFIX: &str = "log stamp ";
@@ -32,6 +33,7 @@ impl Stamp {
     fn parse(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.strip_prefix(PREFIX.as_bytes())?;
         let field = |index: usize| {
+            // Each field has 16 digits and a space.
             let digits = fields.get(17 * index..)?.get(..16)?;
             u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
         };
@@ -103,7 +105,7 @@ pub(crate) fn commit(conn: &Connection, database: &Path) -> Result<(), Error> {
 
 /// Returns `true` if this frame of the log has one of the log's stamps.
 pub(super) fn is_in_frame(database: &Path, frame: u32) -> bool {
-    Log::open(database).is_some_and(|log| {
+    LogReader::open(database).is_some_and(|log| {
         let salt = log.salt;
         log.into_page(frame)
             .is_ok_and(|page| made_in(&page, salt).next().is_some())
@@ -112,7 +114,7 @@ pub(super) fn is_in_frame(database: &Path, frame: u32) -> bool {
 
 /// The evidence in a database file, without its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct FileState {
+struct FileEvidence {
     stamp: u64,
     /// SQLite's `schema_version`, which every change of a table's definition increases.
     schema_version: i32,
@@ -120,7 +122,7 @@ struct FileState {
 
 /// Returns `true` only with proof that the log does not continue the database file.
 pub(super) fn contradicts_log(database: &Path) -> bool {
-    let (Some(file), Some(mut log)) = (of_file_alone(database), Log::open(database)) else {
+    let (Some(file), Some(mut log)) = (of_file_alone(database), LogReader::open(database)) else {
         return false;
     };
 
@@ -130,13 +132,14 @@ pub(super) fn contradicts_log(database: &Path) -> bool {
         && log::salt(database) == Some(log.salt)
 }
 
-/// An interrupted checkpoint can leave the file unreadable without its log.
-fn of_file_alone(database: &Path) -> Option<FileState> {
+/// Reads the file's evidence without applying the log. Returns `None` if that fails: an interrupted checkpoint can
+/// leave the file unreadable without its log.
+fn of_file_alone(database: &Path) -> Option<FileEvidence> {
     let conn = connect_to_file_alone(database).ok()?;
     let check: String = conn
         .query_row("PRAGMA quick_check(esker_schema)", [], |row| row.get(0))
         .ok()?;
-    Some(FileState {
+    Some(FileEvidence {
         stamp: read(&conn).ok()?.filter(|_| check == "ok")?,
         schema_version: conn
             .query_row("PRAGMA schema_version", [], |row| row.get(0))
@@ -154,17 +157,19 @@ fn schema_version_in(first_page: &[u8]) -> Option<i32> {
         .map(i32::from_be_bytes)
 }
 
-/// Returns `true` if this log cannot continue such a file.
-fn excludes(log: &mut Log, file: FileState) -> io::Result<bool> {
+/// Returns `true` if this log cannot continue a file in this state: it has older definitions of the tables, or it
+/// has stamps of which none makes or replaces the file's stamp.
+fn excludes(log: &mut LogReader, file: FileEvidence) -> io::Result<bool> {
     let salt = log.salt;
-    let mut ids = HashSet::new();
+    let mut stamp_ids = HashSet::new();
     let mut pages_with_stamps = HashSet::new();
     let mut pages_of_other_commits = HashSet::<u32>::new();
     let mut smallest_size = u32::MAX;
     let mut committed_version = None;
 
-    // The frames after the last commit do not count.
-    let (mut pages, mut stamps) = (Vec::new(), Vec::new());
+    // These collect the frames of the present commit. Frames after the last commit do not count.
+    let mut pages = Vec::new();
+    let mut stamps = Vec::new();
     let mut schema_version = None;
     while let Some(frame) = log.next_frame()? {
         if frame.page_number == 1 {
@@ -174,15 +179,15 @@ fn excludes(log: &mut Log, file: FileState) -> io::Result<bool> {
         stamps.extend(made_in(frame.page, salt).map(|stamp| (frame.page_number, stamp)));
         let Some(size) = frame.commit_size else { continue };
 
-        let known = ids.len();
+        let stamps_before = stamp_ids.len();
         for (page, stamp) in stamps.drain(..) {
             if stamp.id == file.stamp || stamp.previous == file.stamp {
                 return Ok(false);
             }
-            ids.insert(stamp.id);
+            stamp_ids.insert(stamp.id);
             pages_with_stamps.insert(page);
         }
-        if ids.len() == known {
+        if stamp_ids.len() == stamps_before {
             pages_of_other_commits.extend(&pages);
         }
         pages.clear();
@@ -197,5 +202,5 @@ fn excludes(log: &mut Log, file: FileState) -> io::Result<bool> {
 
     // Another program may have replaced or removed the row, for example by restoring a backup into the open store.
     let is_undisturbed = |page: &u32| *page <= smallest_size && !pages_of_other_commits.contains(page);
-    Ok(!ids.is_empty() && pages_with_stamps.iter().all(is_undisturbed))
+    Ok(!stamp_ids.is_empty() && pages_with_stamps.iter().all(is_undisturbed))
 }

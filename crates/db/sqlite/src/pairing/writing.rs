@@ -1,4 +1,11 @@
-//! Decides when the writer adds the mark and the stamps.
+//! Decides when the writer adds the mark and the stamps, which keep a file and its log together (see `pairing.rs`).
+//!
+//! The *mark* says that the file needs its log, and is added after the first commit that follows a complete
+//! checkpoint. A *stamp* says which log that is. It is made in a handle's first commit to each log
+//! ([`CommitEvidence`]), and before each checkpoint ([`stamp_before_checkpoint`]).
+//!
+//! The *data version* is SQLite's counter of other connections' commits. While it stays the same, no other process
+//! has written, so what this writer knows about the log still holds.
 
 use std::{
     cell::Cell,
@@ -77,8 +84,8 @@ impl CommitEvidence {
         }
 
         let database = &shared.location.path;
-        let is_first = self.complete_at == Some(version);
-        let is_stamped = !is_first
+        let follows_checkpoint = self.complete_at == Some(version);
+        let is_stamped = !follows_checkpoint
             && (self.stamped_at == Some(version)
                 || self.stamped_log.is_some() && self.stamped_log == log::salt(database));
         let stamped_log = if is_stamped {
@@ -87,9 +94,11 @@ impl CommitEvidence {
             stamp::add(conn, database)?
         };
 
-        let blocker = is_first.then(|| block_checkpoints(shared)).flatten();
+        // If a checkpoint copied this commit before the mark is added, nothing would remove the mark again.
+        let blocker = follows_checkpoint.then(|| block_checkpoints(shared)).flatten();
         commit()?;
-        (self.stamped_log, self.stamped_at) = (stamped_log, Some(version));
+        self.stamped_log = stamped_log;
+        self.stamped_at = Some(version);
         if blocker.is_some() {
             mark::add(conn, size);
         }
@@ -135,7 +144,8 @@ impl Stamper {
 /// Ends the log with a stamp, unless it has one there. Returns `false` if that fails, for example because another
 /// process has the write lock. The checkpoint is right without it.
 pub(crate) fn stamp_before_checkpoint(db: &WriterConnection, shared: &Shared) -> bool {
-    let (conn, stamper, database) = (&db.conn, &db.stamper, &shared.location.path);
+    let WriterConnection { conn, stamper, .. } = db;
+    let database = &shared.location.path;
     let state = (data_version(conn).ok(), stamper.other_changes(conn));
     // A log that was truncated no longer shows whether it had later commits.
     let was_truncated = stamper.stamped_at.get() != state && matches!(checkpoint::progress(conn), Ok((0, _)));
@@ -147,7 +157,7 @@ pub(crate) fn stamp_before_checkpoint(db: &WriterConnection, shared: &Shared) ->
 
         db.busy_timeout.set(Duration::ZERO);
         db.allow_commit();
-        let committed = shared.watch(stamp::commit(conn, database));
+        let committed = shared.stop_on_failed_flush(stamp::commit(conn, database));
         db.may_commit.store(false, Relaxed);
         db.busy_timeout.set(shared.options.busy_timeout);
 

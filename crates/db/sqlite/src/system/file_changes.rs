@@ -13,7 +13,7 @@ use std::{
 /// The reason why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(not(all(target_os = "linux", not(esker_portable))), allow(dead_code))]
-pub(crate) enum Change {
+pub(crate) enum FileChange {
     /// The write-ahead log was written.
     Log,
     /// The database file may have been moved or removed.
@@ -22,6 +22,7 @@ pub(crate) enum Change {
     None,
 }
 
+/// The source of notifications that the watcher waits on.
 pub(crate) enum FileChanges {
     #[cfg(all(target_os = "linux", not(esker_portable)))]
     Inotify(inotify::Inotify),
@@ -52,13 +53,13 @@ impl FileChanges {
     }
 
     /// Waits for a change, for [`stop`](Self::stop), or for `timeout`.
-    pub(crate) fn wait(&self, timeout: Duration) -> io::Result<Change> {
+    pub(crate) fn wait(&self, timeout: Duration) -> io::Result<FileChange> {
         match self {
             #[cfg(all(target_os = "linux", not(esker_portable)))]
             Self::Inotify(inotify) => inotify.wait(timeout),
             Self::Timer(timer) => {
                 timer.wait(timeout);
-                Ok(Change::None)
+                Ok(FileChange::None)
             }
         }
     }
@@ -107,15 +108,19 @@ mod inotify {
         io::Errno,
     };
 
-    use super::Change;
+    use super::FileChange;
     use crate::files::log_path;
 
     pub(crate) struct Inotify {
+        /// The inotify instance.
         events: OwnedFd,
+        /// An eventfd that ends the wait.
         stop: OwnedFd,
+        /// The watch descriptor of the write-ahead log.
         log: i32,
     }
 
+    /// Returns `true` if inotify has reached one of its limits, or the kernel lacks it.
     pub(crate) fn is_used_up(error: &io::Error) -> bool {
         matches!(
             Errno::from_io_error(error),
@@ -127,14 +132,16 @@ mod inotify {
         pub(crate) fn new(database: &Path) -> io::Result<Self> {
             let events = init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
             let log = add_watch(&events, log_path(database), WatchFlags::MODIFY)?;
+
             // Renaming another file over this one removes a link, which changes its attributes.
             let moved = WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
             add_watch(&events, database, moved)?;
+
             let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
             Ok(Self { events, stop, log })
         }
 
-        pub(crate) fn wait(&self, timeout: Duration) -> io::Result<Change> {
+        pub(crate) fn wait(&self, timeout: Duration) -> io::Result<FileChange> {
             // A time that the kernel cannot count becomes no timeout at all.
             let timeout = Timespec::try_from(timeout).ok();
             let mut watched = [
@@ -142,24 +149,26 @@ mod inotify {
                 PollFd::new(&self.stop, PollFlags::IN),
             ];
             match poll(&mut watched, timeout.as_ref()) {
-                Ok(_) if watched[0].revents().is_empty() => Ok(Change::None),
+                Ok(_) if watched[0].revents().is_empty() => Ok(FileChange::None),
                 Ok(_) => self.read(),
-                Err(Errno::INTR) => Ok(Change::None),
+                Err(Errno::INTR) => Ok(FileChange::None),
                 Err(error) => Err(error.into()),
             }
         }
 
         /// Reads all events that wait.
-        fn read(&self) -> io::Result<Change> {
-            let mut change = Change::None;
+        fn read(&self) -> io::Result<FileChange> {
+            let mut change = FileChange::None;
             let mut buffer = [MaybeUninit::uninit(); 4096];
             let mut events = Reader::new(&self.events, &mut buffer);
             loop {
                 match events.next() {
                     // Events were lost, so anything may have changed.
-                    Ok(event) if event.events().contains(ReadFlags::QUEUE_OVERFLOW) => change = Change::File,
-                    Ok(event) if event.wd() != self.log => change = Change::File,
-                    Ok(_) if change == Change::None => change = Change::Log,
+                    Ok(event) if event.events().contains(ReadFlags::QUEUE_OVERFLOW) => {
+                        change = FileChange::File
+                    }
+                    Ok(event) if event.wd() != self.log => change = FileChange::File,
+                    Ok(_) if change == FileChange::None => change = FileChange::Log,
                     Ok(_) | Err(Errno::INTR) => {}
                     Err(Errno::AGAIN) => return Ok(change),
                     Err(error) => return Err(error.into()),

@@ -41,12 +41,12 @@ pub(crate) fn network_file_system(path: &Path) -> io::Result<Option<&'static str
         clippy::cast_sign_loss,
         reason = "magic numbers have 32 bits"
     )]
-    Ok(network(statfs(path)?.f_type as u32))
+    Ok(network_name(statfs(path)?.f_type as u32))
 }
 
 /// The name of the network or shared-disk file system with this magic number in `statfs`. FUSE is not listed, because
 /// it is often local and nothing shows which.
-fn network(magic: u32) -> Option<&'static str> {
+fn network_name(magic: u32) -> Option<&'static str> {
     Some(match magic {
         0x0000_6969 => "NFS",
         0x0000_517B => "SMB",
@@ -73,15 +73,15 @@ mod tests {
 
     #[test]
     fn cx_09_network_file_systems_are_known_by_number() {
-        assert_eq!(network(0x6969), Some("NFS"));
-        assert_eq!(network(0xFF53_4D42), Some("CIFS"));
-        assert_eq!(network(0xFE53_4D42), Some("SMB2"));
-        assert_eq!(network(0x0102_1997), Some("9p"));
+        assert_eq!(network_name(0x6969), Some("NFS"));
+        assert_eq!(network_name(0xFF53_4D42), Some("CIFS"));
+        assert_eq!(network_name(0xFE53_4D42), Some("SMB2"));
+        assert_eq!(network_name(0x0102_1997), Some("9p"));
         let ext4 = 0xEF53;
         let tmpfs = 0x0102_1994;
         let btrfs = 0x9123_683E;
         for local in [ext4, tmpfs, btrfs] {
-            assert_eq!(network(local), None);
+            assert_eq!(network_name(local), None);
         }
     }
 }

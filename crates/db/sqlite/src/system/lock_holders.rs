@@ -1,4 +1,4 @@
-//! The processes that hold SQLite's locks on a store, for messages that name them. Only Linux tells.
+//! Finds the processes that hold SQLite's locks on a store, and names them for messages. Only Linux lists its locks.
 
 use std::{
     fs::{self, File},
@@ -24,7 +24,7 @@ const CONNECTION_LOCKS: RangeInclusive<u64> = 0x4000_0002..=0x4000_01FF;
 const LOG_LOCK: RangeInclusive<u64> = 128..=128;
 
 /// The most processes that a message names.
-const MOST: usize = 5;
+const MAX_NAMED: usize = 5;
 
 /// Names the processes that read the database now, such as `process 4321 (sqlite3)` (DB-03).
 pub(crate) fn readers(database: &Path) -> String {
@@ -66,6 +66,7 @@ pub(crate) fn with_another_log(database: &Path) -> Option<String> {
     if others.is_empty() {
         return None;
     }
+
     let of_log = holders(&index_path(database), &LOG_LOCK);
     others.retain(|pid| !of_log.contains(pid));
     (!others.is_empty()).then(|| describe(&others))
@@ -82,6 +83,7 @@ fn holders(file: &Path, bytes: &RangeInclusive<u64>) -> Vec<u32> {
     let Ok(file) = fs::metadata(file) else {
         return Vec::new();
     };
+
     let locks = system_locks();
     let mut holders: Vec<u32> = locks
         .lines()
@@ -94,8 +96,8 @@ fn holders(file: &Path, bytes: &RangeInclusive<u64>) -> Vec<u32> {
 
 /// The text of `/proc/locks`.
 ///
-/// Linux counts the lines that it has given, so one is missed if an earlier one disappears between two reads. It gives up to a page at
-/// once, but no more than it is asked for.
+/// Linux resumes each read at a line number, so a line is missed if an earlier one disappears between two reads. One
+/// read returns up to a page of memory, so the buffer is at least that large.
 fn system_locks() -> String {
     let mut locks = Vec::new();
     let mut page = vec![0; 64 << 10];
@@ -109,13 +111,15 @@ fn system_locks() -> String {
 
 /// The process of a line in `/proc/locks`, if it is a shared lock on some of these bytes. Such a line is
 /// `1: POSIX  ADVISORY  READ 4321 fe:00:1234 124 124`.
-fn holder(lock: &str, file: u64, bytes: &RangeInclusive<u64>) -> Option<u32> {
+fn holder(lock: &str, inode: u64, bytes: &RangeInclusive<u64>) -> Option<u32> {
     let fields: Vec<&str> = lock.split_whitespace().collect();
-    let [_, "POSIX", _, "READ", pid, of, first, last] = fields[..] else {
+    let [_, "POSIX", _, "READ", pid, device_and_inode, first, last] = fields[..] else {
         return None;
     };
-    let is_of_file = of.rsplit(':').next()?.parse() == Ok(file);
-    let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+
+    let is_of_file = device_and_inode.rsplit(':').next()?.parse() == Ok(inode);
+    let first: u64 = first.parse().ok()?;
+    let last: u64 = last.parse().ok()?;
     let overlaps = first <= *bytes.end() && *bytes.start() <= last;
     if is_of_file && overlaps {
         pid.parse().ok()
@@ -124,10 +128,11 @@ fn holder(lock: &str, file: u64, bytes: &RangeInclusive<u64>) -> Option<u32> {
     }
 }
 
+/// Lists the processes with their names, as in `process 4321 (sqlite3), this process`.
 fn describe(pids: &[u32]) -> String {
     let names: Vec<String> = pids
         .iter()
-        .take(MOST)
+        .take(MAX_NAMED)
         .map(|pid| match fs::read_to_string(format!("/proc/{pid}/comm")) {
             _ if *pid == process::id() => "this process".to_owned(),
             Ok(name) => format!("process {pid} ({})", name.trim()),

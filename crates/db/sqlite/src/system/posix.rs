@@ -17,6 +17,7 @@ pub(crate) fn create_private(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
+
     let create = |path: &Path| {
         OpenOptions::new()
             .write(true)
@@ -25,6 +26,7 @@ pub(crate) fn create_private(path: &Path) -> io::Result<()> {
             .open(path)
             .map(drop)
     };
+
     let draft = path.with_file_name(format!(".esker-{:016x}", fastrand::u64(..)));
     create(&draft)?;
     rename_exclusively(&draft, path).or_else(|_| {

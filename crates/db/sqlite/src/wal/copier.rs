@@ -9,7 +9,7 @@ use rusqlite::OpenFlags;
 
 use crate::{Error, checkpoint, open::connect, savepoint::data_version, shared::Shared};
 
-/// One copy, which waits for nobody. Its drop waits for its end.
+/// The thread of one passive checkpoint. Dropping it waits for the thread's end.
 pub(super) struct Copier(Option<JoinHandle<bool>>);
 
 impl Copier {
@@ -39,9 +39,11 @@ fn spawn(shared: &Arc<Shared>) -> Result<JoinHandle<bool>, Error> {
         &shared.options,
     )?;
     checkpoint::keep_log(&conn);
+
     // The first read opens the log, which must still be the writer's (DB-01).
     data_version(&conn)?;
     shared.check_files()?;
+
     let of_copier = Arc::clone(shared);
     thread::Builder::new()
         .name("esker-copier".to_owned())

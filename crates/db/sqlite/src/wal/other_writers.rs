@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::wal::CheckpointMode;
 
-use super::{Checkpoints, WAIT, warn};
+use super::{Checkpoints, RESTART_WAIT, warn};
 use crate::{
     Error, checkpoint,
     files::{log_path, size},
@@ -21,9 +21,9 @@ use crate::{
     shared::Shared,
 };
 
-/// The time between two polls. It doubles from the first to the second while nobody commits.
-const SHORTEST: Duration = Duration::from_millis(20);
-const LONGEST: Duration = Duration::from_millis(250);
+/// The time between two polls doubles from the minimum to the maximum while nobody commits.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Tracks commits made by other connections.
 pub(super) struct OtherWriters {
@@ -40,7 +40,7 @@ impl OtherWriters {
     pub(super) fn new() -> Self {
         Self {
             poll_at: Instant::now(),
-            interval: LONGEST,
+            interval: MAX_POLL_INTERVAL,
             data_version: None,
             is_pending: false,
             copied: None,
@@ -48,7 +48,7 @@ impl OtherWriters {
     }
 
     /// The time until the next poll.
-    pub(super) fn pause(&self) -> Duration {
+    pub(super) fn until_poll(&self) -> Duration {
         self.poll_at.saturating_duration_since(Instant::now())
     }
 
@@ -57,28 +57,30 @@ impl OtherWriters {
         let version = data_version(&db.conn).ok();
         let has_changed = std::mem::replace(&mut self.data_version, version) != version;
         self.interval = if has_changed {
-            SHORTEST
+            MIN_POLL_INTERVAL
         } else {
-            LONGEST.min(2 * self.interval)
+            MAX_POLL_INTERVAL.min(2 * self.interval)
         };
         self.poll_at = Instant::now() + self.interval;
         has_changed
     }
 
-    /// Lets the next commit begin the log anew.
+    /// Checkpoints the whole log in this mode, so that the next commit restarts it.
     fn reset(&mut self, db: &WriterConnection, shared: &Shared, mode: CheckpointMode) -> Result<(), Error> {
         let checkpoint = |mode| shared.checkpoint(&db.conn, mode);
         // A repeated attempt adds no stamp, or a long read would let the stamps fill the log.
         if self.copied.is_none() {
             stamp_before_checkpoint(db, shared);
         }
+
         let (frames, copied) = checkpoint(CheckpointMode::PASSIVE)?;
         // Without progress, a long read is in the way, and waiting for it would only block writers (DB-03).
         let is_stuck = self.copied.replace(copied) == Some(copied);
         if is_stuck && copied < frames {
             return Err(Error::Busy);
         }
-        let wait = if is_stuck { Duration::ZERO } else { WAIT };
+
+        let wait = if is_stuck { Duration::ZERO } else { RESTART_WAIT };
         db.busy_timeout.set(wait.min(shared.options.busy_timeout));
         let reset = checkpoint(mode);
         db.busy_timeout.set(shared.options.busy_timeout);
@@ -98,6 +100,7 @@ impl Checkpoints {
         if !self.others.is_pending {
             return;
         }
+
         let pages = size(&log_path(&shared.location.path)) / u64::from(PAGE_SIZE);
         let Some(mode) = self.due_reset(db, pages).filter(|_| shared.check_files().is_ok()) else {
             self.others.is_pending = false;
@@ -132,7 +135,8 @@ impl Checkpoints {
     }
 }
 
-/// The pages that the next commit would come after. It restarts a log that was copied completely.
+/// The size of the log's used part, in pages. It is 0 for a log that was copied completely, because the next commit
+/// restarts such a log.
 fn pages_in_use(db: &WriterConnection) -> rusqlite::Result<u64> {
     let (frames, copied) = checkpoint::progress(&db.conn)?;
     if frames == copied {
