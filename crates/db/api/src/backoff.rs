@@ -63,8 +63,11 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_a_limit_with_jitter_and_start_again() {
-        let (first, longest) = (Duration::from_millis(20), Duration::from_secs(5));
-        let (mut backoff, mut step, mut pauses) = (Backoff::new(first, longest), first, HashSet::new());
+        let first = Duration::from_millis(20);
+        let longest = Duration::from_secs(5);
+        let mut backoff = Backoff::new(first, longest);
+        let mut step = first;
+        let mut pauses = HashSet::new();
         for _ in 0..100 {
             let pause = backoff.pause();
             assert!(pause >= step / 2 && pause <= step, "{pause:?} of {step:?}");

@@ -1,4 +1,4 @@
-//! Async code on a thread that may block.
+//! Waits for a future by blocking the thread.
 
 use std::{
     pin::pin,
@@ -11,13 +11,14 @@ use tokio::task::coop::unconstrained;
 
 /// Waits for a future on this thread, without a runtime.
 ///
-/// The thread may be that of a task in a runtime. Tokio's primitives are never ready for a task that has not yielded for long, and this
-/// one cannot yield.
+/// It may be called from a task of a runtime. The future then ignores tokio's cooperative budget: a task that has used
+/// up its budget must yield before tokio's primitives are ready again, and a blocked task cannot yield.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     block_on_with(future, || false)
 }
 
-/// Waits for a future on this thread, and serves it meanwhile. `serve` returns `false` when the future waits for nothing from it.
+/// Like [`block_on`], but calls `serve` while the future is pending, to do work that the future waits for. `serve`
+/// returns `false` if it had nothing to do, and the thread then sleeps until the future is woken.
 pub fn block_on_with<T>(future: impl Future<Output = T>, mut serve: impl FnMut() -> bool) -> T {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -25,6 +26,7 @@ pub fn block_on_with<T>(future: impl Future<Output = T>, mut serve: impl FnMut()
             self.0.unpark();
         }
     }
+
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut future = pin!(unconstrained(future));
     loop {

@@ -15,10 +15,11 @@ use crate::{
 
 /// The source of a store's time. Each operation reads it once.
 #[derive(Clone)]
-pub struct Clock(Option<Arc<Mutex<Manual>>>);
+pub struct Clock(Option<Arc<Mutex<ManualTime>>>);
 
-struct Manual {
+struct ManualTime {
     now: i64,
+    /// Each reading advances the time by a second.
     ticks: bool,
     sleepers: Vec<Waker>,
 }
@@ -31,7 +32,7 @@ impl Clock {
 
     /// A clock for tests that stands at `now` until it is set. Clones share the time.
     pub fn manual(now: i64) -> Self {
-        Self(Some(Arc::new(Mutex::new(Manual {
+        Self(Some(Arc::new(Mutex::new(ManualTime {
             now,
             ticks: false,
             sleepers: Vec::new(),
@@ -121,7 +122,7 @@ async fn sleep_in_slices<F: Future>(at: Duration, now: impl Fn() -> Duration, sl
 }
 
 /// Ignores poisoning: the state is consistent at every moment.
-fn lock(manual: &Mutex<Manual>) -> MutexGuard<'_, Manual> {
+fn lock(manual: &Mutex<ManualTime>) -> MutexGuard<'_, ManualTime> {
     manual.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -166,7 +167,8 @@ mod tests {
     /// Sleeps for an hour and returns the lengths of the single sleeps. `moves` says by how many seconds the clock
     /// moves during each.
     fn slept(moves: impl Fn(usize, Duration) -> i64) -> Vec<Duration> {
-        let (now, slept) = (RefCell::new(5 * HOUR), RefCell::new(Vec::new()));
+        let now = RefCell::new(5 * HOUR);
+        let slept = RefCell::new(Vec::new());
         let sleep = |length| {
             let seconds = moves(slept.borrow().len(), length);
             slept.borrow_mut().push(length);

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::percent_decode_str;
 
-const KNOWN: &str = "use `sqlite:path.db`, `postgres://user@host/database` or `memory:`";
+const SUPPORTED_FORMS: &str = "use `sqlite:path.db`, `postgres://user@host/database` or `memory:`";
 
 /// The location of a store. It has no `Debug`, because a URL may contain a password.
 #[non_exhaustive]
@@ -23,7 +23,7 @@ impl Location {
         match Self::of_url(text) {
             Ok(Some(location)) => Ok(location),
             _ if Path::new(text).is_file() => Self::file(text, ""),
-            // A file with such a name would be a surprise.
+            // These are valid file names, but the user has more likely meant a URL.
             Ok(None) if text.split_once('?').is_some_and(|(_, rest)| rest.contains('=')) => Err(
                 "a plain path cannot have options; write `sqlite:path.db?name=value` (there, write a `?` in a file name as `%3F`)".into(),
             ),
@@ -50,19 +50,19 @@ impl Location {
             }
             "postgres" | "postgresql" if rest.starts_with("//") => Ok(Some(Self::Postgres(url.into()))),
             "memory" if rest.is_empty() => Ok(Some(Self::Memory)),
-            "postgres" | "postgresql" | "memory" => {
-                Err(format!("the part after `{scheme}:` is malformed; {KNOWN}"))
-            }
-            _ if rest.starts_with("//") => Err(format!("`{scheme}:` is not supported; {KNOWN}")),
+            "postgres" | "postgresql" | "memory" => Err(format!(
+                "the part after `{scheme}:` is malformed; {SUPPORTED_FORMS}"
+            )),
+            _ if rest.starts_with("//") => Err(format!("`{scheme}:` is not supported; {SUPPORTED_FORMS}")),
             _ => Err(format!(
-                "`{scheme}:` is not supported; {KNOWN} (for a file with that name, put `./` before it)"
+                "`{scheme}:` is not supported; {SUPPORTED_FORMS} (for a file with that name, put `./` before it)"
             )),
         }
     }
 
     fn file(path: &str, options: &str) -> Result<Self, String> {
         match path {
-            "" | "/" => Err(format!("the file path is missing; {KNOWN}")),
+            "" | "/" => Err(format!("the file path is missing; {SUPPORTED_FORMS}")),
             ":memory:" => Err("for an in-memory store, write `memory:`".into()),
             _ if path.contains('\0') => Err("its path contains a zero byte".into()),
             _ => Ok(Self::Sqlite(path.into(), options.into())),
@@ -70,12 +70,14 @@ impl Location {
     }
 }
 
+/// Returns `true` if the text before a colon is a URL's scheme. Digits and `+-.` count only if `//` follows.
 fn is_scheme(scheme: &str, rest: &str) -> bool {
     let letter = |byte: &u8| byte.is_ascii_alphabetic();
-    let sign = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+    let scheme_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
     let bytes = scheme.as_bytes();
-    let looks_so = bytes.iter().all(letter) || (rest.starts_with("//") && bytes.iter().all(sign));
-    bytes.len() > 1 && bytes.first().is_some_and(letter) && looks_so
+    let has_scheme_bytes =
+        bytes.iter().all(letter) || (rest.starts_with("//") && bytes.iter().all(scheme_byte));
+    bytes.len() > 1 && bytes.first().is_some_and(letter) && has_scheme_bytes
 }
 
 /// Returns `true` for a connection string such as `host=db dbname=app`.

@@ -1,7 +1,7 @@
 //! The one source of randomness for jitter, tokens and names. It is not for secrets.
 //!
-//! The operating system seeds it. An application can seed `fastrand`'s own generator, and its copies would then
-//! draw the same tokens.
+//! The operating system seeds it. `fastrand`'s own generator is not used, because an application can seed that. All
+//! processes of the application would then draw the same tokens.
 
 use std::{
     cell::RefCell,

@@ -1,7 +1,8 @@
 //! The versions of a component's tables, and which programs can use them (DB-28).
 //!
-//! The table of versions has a row for each component, with the oldest version whose programs can use its tables. After additive
-//! upgrades, a second row has the version that the tables really have.
+//! An upgrade is *additive* if programs of the version before can ignore it, and otherwise *breaking*. The table of
+//! versions has a row for each component, with the oldest version whose programs can use its tables. After additive
+//! upgrades, a second row, `COMPONENT newest`, has the version that the tables really have.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +43,10 @@ impl Versions {
 
     /// What a program with these upgrades must do.
     pub fn need(&self, component: &str, upgrades: &[&str]) -> Need {
-        let (found, known) = (self.of(component), version(upgrades));
-        if !(0..=known).contains(self.0.get(component).unwrap_or(&0)) {
+        let found = self.of(component);
+        let known = version(upgrades);
+        let oldest_user = self.0.get(component).unwrap_or(&0);
+        if !(0..=known).contains(oldest_user) {
             Need::NewerProgram(found)
         } else if found < known {
             Need::Upgrade(found)
@@ -68,7 +71,8 @@ pub fn oldest_user(upgrades: &[&str]) -> i64 {
 
 /// The rows that record a component's version, as values in SQL.
 pub fn rows(component: &str, upgrades: &[&str]) -> String {
-    let (oldest, newest) = (oldest_user(upgrades), version(upgrades));
+    let oldest = oldest_user(upgrades);
+    let newest = version(upgrades);
     let row = |name: &str, version| format!("('{}', {version})", name.replace('\'', "''"));
     if oldest == newest {
         return row(component, oldest);

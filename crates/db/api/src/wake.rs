@@ -56,23 +56,23 @@ pub struct Closed;
 /// The listeners of this process. A database handle has one hub. It wakes the hub after its own commits and after those of
 /// other processes.
 #[derive(Clone, Default)]
-pub struct WakeHub(Arc<Mutex<Hub>>);
+pub struct WakeHub(Arc<Mutex<HubState>>);
 
 #[derive(Default)]
-struct Hub {
-    listeners: HashMap<Channel, Vec<Arc<Cell>>>,
+struct HubState {
+    listeners: HashMap<Channel, Vec<Arc<Mailbox>>>,
     closed: bool,
 }
 
-/// One receiver. Wakes that were not received yet are merged into one.
-struct Cell {
-    state: Mutex<State>,
+/// The pending wakes of one receiver, merged into one.
+struct Mailbox {
+    state: Mutex<MailboxState>,
     /// The number of the last wake that came before this receiver.
     last_before: i64,
 }
 
 #[derive(Default)]
-struct State {
+struct MailboxState {
     woken: bool,
     reconnected: bool,
     closed: bool,
@@ -92,25 +92,25 @@ impl WakeHub {
 
     /// Makes a receiver of the channel's wakes from now on, without those that have a number up to `last`.
     pub fn listen_after(&self, channel: Channel, last: i64) -> WakeReceiver {
-        let cell = Arc::new(Cell {
+        let mailbox = Arc::new(Mailbox {
             state: Mutex::default(),
             last_before: last,
         });
         {
             let mut hub = lock(&self.0);
             if hub.closed {
-                lock(&cell.state).closed = true;
+                lock(&mailbox.state).closed = true;
             } else {
                 hub.listeners
                     .entry(channel.clone())
                     .or_default()
-                    .push(cell.clone());
+                    .push(mailbox.clone());
             }
         }
         WakeReceiver {
             hub: self.clone(),
             channel,
-            cell,
+            mailbox,
         }
     }
 
@@ -129,36 +129,36 @@ impl WakeHub {
         self.wake_late(channel, i64::MAX);
     }
 
-    /// Wakes the listeners of this channel with a wake that may have been sent long ago. Its number says which listeners came
-    /// [after](Self::listen_after) it.
+    /// Delivers a numbered wake that may have been sent long ago. It skips the listeners that have asked only for wakes
+    /// [after](Self::listen_after) that number.
     pub fn wake_late(&self, channel: &Channel, number: i64) {
-        let cells = lock(&self.0).listeners.get(channel).cloned();
-        let cells = cells.into_iter().flatten();
-        for cell in cells.filter(|cell| number > cell.last_before) {
-            cell.change(|state| state.woken = true);
+        let mailboxes = lock(&self.0).listeners.get(channel).cloned();
+        let mailboxes = mailboxes.into_iter().flatten();
+        for mailbox in mailboxes.filter(|mailbox| number > mailbox.last_before) {
+            mailbox.change(|state| state.woken = true);
         }
     }
 
     /// Wakes all listeners because wakes may have been lost. Each receives [`RECONNECTED`].
     pub fn wake_all(&self) {
-        for cell in self.all() {
-            cell.change(|state| state.reconnected = true);
+        for mailbox in self.all() {
+            mailbox.change(|state| state.reconnected = true);
         }
     }
 
     /// Ends all receivers, present and future, because their source has ended.
     pub fn close(&self) {
-        let cells = {
+        let mailboxes = {
             let mut hub = lock(&self.0);
             hub.closed = true;
             std::mem::take(&mut hub.listeners)
         };
-        for cell in cells.into_values().flatten() {
-            cell.change(|state| state.closed = true);
+        for mailbox in mailboxes.into_values().flatten() {
+            mailbox.change(|state| state.closed = true);
         }
     }
 
-    fn all(&self) -> Vec<Arc<Cell>> {
+    fn all(&self) -> Vec<Arc<Mailbox>> {
         lock(&self.0).listeners.values().flatten().cloned().collect()
     }
 }
@@ -171,8 +171,8 @@ impl fmt::Debug for WakeHub {
     }
 }
 
-impl Cell {
-    fn change(&self, change: impl FnOnce(&mut State)) {
+impl Mailbox {
+    fn change(&self, change: impl FnOnce(&mut MailboxState)) {
         let waiter = {
             let mut state = lock(&self.state);
             change(&mut state);
@@ -184,7 +184,7 @@ impl Cell {
     }
 }
 
-impl State {
+impl MailboxState {
     /// Takes the pending wake of this channel, if there is one. [`Closed`] after the last.
     fn take(&mut self, channel: &Channel) -> Result<Option<Wake>, Closed> {
         let text = if std::mem::take(&mut self.reconnected) {
@@ -208,7 +208,7 @@ impl State {
 pub struct WakeReceiver {
     hub: WakeHub,
     channel: Channel,
-    cell: Arc<Cell>,
+    mailbox: Arc<Mailbox>,
 }
 
 impl WakeReceiver {
@@ -219,7 +219,7 @@ impl WakeReceiver {
 
     /// The pending wake, or `Ok(None)`. [`Closed`] when the source has ended (CW-03).
     pub fn try_recv(&mut self) -> Result<Option<Wake>, Closed> {
-        lock(&self.cell.state).take(&self.channel)
+        lock(&self.mailbox.state).take(&self.channel)
     }
 
     /// Waits for the next wake for at most `timeout`, then returns `Ok(None)`. [`Closed`] when the source has ended
@@ -234,7 +234,7 @@ impl WakeReceiver {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Wake>> {
-        let mut state = lock(&self.cell.state);
+        let mut state = lock(&self.mailbox.state);
         match state.take(&self.channel) {
             Ok(Some(wake)) => Poll::Ready(Some(wake)),
             Ok(None) => {
@@ -258,9 +258,9 @@ impl futures_util::Stream for WakeReceiver {
 impl Drop for WakeReceiver {
     fn drop(&mut self) {
         let mut hub = lock(&self.hub.0);
-        if let Some(cells) = hub.listeners.get_mut(&self.channel) {
-            cells.retain(|cell| !Arc::ptr_eq(cell, &self.cell));
-            if cells.is_empty() {
+        if let Some(mailboxes) = hub.listeners.get_mut(&self.channel) {
+            mailboxes.retain(|mailbox| !Arc::ptr_eq(mailbox, &self.mailbox));
+            if mailboxes.is_empty() {
                 hub.listeners.remove(&self.channel);
             }
         }
@@ -303,10 +303,8 @@ mod tests {
     #[test]
     fn cw_01_a_receiver_ignores_wakes_that_came_before_it() {
         let hub = WakeHub::new();
-        let (mut early, mut late) = (
-            hub.listen_after(channel("a"), 4),
-            hub.listen_after(channel("a"), 5),
-        );
+        let mut early = hub.listen_after(channel("a"), 4);
+        let mut late = hub.listen_after(channel("a"), 5);
         hub.wake_late(&channel("a"), 5);
         assert!(early.try_recv().unwrap().is_some() && late.try_recv().unwrap().is_none());
         hub.wake_late(&channel("a"), 6);

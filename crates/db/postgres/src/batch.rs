@@ -74,13 +74,13 @@ struct Lane<C: Call> {
     /// Limits the calls that wait for a batch.
     capacity: Arc<Semaphore>,
     /// Each call holds a permit of `capacity` until its batch starts, unless it came from another lane.
-    waiting: VecDeque<(Submitted<C>, Option<OwnedSemaphorePermit>)>,
+    waiting: VecDeque<(SubmittedCall<C>, Option<OwnedSemaphorePermit>)>,
     in_flight: usize,
     /// Set if the last batch had several calls.
     has_concurrent_callers: bool,
 }
 
-struct Submitted<C: Call> {
+struct SubmittedCall<C: Call> {
     call: C,
     caller: oneshot::Sender<Result<C::Answer, Error>>,
     /// Keeps the handle from closing before the call is answered.
@@ -105,7 +105,7 @@ impl<C: Call> Batcher<C> {
         let batches = &self.0;
         let operation = batches.database.shared().enter().await?;
         let (caller, answer) = oneshot::channel();
-        let submitted = Submitted {
+        let submitted = SubmittedCall {
             call,
             caller,
             _operation: operation,
@@ -200,7 +200,7 @@ impl<C: Call> Batches<C> {
     }
 
     /// Queues a blocked call in its named lane, where it can wait without delaying other calls.
-    fn move_to_held_lane(self: &Arc<Self>, submitted: Submitted<C>) {
+    fn move_to_held_lane(self: &Arc<Self>, submitted: SubmittedCall<C>) {
         let name = submitted.call.lane().unwrap_or_default().into_owned();
         let mut lanes = self.lanes();
         let lane = lanes.held.entry(name.clone());
@@ -225,7 +225,7 @@ struct RunningBatch<C: Call> {
 }
 
 impl<C: Call> RunningBatch<C> {
-    fn take(&self) -> Vec<Submitted<C>> {
+    fn take(&self) -> Vec<SubmittedCall<C>> {
         let mut lanes = self.batches.lanes();
         let mut weight = 0_usize;
         let mut batch = Vec::new();
@@ -244,7 +244,7 @@ impl<C: Call> RunningBatch<C> {
         batch
     }
 
-    async fn run(&self, batch: Vec<Submitted<C>>) {
+    async fn run(&self, batch: Vec<SubmittedCall<C>>) {
         let calls: Vec<&C> = batch.iter().map(|submitted| &submitted.call).collect();
         self.batches.database.shared().stats.batches.increment();
 
@@ -280,7 +280,7 @@ impl<C: Call> RunningBatch<C> {
         }
     }
 
-    fn answer(&self, submitted: Submitted<C>, answer: Result<Option<C::Answer>, Error>) {
+    fn answer(&self, submitted: SubmittedCall<C>, answer: Result<Option<C::Answer>, Error>) {
         match answer.transpose() {
             Some(answer) => drop(submitted.caller.send(answer)),
             None => self.batches.move_to_held_lane(submitted),

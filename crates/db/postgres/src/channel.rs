@@ -4,10 +4,10 @@ use esker_db_api::{Channel, RESERVED};
 use sha2::{Digest, Sha256};
 
 /// The longest name of a channel in Postgres, in bytes.
-const LONGEST: usize = 63;
+const MAX_NAME_BYTES: usize = 63;
 
 /// The beginning of a name that ends with a hash.
-const HASHED: &str = "esker_";
+const HASH_PREFIX: &str = "esker_";
 
 /// The Postgres name of a channel.
 ///
@@ -19,7 +19,8 @@ pub(crate) fn postgres_name(schema: &str, accepts_unicode: bool, channel: &Chann
     if name.starts_with(RESERVED) {
         return hashed(&format!("{schema}\n{name}"));
     }
-    let fits = name.len() <= LONGEST && (accepts_unicode || name.is_ascii());
+
+    let fits = name.len() <= MAX_NAME_BYTES && (accepts_unicode || name.is_ascii());
     if fits && !is_hashed(name) {
         name.to_owned()
     } else {
@@ -28,12 +29,12 @@ pub(crate) fn postgres_name(schema: &str, accepts_unicode: bool, channel: &Chann
 }
 
 fn hashed(name: &str) -> String {
-    format!("{HASHED}{}", const_hex::encode(&Sha256::digest(name)[..16]))
+    format!("{HASH_PREFIX}{}", const_hex::encode(&Sha256::digest(name)[..16]))
 }
 
-/// Tells whether a name could be the hashed one of another channel.
+/// Returns `true` if a name could be the hashed one of another channel.
 fn is_hashed(name: &str) -> bool {
-    name.strip_prefix(HASHED)
+    name.strip_prefix(HASH_PREFIX)
         .is_some_and(|hash| hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 

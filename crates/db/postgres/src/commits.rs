@@ -1,7 +1,8 @@
-//! Wakes after the commits of transactions that are not this handle's (CW-05).
+//! Wakes listeners after the commit of a *joined* transaction, which an application runs on its own connection (CW-05).
 //!
-//! A transaction that notifies holds a lock of the whole server while its commit is flushed, so such commits cannot share a flush. When
-//! they are many, the handle watches for their ends and wakes the listeners itself.
+//! Usually such a transaction sends a notification itself. But PostgreSQL then holds a server-wide lock while the
+//! commit is flushed, so those commits cannot share a flush. When they are frequent, the handle instead polls until
+//! each transaction has ended, and then sends the wakes.
 
 use std::{
     collections::BTreeMap,
@@ -30,17 +31,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A transaction is watched for this long. Listeners find a later commit at their safety poll.
 const WATCH_TIMEOUT: Duration = Duration::from_mins(1);
 
+/// Selects the transactions among `$1` that have ended, in the same order.
 const ENDED: &str = "SELECT id FROM unnest($1) id WHERE pg_visible_in_snapshot(id::text::xid8, (SELECT pg_current_snapshot()))";
 
-pub(crate) struct Commits {
+/// Watches for the ends of joined transactions that do not notify.
+pub(crate) struct CommitWatcher {
     connections: Connections,
     wakes: Arc<Wakes>,
-    state: Mutex<State>,
+    state: Mutex<WatchState>,
     ready: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct WatchState {
     rate: TransactionRate,
     /// The transactions with their channels, and since when they are watched.
     open: BTreeMap<(i64, Channel), Instant>,
@@ -50,6 +53,7 @@ struct State {
 #[derive(Default)]
 struct TransactionRate {
     began: Option<Instant>,
+    /// The present window's count comes first.
     counts: [u32; 2],
 }
 
@@ -66,7 +70,7 @@ impl TransactionRate {
     }
 }
 
-impl Commits {
+impl CommitWatcher {
     pub(crate) fn new(connections: Connections, wakes: Arc<Wakes>) -> Self {
         Self {
             connections,
@@ -76,10 +80,12 @@ impl Commits {
         }
     }
 
+    /// Counts a joined transaction, and returns `true` if it should send its own notification.
     pub(crate) fn should_notify(&self) -> bool {
         self.state().rate.count_and_check(Instant::now())
     }
 
+    /// Wakes the channel once the transaction with this id has ended.
     pub(crate) fn wake_after(&self, transaction: i64, channel: Channel) {
         self.state().open.insert((transaction, channel), Instant::now());
         self.ready.notify_one();
@@ -110,26 +116,29 @@ impl Commits {
     async fn poll(&self) {
         let ids: Vec<i64> = self.state().open.keys().map(|(id, _)| *id).collect();
         let rows = self.connections.read(ENDED, &[(&ids, Type::INT8_ARRAY)]).await;
+        // If the query fails, all count as ended. A needless wake does no harm.
         let ended: Vec<i64> = rows.map_or(ids, |rows| rows.iter().map(|row| row.get(0)).collect());
+
         let mut state = self.state();
         let over = state.open.extract_if(.., |(id, _), since| {
             ended.binary_search(id).is_ok() || since.elapsed() > WATCH_TIMEOUT
         });
         let channels: Vec<Channel> = over.map(|((_, channel), _)| channel).collect();
         drop(state);
+
         if !channels.is_empty() {
             self.wakes.wake(channels);
         }
     }
 
-    /// Wakes all channels, because nobody watches any more.
+    /// Wakes the channels of all watched transactions. Call it when the handle closes.
     pub(crate) fn give_up(&self) {
         let open = mem::take(&mut self.state().open);
         self.wakes.wake(open.into_keys().map(|(_, channel)| channel));
     }
 
     /// A panic elsewhere cannot leave the state half changed.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, WatchState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,34 +1,39 @@
-//! Gives the space of deleted rows back to the disk, while others read and write.
+//! Compaction: returns the space of deleted rows to the file system, while others read and write.
 //!
-//! A vacuum makes the space of deleted rows free for new ones, and cuts off the free end of a table. Indexes are built anew beside the
-//! old ones. Free space in the middle of a table stays for new rows: only `VACUUM FULL` gives it back, which locks the table.
+//! `VACUUM` makes the space of deleted rows reusable, and truncates the free end of a table. `REINDEX CONCURRENTLY`
+//! rebuilds each index beside the old one. Free space in the middle of a table stays for new rows, because only
+//! `VACUUM FULL` returns it, and that locks the table.
 
 use tokio_postgres::types::Type;
 
 use crate::{Database, Error, connections::Connections};
 
+/// The tables of the schema `$1`, smallest first.
 const TABLES: &str = "SELECT c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind = 'r' ORDER BY pg_total_relation_size(c.oid)";
 
+/// The size of those tables, with their indexes.
 const BYTES: &str = "SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relkind = 'r'";
 
-/// Indexes that an interrupted run has left.
+/// The invalid indexes that an interrupted `REINDEX CONCURRENTLY` has left.
 const UNFINISHED: &str = "SELECT c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_index i ON i.indexrelid = c.oid WHERE n.nspname = $1 AND NOT i.indisvalid AND c.relname ~ '_cc(new|old)[0-9]*$' \
     AND NOT EXISTS (SELECT FROM pg_stat_progress_create_index p WHERE p.index_relid = c.oid)";
 
 impl Database {
-    /// Gives the space of deleted rows back to the disk, as far as that blocks nobody. `report` gets the number of tables that are
-    /// done, and that of all. Returns the size of the schema's tables and indexes before and after, in bytes.
+    /// Returns the space of deleted rows to the file system, as far as that blocks nobody. `report` gets the number of
+    /// tables that are done, and their total. Returns the size of the schema's tables and indexes before and after, in bytes.
     ///
-    /// The largest index needs its space twice meanwhile. The role must own the tables.
+    /// The largest index temporarily needs twice its space. The role must own the tables.
     pub async fn compact(&self, mut report: impl FnMut(u64, u64) + Send) -> Result<(u64, u64), Error> {
         let connections = &self.shared().connections;
         let before = bytes(connections).await?;
+
         for index in names(connections, UNFINISHED).await? {
             run(connections, "DROP INDEX CONCURRENTLY IF EXISTS", &index).await?;
         }
+
         let tables = names(connections, TABLES).await?;
         for (done, table) in (1..).zip(&tables) {
             run(connections, "VACUUM (INDEX_CLEANUP ON, TRUNCATE ON)", table).await?;

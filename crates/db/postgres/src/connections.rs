@@ -1,4 +1,11 @@
-//! The connection pool, and the ways to run a statement on it. Each attempt has its own operation timeout.
+//! The connection pool, and the ways to run a statement on it.
+//!
+//! # Invariants
+//!
+//! - Each attempt has its own operation timeout. A connection that misses it is cancelled and leaves the pool.
+//! - A read is repeated once if its connection was dead. A write is repeated only after a conflict, because a write
+//!   whose answer is lost may have been committed.
+//! - Behind a pooler, no statement relies on its session. Each runs in a transaction that carries its settings.
 
 use std::{
     sync::{
@@ -28,14 +35,14 @@ use tokio_postgres::{
 use crate::{
     BY_INDEX, Error, Options, Planner,
     channel::postgres_name,
-    error::Phase,
-    pool::{Manager, Object, Pool},
-    sessions::{Ready, Sessions},
+    error::CommitPhase,
+    pool::{Manager, Pool, PooledConnection},
+    sessions::{ReadyStatement, Sessions},
     silence::SilenceLimits,
     stats::Counters,
     switch_over::{self, SwitchOver},
     target::Target,
-    timeouts::{self, Scope},
+    timeouts::{self, SettingScope},
     tls::Connector,
 };
 
@@ -150,7 +157,7 @@ impl Connections {
     }
 
     /// Takes a connection from the pool.
-    pub(crate) async fn connection(&self) -> Result<Object, Error> {
+    pub(crate) async fn connection(&self) -> Result<PooledConnection, Error> {
         self.connection_by(self.deadline()).await
     }
 
@@ -158,16 +165,16 @@ impl Connections {
     pub(crate) async fn permit_to_wait(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
         match timeout_at(deadline, self.wait_permits.clone().acquire_owned()).await {
             Ok(permit) => permit.map_err(|_| Error::Closed),
-            Err(_) => Err(self.timed_out(Phase::BeforeCommit)),
+            Err(_) => Err(self.timed_out(CommitPhase::BeforeCommit)),
         }
     }
 
     /// Detaches a connection from the pool, for a statement without a timeout. The pool replaces it.
     pub(crate) fn own_connection(&self) -> BoxFuture<'_, Result<Arc<ClientWrapper>, Error>> {
         Box::pin(async move {
-            let client = Object::take(self.connection().await?).client;
+            let client = PooledConnection::take(self.connection().await?).client;
             if self.sessions.is_some() {
-                let lift = timeouts::lift(Scope::Session);
+                let lift = timeouts::lift(SettingScope::Session);
                 self.in_time(async { Ok(client.batch_execute(&lift).await?) })
                     .await?;
             }
@@ -196,7 +203,7 @@ impl Connections {
         if let Ok(Ok(answer)) = timeout_at(deadline, switch_over::is_read_only(&connection)).await {
             return answer;
         }
-        drop(Object::take(connection));
+        drop(PooledConnection::take(connection));
         false
     }
 
@@ -205,7 +212,7 @@ impl Connections {
         Box::pin(async move {
             let client = self.own_connection().await?;
             let done = client.batch_execute(&self.sql(template)).await;
-            done.map_err(|error| Error::statement(error, Phase::Commit))
+            done.map_err(|error| Error::statement(error, CommitPhase::Commit))
         })
     }
 
@@ -226,25 +233,25 @@ impl Connections {
     pub(crate) async fn in_time<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         timeout(self.timeout, work)
             .await
-            .unwrap_or_else(|_| Err(self.timed_out(Phase::BeforeCommit)))
+            .unwrap_or_else(|_| Err(self.timed_out(CommitPhase::BeforeCommit)))
     }
 
-    pub(crate) fn connection_by(&self, deadline: Instant) -> BoxFuture<'_, Result<Object, Error>> {
+    pub(crate) fn connection_by(&self, deadline: Instant) -> BoxFuture<'_, Result<PooledConnection, Error>> {
         Box::pin(async move { self.connection_with(Planner::Usual, deadline).await })
     }
 
     /// Takes a connection from the pool, and sets its planner.
-    async fn connection_with(&self, planner: Planner, deadline: Instant) -> Result<Object, Error> {
+    async fn connection_with(&self, planner: Planner, deadline: Instant) -> Result<PooledConnection, Error> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         loop {
-            let error = match timeout_at(deadline, Object::get(&self.pool)).await {
+            let error = match timeout_at(deadline, PooledConnection::get(&self.pool)).await {
                 Ok(Ok(mut connection)) => {
                     connection.plan(planner);
                     return Ok(connection);
                 }
                 Ok(Err(PoolError::Backend(error))) => error,
                 Ok(Err(PoolError::Closed)) => return Err(Error::Closed),
-                Ok(Err(_)) | Err(_) => return Err(self.timed_out(Phase::BeforeCommit)),
+                Ok(Err(_)) | Err(_) => return Err(self.timed_out(CommitPhase::BeforeCommit)),
             };
 
             // The server may allow fewer connections than the pool does. One in use will come back (DB-15).
@@ -266,9 +273,9 @@ impl Connections {
         parameters: &'a [Parameter<'a>],
     ) -> BoxFuture<'a, Result<Vec<Row>, Error>> {
         Box::pin(async move {
-            match self.run(template, parameters, Phase::BeforeCommit).await {
+            match self.run(template, parameters, CommitPhase::BeforeCommit).await {
                 Err(error) if error.is_lost_connection() => {
-                    self.run(template, parameters, Phase::BeforeCommit).await
+                    self.run(template, parameters, CommitPhase::BeforeCommit).await
                 }
                 other => other,
             }
@@ -308,6 +315,8 @@ impl Connections {
         self.read_with(settings, limit, template, parameters).await
     }
 
+    /// Runs a read with this planner, after the SQL in `begin` if there is any. If its connection was dead, it runs
+    /// once more on another.
     fn read_within<'a>(
         &'a self,
         limit: Duration,
@@ -320,13 +329,14 @@ impl Connections {
             loop {
                 let connection = self.connection_with(planner, self.deadline()).await?;
                 let deadline = Instant::now() + limit.min(self.timeout);
+
                 let rows = self.run_on(
                     connection,
                     begin,
                     template,
                     parameters,
                     deadline,
-                    Phase::BeforeCommit,
+                    CommitPhase::BeforeCommit,
                 );
                 match rows.await {
                     Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
@@ -345,7 +355,7 @@ impl Connections {
         Box::pin(async move {
             let deadline = self.deadline();
             loop {
-                match self.run(template, parameters, Phase::Commit).await {
+                match self.run(template, parameters, CommitPhase::Commit).await {
                     Err(error) if error.is_conflict() && Instant::now() < deadline => {}
                     other => return other,
                 }
@@ -366,7 +376,7 @@ impl Connections {
     /// Runs a statement that commits by itself on this connection, and cancels it after `limit`.
     pub(crate) async fn write_within(
         &self,
-        connection: Object,
+        connection: PooledConnection,
         limit: Duration,
         template: &str,
     ) -> Result<(), Error> {
@@ -377,7 +387,7 @@ impl Connections {
             template,
             &[],
             Instant::now() + limit,
-            Phase::Commit,
+            CommitPhase::Commit,
         );
         written.await.map(drop)
     }
@@ -386,7 +396,7 @@ impl Connections {
         &self,
         template: &str,
         parameters: &[Parameter<'_>],
-        phase: Phase,
+        phase: CommitPhase,
     ) -> Result<Vec<Row>, Error> {
         let deadline = self.deadline();
         let connection = self.connection_by(deadline).await?;
@@ -398,12 +408,12 @@ impl Connections {
     /// Runs a statement by itself, or in a transaction that starts with the SQL in `begin`.
     async fn run_on(
         &self,
-        connection: Object,
+        connection: PooledConnection,
         begin: Option<&str>,
         template: &str,
         parameters: &[Parameter<'_>],
         deadline: Instant,
-        phase: Phase,
+        phase: CommitPhase,
     ) -> Result<Vec<Row>, Error> {
         if let Some(begin) = begin {
             return Box::pin(
@@ -422,16 +432,16 @@ impl Connections {
     async fn run_in_transaction(
         &self,
         begin: &str,
-        connection: Object,
+        connection: PooledConnection,
         template: &str,
         parameters: &[Parameter<'_>],
         deadline: Instant,
-        phase: Phase,
+        phase: CommitPhase,
     ) -> Result<Vec<Row>, Error> {
         let ready = match timeout_at(deadline, self.prepare(&connection, template, parameters)).await {
             Ok(Ok(ready)) => ready,
-            Ok(Err(error)) => return Err(self.statement_error(connection, error, Phase::BeforeCommit)),
-            Err(_) => return Err(self.give_up(connection, Phase::BeforeCommit)),
+            Ok(Err(error)) => return Err(self.statement_error(connection, error, CommitPhase::BeforeCommit)),
+            Err(_) => return Err(self.give_up(connection, CommitPhase::BeforeCommit)),
         };
 
         let begin = format!("{begin}{}", connection.timeouts);
@@ -472,11 +482,11 @@ impl Connections {
         client: &ClientWrapper,
         template: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<Ready, tokio_postgres::Error> {
+    ) -> Result<ReadyStatement, tokio_postgres::Error> {
         let sql = self.sql(template);
         match &self.sessions {
             Some(sessions) => sessions.prepare(client, sql, parameters).await,
-            None => Ok(Ready::Text(sql)),
+            None => Ok(ReadyStatement::Text(sql)),
         }
     }
 
@@ -489,7 +499,7 @@ impl Connections {
         client: &ClientWrapper,
         template: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<Ready, tokio_postgres::Error> {
+    ) -> Result<ReadyStatement, tokio_postgres::Error> {
         if self.is_behind_pooler() || parameters.is_empty() {
             return self.prepare(client, template, parameters).await;
         }
@@ -500,7 +510,7 @@ impl Connections {
     pub(crate) async fn send(
         &self,
         client: &ClientWrapper,
-        ready: &Ready,
+        ready: &ReadyStatement,
         parameters: &[Parameter<'_>],
         deadline: Instant,
     ) -> Option<Result<Vec<Row>, tokio_postgres::Error>> {
@@ -519,27 +529,32 @@ impl Connections {
     }
 
     /// Cancels the running statement of a connection that did not answer in time, and closes the connection.
-    pub(crate) fn give_up(&self, connection: Object, phase: Phase) -> Error {
-        self.cancel(Object::take(connection).client);
+    pub(crate) fn give_up(&self, connection: PooledConnection, phase: CommitPhase) -> Error {
+        self.cancel(PooledConnection::take(connection).client);
         self.timed_out(phase)
     }
 
     /// The error of a statement. A lost connection leaves the pool now, because the driver may notice the
     /// loss only later.
-    fn statement_error(&self, connection: Object, error: tokio_postgres::Error, phase: Phase) -> Error {
+    fn statement_error(
+        &self,
+        connection: PooledConnection,
+        error: tokio_postgres::Error,
+        phase: CommitPhase,
+    ) -> Error {
         let error = Error::statement(error, phase);
         if error.is_lost_connection() {
-            drop(Object::take(connection));
+            drop(PooledConnection::take(connection));
         } else if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
             self.switch_over().suspect();
         }
         error
     }
 
-    fn timed_out(&self, phase: Phase) -> Error {
+    fn timed_out(&self, phase: CommitPhase) -> Error {
         let outcome = match phase {
-            Phase::BeforeCommit => Outcome::Aborted,
-            Phase::Commit => Outcome::Unknown,
+            CommitPhase::BeforeCommit => Outcome::Aborted,
+            CommitPhase::Commit => Outcome::Unknown,
         };
         Error::Timeout {
             after: self.timeout,
@@ -551,7 +566,7 @@ impl Connections {
     /// continues if the `JoinHandle` is dropped.
     pub(crate) fn roll_back(
         &self,
-        connection: Object,
+        connection: PooledConnection,
         permit: Option<OwnedSemaphorePermit>,
     ) -> JoinHandle<Result<(), Error>> {
         let this = self.clone();
@@ -562,6 +577,7 @@ impl Connections {
                 switch_over::is_read_only_after("ROLLBACK", &connection),
             )
             .await;
+
             match ended {
                 Ok(Ok(is_read_only)) => {
                     // The handle does not see the errors of the caller's own statements.
@@ -571,10 +587,10 @@ impl Connections {
                     Ok(())
                 }
                 Ok(Err(error)) => {
-                    drop(Object::take(connection));
+                    drop(PooledConnection::take(connection));
                     Err(error)
                 }
-                Err(_) => Err(this.give_up(connection, Phase::BeforeCommit)),
+                Err(_) => Err(this.give_up(connection, CommitPhase::BeforeCommit)),
             }
         })
     }

@@ -1,4 +1,6 @@
-//! The parameters of a connection, gathered as libpq gathers them: from the URL, a service file, and `PG*` variables (DB-11).
+//! The parameters of a connection, gathered as libpq gathers them (DB-11).
+//!
+//! The URL takes precedence, then a service file, then the `PG*` variables.
 
 mod files;
 mod url;
@@ -79,7 +81,7 @@ const UNSUPPORTED: &[(&str, &str, &str)] = &[
 ];
 
 /// The parameters of the handle itself.
-const OWN: &[&str] = &[
+const ESKER_PARAMETERS: &[&str] = &[
     "listener",
     "migrate",
     "pool_size",
@@ -89,7 +91,7 @@ const OWN: &[&str] = &[
 ];
 
 /// The longest duration with a unit. The system counts some of them in milliseconds, in 31 bits.
-const LONGEST: Duration = Duration::from_hours(24 * 24);
+const MAX_DURATION: Duration = Duration::from_hours(24 * 24);
 
 /// Looks up an environment variable.
 pub(crate) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
@@ -117,6 +119,7 @@ impl Conninfo {
             values: BTreeMap::new(),
             home: variable(USER_FILES.variable).map(PathBuf::from),
         };
+
         for (name, value) in url::parameters(url)? {
             match name.as_str() {
                 "schema" => options.schema = value,
@@ -129,6 +132,8 @@ impl Conninfo {
                 _ => drop(info.values.insert(name, value)),
             }
         }
+
+        // The later sources only fill in what is still missing.
         if let Some(service) = info
             .get("service")
             .map(str::to_owned)
@@ -138,14 +143,15 @@ impl Conninfo {
                 info.values.entry(name).or_insert(value);
             }
         }
+
         let unsupported = UNSUPPORTED.iter().map(|(name, variable, _)| (*name, *variable));
-        for (name, of) in PARAMETERS
+        for (name, variable_name) in PARAMETERS
             .iter()
             .copied()
             .chain(unsupported)
-            .filter(|(_, of)| !of.is_empty())
+            .filter(|(_, variable_name)| !variable_name.is_empty())
         {
-            if let Some(value) = variable(of) {
+            if let Some(value) = variable(variable_name) {
                 info.values.entry(name.to_owned()).or_insert(value);
             }
         }
@@ -154,10 +160,12 @@ impl Conninfo {
                 .entry("sslmode".into())
                 .or_insert_with(|| "require".into());
         }
+
         info.check()?;
         Ok(info)
     }
 
+    /// Refuses unsupported and unknown parameters.
     fn check(&self) -> Result<(), Error> {
         if let Some((name, _, remedy)) = UNSUPPORTED.iter().find(|(name, ..)| self.get(name).is_some()) {
             return Err(Error::Url(format!(
@@ -171,7 +179,7 @@ impl Conninfo {
         }
     }
 
-    /// The value of a parameter. An empty one stands for the default.
+    /// The value of a parameter. An empty value counts as missing.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.values
             .get(name)
@@ -203,7 +211,7 @@ impl Conninfo {
         })
     }
 
-    /// The value of a parameter that is a number. Zero and less stand for the default.
+    /// The value of a parameter that is a number. Zero and less select the default.
     pub(crate) fn number(&self, name: &str) -> Result<Option<u32>, Error> {
         let number = self
             .get(name)
@@ -221,7 +229,7 @@ impl Conninfo {
         }
         let invalid = |why| Error::Url(format!("has an invalid {}: {why}", named(name)));
         let duration = parse_duration(self.get(name).unwrap_or_default(), "s").map_err(invalid)?;
-        if duration > LONGEST {
+        if duration > MAX_DURATION {
             return Err(invalid("it must be at most 24 days"));
         }
         Ok(Some(duration).filter(|duration| !duration.is_zero()))
@@ -252,10 +260,10 @@ fn is_known(name: &str) -> bool {
         .iter()
         .map(|(name, _)| name)
         .chain(UNSUPPORTED.iter().map(|(name, ..)| name));
-    names.any(|known| *known == name) || IGNORED.contains(&name) || OWN.contains(&name)
+    names.any(|known| *known == name) || IGNORED.contains(&name) || ESKER_PARAMETERS.contains(&name)
 }
 
-/// A parameter's name for an error. Its value may have come from its variable.
+/// A parameter's name for an error message, with the environment variable from which its value may have come.
 fn named(name: &str) -> String {
     let all = PARAMETERS
         .iter()

@@ -22,7 +22,7 @@ use crate::{
     stats::Counters,
     switch_over,
     target::Target,
-    transaction::Mode,
+    transaction::TransactionMode,
     vacuum,
 };
 
@@ -70,16 +70,11 @@ impl Database {
 
             let stats = Arc::new(Counters::default());
             let connections = Connections::open(&main, &options, stats.clone()).await;
-            if !main.migrates
-                && !schemas.is_empty()
-                && !schema::pending(
-                    &options.schema,
-                    &schema::read_versions(&connections).await?,
-                    schemas,
-                )?
-                .is_empty()
-            {
-                return Err(Error::NotMigrated(options.schema));
+            if !main.migrates && !schemas.is_empty() {
+                let versions = schema::read_versions(&connections).await?;
+                if !schema::pending(&options.schema, &versions, schemas)?.is_empty() {
+                    return Err(Error::NotMigrated(options.schema));
+                }
             }
             schema::migrate(&connections, schemas, options.create && main.migrates).await?;
 
@@ -174,7 +169,7 @@ impl Database {
     pub async fn begin(&self) -> Result<HeldTransaction, Error> {
         let shared = &self.handle.shared;
         let permit = shared.connections.permit_to_wait(shared.connections.deadline());
-        HeldTransaction::begin(shared, Mode::Held, "", Some(permit.await?)).await
+        HeldTransaction::begin(shared, TransactionMode::Held, "", Some(permit.await?)).await
     }
 
     /// As [`begin`](Self::begin), for a transaction that ends soon and waits for no held one. It may use the
@@ -185,7 +180,7 @@ impl Database {
 
     /// As [`begin_short`](Self::begin_short), with `SET LOCAL` statements for the whole transaction.
     pub async fn begin_with(&self, settings: &str) -> Result<HeldTransaction, Error> {
-        HeldTransaction::begin(&self.handle.shared, Mode::Short, settings, None).await
+        HeldTransaction::begin(&self.handle.shared, TransactionMode::Short, settings, None).await
     }
 
     /// Begins a short transaction that only reads, all from one snapshot.
@@ -195,7 +190,7 @@ impl Database {
 
     /// As [`snapshot`](Self::snapshot), with `SET LOCAL` statements for the whole transaction.
     pub async fn snapshot_with(&self, settings: &str) -> Result<HeldTransaction, Error> {
-        HeldTransaction::begin(&self.handle.shared, Mode::Snapshot, settings, None).await
+        HeldTransaction::begin(&self.handle.shared, TransactionMode::Snapshot, settings, None).await
     }
 
     /// Runs work in a task of its own: it continues when the future is dropped, and [`close`](Self::close) waits for it
@@ -333,7 +328,7 @@ impl Database {
         async move { while receiver.recv().await.is_some() {} }
     }
 
-    /// Tells whether the handle was closed.
+    /// Returns `true` if the handle was closed.
     pub fn is_closed(&self) -> bool {
         self.shared().check_open().is_err()
     }

@@ -1,7 +1,7 @@
-//! A task whose first step runs at once, on the thread of its caller.
+//! Spawns a task whose first poll runs at once, on the caller's thread.
 //!
-//! Tokio wakes a second thread when more than three tasks wake each other in a row. A caller, its batch and the connection would do
-//! that for each statement, unless the caller sends the statement itself.
+//! Tokio wakes a second thread when more than three tasks wake each other in a row. A caller, its batch and the
+//! connection would cause that context switch for each statement, unless the caller sends the statement itself.
 
 use std::{
     mem,
@@ -12,37 +12,42 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
-/// Runs the work until it waits. Its first wake makes it a task of the runtime. Outside of that runtime it is a task at once.
+/// Polls `work` once. Its first wake then makes it a task of the runtime. If the caller is outside that runtime, the
+/// work is spawned at once.
 pub(crate) fn spawn(runtime: &Handle, mut work: BoxFuture<'static, ()>) {
     if !Handle::try_current().is_ok_and(|current| current.id() == runtime.id()) {
         runtime.spawn(work);
         return;
     }
-    let task = Arc::new(Task {
+
+    let task = Arc::new(EagerTask {
         runtime: runtime.clone(),
-        state: Mutex::new(State::Running),
+        state: Mutex::new(TaskState::FirstPoll),
     });
     let waker = Waker::from(Arc::clone(&task));
     let is_pending = work.as_mut().poll(&mut Context::from_waker(&waker)).is_pending();
-    if is_pending && matches!(task.enter(State::Waiting(work)), State::Woken) {
+
+    // A wake during the poll found no work to spawn, so it is repeated.
+    if is_pending && matches!(task.replace_state(TaskState::Waiting(work)), TaskState::Woken) {
         waker.wake();
     }
 }
 
-struct Task {
+/// The waker of the first poll.
+struct EagerTask {
     runtime: Handle,
-    state: Mutex<State>,
+    state: Mutex<TaskState>,
 }
 
-enum State {
-    Running,
+enum TaskState {
+    FirstPoll,
     Waiting(BoxFuture<'static, ()>),
     Woken,
 }
 
-impl Task {
+impl EagerTask {
     /// Changes the state, and returns the former one.
-    fn enter(&self, state: State) -> State {
+    fn replace_state(&self, state: TaskState) -> TaskState {
         mem::replace(
             &mut self.state.lock().unwrap_or_else(PoisonError::into_inner),
             state,
@@ -50,9 +55,9 @@ impl Task {
     }
 }
 
-impl Wake for Task {
+impl Wake for EagerTask {
     fn wake(self: Arc<Self>) {
-        if let State::Waiting(work) = self.enter(State::Woken) {
+        if let TaskState::Waiting(work) = self.replace_state(TaskState::Woken) {
             self.runtime.spawn(work);
         }
     }

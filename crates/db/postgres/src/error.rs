@@ -22,7 +22,7 @@ fn migration_text(cause: &tokio_postgres::Error) -> String {
 /// An operation on the database failed.
 ///
 /// It can be cloned, because the failure of a batch is the answer to every call in it. The text includes the driver's
-/// error, which is therefore a field of the variants and no source of this error.
+/// error, so that is a field of the variants and not this error's `source`.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -183,7 +183,7 @@ pub enum Error {
 
 /// The phase in which a statement failed. It decides the outcome of a lost answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum CommitPhase {
     /// Nothing can be committed yet: the statement only reads, or the COMMIT of its transaction was not sent.
     BeforeCommit,
     /// The statement commits by itself, or is a COMMIT.
@@ -192,9 +192,9 @@ pub(crate) enum Phase {
 
 impl Error {
     /// The error of a statement that failed in this phase.
-    pub(crate) fn statement(source: tokio_postgres::Error, phase: Phase) -> Self {
+    pub(crate) fn statement(source: tokio_postgres::Error, phase: CommitPhase) -> Self {
         let outcome = match phase {
-            Phase::Commit if !is_certain(&source) => Outcome::Unknown,
+            CommitPhase::Commit if !is_certainly_undone(&source) => Outcome::Unknown,
             _ => Outcome::Aborted,
         };
         Self::Statement {
@@ -228,8 +228,8 @@ impl Error {
         }
     }
 
-    /// Tells whether waiting may help: the server cannot be reached, is starting or stopping, or has no free connection. A
-    /// wrong password or certificate is no such error.
+    /// Returns `true` if waiting may help: the server cannot be reached, is starting or stopping, or has no free connection. A
+    /// wrong password or certificate does not count.
     pub fn is_unavailable(&self) -> bool {
         let (Self::Connect(cause) | Self::Statement { cause, .. }) = self else {
             return matches!(
@@ -273,18 +273,18 @@ impl Error {
         })
     }
 
-    /// Tells whether the connection failed rather than the statement.
+    /// Returns `true` if the connection failed rather than the statement.
     pub(crate) fn is_lost_connection(&self) -> bool {
         matches!(self, Self::Statement { cause, .. }
             if cause.as_db_error().is_none_or(|db| db.parsed_severity() != Some(Severity::Error)))
     }
 
-    /// Tells whether the server undid the work only because of concurrent transactions (class 40): it can be run again.
+    /// Returns `true` if the server undid the work only because of concurrent transactions (class 40): it can be run again.
     pub fn is_conflict(&self) -> bool {
         self.outcome() == Outcome::Aborted && self.code().is_some_and(|code| code.code().starts_with("40"))
     }
 
-    /// Tells whether a single call may have failed its whole batch: by bad data, a constraint or a limit (classes 22, 23
+    /// Returns `true` if a single call may have failed its whole batch: by bad data, a constraint or a limit (classes 22, 23
     /// and 54).
     pub fn is_of_one_call(&self) -> bool {
         self.outcome() == Outcome::Aborted
@@ -297,13 +297,13 @@ impl Error {
 /// The error of a statement in a transaction that is still open, such as a component's own.
 impl From<tokio_postgres::Error> for Error {
     fn from(source: tokio_postgres::Error) -> Self {
-        Self::statement(source, Phase::BeforeCommit)
+        Self::statement(source, CommitPhase::BeforeCommit)
     }
 }
 
-/// Tells whether the server itself reports that the statement was undone. A server that shuts down or ends the
+/// Returns `true` if the server itself reports that the statement was undone. A server that shuts down or ends the
 /// connection (FATAL, PANIC) may have committed before.
-fn is_certain(error: &tokio_postgres::Error) -> bool {
+fn is_certainly_undone(error: &tokio_postgres::Error) -> bool {
     error.as_db_error().is_some_and(|db| {
         // The commit of an idle transaction had not begun.
         *db.code() == SqlState::IDLE_IN_TRANSACTION_SESSION_TIMEOUT
@@ -317,6 +317,7 @@ pub(crate) fn text(error: &tokio_postgres::Error) -> String {
     if let Some(cause) = tls::cause(error) {
         return cause;
     }
+
     match error.as_db_error() {
         Some(db) if *db.code() == SqlState::READ_ONLY_SQL_TRANSACTION => format!(
             "{} (25006); if the server is a standby, list all servers in the URL, with target_session_attrs=read-write",
@@ -350,7 +351,7 @@ mod tests {
         let driver = || "port=none".parse::<tokio_postgres::Config>().unwrap_err();
         let errors = [
             Error::connect(driver()),
-            Error::statement(driver(), Phase::Commit),
+            Error::statement(driver(), CommitPhase::Commit),
             Error::Migration {
                 schema: "esker".into(),
                 component: "notes",

@@ -65,6 +65,7 @@ impl PoolLoad {
 
         let limit = Duration::from_micros(self.connect_micros.load(Relaxed)).clamp(MIN_WAIT, MAX_WAIT);
         let permit = timeout(limit, self.permits.clone().acquire_owned()).await;
+        // Opening a connection would have been faster than this wait.
         if permit.is_err() {
             self.is_idle.store(false, Relaxed);
         }

@@ -1,4 +1,7 @@
-//! Builds indexes while the database is in use.
+//! Builds deferred indexes in the background, with `CREATE INDEX CONCURRENTLY`, so that writers are not blocked.
+//!
+//! Every process that opens the database tries this. One builds each index, and the others wait for it. An
+//! interrupted build leaves an invalid index, which the next attempt drops first.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -12,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, connections::Connections, stats::Counters};
 
-/// An index that only maintenance or inspection needs. New tables get it at once. For others it is built after the handle was opened,
-/// without blocking writers; until then the work that needs it reads more.
+/// An index that only maintenance or inspection needs. New tables get it at once. On existing tables it is built after
+/// the handle has opened, without blocking writers. Until then, the work that needs it reads more rows.
 #[derive(Debug, Clone, Copy)]
 pub struct DeferredIndex {
     /// The index's name.
@@ -22,11 +25,11 @@ pub struct DeferredIndex {
     pub on: &'static str,
 }
 
-/// The shortest pause before another look at indexes that other processes build.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The shortest pause before checking again on an index that another process builds.
+const MIN_RECHECK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The index's state: 1 valid, 2 being built, 0 left unusable by a build that was interrupted.
-const STATE: &str = "SELECT CASE WHEN i.indisvalid THEN 1 WHEN EXISTS \
+const INDEX_STATE: &str = "SELECT CASE WHEN i.indisvalid THEN 1 WHEN EXISTS \
     (SELECT 1 FROM pg_stat_progress_create_index p WHERE p.index_relid = c.oid) THEN 2 ELSE 0 END \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_index i ON i.indexrelid = c.oid \
     WHERE n.nspname = $1 AND c.relname = $2";
@@ -61,19 +64,20 @@ pub(crate) fn build_all<'a>(
                 Err(error) if error.is_conflict() => {}
                 Err(error) => return Err(error),
             }
-            sleep(PAUSE * fastrand::u32(1..=8)).await;
+            sleep(MIN_RECHECK_PAUSE * fastrand::u32(1..=8)).await;
         }
     })
 }
 
-/// Tells whether every index is there afterwards. It is false while another process builds one.
+/// Builds the missing indexes. Returns `false` if another process is still building one.
 async fn build_missing(connections: &Connections, indexes: &[DeferredIndex]) -> Result<bool, Error> {
     let schema = connections.schema();
     let mut ready = true;
     for DeferredIndex { name, on } in indexes {
         let found = connections
-            .read(STATE, &[(&schema, Type::TEXT), (name, Type::TEXT)])
+            .read(INDEX_STATE, &[(&schema, Type::TEXT), (name, Type::TEXT)])
             .await?;
+
         match found.first().map(|row| row.get::<_, i32>(0)) {
             Some(1) => continue,
             Some(2) => {
@@ -87,6 +91,7 @@ async fn build_missing(connections: &Connections, indexes: &[DeferredIndex]) -> 
             }
             None => {}
         }
+
         connections
             .run_alone(&format!(
                 "CREATE INDEX CONCURRENTLY IF NOT EXISTS {name} ON {{schema}}.{on}"

@@ -38,7 +38,8 @@
 //! - `database.rs`: the handle. `connections.rs`: the pool, which `idle.rs` shrinks.
 //! - `liveness.rs`: pings for idle connections. `silence.rs`: the limits with which the server ends a silent session.
 //! - `standbys.rs`: the trial commit that shows whether a synchronous standby answers.
-//! - `conninfo.rs`: libpq's parameters. `target.rs`: the choice of a server, with `silent_servers.rs`. `tls/`: certificates.
+//! - `conninfo.rs`: libpq's parameters, which `target_parsing.rs` interprets. `tls/`: certificates.
+//! - `target.rs` chooses a server, with `silent_servers.rs`.
 //! - `batch.rs`: calls that share a statement and a commit. `eager.rs` lets a caller start its batch itself.
 //! - `listener.rs` and `wakes.rs`: notifications. `commits.rs` sends them after an application's commits.
 //! - `schema.rs`: components and their versions. `indexes.rs`: indexes that are built later.
@@ -105,6 +106,6 @@ pub mod internal {
         sessions::is_behind_pooler,
         silence::was_too_slow,
         standbys::{check_standbys, patience},
-        transaction::{Mode, begin_short_waiting, begin_with_queries, hold_longer},
+        transaction::{TransactionMode, begin_short_waiting, begin_with_queries, hold_longer},
     };
 }

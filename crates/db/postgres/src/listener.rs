@@ -26,7 +26,7 @@ use crate::{
     shared::Shared,
     switch_over,
     target::Target,
-    timeouts::{self, Scope},
+    timeouts::{self, SettingScope},
 };
 
 /// The way in which wakes of other processes arrive.
@@ -141,7 +141,7 @@ struct ListenerTask {
 }
 
 /// A connection that runs LISTEN, and notifies itself.
-struct Session {
+struct ListeningSession {
     client: Client,
     listened: HashSet<String>,
     /// Resolves at the end of the connection.
@@ -187,7 +187,7 @@ impl ListenerTask {
     }
 
     /// Opens a connection and probes it. Returns `None` if it cannot receive notifications.
-    async fn connect(&self) -> Result<Option<Session>, Error> {
+    async fn connect(&self) -> Result<Option<ListeningSession>, Error> {
         let connections = &self.shared.connections;
         let recovery = connections.read("SELECT pg_is_in_recovery()", &[]).await?;
         let is_standby = recovery.first().is_some_and(|row| row.get(0));
@@ -206,7 +206,7 @@ impl ListenerTask {
         let (client, mut connection) = connections.in_time(Box::pin(self.target.connect())).await?;
         let probed = Arc::new(Notify::new());
         let (end, ended) = oneshot::channel::<()>();
-        let receiver = Receiver {
+        let router = NotificationRouter {
             probe: self.probe.clone(),
             probed: probed.clone(),
             channels: self.channels.clone(),
@@ -215,13 +215,13 @@ impl ListenerTask {
         self.shared.runtime.spawn(async move {
             while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
                 if let AsyncMessage::Notification(notification) = message {
-                    receiver.receive(&notification);
+                    router.receive(&notification);
                 }
             }
             drop(end);
         });
 
-        let mut session = Session {
+        let mut session = ListeningSession {
             client,
             listened: HashSet::new(),
             ended,
@@ -258,7 +258,7 @@ impl ListenerTask {
             session.client.batch_execute(timeouts::STAY_OPEN).await?;
             Ok(connections
                 .silence()
-                .apply(&session.client, Scope::Session)
+                .apply(&session.client, SettingScope::ListeningSession)
                 .await?)
         };
         connections.in_time(set_timeouts).await?;
@@ -270,7 +270,7 @@ impl ListenerTask {
 
     /// Reconnects until it succeeds. Requests are completed at once meanwhile, because every listener is
     /// woken afterwards.
-    async fn reconnect(&self, requests: &mut mpsc::Receiver<ListenRequest>) -> Option<Session> {
+    async fn reconnect(&self, requests: &mut mpsc::Receiver<ListenRequest>) -> Option<ListeningSession> {
         self.mode.send_if_modified(|mode| {
             let lost = *mode == WakeMode::Listening;
             if lost {
@@ -316,7 +316,7 @@ impl ListenerTask {
     /// Listens to the requested channels until the connection ends or does not answer, or the primary moves.
     async fn serve(
         &self,
-        mut session: Session,
+        mut session: ListeningSession,
         requests: &mut mpsc::Receiver<ListenRequest>,
         switch_overs: &mut watch::Receiver<u64>,
     ) {
@@ -369,7 +369,7 @@ impl ListenerTask {
     }
 
     /// Returns `true` if the session is on a former primary. The pool may have left that server already.
-    async fn is_on_former_primary(&self, session: &Session) -> Result<bool, Error> {
+    async fn is_on_former_primary(&self, session: &ListeningSession) -> Result<bool, Error> {
         Ok(switch_over::is_read_only(&session.client).await?
             && switch_over::is_writable(&self.shared.connections, &self.target).await)
     }
@@ -423,7 +423,7 @@ impl ListenerTask {
     }
 }
 
-impl Session {
+impl ListeningSession {
     async fn listen(&mut self, names: Vec<String>) -> Result<(), Error> {
         let fresh = names
             .into_iter()
@@ -460,14 +460,14 @@ impl Session {
 }
 
 /// Turns notifications into wakes.
-struct Receiver {
+struct NotificationRouter {
     probe: String,
     probed: Arc<Notify>,
     channels: Arc<Channels>,
     shared: Arc<Shared>,
 }
 
-impl Receiver {
+impl NotificationRouter {
     fn receive(&self, notification: &Notification) {
         if notification.channel() == self.probe {
             self.probed.notify_one();

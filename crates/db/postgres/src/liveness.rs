@@ -46,16 +46,12 @@ pub async fn read_promptly(
         return rows;
     }
 
+    let liveness = &database.shared().connections.pool.manager().liveness;
     let repeats = Box::pin(async {
         loop {
             // This also discards the connection of each attempt that is dropped.
-            database
-                .shared()
-                .connections
-                .pool
-                .manager()
-                .liveness
-                .note_silence();
+            liveness.note_silence();
+
             // The inner limit cancels the statement. The outer one also covers the attempt to connect.
             match timeout(2 * patience, read(patience)).await {
                 Ok(Err(Error::Timeout { .. })) | Err(_) => {}
@@ -71,7 +67,9 @@ pub async fn read_promptly(
 /// Decides whether the connections of one pool can still be used.
 #[derive(Default)]
 pub(crate) struct Liveness {
+    /// True if idle connections are pinged.
     is_enabled: AtomicBool,
+    /// The number of times that a connection was found silent. Connections from before the last time are discarded.
     silences: AtomicU64,
 }
 
@@ -95,6 +93,7 @@ impl Liveness {
         self.silences.fetch_add(1, Relaxed);
     }
 
+    /// Returns `true` if a connection that was last taken from the pool at `last` may be used again.
     pub(crate) async fn is_alive(&self, client: &Client, last: Checkout) -> bool {
         if last.silences != self.silences.load(Relaxed) {
             return false;

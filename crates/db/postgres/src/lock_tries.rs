@@ -9,14 +9,14 @@ use tokio::time::Instant;
 use tokio_postgres::{Client, types::Type};
 
 /// The time for which a try usually waits for each lock.
-const SHORT: Duration = Duration::from_millis(100);
+const SHORT_WAIT: Duration = Duration::from_millis(100);
 
 /// The pause after a try, as a multiple of its duration, and its maximum.
-const PAUSE: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The number of transactions that a message names.
-const NAMED: usize = 3;
+const MAX_NAMED: usize = 3;
 
 /// The transactions that have locked tables of the schema `$1`, oldest first. The server shows every role these
 /// columns, except for the start of another role's transaction.
@@ -44,15 +44,15 @@ const STOP_VACUUMS: &str = "DO $$ DECLARE locked regclass; BEGIN \
 
 /// A transaction that has locked one of the tables.
 #[derive(Debug, Clone)]
-pub(crate) struct Holder {
+pub(crate) struct LockHolder {
     transaction: String,
     description: String,
 }
 
 /// Finds the transactions that have locked tables of a schema. There are none if the role may not look.
-pub(crate) async fn holders(client: &Client, schema: &str) -> Vec<Holder> {
+pub(crate) async fn holders(client: &Client, schema: &str) -> Vec<LockHolder> {
     let rows = client.query_typed(HOLDERS, &[(&schema, Type::TEXT)]).await;
-    let holder = |row: tokio_postgres::Row| Holder {
+    let holder = |row: tokio_postgres::Row| LockHolder {
         transaction: row.get(0),
         description: row.get(1),
     };
@@ -67,9 +67,10 @@ pub(crate) struct LockTries {
     /// The pause before the next try, and the time for which that try waits for a lock.
     pause: Duration,
     limit: Duration,
+    /// The wait of the last long try. The next long try waits half as long again.
     longest_limit: Duration,
     /// The transactions that have held their locks since an earlier try.
-    blockers: Vec<Holder>,
+    blockers: Vec<LockHolder>,
     has_warned: bool,
 }
 
@@ -79,8 +80,8 @@ impl LockTries {
             patience,
             deadline: None,
             pause: Duration::ZERO,
-            limit: SHORT,
-            longest_limit: SHORT,
+            limit: SHORT_WAIT,
+            longest_limit: SHORT_WAIT,
             blockers: Vec::new(),
             has_warned: false,
         }
@@ -106,13 +107,13 @@ impl LockTries {
     }
 
     /// Plans the next try after one that has failed. Returns `false` if the time is up.
-    pub(crate) fn retry(&mut self, took: Duration, holders: Vec<Holder>) -> bool {
+    pub(crate) fn retry(&mut self, took: Duration, holders: Vec<LockHolder>) -> bool {
         let is_first = self.deadline.is_none();
         let deadline = *self
             .deadline
             .get_or_insert_with(|| Instant::now() + self.patience.min(Duration::from_hours(24)));
-        self.pause = (took * PAUSE).min(LONGEST_PAUSE);
-        self.limit = SHORT;
+        self.pause = (took * PAUSE_FACTOR).min(LONGEST_PAUSE);
+        self.limit = SHORT_WAIT;
 
         let current: BTreeSet<&String> = holders.iter().map(|holder| &holder.transaction).collect();
         self.blockers
@@ -135,8 +136,8 @@ impl LockTries {
         let names: Vec<&str> = self.blockers.iter().map(|held| &*held.description).collect();
         match names.len() {
             0 => "other transactions".to_owned(),
-            1..=NAMED => names.join(", "),
-            all => format!("{} and {} more", names[..NAMED].join(", "), all - NAMED),
+            1..=MAX_NAMED => names.join(", "),
+            all => format!("{} and {} more", names[..MAX_NAMED].join(", "), all - MAX_NAMED),
         }
     }
 }
@@ -145,8 +146,8 @@ impl LockTries {
 mod tests {
     use super::*;
 
-    fn holders_named(names: &str) -> Vec<Holder> {
-        let holder = |name: char| Holder {
+    fn holders_named(names: &str) -> Vec<LockHolder> {
+        let holder = |name: char| LockHolder {
             transaction: name.into(),
             description: name.into(),
         };
@@ -164,13 +165,13 @@ mod tests {
             ("ij", 100, "i"),
             ("", 225, "other transactions"),
         ] {
-            assert!(tries.retry(SHORT, holders_named(holders)));
+            assert!(tries.retry(SHORT_WAIT, holders_named(holders)));
             assert_eq!(
                 (tries.limit.as_millis(), &*tries.blockers()),
                 (limit_ms, blockers)
             );
-            assert_eq!(tries.pause, SHORT * 4);
+            assert_eq!(tries.pause, SHORT_WAIT * 4);
         }
-        assert!(!LockTries::new(Duration::ZERO).retry(SHORT, Vec::new()));
+        assert!(!LockTries::new(Duration::ZERO).retry(SHORT_WAIT, Vec::new()));
     }
 }

@@ -1,4 +1,5 @@
-//! What `esker migrate` needs besides opening a store: its versions, the SQL of its migrations, and grants (DB-29).
+//! The parts of `esker migrate` besides opening a store: reading its versions, printing the SQL of its migrations, and
+//! granting rights (DB-29).
 
 use std::sync::Arc;
 
@@ -65,7 +66,7 @@ impl Migrator {
         schema::read_versions(&self.connect().await).await
     }
 
-    /// The SQL that brings a store with these versions up to date. It is empty if the store is.
+    /// The SQL that brings a store with these versions up to date. It is empty if the store is up to date already.
     pub fn script(&self, found: &Versions, schemas: &[Schema]) -> Result<String, Error> {
         let mut statements = Vec::new();
         for (schema, from) in schema::pending(&self.options.schema, found, schemas)? {
@@ -76,10 +77,11 @@ impl Migrator {
         if statements.is_empty() {
             return Ok(String::new());
         }
+
         // Creating a schema needs a right that using one does not, even with `IF NOT EXISTS`.
-        let create = unless("to_regnamespace('{schema}')", "CREATE SCHEMA {schema}");
-        let shared =
-            SHARED.map(|(function, script)| unless(&format!("to_regproc('{{schema}}.{function}')"), script));
+        let create = unless_exists("to_regnamespace('{schema}')", "CREATE SCHEMA {schema}");
+        let shared = SHARED
+            .map(|(function, script)| unless_exists(&format!("to_regproc('{{schema}}.{function}')"), script));
         let first = [create, format!("{VERSIONS};")].into_iter().chain(shared);
         Ok(self.in_schema(&first.chain(statements).collect::<Vec<_>>().join("\n")))
     }
@@ -159,8 +161,8 @@ fn from_version_17(statement: &str) -> String {
     )
 }
 
-/// A statement that runs a script if an expression is null.
-fn unless(found: &str, script: &str) -> String {
+/// A statement that runs `script` if the lookup `found` is null.
+fn unless_exists(found: &str, script: &str) -> String {
     format!(
         "DO $esker$ BEGIN IF {found} IS NULL THEN EXECUTE $script$\n{script}\n$script$; END IF; END $esker$;"
     )

@@ -5,7 +5,7 @@ use tokio_postgres::types::Type;
 use crate::{Error, connections::Parameter, wakes::is_origin};
 
 /// The largest payload of a notification, in bytes.
-const LARGEST: usize = 7999;
+const MAX_PAYLOAD: usize = 7999;
 
 /// A notification as Postgres takes it: text as it is, other bytes in Postgres's hexadecimal form.
 pub(crate) struct Notification {
@@ -19,16 +19,18 @@ impl Notification {
 
     pub(crate) fn new(channel: String, payload: &[u8]) -> Result<Self, Error> {
         let text = str::from_utf8(payload).ok().filter(|text| !text.contains('\0'));
+        // The hexadecimal form has two digits for each byte, after `\x`.
         let limit = if text.is_some() {
-            LARGEST
+            MAX_PAYLOAD
         } else {
-            (LARGEST - 2) / 2
+            (MAX_PAYLOAD - 2) / 2
         };
         if payload.len() > limit {
             return Err(Error::PayloadTooLarge { limit });
         }
+
         let payload = text.map_or_else(|| format!("\\x{}", const_hex::encode(payload)), str::to_owned);
-        // A handle ignores notifications that carry its own origin. The empty one after it is heard by all.
+        // A handle ignores a notification whose payload is its own origin. An empty second one wakes that handle too.
         let second = is_origin(&payload).then(String::new);
         Ok(Self {
             channel,
@@ -55,7 +57,7 @@ mod tests {
             Err(Error::PayloadTooLarge { limit }) => Some(limit),
             other => {
                 let sent = other.unwrap().payloads[0].len();
-                assert!(sent <= LARGEST, "{sent}");
+                assert!(sent <= MAX_PAYLOAD, "{sent}");
                 None
             }
         }

@@ -21,11 +21,11 @@ pub struct Options {
     /// The URL of the listening connection, for a main URL that leads to a transaction pooler: poolers deliver no
     /// notifications (CW-08). Default: the main URL; also `?listener=` in the URL, percent-encoded.
     pub listener_url: Option<String>,
-    /// The time limit for connecting. Default 5 s; `connect_timeout` in the URL and `PGCONNECT_TIMEOUT` win.
+    /// The time limit for connecting. Default 5 s; `connect_timeout` in the URL and `PGCONNECT_TIMEOUT` override it.
     pub connect_timeout: Duration,
     /// The time limit of an operation, with its wait for a connection. After it the operation is cancelled on the server.
     /// It also limits each step of opening, such as the upgrade of the tables, and the making of the listening connection.
-    /// Default 40 s, which is longer than another's transaction can be idle.
+    /// Default 40 s, which is longer than another process's transaction can be idle.
     pub operation_timeout: Duration,
     /// The time after which the server rolls back an idle transaction, so that nobody waits for it any longer (CT-05). The
     /// next call of the transaction fails. Default 30 s.
@@ -35,7 +35,7 @@ pub struct Options {
     /// The interval at which waiters read again while no notifications arrive at all (CW-08). Default 500 ms.
     pub poll_interval: Duration,
     /// The interval at which the listening connection is checked, and the time limit for its answer. This finds
-    /// connections that died without a word. Default 10 s.
+    /// connections that died silently. Default 10 s.
     pub heartbeat: Duration,
     /// The time limit for the notification that the handle sends itself at the start. If it does not arrive, the handle
     /// polls (CW-08). Default 2 s.
@@ -71,10 +71,10 @@ impl Default for Options {
 
 impl Options {
     /// The longest identifier of Postgres, in bytes.
-    const IDENTIFIER: usize = 63;
+    const MAX_IDENTIFIER_BYTES: usize = 63;
 
     /// The longest duration. Timers can hold it.
-    const LONGEST: Duration = Duration::from_hours(365 * 24);
+    const MAX_DURATION: Duration = Duration::from_hours(365 * 24);
 
     /// The number of connections that are kept for work that waits for no held transaction.
     pub(crate) fn reserved(&self) -> usize {
@@ -83,13 +83,15 @@ impl Options {
 
     pub(crate) fn check(&self) -> Result<(), Error> {
         let refuse = |option, reason| Err(Error::InvalidOption { option, reason });
+
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-        if !(1..=Self::IDENTIFIER).contains(&self.schema.len()) || !self.schema.bytes().all(plain) {
+        if !(1..=Self::MAX_IDENTIFIER_BYTES).contains(&self.schema.len()) || !self.schema.bytes().all(plain) {
             return refuse("schema", "must have 1 to 63 letters, digits, - and _");
         }
         if self.schema.starts_with("pg_") || self.schema == "information_schema" {
             return refuse("schema", "is reserved by Postgres");
         }
+
         // A held transaction occupies a connection, and may wait for work that needs another.
         if !(2..=10_000).contains(&self.pool_size) {
             return refuse("pool_size", "must be between 2 and 10000");
@@ -99,6 +101,7 @@ impl Options {
                 return refuse(option, "must be between 1 and 1048576");
             }
         }
+
         let durations = [
             ("connect_timeout", self.connect_timeout),
             ("operation_timeout", self.operation_timeout),
@@ -109,7 +112,7 @@ impl Options {
             ("probe_timeout", self.probe_timeout),
         ];
         for (option, value) in durations {
-            if value.is_zero() || value > Self::LONGEST {
+            if value.is_zero() || value > Self::MAX_DURATION {
                 return refuse(option, "must be more than zero and at most 365 days");
             }
         }

@@ -1,5 +1,7 @@
-//! The planner's settings for a statement. A session keeps them until a statement needs others, because setting them in a transaction
-//! takes longer than a short query. Behind a pooler, each transaction has its own (CW-08).
+//! The query planner's settings for a statement.
+//!
+//! A session keeps its settings until a statement needs others, because setting them in a transaction takes longer than
+//! a short query. Behind a pooler, each transaction sets its own (CW-08).
 
 /// The settings of [`Planner::ByIndex`], for one transaction.
 pub const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; \
@@ -14,8 +16,9 @@ const RESET: &str = "RESET enable_seqscan; RESET enable_bitmapscan; RESET jit; \
 pub enum Planner {
     /// With the database's settings.
     Usual,
-    /// With an index, whatever the statistics say: those of a table that has just been filled, or of a frequent value, are wrong. So a
-    /// statement has one plan for all values. It starts no parallel workers, which would take longer than the work.
+    /// With an index, whatever the statistics say. They are wrong for a table that has just been filled, and for a
+    /// frequent value. A statement then has one plan for all values, and starts no parallel workers, which would take
+    /// longer than the work.
     ByIndex,
     /// With either, for tables of a few rows.
     Any,

@@ -1,4 +1,4 @@
-//! Makes the connections of the pool.
+//! Opens the pool's connections, and checks each one before it is used again.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -14,27 +14,28 @@ use crate::{
     Error, Options, Planner,
     idle::{PoolLoad, UseGuard},
     liveness::{Checkout, Liveness},
-    silence::{Applied, SilenceLimits},
+    silence::{AppliedLimits, SilenceLimits},
     switch_over::SwitchOver,
     target::Target,
-    timeouts::{self, Scope},
+    timeouts::{self, SettingScope},
 };
 
 /// All statements expect this level, whatever the database's default is (CX-13). Behind a pooler, each transaction names it.
 const ISOLATION: &str = r"default_transaction_isolation=read\ committed";
 
+/// Reads the mark that a connection has set at its start. A pooler drops it (see `sessions.rs`).
 const FIND_MARK: &str = "SELECT current_setting('esker.session', true)";
 
 pub(crate) type Pool = managed::Pool<Manager>;
 
 /// A connection that returns to the pool when it is dropped.
-pub(crate) struct Object {
+pub(crate) struct PooledConnection {
     connection: managed::Object<Manager>,
     /// This is dropped last, so that the call that gets its permit finds the connection in the pool.
     _in_use: UseGuard,
 }
 
-impl Object {
+impl PooledConnection {
     /// Borrows a free connection, or opens one.
     pub(crate) async fn get(pool: &Pool) -> Result<Self, PoolError<Error>> {
         let load = &pool.manager().load;
@@ -51,7 +52,7 @@ impl Object {
     }
 }
 
-impl Deref for Object {
+impl Deref for PooledConnection {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
@@ -59,7 +60,7 @@ impl Deref for Object {
     }
 }
 
-impl DerefMut for Object {
+impl DerefMut for PooledConnection {
     fn deref_mut(&mut self) -> &mut Connection {
         &mut self.connection
     }
@@ -73,6 +74,7 @@ pub(crate) struct Connection {
     pub(crate) timeouts: String,
     /// True if `tcp_user_timeout` has Esker's value.
     pub(crate) limits_unread: bool,
+    /// The [generation](SwitchOver::generation) of the primary to which it was opened.
     generation: u64,
     checkout: Checkout,
 }
@@ -95,6 +97,7 @@ impl Deref for Connection {
     }
 }
 
+/// The pool's factory of connections, with the state that they share.
 pub(crate) struct Manager {
     target: Target,
     /// The mark that each session must have ([`sessions`](crate::sessions)).
@@ -127,19 +130,19 @@ impl Manager {
     }
 
     /// Adjusts the timeouts of a new session. Behind a pooler, it returns the statements that each transaction needs instead.
-    async fn set_timeouts(&self, client: &ClientWrapper) -> Result<Applied, tokio_postgres::Error> {
+    async fn set_timeouts(&self, client: &ClientWrapper) -> Result<AppliedLimits, tokio_postgres::Error> {
         if self.mark.is_none() {
-            let mut applied = self.silence.apply(client, Scope::Transaction).await?;
+            let mut applied = self.silence.apply(client, SettingScope::Transaction).await?;
             applied.statements +=
-                &timeouts::raise(client, self.operation_timeout, Scope::Transaction).await?;
+                &timeouts::raise(client, self.operation_timeout, SettingScope::Transaction).await?;
             return Ok(applied);
         }
 
-        let raise = timeouts::raise(client, self.operation_timeout, Scope::Session).await?;
+        let raise = timeouts::raise(client, self.operation_timeout, SettingScope::Session).await?;
         client
             .batch_execute(&format!("{raise}; {}", timeouts::STAY_OPEN))
             .await?;
-        self.silence.apply(client, Scope::Session).await
+        self.silence.apply(client, SettingScope::Session).await
     }
 }
 
@@ -157,12 +160,14 @@ impl managed::Manager for Manager {
             }
         });
         let client = ClientWrapper::new(client, driving);
+
         if let Some(mark) = &self.mark {
             let found = client.query_typed(FIND_MARK, &[]).await.map_err(Error::connect)?;
             if found.first().and_then(|row| row.get::<_, Option<&str>>(0)) != Some(mark) {
                 return Err(Error::Pooler);
             }
         }
+
         let applied = Box::pin(self.set_timeouts(&client))
             .await
             .map_err(Error::connect)?;

@@ -1,4 +1,12 @@
-//! The tables of a database: each component's version, and the scripts that bring its tables up to date.
+//! Creates and upgrades the tables of a database.
+//!
+//! Each *component*, such as events or coordination, has its own [`Schema`], and its version in the table `schema`.
+//!
+//! # Invariants
+//!
+//! - All components are brought up to date in one transaction, so a failed upgrade changes nothing.
+//! - An advisory lock lets one process upgrade at a time. It reads the versions again once it has that lock.
+//! - An upgrade never waits long for a table lock. It rolls back and tries again (`lock_tries.rs`).
 
 use std::time::Duration;
 
@@ -9,11 +17,11 @@ use tokio_postgres::{Row, error::SqlState, types::Type};
 use crate::{
     DeferredIndex, Error, Options,
     connections::Connections,
-    error::Phase,
+    error::CommitPhase,
     lock_tries::{self, LockTries},
     pool::Connection,
     target::Target,
-    timeouts::{self, Scope},
+    timeouts::{self, SettingScope},
 };
 
 /// The tables of one component. Scripts name the schema as `{schema}`. They run inside a transaction and must not end it.
@@ -123,7 +131,7 @@ pub(crate) fn pending<'s>(
 }
 
 /// The pause before an upgrade runs again after a conflict.
-const PAUSE: Duration = Duration::from_millis(10);
+const CONFLICT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The time limit of an upgrade. It rewrites tables of any size.
 const LONGEST_UPGRADE: Duration = Duration::from_hours(24);
@@ -150,13 +158,16 @@ pub(crate) const SHARED: [(&str, &str); 2] = [
     ("resumed", include_str!("fail_over.sql")),
     ("rewind", include_str!("history.sql")),
 ];
+/// Has a row if the store was restored from a dump, and this role can record that. `history.sql` detects a restore by
+/// the *place* of its row: a hash of the table's oid and the row's transaction id, which a restore changes.
 const WAS_RESTORED: &str = "SELECT FROM {schema}.history WHERE place <> {schema}.place(tableoid, xmin) \
     AND current_setting('transaction_read_only') = 'off' AND has_table_privilege(tableoid, 'UPDATE')";
-/// Keeps the timeline. Without this, a later dump could come back in the same place on another new server.
-const SETTLE: &str = "UPDATE {schema}.history SET salt = salt # place # {schema}.place(tableoid, xmin), \
+/// Records the row's present place without changing the timeline. Otherwise a later dump could be restored to the same
+/// place on another new server, and go unnoticed.
+const RECORD_RESTORE: &str = "UPDATE {schema}.history SET salt = salt # place # {schema}.place(tableoid, xmin), \
     place = {schema}.place(tableoid, pg_current_xact_id()::xid)";
 /// Ends with the transaction, because a pooler may change the session (CW-08). The first key is `ESKR` in ASCII.
-const LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))";
+const UPGRADE_LOCK: &str = "SELECT pg_advisory_xact_lock(x'45534b52'::int, hashtext($1))";
 
 /// Brings the tables of every component up to date, in one transaction. Up-to-date tables are only read. Many processes may
 /// do this at once. `create` allows to create a schema that is missing.
@@ -175,14 +186,16 @@ pub(crate) async fn migrate(
         schemas,
     };
     let mut tries = LockTries::new(connections.timeout());
+    // The error of the last try, which says more than a timeout would.
     let mut blocked = None;
     let deadline = connections.deadline();
+
     loop {
         let deadline = tries.deadline().unwrap_or(deadline);
         let begun = match timeout_at(deadline, migration.begin(create)).await {
             Ok(begun) => begun?,
             Err(_) => {
-                let timed_out = connections.give_up(connection, Phase::BeforeCommit);
+                let timed_out = connections.give_up(connection, CommitPhase::BeforeCommit);
                 return Err(blocked.unwrap_or(timed_out));
             }
         };
@@ -191,7 +204,7 @@ pub(crate) async fn migrate(
         }
 
         let Ok((upgraded, took)) = timeout(LONGEST_UPGRADE, migration.finish(&tries)).await else {
-            return Err(connections.give_up(connection, Phase::Commit));
+            return Err(connections.give_up(connection, CommitPhase::Commit));
         };
         match upgraded {
             Err(Error::Migration { cause, .. } | Error::Statement { cause, .. })
@@ -210,7 +223,7 @@ pub(crate) async fn migrate(
                 }
                 blocked = Some(error);
             }
-            Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(PAUSE).await,
+            Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(CONFLICT_PAUSE).await,
             other => return other,
         }
     }
@@ -223,6 +236,7 @@ fn check_server(number: i32, version: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// One upgrade, on one connection.
 struct Migration<'m> {
     connections: &'m Connections,
     client: &'m Connection,
@@ -235,32 +249,38 @@ impl Migration<'_> {
         let server = self.client.query_typed_one(SERVER, &[]).await?;
         check_server(server.get(0), server.get(1))?;
         self.connections.set_encoding(server.get(2));
+
         let has_versions = self.ask(HAS_VERSIONS).await?;
         if has_versions && self.outdated().await?.is_empty() {
-            self.settle().await;
+            self.record_restore().await;
             return Ok(false);
         }
         if !has_versions && !create && self.unrecorded().await?.is_empty() {
             return Err(Error::NoSchema(self.connections.schema().to_owned()));
         }
+
         // This isolation shows the changes that were committed while the transaction waited for the lock.
         let begin = "BEGIN ISOLATION LEVEL READ COMMITTED";
         let begin = format!(
             "{begin}{}; {}",
             self.client.timeouts,
-            timeouts::lift(Scope::Transaction)
+            timeouts::lift(SettingScope::Transaction)
         );
         self.client.batch_execute(&begin).await?;
         let name = self.connections.schema();
-        if let Err(error) = self.client.query_typed(LOCK, &[(&name, Type::TEXT)]).await {
+        if let Err(error) = self
+            .client
+            .query_typed(UPGRADE_LOCK, &[(&name, Type::TEXT)])
+            .await
+        {
             self.client.batch_execute("ROLLBACK").await?;
             return Err(error.into());
         }
         Ok(true)
     }
 
-    /// Notes a restore. If that fails, a later start does it.
-    async fn settle(&self) {
+    /// Records a restore, and warns of it. If that fails, a later start does it.
+    async fn record_restore(&self) {
         if self.schemas.is_empty() {
             return;
         }
@@ -268,7 +288,7 @@ impl Migration<'_> {
             .client
             .query_typed(&self.connections.sql(WAS_RESTORED), &[])
             .await;
-        if restored.is_ok_and(|rows| !rows.is_empty()) && self.execute(SETTLE).await.is_ok() {
+        if restored.is_ok_and(|rows| !rows.is_empty()) && self.execute(RECORD_RESTORE).await.is_ok() {
             tracing::warn!(
                 "the store is a restored copy; later events, deletions, bans and jobs are missing, and offsets and fences jump ahead"
             );
@@ -288,17 +308,21 @@ impl Migration<'_> {
 
         let end = if upgraded.is_ok() { "COMMIT" } else { "ROLLBACK" };
         let ended = self.client.batch_execute(end).await;
-        let ended = ended.map_err(|error| Error::statement(error, Phase::Commit));
+        let ended = ended.map_err(|error| Error::statement(error, CommitPhase::Commit));
         (upgraded.and(ended), began.elapsed())
     }
 
+    /// Creates what is missing of the schema, the table of versions and the shared functions, and then upgrades each
+    /// component.
     async fn upgrade_all(&self, tries: &LockTries) -> Result<(), Error> {
         let name = self.connections.schema();
         self.execute(&tries.set_limit()).await?;
+
         // Another process may have been faster. Creating a schema needs a right that using one does not.
         if !self.ask(HAS_SCHEMA).await? {
             self.create_schema().await?;
         }
+
         if !self.ask(HAS_VERSIONS).await? {
             let unrecorded = self.unrecorded().await?;
             if unrecorded.is_empty() && self.ask(HAS_TABLES).await? {
@@ -310,6 +334,7 @@ impl Migration<'_> {
                     .await?;
             }
         }
+
         for (function, script) in SHARED {
             if !self.ask(&format!("{HAS_FUNCTION} '{function}'")).await? {
                 self.execute(script).await?;
@@ -380,11 +405,14 @@ impl Migration<'_> {
                     cause: cause.into(),
                 })?;
         }
+
+        // New tables are empty, so their deferred indexes cost nothing.
         if from == 0 {
             self.execute(&schema.create_indexes()).await?;
         }
         self.execute(&record(&versions::rows(component, schema.upgrades)))
             .await?;
+
         let is_breaking = from < versions::oldest_user(schema.upgrades);
         let schema = self.connections.schema();
         if from > 0 && !is_breaking {

@@ -1,8 +1,8 @@
-//! Statements that the server keeps, where each connection has a session of its own there.
+//! Prepared statements, for a pool whose connections lead directly to the server.
 //!
-//! The server then parses and plans a statement once, not at each use. A transaction pooler may run the next statement in the session of
-//! another client, whose statements have the same names. So each connection marks its session when it begins, and looks for the
-//! mark. Poolers refuse the mark or drop it.
+//! The server parses and plans a prepared statement once, not at each use. That is unsafe behind a transaction pooler,
+//! which may run the next statement in the session of another client, whose statements have the same names. To detect a
+//! pooler, each connection sets a mark in its start-up options and then reads it back. Poolers refuse or drop the mark.
 
 use std::{
     collections::HashSet,
@@ -15,11 +15,11 @@ use tokio_postgres::{Client, Error, Row, Statement, types::Type};
 
 use crate::{Database, connections::Parameter};
 
-/// The statements that a session keeps. Each takes some 100 KB of the server's memory.
-const KEPT: usize = 64;
+/// The most prepared statements that a session keeps. Each takes some 100 KB of the server's memory.
+const MAX_PREPARED: usize = 64;
 
-/// The texts that are remembered, to recognise those that are used again.
-const SEEN: usize = 4096;
+/// The most statement texts that are remembered, to recognise those that are used again.
+const MAX_SEEN: usize = 4096;
 
 /// Returns `true` if the handle's connections lead to a pooler.
 pub fn is_behind_pooler(database: &Database) -> bool {
@@ -33,22 +33,24 @@ pub(crate) struct Sessions {
     seen: Arc<Mutex<HashSet<u64>>>,
 }
 
-/// A statement that one message can run.
-pub(crate) enum Ready {
+/// A statement that can be run in one round trip.
+pub(crate) enum ReadyStatement {
+    /// Prepared in this session.
     Kept(Statement),
+    /// Sent as text, together with its parameters.
     Text(String),
 }
 
 impl Sessions {
-    /// Prepares a statement that is used again. The first use takes one round trip, as without this.
+    /// Prepares a statement from its second use on. The first use sends the text, and so saves a round trip.
     pub(crate) async fn prepare(
         &self,
         client: &ClientWrapper,
         sql: String,
         parameters: &[Parameter<'_>],
-    ) -> Result<Ready, Error> {
+    ) -> Result<ReadyStatement, Error> {
         if !self.has_seen(&sql) {
-            return Ok(Ready::Text(sql));
+            return Ok(ReadyStatement::Text(sql));
         }
         Self::keep(client, &sql, parameters).await
     }
@@ -58,25 +60,28 @@ impl Sessions {
         client: &ClientWrapper,
         sql: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<Ready, Error> {
-        if client.statement_cache.size() >= KEPT {
+    ) -> Result<ReadyStatement, Error> {
+        if client.statement_cache.size() >= MAX_PREPARED {
             client.statement_cache.clear();
         }
         let types: Vec<Type> = parameters.iter().map(|(_, of)| of.clone()).collect();
-        client.prepare_typed_cached(sql, &types).await.map(Ready::Kept)
+        client
+            .prepare_typed_cached(sql, &types)
+            .await
+            .map(ReadyStatement::Kept)
     }
 
     fn has_seen(&self, sql: &str) -> bool {
         let hash = self.hasher.hash_one(sql);
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if seen.len() >= SEEN {
+        if seen.len() >= MAX_SEEN {
             seen.clear();
         }
         !seen.insert(hash)
     }
 }
 
-impl Ready {
+impl ReadyStatement {
     pub(crate) async fn run(&self, client: &Client, parameters: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         match self {
             Self::Kept(statement) => {

@@ -1,4 +1,4 @@
-//! The state that a handle shares with its transactions and background tasks, and the end of all of them.
+//! The state that a handle shares with its transactions and background tasks, and how it is closed.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -10,7 +10,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Error, Options, commits::Commits, connections::Connections, stats::Counters, vacuum::DeadRows,
+    Error, Options, commits::CommitWatcher, connections::Connections, stats::Counters, vacuum::DeadRows,
     wakes::Wakes,
 };
 
@@ -23,11 +23,12 @@ pub(crate) struct Shared {
     pub(crate) runtime: Handle,
     pub(crate) stats: Arc<Counters>,
     pub(crate) wakes: Arc<Wakes>,
-    pub(crate) commits: Arc<Commits>,
+    pub(crate) commits: Arc<CommitWatcher>,
     pub(crate) dead_rows: Arc<DeadRows>,
     pub(crate) is_standby: AtomicBool,
     /// Ends the background tasks.
     pub(crate) stop: CancellationToken,
+    /// Each running operation holds a permit, so taking all permits waits for them.
     operations: Arc<Semaphore>,
 }
 
@@ -35,7 +36,7 @@ impl Shared {
     pub(crate) fn new(connections: Connections, options: Options, stats: Arc<Counters>) -> Self {
         let wakes = Arc::new(Wakes::new(connections.clone(), stats.clone()));
         Self {
-            commits: Arc::new(Commits::new(connections.clone(), wakes.clone())),
+            commits: Arc::new(CommitWatcher::new(connections.clone(), wakes.clone())),
             wakes,
             connections,
             options,
@@ -90,8 +91,11 @@ impl Shared {
     pub(crate) async fn close(&self) {
         self.stop.cancel();
         let all = self.operations.acquire_many(MAX_OPERATIONS).await;
+
+        // The last wakes are sent while the connections are still open.
         self.commits.give_up();
         self.wakes.send().await;
+
         self.operations.close();
         drop(all);
         self.wakes.hub.close();

@@ -23,7 +23,7 @@ use tokio::{
 };
 use tokio_postgres::{Client, Error, types::Type};
 
-use crate::{Database, Options, timeouts::Scope};
+use crate::{Database, Options, timeouts::SettingScope};
 
 /// The default of `silence_timeout` in the URL.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ pub(crate) struct SilenceLimits {
 
 /// The result of [`SilenceLimits::apply`].
 #[derive(Default)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedLimits {
     /// The statements that each transaction needs behind a pooler, each after a semicolon.
     pub(crate) statements: String,
     /// True if `tcp_user_timeout` has Esker's value.
@@ -76,8 +76,8 @@ impl SilenceLimits {
     }
 
     /// Gives a new connection its limits.
-    pub(crate) async fn apply(&self, client: &Client, scope: Scope) -> Result<Applied, Error> {
-        let is_local = scope == Scope::Transaction;
+    pub(crate) async fn apply(&self, client: &Client, scope: SettingScope) -> Result<AppliedLimits, Error> {
+        let is_local = scope == SettingScope::Transaction;
         let mut settings = vec![(IDLE, millis(self.other)), (UNREAD, millis(self.unread))];
         if !is_local {
             settings.extend([("tcp_keepalives_idle", 60), ("tcp_keepalives_interval", 10)]);
@@ -90,9 +90,10 @@ impl SilenceLimits {
             (&is_local as _, Type::BOOL),
         ];
 
-        let mut applied = Applied::default();
+        let mut applied = AppliedLimits::default();
         for row in client.query_typed(SHORTEN, &parameters).await? {
-            let (name, value): (&str, i32) = (row.get(0), row.get(1));
+            let name: &str = row.get(0);
+            let value: i32 = row.get(1);
             applied.limits_unread |= name == UNREAD;
             if is_local {
                 let _ = write!(applied.statements, "; SET LOCAL {name} = {value}");
@@ -179,6 +180,7 @@ async fn ping(state: Arc<Mutex<PingState>>, limits: SilenceLimits) {
         sleep(interval).await;
         let state = lock(&state);
         let Some(client) = &state.client else { return };
+        // A ping keeps the transaction for `short`. The last one lets it end about `held` after its last use.
         if state.last_use.elapsed() + limits.short <= limits.held + interval {
             // The first poll queues the protocol's `Sync` message, which runs no statement.
             let _pending = client.check_connection().now_or_never();

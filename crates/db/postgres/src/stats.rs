@@ -17,7 +17,7 @@ pub struct Stats {
     pub vacuums: u64,
     /// Reads that found something new without a wake (CW-05).
     pub lost_wakes: u64,
-    /// Times that the listening connection was lost and made anew (CW-08).
+    /// Times that the listening connection was lost and opened again (CW-08).
     pub reconnects: u64,
     /// Times that every listener was woken because no notifications arrive (CW-08).
     pub polls: u64,

@@ -15,9 +15,9 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 use crate::{Error, connections::Connections, target::Target};
 
 /// The shortest time between two attempts, however many writes are refused.
-const PAUSE: Duration = Duration::from_millis(500);
+const MIN_ATTEMPT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the pool, the listening connection and [`follow`] tell each other.
+/// The state that the pool, the listening connection and [`follow`] share.
 #[derive(Default)]
 pub(crate) struct SwitchOver {
     read_only: Notify,
@@ -30,7 +30,7 @@ impl SwitchOver {
         self.read_only.notify_one();
     }
 
-    /// Connections of an earlier generation are closed instead of being used again.
+    /// The number of switch-overs so far. Connections of an earlier generation are closed instead of being used again.
     pub(crate) fn generation(&self) -> u64 {
         *self.generation.borrow()
     }
@@ -52,13 +52,15 @@ pub(crate) async fn follow(connections: Connections, target: Target, heartbeat: 
         if !state.is_suspected_within(heartbeat).await && !connections.is_read_only().await {
             continue;
         }
+
         while !is_writable(&connections, &target).await {
-            sleep(PAUSE).await;
+            sleep(MIN_ATTEMPT_INTERVAL).await;
             state.is_suspected_within(heartbeat).await;
         }
+
         tracing::info!("Postgres accepts writes on new connections; replacing the read-only ones");
         state.generation.send_modify(|generation| *generation += 1);
-        sleep(PAUSE).await;
+        sleep(MIN_ATTEMPT_INTERVAL).await;
         // Reports up to here were about the replaced connections.
         state.is_suspected_within(Duration::ZERO).await;
     }

@@ -18,19 +18,20 @@ pub(crate) const STAY_OPEN: &str = "SELECT set_config(name, '0', false) FROM pg_
 
 /// How long a changed setting lasts. Behind a pooler, other clients share the session.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum SettingScope {
     Session,
     Transaction,
 }
 
 /// The statements that raise shorter timeouts to `least`, each after a semicolon. Usually there are none.
-pub(crate) async fn raise(client: &Client, least: Duration, scope: Scope) -> Result<String, Error> {
+pub(crate) async fn raise(client: &Client, least: Duration, scope: SettingScope) -> Result<String, Error> {
     let least = i32::try_from(least.as_millis()).unwrap_or(i32::MAX);
-    let set = if scope == Scope::Session {
+    let set = if scope == SettingScope::Session {
         "SET"
     } else {
         "SET LOCAL"
     };
+
     let mut statements = String::new();
     for row in client.query_typed(FIND, &[]).await? {
         if row.get::<_, i64>(1) < i64::from(least) {
@@ -43,8 +44,8 @@ pub(crate) async fn raise(client: &Client, least: Duration, scope: Scope) -> Res
 }
 
 /// The statement that turns the timeouts off, for work that takes as long as its tables are large.
-pub(crate) fn lift(scope: Scope) -> String {
-    let is_local = scope == Scope::Transaction;
+pub(crate) fn lift(scope: SettingScope) -> String {
+    let is_local = scope == SettingScope::Transaction;
     format!(
         "SELECT set_config(name, '0', {is_local}) FROM pg_settings WHERE source <> 'client' \
          AND name IN ('statement_timeout', 'lock_timeout', 'transaction_timeout')"

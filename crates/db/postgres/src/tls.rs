@@ -13,7 +13,7 @@ use crate::{Error, conninfo::Conninfo};
 
 /// The use of TLS, and the checks of the server's certificate (`sslmode`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Verify {
+pub(crate) enum TlsMode {
     /// No TLS.
     Disable,
     /// TLS only if the server demands it.
@@ -28,7 +28,7 @@ pub(crate) enum Verify {
     Full,
 }
 
-impl Verify {
+impl TlsMode {
     pub(crate) fn of(info: &Conninfo) -> Result<Self, Error> {
         let modes = [
             ("disable", Self::Disable),
@@ -38,6 +38,7 @@ impl Verify {
             ("verify-ca", Self::Chain),
             ("verify-full", Self::Full),
         ];
+
         match (
             info.choice("sslmode", &modes)?,
             info.get("sslrootcert") == Some("system"),
@@ -56,16 +57,16 @@ impl Verify {
 mod without {
     pub(crate) use tokio_postgres::NoTls as Maker;
 
-    use super::{Conninfo, Error, Verify};
+    use super::{Conninfo, Error, TlsMode};
 
     /// The connector of a build without TLS.
     #[derive(Debug)]
     pub(crate) struct Connector;
 
     impl Connector {
-        pub(crate) fn new(mode: Verify, info: &Conninfo) -> Result<Self, Error> {
+        pub(crate) fn new(mode: TlsMode, info: &Conninfo) -> Result<Self, Error> {
             let names_files = info.get("sslrootcert").or(info.get("sslcert")).is_some();
-            if mode >= Verify::Require || mode != Verify::Disable && names_files {
+            if mode >= TlsMode::Require || mode != TlsMode::Disable && names_files {
                 return Err(Error::NoTls);
             }
             Ok(Self)

@@ -1,4 +1,11 @@
 //! A transaction that its caller holds across awaits (CT-01 to CT-05).
+//!
+//! # Invariants
+//!
+//! - Each transaction has an idle timeout on the server, so its locks are freed even if this process freezes
+//!   (`silence.rs`).
+//! - A connection returns to the pool only after its transaction has ended. A lost or silent one is closed instead.
+//! - Wakes are sent only after a successful commit.
 
 use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
@@ -16,13 +23,13 @@ use tokio::{
 use tokio_postgres::{Client, Row};
 
 use crate::{
-    Database, Error, connections::Parameter, error::Phase, notification::Notification, pool::Object,
-    sessions::Ready, shared::Shared, silence::Pings,
+    Database, Error, connections::Parameter, error::CommitPhase, notification::Notification,
+    pool::PooledConnection, sessions::ReadyStatement, shared::Shared, silence::Pings,
 };
 
 /// Fails if the transaction can no longer commit. `COMMIT` alone would not show that: after a failed
 /// statement, Postgres rolls back and reports no error.
-const CHECK: &str = "SELECT 1";
+const CHECK_NOT_ABORTED: &str = "SELECT 1";
 
 /// A transaction on a pooled connection, made by [`Database::begin`]. Several
 /// components can write in it, each through [`query`](Self::query) or [`client`](Self::client).
@@ -33,8 +40,8 @@ const CHECK: &str = "SELECT 1";
 pub struct HeldTransaction {
     shared: Arc<Shared>,
     /// `None` after the connection was closed or returned.
-    connection: Option<Object>,
-    /// Only a short transaction has them.
+    connection: Option<PooledConnection>,
+    /// Keeps a short transaction alive while this process runs. Other transactions have `None`.
     pings: Option<Pings>,
     /// The time after which the server ends it, if this process sends nothing.
     idle_limit: Duration,
@@ -46,7 +53,7 @@ pub struct HeldTransaction {
 /// The kinds of transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Mode {
+pub enum TransactionMode {
     /// An application holds it, and may block its thread meanwhile (CT-05).
     Held,
     /// Esker's own, which ends soon after this process goes silent (DB-39).
@@ -64,7 +71,7 @@ type Begun = (HeldTransaction, Vec<Vec<Row>>);
 /// Begins a transaction with some `SET LOCAL` statements, and runs its first queries in the same round trip.
 pub async fn begin_with_queries(
     database: &Database,
-    mode: Mode,
+    mode: TransactionMode,
     settings: &str,
     queries: &[Query<'_>],
 ) -> Result<Begun, Error> {
@@ -75,7 +82,7 @@ pub async fn begin_with_queries(
 pub async fn begin_short_waiting(database: &Database) -> Result<HeldTransaction, Error> {
     let shared = database.shared();
     let permit = shared.connections.permit_to_wait(shared.connections.deadline());
-    HeldTransaction::begin(shared, Mode::Short, "", Some(permit.await?)).await
+    HeldTransaction::begin(shared, TransactionMode::Short, "", Some(permit.await?)).await
 }
 
 /// Gives a short transaction the limits of one that an application holds. It does not wait for the server.
@@ -96,7 +103,7 @@ impl HeldTransaction {
     /// them, needs a permit.
     pub(crate) async fn begin(
         shared: &Arc<Shared>,
-        mode: Mode,
+        mode: TransactionMode,
         settings: &str,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Self, Error> {
@@ -107,7 +114,7 @@ impl HeldTransaction {
     /// If the connection was dead, this tries once more on another (DB-44).
     fn begin_with_queries<'a>(
         shared: &'a Arc<Shared>,
-        mode: Mode,
+        mode: TransactionMode,
         settings: &'a str,
         permit: Option<OwnedSemaphorePermit>,
         queries: &'a [Query<'a>],
@@ -131,7 +138,7 @@ impl HeldTransaction {
                     .await
                     .ok()
                     .and_then(Result::transpose);
-                match transaction.settle(answer) {
+                match transaction.finish_statement(answer) {
                     Err(error) if error.is_lost_connection() && !is_retry => is_retry = true,
                     other => return Ok((transaction, other?)),
                 }
@@ -142,7 +149,7 @@ impl HeldTransaction {
     /// Sends `BEGIN` and the first statements together. Returns `None` if the deadline passes.
     async fn send_begin(
         &mut self,
-        mode: Mode,
+        mode: TransactionMode,
         settings: &str,
         queries: &[Query<'_>],
         deadline: Instant,
@@ -160,7 +167,7 @@ impl HeldTransaction {
 
         // The server ends an idle transaction by itself, even if this process is gone.
         let limits = connections.silence();
-        let idle = if mode == Mode::Short {
+        let idle = if mode == TransactionMode::Short {
             self.pings = Some(Pings::start(
                 &self.shared.runtime,
                 connection.client.clone(),
@@ -171,7 +178,7 @@ impl HeldTransaction {
         } else {
             limits.for_held(connection.limits_unread)
         };
-        let isolation = if mode == Mode::Snapshot {
+        let isolation = if mode == TransactionMode::Snapshot {
             "REPEATABLE READ READ ONLY"
         } else {
             "READ COMMITTED"
@@ -234,7 +241,7 @@ impl HeldTransaction {
             Ok(Err(error)) => Some(Err(error)),
             Err(_) => None,
         };
-        self.settle(answer)
+        self.finish_statement(answer)
     }
 
     fn prepare<'a>(
@@ -242,7 +249,7 @@ impl HeldTransaction {
         client: &'a ClientWrapper,
         template: &'a str,
         parameters: &'a [Parameter<'a>],
-    ) -> BoxFuture<'a, Result<Ready, tokio_postgres::Error>> {
+    ) -> BoxFuture<'a, Result<ReadyStatement, tokio_postgres::Error>> {
         let connections = &self.shared.connections;
         if self.pings.is_some() {
             Box::pin(connections.prepare_under_lock(client, template, parameters))
@@ -252,16 +259,16 @@ impl HeldTransaction {
     }
 
     /// Turns the driver's answer into a result, and closes a connection that has failed. `None` is a timeout.
-    fn settle<T>(&mut self, answer: Option<Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
+    fn finish_statement<T>(&mut self, answer: Option<Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
         self.note_use();
         let Some(answer) = answer else {
-            return Err(self.give_up(Phase::BeforeCommit));
+            return Err(self.give_up(CommitPhase::BeforeCommit));
         };
         answer.map_err(|error| {
-            let error = Error::statement(error, Phase::BeforeCommit);
+            let error = Error::statement(error, CommitPhase::BeforeCommit);
             // The driver may not have noticed the loss yet.
             if error.is_lost_connection() {
-                self.take_connection().map(Object::take);
+                self.take_connection().map(PooledConnection::take);
             }
             error
         })
@@ -273,7 +280,7 @@ impl HeldTransaction {
         }
     }
 
-    fn take_connection(&mut self) -> Option<Object> {
+    fn take_connection(&mut self) -> Option<PooledConnection> {
         self.pings = None;
         self.connection.take()
     }
@@ -308,7 +315,7 @@ impl HeldTransaction {
     /// Commits. The work is durable when this resolves. Dropping the future may roll back, except within
     /// [`end_with`](Self::end_with).
     pub async fn commit(self) -> Result<(), Error> {
-        self.commit_with(CHECK, &[]).await.map(drop)
+        self.commit_with(CHECK_NOT_ABORTED, &[]).await.map(drop)
     }
 
     /// Runs a last statement and commits, in one round trip. The statement's locks are therefore never held
@@ -323,8 +330,8 @@ impl HeldTransaction {
             let client = self.session()?;
             let deadline = connections.deadline();
             match timeout_at(deadline, self.prepare(client, template, parameters)).await {
-                Err(_) => return Err(self.give_up(Phase::BeforeCommit)),
-                Ok(Err(error)) => return Err(Error::statement(error, Phase::BeforeCommit)),
+                Err(_) => return Err(self.give_up(CommitPhase::BeforeCommit)),
+                Ok(Err(error)) => return Err(Error::statement(error, CommitPhase::BeforeCommit)),
                 Ok(Ok(ready)) => {
                     // Behind a pooler, a ping after the commit would occupy a session.
                     if let Some(pings) = &self.pings {
@@ -338,10 +345,10 @@ impl HeldTransaction {
         };
 
         let rows = match both {
-            (None, _) | (_, Err(_)) => return Err(self.give_up(Phase::Commit)),
+            (None, _) | (_, Err(_)) => return Err(self.give_up(CommitPhase::Commit)),
             // After a failed statement the commit rolls back. After a lost connection it may have succeeded.
             (Some(Err(error)), _) | (Some(Ok(_)), Ok(Err(error))) => {
-                return Err(Error::statement(error, Phase::Commit));
+                return Err(Error::statement(error, CommitPhase::Commit));
             }
             (Some(Ok(rows)), Ok(Ok(()))) => rows,
         };
@@ -367,7 +374,7 @@ impl HeldTransaction {
     }
 
     /// Closes a connection that did not answer in time.
-    fn give_up(&mut self, phase: Phase) -> Error {
+    fn give_up(&mut self, phase: CommitPhase) -> Error {
         match self.take_connection() {
             Some(connection) => self.shared.connections.give_up(connection, phase),
             None => self.ended(),

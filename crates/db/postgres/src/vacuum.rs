@@ -15,14 +15,14 @@ use std::{
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Error, connections::Connections, error::Phase, stats::Counters};
+use crate::{Error, connections::Connections, error::CommitPhase, stats::Counters};
 
 /// The number of dead row versions that starts a vacuum. Scanning their index entries takes some 0.1 ms.
-const ENOUGH: u64 = 40_000;
+const DEAD_ROW_THRESHOLD: u64 = 40_000;
 
 /// The pause after a vacuum, as a multiple of its duration. A vacuum of a large table reads its indexes completely, and
 /// removes nothing while an older transaction stays open.
-const PAUSE: u32 = 3;
+const PAUSE_FACTOR: u32 = 3;
 
 /// Skips a table that is locked; blocks neither readers nor writers.
 const VACUUM: &str = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON, TRUNCATE OFF) {schema}.";
@@ -40,15 +40,15 @@ impl DeadRows {
         let mut tables = self.tables.lock().unwrap_or_else(PoisonError::into_inner);
         let dead = tables.entry(table).or_default();
         *dead += rows;
-        if *dead >= ENOUGH {
+        if *dead >= DEAD_ROW_THRESHOLD {
             self.enough.notify_one();
         }
     }
 
-    /// Gives a table that needs a vacuum, and counts it from zero.
+    /// Returns a table that needs a vacuum, and resets its count.
     fn take(&self) -> Option<&'static str> {
         let mut tables = self.tables.lock().unwrap_or_else(PoisonError::into_inner);
-        let (table, dead) = tables.iter_mut().find(|(_, dead)| **dead >= ENOUGH)?;
+        let (table, dead) = tables.iter_mut().find(|(_, dead)| **dead >= DEAD_ROW_THRESHOLD)?;
         *dead = 0;
         Some(table)
     }
@@ -68,14 +68,16 @@ pub(crate) async fn run(
                 () = stop.cancelled() => return,
             }
         };
+
         let begun = Instant::now();
         match vacuum(&connections, table, &stop).await {
             Ok(()) => stats.vacuums.increment(),
             Err(Error::Closed) => return,
             Err(error) => tracing::warn!(%error, table, "cannot vacuum the table"),
         }
+
         tokio::select! {
-            () = sleep(begun.elapsed() * PAUSE) => {}
+            () = sleep(begun.elapsed() * PAUSE_FACTOR) => {}
             () = stop.cancelled() => return,
         }
     }
@@ -86,7 +88,7 @@ async fn vacuum(connections: &Connections, table: &str, stop: &CancellationToken
     let client = connections.own_connection().await?;
     let sql = connections.sql(VACUUM) + table;
     tokio::select! {
-        vacuumed = client.batch_execute(&sql) => vacuumed.map_err(|error| Error::statement(error, Phase::Commit)),
+        vacuumed = client.batch_execute(&sql) => vacuumed.map_err(|error| Error::statement(error, CommitPhase::Commit)),
         () = stop.cancelled() => {
             connections.cancel(client);
             Err(Error::Closed)

@@ -1,4 +1,7 @@
 //! Wakes after a commit: of this process at once, of other processes through notifications (CW-05, CW-06).
+//!
+//! One task sends the notifications, and pauses after each. Wakes that gather during a pause share the next one. The
+//! pause grows with the rate of commits, but a wake of a channel that was quiet ends a long pause.
 
 use std::{
     collections::BTreeSet,
@@ -19,11 +22,12 @@ use tokio_util::sync::CancellationToken;
 use crate::{connections::Connections, stats::Counters};
 
 /// The pause after a notification. Where commits are more frequent, a notification for each would cost as much as they do.
-const PAUSE: Duration = Duration::from_millis(1);
+const MIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// The commits in a pause that add a [`PAUSE`] to the next one, up to [`LONGEST_PAUSE`]. So pauses grow from some 2,000 commits a second on.
-const BUSY: u32 = 2;
-const LONGEST_PAUSE: Duration = Duration::from_millis(10);
+/// Each time that this many commits fall into one pause, the next pause is [`MIN_PAUSE`] longer, up to [`MAX_PAUSE`].
+/// Pauses therefore grow from about 2,000 commits a second on.
+const COMMITS_PER_STEP: u32 = 2;
+const MAX_PAUSE: Duration = Duration::from_millis(10);
 
 /// Notifies other processes, in a transaction of its own that need not be flushed: a wake is a hint.
 const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify(channel, $2) \
@@ -41,40 +45,40 @@ pub(crate) struct Wakes {
     pub(crate) origin: String,
     connections: Connections,
     stats: Arc<Counters>,
-    unsent: Mutex<Unsent>,
+    unsent: Mutex<UnsentWakes>,
     ready: Notify,
     /// Held while a notification is sent, so that closing the handle waits for it.
     sending: tokio::sync::Mutex<()>,
     /// Ends a long pause, because a channel is woken that is not among the busy ones.
-    news: Notify,
+    quiet_channel_woken: Notify,
 }
 
 /// The wakes that other processes have not been notified of yet.
 #[derive(Default)]
-struct Unsent {
+struct UnsentWakes {
     channels: BTreeSet<Channel>,
     commits: u32,
     /// The channels of the last notification.
     busy: BTreeSet<Channel>,
 }
 
-impl Unsent {
+impl UnsentWakes {
     /// Adds the wakes of a commit. True if one of them should not wait for a long pause.
     fn add(&mut self, channels: impl IntoIterator<Item = Channel>) -> bool {
         self.commits = self.commits.saturating_add(1);
-        let mut is_news = false;
+        let mut has_quiet_channel = false;
         for channel in channels {
-            is_news |= !self.busy.contains(&channel);
+            has_quiet_channel |= !self.busy.contains(&channel);
             self.channels.insert(channel);
         }
-        is_news
+        has_quiet_channel
     }
 
     /// The channels of the next notification, and the pause after it.
     fn take(&mut self) -> (BTreeSet<Channel>, Duration) {
         self.busy = mem::take(&mut self.channels);
-        let pause = PAUSE * (mem::take(&mut self.commits) / BUSY);
-        (self.busy.clone(), pause.clamp(PAUSE, LONGEST_PAUSE))
+        let pause = MIN_PAUSE * (mem::take(&mut self.commits) / COMMITS_PER_STEP);
+        (self.busy.clone(), pause.clamp(MIN_PAUSE, MAX_PAUSE))
     }
 }
 
@@ -88,7 +92,7 @@ impl Wakes {
             unsent: Mutex::default(),
             ready: Notify::new(),
             sending: tokio::sync::Mutex::default(),
-            news: Notify::new(),
+            quiet_channel_woken: Notify::new(),
         }
     }
 
@@ -102,7 +106,7 @@ impl Wakes {
     /// Wakes the channels' listeners in other processes only.
     pub(crate) fn wake_others(&self, channels: impl IntoIterator<Item = Channel>) {
         if self.unsent().add(channels) {
-            self.news.notify_one();
+            self.quiet_channel_woken.notify_one();
         }
         self.ready.notify_one();
     }
@@ -112,7 +116,10 @@ impl Wakes {
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         while stop.run_until_cancelled(self.ready.notified()).await.is_some() {
             let pause = self.send().await;
-            let pause = join(sleep(PAUSE), timeout(pause, self.news.notified()));
+            let pause = join(
+                sleep(MIN_PAUSE),
+                timeout(pause, self.quiet_channel_woken.notified()),
+            );
             stop.run_until_cancelled(pause).await;
         }
     }
@@ -124,11 +131,13 @@ impl Wakes {
         if channels.is_empty() {
             return pause;
         }
+
         let names: Vec<String> = channels
             .iter()
             .map(|channel| self.connections.channel_name(channel))
             .collect();
         self.stats.notifications.increment();
+
         let sent = self
             .connections
             .write(NOTIFY, &[(&names, Type::TEXT_ARRAY), (&self.origin, Type::TEXT)])
@@ -143,30 +152,30 @@ impl Wakes {
     }
 
     /// A panic elsewhere cannot leave the set half changed.
-    fn unsent(&self) -> MutexGuard<'_, Unsent> {
+    fn unsent(&self) -> MutexGuard<'_, UnsentWakes> {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Tells whether a payload could be the origin of some handle.
+/// Returns `true` if a payload could be the origin of some handle.
 pub(crate) fn is_origin(payload: &str) -> bool {
     payload.len() == ORIGIN.len() + 32 && payload.starts_with(ORIGIN)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Channel, LONGEST_PAUSE, PAUSE, Unsent};
+    use super::{Channel, MAX_PAUSE, MIN_PAUSE, UnsentWakes};
 
     #[test]
     fn cw_05_only_the_wakes_of_a_busy_channel_wait_for_a_long_pause() {
-        let mut unsent = Unsent::default();
+        let mut unsent = UnsentWakes::default();
         assert!(unsent.add([Channel::new("busy")]));
-        assert_eq!(unsent.take().1, PAUSE);
+        assert_eq!(unsent.take().1, MIN_PAUSE);
         for _ in 0..100 {
             assert!(!unsent.add([Channel::new("busy")]));
         }
-        assert_eq!(unsent.take().1, LONGEST_PAUSE);
+        assert_eq!(unsent.take().1, MAX_PAUSE);
         assert!(unsent.add([Channel::new("quiet")]));
-        assert_eq!(unsent.take(), ([Channel::new("quiet")].into(), PAUSE));
+        assert_eq!(unsent.take(), ([Channel::new("quiet")].into(), MIN_PAUSE));
     }
 }

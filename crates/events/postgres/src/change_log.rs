@@ -1,4 +1,4 @@
-//! The change log as its readers use it (STORE-L02, L03).
+//! The store's implementation of [`ChangeLog`] (STORE-L02, L03). The statements are in `log.rs`.
 
 use esker_db_postgres::{Error as DatabaseError, HeldTransaction};
 use esker_events_api::{BoxFuture, Change, ChangeLog, Error, LogPage, LogPosition, PageLimits};
@@ -64,6 +64,7 @@ impl ChangeLog for PostgresStore {
     fn resume_after(&self, seen: LogPosition) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let end = self.end().await?;
+            // A reader that has seen more than the log has is proof of a fail-over or a restore.
             if end.epoch() == seen.epoch() && end.offset() < seen.offset() {
                 fail_over::resume(self.database(), seen.offset())
                     .await

@@ -15,29 +15,30 @@ use crate::{
     writing::{LOCK, Writer},
 };
 
-/// Lets every relay forget the index rows that it remembers. It takes an offset, so that they are not read again from a replica that
-/// lacks the repair.
+/// Makes every relay discard its cached index rows (`heads.rs`). It also takes an offset, so that those rows are not
+/// read again from a replica that lacks the repair.
 const NEW_ERA: &str = "WITH log AS (UPDATE {schema}.event_log SET last_offset = last_offset + 1) \
     INSERT INTO {schema}.event_era DEFAULT VALUES ON CONFLICT (one) DO UPDATE SET number = DEFAULT";
 
 pub(crate) async fn check(writer: &Writer, check: Check, report: Reporter<'_>) -> Result<(), Error> {
     log::check(writer, check.repair, report).await.map_err(error)?;
-    compare(&index::Index(writer), check, report).await?;
+    compare(&index::CheckedTables(writer), check, report).await?;
     figures::check(writer, check.repair, report).await.map_err(error)
 }
 
-/// A snapshot, or a transaction in which nobody else changes events.
+/// Begins a snapshot. For a repair it begins a transaction instead, which holds the write lock.
 pub(crate) async fn begin(writer: &Writer, for_repair: bool) -> Result<HeldTransaction, DatabaseError> {
     if !for_repair {
         return writer.database.snapshot_with(BY_INDEX).await;
     }
+
     let mut transaction = writer.database.begin_with(BY_INDEX).await?;
     transaction.query(LOCK, &[]).await?;
     transaction.query(NEW_ERA, &[]).await?;
     Ok(transaction)
 }
 
-/// Ends what [`begin`] began.
+/// Ends the transaction of [`begin`], and commits it if it is a repair.
 async fn end(transaction: HeldTransaction, is_repair: bool) -> Result<(), DatabaseError> {
     if is_repair {
         transaction.commit().await

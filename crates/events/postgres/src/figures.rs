@@ -1,4 +1,6 @@
-//! Rare reads: figures, counts that need no event, and authors without a relay list.
+//! The reads that are not queries: duplicates, statistics, counts that need no event, and authors without a relay list.
+//!
+//! The *figures* are the number and size of the events of each kind, which each write updates in `event_kinds`.
 
 use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -22,20 +24,22 @@ const SECRET: &str = "SELECT secret FROM {schema}.event_log";
 
 const READ_ONLY: &str = "SELECT current_setting('transaction_read_only') = 'on'";
 
+/// Locks an event's row, which makes the statement's commit wait for the synchronous standbys.
 const AWAIT_STANDBY: &str = "SELECT FROM {schema}.events WHERE seq = $1 FOR KEY SHARE";
 
 const KINDS: &str = "SELECT kind, events, bytes FROM {schema}.event_kinds WHERE events > 0 ORDER BY kind";
 
-/// The first and the last time of each half of the index, of which the public one begins at `$2`, and the size on disk.
-const WHOLE: &str = "SELECT ARRAY[(SELECT min(time + 0) FROM {schema}.events), (SELECT max(time + 0) FROM {schema}.events), \
+/// The first and the last time in each half of the time index, and the size on disk. One half has the events of rooms.
+/// The other has the public events, and begins at `$2`.
+const TIMES_AND_SIZE: &str = "SELECT ARRAY[(SELECT min(time + 0) FROM {schema}.events), (SELECT max(time + 0) FROM {schema}.events), \
     (SELECT min(time + 0) FROM {schema}.events WHERE time + 0 >= $2), (SELECT max(time + 0) FROM {schema}.events WHERE time + 0 < $2)], \
     (SELECT coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE n.nspname = $1 AND c.relkind = 'r' AND c.relname IN \
     ('events', 'event_tags', 'event_lists', 'event_requests', 'event_kinds', 'event_log', 'event_removals', 'event_sums'))";
 
-/// The beginning of an event of each author who has one other than a gift wrap but no relay list. The authors are found one
-/// after the other, by the first 64 bits of the key. The beginning has the whole key.
+/// The start of one event's JSON for each author who has an event other than a gift wrap, but no relay list. A skip
+/// scan finds the authors by the first 64 bits of their keys, and the JSON supplies the whole key.
 const WITHOUT_OUTBOX: &str = "
     WITH RECURSIVE authors AS (
         (SELECT author FROM {schema}.events ORDER BY author LIMIT 1)
@@ -80,6 +84,8 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
     );
     let keys: Vec<i64> = ids.iter().map(|id| id_order(*id)).collect();
     let rows = read_promptly(database, Planner::ByIndex, &sql, &[(&keys, Type::INT8_ARRAY)]).await?;
+
+    // An event is visible before the standbys have it if its writer's wait was cancelled.
     let newest = rows
         .iter()
         .filter(|row| row.get(3))
@@ -93,6 +99,7 @@ pub(crate) async fn stored(writer: &Writer, ids: &[EventId]) -> Result<HashSet<E
     {
         replicated.fetch_max(newest, Relaxed);
     }
+
     let intact = rows.iter().filter_map(|row| stored::intact(row, damage));
     Ok(intact.map(|json| Canonical::new(&json).id()).collect())
 }
@@ -102,10 +109,15 @@ pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
     let kinds = database.read(KINDS, &[]).await?;
     let (public, _) = Half::Public.times(i64::MIN, i64::MAX);
     let whole = database
-        .read(WHOLE, &[(&database.schema(), Type::TEXT), (&public, Type::INT8)])
+        .read(
+            TIMES_AND_SIZE,
+            &[(&database.schema(), Type::TEXT), (&public, Type::INT8)],
+        )
         .await?;
+
     let ends: Vec<Option<i64>> = whole.first().map_or_else(Vec::new, |row| row.get(0));
     let times = || ends.iter().flatten().copied().map(created_at);
+
     let number = |row: &Row, column: usize| u64::try_from(row.get::<_, i64>(column)).unwrap_or_default();
     let kinds: Vec<KindStats> = kinds
         .iter()
@@ -115,6 +127,7 @@ pub(crate) async fn stats(database: &Database) -> Result<Stats, Error> {
             json_bytes: number(row, 2),
         })
         .collect();
+
     Ok(Stats {
         events: kinds.iter().map(|kind| kind.events).sum(),
         json_bytes: kinds.iter().map(|kind| kind.json_bytes).sum(),
@@ -149,8 +162,11 @@ pub(crate) async fn authors_missing_outbox(database: &Database) -> Result<Vec<Pu
     Ok(authors)
 }
 
-/// Counts the events of kinds and times from an index (STORE-C01), and gives the newest offset that this includes. `expired_by` is the
-/// time by which expired events are hidden. While such an event waits for the sweep, an index cannot count, and this gives `None`.
+/// Counts the events of some kinds and times from an index (STORE-C01). Also returns the newest offset that the count
+/// includes.
+///
+/// Events that expire by `expired_by` are hidden. An index would count them, so this returns `None` while such an
+/// event waits for the sweep.
 pub(crate) async fn count(
     database: &Database,
     (filter, with_rooms): (&Filter, bool),
@@ -163,6 +179,8 @@ pub(crate) async fn count(
         Some(kinds) => format!("kind = ANY ({})", parameters.kinds(kinds.iter().copied())),
         None => "true".to_owned(),
     };
+
+    // Without a time range, the figures have the answer.
     let counted = if filter.since.is_none() && filter.until.is_none() {
         let events = if with_rooms {
             "events"
@@ -171,16 +189,18 @@ pub(crate) async fn count(
         };
         format!("(SELECT coalesce(sum({events}), 0)::bigint FROM {{schema}}.event_kinds WHERE {of_kind})")
     } else {
-        // Each of the two has an index of its own.
+        // The expression selects the index: `time` that by kind, and `time + 0` that by time alone.
         let time = if kinds.is_some() { "time" } else { "time + 0" };
         let [whole, public, rooms] = [Half::Whole, Half::Public, Half::Rooms].map(|half| {
             let (since, until) = half.times(filter.since.unwrap_or(i64::MIN), filter.until.unwrap_or(i64::MAX));
-            let (since, until) = (parameters.bigint(since), parameters.bigint(until));
+            let since = parameters.bigint(since);
+            let until = parameters.bigint(until);
             format!("(SELECT count(*) FROM {{schema}}.events WHERE {of_kind} AND {time} BETWEEN {since} AND {until})")
         });
         let rooms = if with_rooms { &rooms } else { "0" };
         format!("CASE WHEN has_audiences THEN {public} + {rooms} ELSE {whole} END")
     };
+
     let unless = expired_by.map(|now| {
         let now = parameters.bigint(now);
         format!("WHERE NOT EXISTS (SELECT FROM {{schema}}.events WHERE expires <= {now})")
@@ -189,6 +209,7 @@ pub(crate) async fn count(
         "SELECT {counted}, last_offset FROM {{schema}}.event_log {}",
         unless.unwrap_or_default()
     );
+
     let rows = database
         .read_planned(Planner::ByIndex, limit, &sql, &parameters.list())
         .await?;

@@ -26,7 +26,7 @@ use crate::rows;
 
 /// An index that has heads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Index {
+pub(crate) enum HeadIndex {
     Ids,
     Authors,
     Tags,
@@ -37,20 +37,21 @@ pub(crate) enum Index {
 /// The rows of an index with one value, and with one kind or any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Path {
-    pub(crate) index: Index,
+    pub(crate) index: HeadIndex,
     pub(crate) value: i64,
     pub(crate) kind: Option<u16>,
 }
 
 impl Path {
+    /// The paths that an event is on.
     fn all_of(event: &Event, secret: Secret) -> impl Iterator<Item = Self> {
         let kind = event.kind();
         let tags = rows::tags(event, secret)
             .into_iter()
             // Any of these may have an index by the time that a query asks for it.
             .chain(secret.long_tags(event, |_| true))
-            .map(|tag| (Index::Tags, tag));
-        let with_kinds = tags.chain([(Index::Authors, keys::author(event.pubkey()))]);
+            .map(|tag| (HeadIndex::Tags, tag));
+        let with_kinds = tags.chain([(HeadIndex::Authors, keys::author(event.pubkey()))]);
         let lists = kind::is_replaceable(kind)
             .then(|| secret.tags(event))
             .into_iter()
@@ -58,11 +59,12 @@ impl Path {
 
         with_kinds
             .flat_map(move |(index, value)| [(index, value, Some(kind)), (index, value, None)])
-            .chain(lists.map(|tag| (Index::Lists, tag, None)))
-            .chain([(Index::Ids, id_order(event.id()), None)])
+            .chain(lists.map(|tag| (HeadIndex::Lists, tag, None)))
+            .chain([(HeadIndex::Ids, id_order(event.id()), None)])
             .map(|(index, value, kind)| Self { index, value, kind })
     }
 
+    /// The path's hash in [`LastChanges`].
     fn number(self) -> i64 {
         self.value ^ self.kind.map_or(0, |kind| i64::from(kind) + 1)
     }
@@ -108,7 +110,7 @@ pub(crate) struct Head {
 
 /// A request for the newest keys of some values and kinds of one index.
 pub(crate) struct HeadRequest {
-    pub(crate) index: Index,
+    pub(crate) index: HeadIndex,
     pub(crate) values: Vec<i64>,
     /// In ascending order.
     pub(crate) kinds: Vec<Option<u16>>,
@@ -223,9 +225,9 @@ impl Invalidations {
         request: &HeadRequest,
         steps: &mut usize,
     ) -> Result<Vec<Key>, CacheMiss> {
-        let entry = |number: usize, place: usize| {
-            let key = heads[number].1.keys.get(place)?;
-            (key.time >= request.since).then_some((*key, number, place))
+        let entry = |number: usize, position: usize| {
+            let key = heads[number].1.keys.get(position)?;
+            (key.time >= request.since).then_some((*key, number, position))
         };
         let first = |number: usize| entry(number, heads[number].1.newer_than(request.from));
         let mut next: BinaryHeap<_> = (0..heads.len()).filter_map(first).collect();
@@ -236,7 +238,7 @@ impl Invalidations {
             && let Some(mut newest) = next.peek_mut()
         {
             *steps = steps.checked_sub(1).ok_or(CacheMiss::Unsuited)?;
-            let (key, number, place) = *newest;
+            let (key, number, position) = *newest;
             let (path, head) = &heads[number];
             let is_stored = self.removed.last(key.id_order) <= head.read.offset;
             if !is_stored {
@@ -245,7 +247,7 @@ impl Invalidations {
                 keys.push(key);
             }
 
-            if is_stored && let Some(older) = entry(number, place + 1) {
+            if is_stored && let Some(older) = entry(number, position + 1) {
                 *newest = older;
             } else {
                 PeekMut::pop(newest);
@@ -261,20 +263,21 @@ impl Invalidations {
 }
 
 impl Head {
+    /// The number of keys that come before `from`.
     fn newer_than(&self, from: SortKey) -> usize {
         self.keys.partition_point(|key| sort_key(*key) > from)
     }
 }
 
 /// The keys that a query may look at without yielding. An event with many tags is in many heads.
-const MOST_STEPS: usize = 20_000;
+const MAX_STEPS: usize = 20_000;
 
 /// The bytes that a value takes beside its heads.
 const ENTRY_BYTES: u64 = 140;
 
 /// A value with more heads than this loses them when it gets another, so that clients cannot grow an entry
 /// without bound.
-const MOST_KINDS: usize = 64;
+const MAX_KINDS: usize = 64;
 
 /// The heads of one value, in the order of their kinds. A feed finds those of an author with one look-up.
 type HeadsByKind = Arc<[(Option<u16>, Head)]>;
@@ -282,8 +285,8 @@ type HeadsByKind = Arc<[(Option<u16>, Head)]>;
 #[derive(Clone)]
 struct HeadWeighter;
 
-impl Weighter<(Index, i64), HeadsByKind> for HeadWeighter {
-    fn weight(&self, _: &(Index, i64), heads: &HeadsByKind) -> u64 {
+impl Weighter<(HeadIndex, i64), HeadsByKind> for HeadWeighter {
+    fn weight(&self, _: &(HeadIndex, i64), heads: &HeadsByKind) -> u64 {
         let keys = heads.iter().filter(|(_, head)| !head.keys.is_empty());
         let keys: usize = keys
             .map(|(_, head)| 2 * size_of::<usize>() + size_of_val(&*head.keys))
@@ -294,7 +297,7 @@ impl Weighter<(Index, i64), HeadsByKind> for HeadWeighter {
 
 /// The heads of one handle.
 pub(crate) struct HeadCache {
-    known: Cache<(Index, i64), HeadsByKind, HeadWeighter>,
+    known: Cache<(HeadIndex, i64), HeadsByKind, HeadWeighter>,
     /// `None` until a query needs heads.
     log: RwLock<Option<Invalidations>>,
     /// The size of each table of changes.
@@ -341,9 +344,9 @@ impl HeadCache {
     }
 
     /// Caches heads of one value, and keeps those of its other kinds.
-    pub(crate) fn keep(&self, index: Index, value: i64, mut heads: Vec<(Option<u16>, Head)>) {
+    pub(crate) fn keep(&self, index: HeadIndex, value: i64, mut heads: Vec<(Option<u16>, Head)>) {
         let known = self.known.peek(&(index, value));
-        if let Some(known) = known.filter(|known| known.len() <= MOST_KINDS) {
+        if let Some(known) = known.filter(|known| known.len() <= MAX_KINDS) {
             heads.extend(known.iter().cloned());
         }
 
@@ -359,7 +362,7 @@ impl HeadCache {
         requests: &[HeadRequest],
     ) -> (Option<StoreVersion>, Vec<Result<Vec<Key>, CacheMiss>>) {
         let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
-        let mut steps = MOST_STEPS;
+        let mut steps = MAX_STEPS;
         let keys = |request: &HeadRequest| match &*log {
             Some(log) => self.keys(log, request, &mut steps),
             None => Err(CacheMiss::Unknown(request.paths())),
@@ -392,6 +395,7 @@ impl HeadCache {
         (added.chain(removed).max() <= Some(then.offset)).then_some(log.to)
     }
 
+    /// Answers one request from the heads, if all of them are valid and long enough.
     fn keys(
         &self,
         log: &Invalidations,
@@ -417,7 +421,7 @@ impl HeadCache {
             for (path, added) in request.paths_of(*value).zip(&mut last_added) {
                 let head = own
                     .binary_search_by_key(&path.kind, |(kind, _)| *kind)
-                    .map(|place| &own[place].1);
+                    .map(|position| &own[position].1);
                 match head
                     .ok()
                     .filter(|head| log.to.includes(head.read) && added <= head.read.offset)
@@ -464,13 +468,11 @@ mod tests {
     #[test]
     fn store_f17_merged_keys_hold_until_a_change_concerns_them() {
         let note = |seed, time| Arc::new(Keys::from_seed(seed).sign::<&str>(1, time, &[], ""));
-        let (own, read) = (
-            note(1, 5),
-            StoreVersion {
-                generation: 1,
-                offset: 1,
-            },
-        );
+        let own = note(1, 5);
+        let read = StoreVersion {
+            generation: 1,
+            offset: 1,
+        };
         let accepted = |event| {
             Change::Accepted(Accepted {
                 offset: Some(2),
@@ -486,7 +488,7 @@ mod tests {
             })
         };
         let requests = [HeadRequest {
-            index: Index::Authors,
+            index: HeadIndex::Authors,
             values: vec![keys::author(own.pubkey())],
             kinds: vec![Some(1)],
             from: (i64::MAX, i64::MAX),
@@ -504,7 +506,7 @@ mod tests {
             heads.begin_at(read);
             let keys = [Key::of(&*own, 1)].into();
             heads.keep(
-                Index::Authors,
+                HeadIndex::Authors,
                 requests[0].values[0],
                 vec![(
                     Some(1),
@@ -531,13 +533,11 @@ mod tests {
 
     #[test]
     fn store_k05_heads_with_the_same_events_take_a_bounded_number_of_steps() {
-        let (heads, read) = (
-            HeadCache::new(64 << 20, Secret::from([7; 16])),
-            StoreVersion {
-                generation: 1,
-                offset: 500,
-            },
-        );
+        let heads = HeadCache::new(64 << 20, Secret::from([7; 16]));
+        let read = StoreVersion {
+            generation: 1,
+            offset: 500,
+        };
         heads.begin_at(read);
         let keys = (0..500).rev().map(|time| Key {
             time,
@@ -550,10 +550,10 @@ mod tests {
             end: EXHAUSTED,
         };
         for value in 0..30 {
-            heads.keep(Index::Tags, value, vec![(Some(1), head.clone())]);
+            heads.keep(HeadIndex::Tags, value, vec![(Some(1), head.clone())]);
         }
         let request = || HeadRequest {
-            index: Index::Tags,
+            index: HeadIndex::Tags,
             values: (0..30).collect(),
             kinds: vec![Some(1)],
             from: (500, 0),

@@ -1,5 +1,8 @@
-//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). On
-//! PostgreSQL, only tags with long names are optional.
+//! Adds optional indexes, and builds them from the newest event back to the oldest (STORE-I01). On PostgreSQL, only
+//! tags with long names are optional.
+//!
+//! The column `event_log.indexes` holds the *states*: which optional indexes exist, and how far back each is built.
+//! They change only under the write lock, in the same transaction as the index rows.
 
 use esker_db_postgres::{Error, HeldTransaction};
 use esker_events_api::{Indexes, indexes::IndexStates};
@@ -46,6 +49,7 @@ impl Writer {
         ))
     }
 
+    /// Records which optional indexes are wanted. It builds nothing.
     pub(crate) async fn choose_indexes(&self, wanted: Indexes) -> Result<(), Error> {
         let wanted = wanted.author_tags(false);
 
@@ -60,6 +64,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Builds the missing rows of the optional indexes, for 500 events in each transaction.
     pub(crate) async fn complete_indexes(&self) -> Result<(), Error> {
         while self.index_states().await?.0.unbuilt() > 0 {
             let (mut transaction, before, _) = self.lock_index_states().await?;

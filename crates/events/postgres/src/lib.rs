@@ -5,7 +5,7 @@
 //!
 //! Relays race: two versions of one address, a deletion against its event, a request to vanish against
 //! everything. So writes are serialised. A write holds the lock of one row, the log's counter, from its first
-//! look at the stored events to its commit. Every decision therefore sees all that is committed, and offsets
+//! read of the stored events to its commit. Every decision therefore sees all that is committed, and offsets
 //! follow the order of commits.
 //!
 //! No statement depends on a session, so a transaction pooler may stand before the server.
@@ -19,7 +19,7 @@
 //! - `observers.rs`: the events that other relays commit.
 //! - `fail_over.rs`: the jump of the offsets. `replicas.rs`: the standbys that take queries.
 //! - `rows.rs` and `lists.rs`: the tables that index tags and requests.
-//! - `sums.rs`: the sums of ids for reconciliations.
+//! - `sums.rs`: the sums of ids for reconciliations. `check.rs`: the store's check and repair.
 //!
 //! In `queries/`:
 //!

@@ -14,7 +14,7 @@ use crate::{
     writing::{Writer, stored},
 };
 
-/// Selects the columns of a [`State`], and whether the server has failed over since the log was last resumed.
+/// Selects the columns of a [`LogState`], and whether the server has failed over since the log was last resumed.
 /// The epoch includes the table's OID, which changes when a dump is restored.
 const STATE: &str = "SELECT epoch # tableoid::bigint, last_offset, forgotten_to, resumed_at, \
     (timeline <> {schema}.timeline()) IS TRUE FROM {schema}.event_log";
@@ -66,7 +66,7 @@ pub(crate) const SAVE_STATE: &str = "INSERT INTO {schema}.event_reader_states VA
 pub(crate) const REMOVE_STATE: &str = "DELETE FROM {schema}.event_reader_states WHERE name = $1";
 
 /// The state of the log.
-pub(crate) struct State {
+pub(crate) struct LogState {
     /// The position after the newest change.
     pub(crate) end: LogPosition,
     /// The offset up to which removals are forgotten.
@@ -75,7 +75,7 @@ pub(crate) struct State {
     pub(crate) resumed_at: i64,
 }
 
-impl State {
+impl LogState {
     fn of(rows: &[Row]) -> Result<Self, Error> {
         let row = only_row(rows)?;
         Ok(Self {
@@ -98,13 +98,13 @@ pub(crate) fn only_row(rows: &[Row]) -> Result<&Row, Error> {
 }
 
 /// Reads the log's state. After a fail-over, it first resumes the log, so that no reader is ahead of its end.
-pub(crate) async fn state(database: &Database) -> Result<State, Error> {
+pub(crate) async fn state(database: &Database) -> Result<LogState, Error> {
     let mut rows = read_row(database, STATE).await?;
     // A role that may only read leaves this to the next write.
     if only_row(&rows)?.get(4) && fail_over::resume(database, 0).await.is_ok() {
         rows = read_row(database, STATE).await?;
     }
-    State::of(&rows)
+    LogState::of(&rows)
 }
 
 /// The position after the newest change.
@@ -113,8 +113,8 @@ pub(crate) async fn end(database: &Database) -> Result<LogPosition, Error> {
 }
 
 /// A page of changes, with the log's state from the same snapshot.
-pub(crate) struct Next {
-    pub(crate) state: State,
+pub(crate) struct ChangePage {
+    pub(crate) state: LogState,
     pub(crate) changes: Vec<Change>,
     /// The offset after which no change is missing. Earlier removals may be forgotten.
     pub(crate) after: i64,
@@ -130,7 +130,7 @@ async fn read_changes(
     removals_after: Option<i64>,
     until: i64,
     limits: PageLimits,
-) -> Result<Next, Error> {
+) -> Result<ChangePage, Error> {
     let to_bigint = |limit: usize| i64::try_from(limit.max(1)).unwrap_or(i64::MAX);
     let events = to_bigint(limits.events);
     let bytes = to_bigint(limits.bytes);
@@ -150,7 +150,7 @@ async fn read_changes(
         )
         .await?;
 
-    let state = State::of(&rows)?;
+    let state = LogState::of(&rows)?;
     let found = rows.iter().filter(|row| row.get::<_, Option<i64>>(3).is_some());
     let changes = found
         .filter_map(|row| change(row, damage))
@@ -158,7 +158,7 @@ async fn read_changes(
 
     let is_full = rows.len() >= limits.events.max(1) || json_bytes(&rows) >= limits.bytes.max(1);
     let last = rows.last().and_then(|row| row.get("seq"));
-    Ok(Next {
+    Ok(ChangePage {
         after: after.max(state.forgotten_to),
         up_to: last.filter(|_| is_full).unwrap_or(until.min(state.end.offset())),
         state,
@@ -195,7 +195,11 @@ fn accepted(row: &Row, damage: &Damage) -> Option<Result<Change, Error>> {
 }
 
 /// Reads the next changes for observers, ephemeral events too.
-pub(crate) async fn tell(writer: &Writer, after: i64, until: i64) -> Result<Next, Error> {
+pub(crate) async fn changes_for_observers(
+    writer: &Writer,
+    after: i64,
+    until: i64,
+) -> Result<ChangePage, Error> {
     // A standby cannot read unlogged tables.
     let ephemeral = if writer.database.is_standby() {
         ""
@@ -222,8 +226,8 @@ pub(crate) async fn page(
         i64::MAX,
         limits,
     );
-    let Next {
-        state: State {
+    let ChangePage {
+        state: LogState {
             end,
             forgotten_to,
             resumed_at,
@@ -233,6 +237,7 @@ pub(crate) async fn page(
         ..
     } = next.await?;
 
+    // The position is from another log if its epoch differs, if it is beyond the end, or if a jump has skipped it.
     let position = after.unwrap_or_else(|| LogPosition::start(end.epoch(), end.offset()));
     if position.epoch() != end.epoch()
         || position.removals_after() > end.offset()

@@ -11,7 +11,7 @@ pub(crate) fn channel() -> Channel {
     Channel::new(format!("{RESERVED}events"))
 }
 
-/// Follows the log until the store is dropped or closed. A wake may be lost, so this also looks at intervals.
+/// Follows the log until the store is dropped or closed. A wake may be lost, so this also polls at intervals.
 pub(crate) async fn follow(writer: Weak<Writer>, mut wakes: WakeReceiver, interval: Duration) {
     while wakes.recv_timeout(interval).await.is_ok() {
         let Some(writer) = writer.upgrade() else { return };
@@ -26,10 +26,12 @@ impl Writer {
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let seen = *self.lock_known_offset().await;
         let mut state = log::state(&self.database).await?;
+        // The log ends before an offset that it once had, so commits were lost.
         if state.end.offset() < seen && !self.database.is_standby() {
             fail_over::resume(&self.database, seen).await?;
             state = log::state(&self.database).await?;
         }
+
         if seen < state.resumed_at {
             self.warn_if_lost(seen).await;
         }
@@ -54,7 +56,8 @@ impl Writer {
             return Ok(());
         }
 
-        let next = log::tell(self, *known, until).await?;
+        let next = log::changes_for_observers(self, *known, until).await?;
+        // This page crosses the jump of a fail-over, which an empty list announces.
         if (*known + 1..=next.up_to).contains(&next.state.resumed_at) {
             self.call_observers_with(&[]);
         }

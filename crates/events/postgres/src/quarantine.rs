@@ -1,4 +1,7 @@
-//! The quarantine: one table that no query reads (STORE-Q01 to Q03). `writing/quarantine_rows.rs` changes it.
+//! The quarantine, and the events that are set aside as damaged (STORE-Q01 to Q03).
+//!
+//! The quarantine keeps the events of bans and sudden removals until they are restored or deleted. It is one table
+//! that no query reads, and its events are grouped into numbered *cases*. `writing/quarantine_rows.rs` changes it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,27 +25,31 @@ const CASES: &str = "SELECT case_number, count(*) FROM {schema}.event_quarantine
 
 const SIZE: &str = "SELECT count(*) FROM {schema}.event_quarantine WHERE case_number = $1";
 
+/// The events that expire by `$1`, except deletion requests and requests to vanish.
 const EXPIRED: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE expires <= $1 AND kind NOT IN (5, 62) \
     ORDER BY expires, seq LIMIT $2";
 
+/// The requests to vanish that this store has honoured. Only they have a row whose target is [`EVERYTHING`].
 const HONOURED: &str = "SELECT seq FROM {schema}.event_requests WHERE target = $1";
 
 const HONOUR: &str = "INSERT INTO {schema}.event_requests (author, target, time, seq) \
     SELECT $1, $2, $3, seq FROM {schema}.events WHERE seq = $4 ON CONFLICT DO NOTHING";
 
-const ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
+const ALREADY_SET_ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
-const AT: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE seq = ANY ($1)";
+const AT_OFFSETS: &str = "SELECT seq, json, checksum FROM {schema}.events WHERE seq = ANY ($1)";
 
 const SET_ASIDE: &str = "WITH moved AS (DELETE FROM {schema}.events WHERE seq = ANY ($1) RETURNING seq, json) \
     INSERT INTO {schema}.damaged_events SELECT * FROM moved RETURNING 1";
 
+/// A page of the case `$1` after the cursor `$2`: at most `$3` events, and as many as it takes to reach `$4` bytes.
 const READ: &str = "SELECT cursor, id, json FROM (\
     SELECT *, sum(octet_length(json)) OVER (ORDER BY cursor) - octet_length(json) AS bytes_before FROM (\
       SELECT cursor, id, json FROM {schema}.event_quarantine WHERE case_number = $1 AND cursor > $2 \
       ORDER BY cursor LIMIT $3) page\
     ) summed WHERE bytes_before < $4 ORDER BY cursor";
 
+/// The quarantined events whose id or address is among `$1`.
 const FIND: &str = "SELECT DISTINCT ON (cursor) cursor, id, json FROM (\
     SELECT * FROM {schema}.event_quarantine WHERE id = ANY ($1) \
     UNION ALL SELECT * FROM {schema}.event_quarantine WHERE address = ANY ($1)) found ORDER BY cursor";
@@ -130,7 +137,9 @@ impl Quarantine for PostgresStore {
             let damage = &self.writer.damage;
             let offsets: Vec<i64> = damage.list().iter().map(|(offset, _)| *offset).collect();
             if !offsets.is_empty() {
-                let aside = self.read_by_index(ASIDE, &[(&offsets, Type::INT8_ARRAY)]).await?;
+                let aside = self
+                    .read_by_index(ALREADY_SET_ASIDE, &[(&offsets, Type::INT8_ARRAY)])
+                    .await?;
                 damage.forget(&aside.iter().map(|row| row.get(0)).collect::<Vec<_>>());
             }
             Ok(damage.list())
@@ -166,11 +175,16 @@ impl Quarantine for PostgresStore {
     fn set_aside(&self, offsets: Vec<i64>) -> BoxFuture<'_, Result<u64, Error>> {
         self.write(move |writer| async move {
             let mut transaction = check::begin(&writer, true).await?;
-            let rows = transaction.query(AT, &[(&offsets, Type::INT8_ARRAY)]).await?;
+
+            // The events are read again under the lock, so that no intact one is set aside.
+            let rows = transaction
+                .query(AT_OFFSETS, &[(&offsets, Type::INT8_ARRAY)])
+                .await?;
             let damaged = rows
                 .iter()
                 .filter(|row| stored::intact(row, &writer.damage).is_none());
             let offsets: Vec<i64> = damaged.map(|row| row.get(0)).collect();
+
             let moved = transaction
                 .commit_with(SET_ASIDE, &[(&offsets, Type::INT8_ARRAY)])
                 .await?;

@@ -103,14 +103,14 @@ pub(crate) struct QueryExecutor<'w> {
 
 /// The most candidates that a statement finds for a filter, unless they all share a sort key.
 const MAX_CANDIDATES: usize = 2048;
-/// A round that makes up for a few missing events reads this many more, or the next would have to make up for its misses.
+/// A later round reads this many extra candidates. Otherwise a few that do not match would cause yet another round.
 const SPARE_CANDIDATES: usize = 8;
 /// The most bytes of JSON that a round asks for.
 const MAX_BYTES: usize = 4 << 20;
 /// To compare a filter's plans, the server counts at most this many rows of each scan.
 const PROBE_ROWS: usize = 1000;
 /// The most paths of a query that are merged from heads.
-const MOST_PATHS: usize = 8192;
+const MAX_PATHS: usize = 8192;
 /// If the server has to scan other paths anyway, using the heads only pays for more paths than this.
 const FEW_PATHS: usize = 32;
 
@@ -292,7 +292,7 @@ impl<'w> QueryExecutor<'w> {
         let has_lists = cacheable
             .iter()
             .any(|part| matches!(part.scan, IndexScan::Lists(..)));
-        let pays = paths <= MOST_PATHS && (others.is_empty() || paths > FEW_PATHS || has_lists);
+        let pays = paths <= MAX_PATHS && (others.is_empty() || paths > FEW_PATHS || has_lists);
         if !self.uses_heads || !pays || matches!(source, Source::Write(_)) {
             return Vec::new();
         }

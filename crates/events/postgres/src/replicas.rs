@@ -1,5 +1,9 @@
 //! Read replicas: standbys that take a query's statements once they have every commit that the query must see
 //! (STORE-K11).
+//!
+//! A task checks each replica twice a second. That check only decides which replicas are worth asking. For
+//! correctness, each statement itself verifies that its server has the primary's log up to the needed offset. If a
+//! replica fails or is behind, the primary answers.
 
 use std::{
     pin::pin,
@@ -38,10 +42,10 @@ const END: &str =
 
 /// The end of a log.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     pub(crate) epoch: i64,
     pub(crate) offset: i64,
-    /// The offset to which it last jumped. A standby of another primary has another one.
+    /// The offset to which the log jumped after the last fail-over. It differs on a standby of another primary.
     pub(crate) resumed_at: i64,
 }
 
@@ -104,7 +108,7 @@ impl Replica {
     /// to run it.
     pub(crate) async fn read(
         &self,
-        needed: End,
+        needed: LogEnd,
         limit: Duration,
         sql: &str,
         parameters: &Parameters<'_>,
@@ -151,7 +155,7 @@ impl Replica {
         Ok(())
     }
 
-    async fn read_end(&self, database: &Database) -> Result<(End, bool), Error> {
+    async fn read_end(&self, database: &Database) -> Result<(LogEnd, bool), Error> {
         let found = end_of(database).await?;
         self.reached.store(found.0.offset, Relaxed);
         Ok(found)
@@ -214,7 +218,7 @@ impl Replica {
         let own = own.map_err(|_| format!("it has not answered for {CHECK_TIMEOUT:?}"))?;
         let (own, is_standby) = own.map_err(|error| error.to_string())?;
 
-        let is_other = |(end, _): (End, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;
+        let is_other = |(end, _): (LogEnd, bool)| end.epoch != own.epoch || end.resumed_at < own.resumed_at;
         if !is_standby || end_of(&primary).await.is_ok_and(is_other) {
             return Err("it is not a physical standby of the store's server".to_owned());
         }
@@ -223,10 +227,10 @@ impl Replica {
 }
 
 /// The end of a server's log, and whether the server is a standby.
-async fn end_of(database: &Database) -> Result<(End, bool), Error> {
+async fn end_of(database: &Database) -> Result<(LogEnd, bool), Error> {
     let rows = database.read(END, &[]).await?;
     let row = log::only_row(&rows)?;
-    let end = End {
+    let end = LogEnd {
         epoch: row.get(0),
         offset: row.get(1),
         resumed_at: row.get(2),
@@ -242,7 +246,7 @@ mod tests {
     use crate::SCHEMA;
 
     /// Reads from a server that has passed the last check, but may have changed since.
-    async fn can_read(database: &Database, needed: End, sql: &str) -> bool {
+    async fn can_read(database: &Database, needed: LogEnd, sql: &str) -> bool {
         let replica = Replica {
             database: watch::Sender::new(Some(database.clone())),
             reached: AtomicI64::new(i64::MAX),

@@ -1,4 +1,4 @@
-//! The store's handle: each call of the contract is a few statements on the database handle.
+//! [`PostgresStore`], which implements [`EventStore`]. Each call is a few statements on the database handle.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -297,7 +297,7 @@ impl PostgresStore {
     }
 }
 
-/// The contract's error for the database's.
+/// Converts an error of the database handle into one of the event store.
 pub(crate) fn error(error: DatabaseError) -> Error {
     match error {
         DatabaseError::Closed => Error::Closed,

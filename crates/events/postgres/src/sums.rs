@@ -1,7 +1,10 @@
 //! Sums of ids over runs of events, and the reconciliations that they answer (STORE-N02).
 //!
-//! The statement that writes a batch also adds its changes to the sums, and returns the runs that have become
-//! too large. The next write turn cuts them.
+//! A reconciliation (NIP-77) compares two stores by the sums of the ids in ranges of events. A *run* is several hundred
+//! consecutive events whose sum is stored, so a reconciliation reads only the events of the runs that differ.
+//!
+//! The statement that writes a batch also adds its changes to the sums, and returns the runs that have become too
+//! large. The next write splits them.
 
 use esker_db_postgres::{Database, Error, HeldTransaction};
 use esker_events_api::{
@@ -172,6 +175,7 @@ pub(crate) async fn join(transaction: &mut HeldTransaction) -> Result<(), Error>
     put(transaction, &grown).await
 }
 
+/// Inserts or replaces runs.
 async fn put(transaction: &mut HeldTransaction, runs: &[(RunStart, RunSum)]) -> Result<(), Error> {
     let mut parameters = Parameters::default();
     let columns = unnest_runs(runs, &mut parameters);

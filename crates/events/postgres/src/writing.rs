@@ -30,7 +30,7 @@ use std::{
 
 use esker_db_postgres::{
     Batcher, Database, Error, HeldTransaction,
-    internal::{Mode, begin_with_queries},
+    internal::{TransactionMode, begin_with_queries},
 };
 use esker_events_api::{
     Change, Observer, Options, damage::Damage, indexes::IndexStates, keys::Secret, recent::Recent,
@@ -146,11 +146,15 @@ impl Writer {
 
     /// Waits for the write lock, and begins a write turn.
     async fn turn(&self) -> Result<WriteTurn<'_>, Error> {
-        self.turn_with(Mode::Short, None).await
+        self.turn_with(TransactionMode::Short, None).await
     }
 
     /// As [`turn`](Self::turn), in one round trip with the facts of the events that it will insert first.
-    async fn turn_with(&self, mode: Mode, facts: Option<&FactsQuery>) -> Result<WriteTurn<'_>, Error> {
+    async fn turn_with(
+        &self,
+        mode: TransactionMode,
+        facts: Option<&FactsQuery>,
+    ) -> Result<WriteTurn<'_>, Error> {
         let facts = facts.map(|facts| (facts.sql(), facts.parameters()));
         let mut queries = vec![(LOCK, &[][..])];
         queries.extend(facts.as_ref().map(|(sql, parameters)| (*sql, &parameters[..])));

@@ -22,6 +22,8 @@ impl PasswordFile {
         let text = read_private(&self.path)?;
         let [host, port, database, user] = self.server.each_ref().map(String::as_str);
         let of_host = |host| password(&text, [host, port, database, user]);
+
+        // As in libpq, `localhost` also matches the default socket folder.
         if system::SOCKET_FOLDERS.contains(&host) {
             return of_host("localhost").or_else(|| of_host(host));
         }
@@ -54,14 +56,18 @@ fn password(text: &str, server: [&str; 4]) -> Option<String> {
                     .next()
                     .is_some_and(|field| field.is_none_or(|text| text == *wanted))
             });
+            // The password itself has no wildcard, so a `*` there is literal.
             Some(fields.next().filter(|_| matches)?.unwrap_or_else(|| "*".into()))
         })
 }
 
 /// The fields of a line of the password file. `None` is the wildcard, and a backslash escapes the next character.
 fn fields(line: &str) -> Vec<Option<String>> {
-    let (mut fields, mut letters) = (Vec::new(), line.chars());
-    let (mut field, mut has_escape) = (String::new(), false);
+    let mut fields = Vec::new();
+    let mut letters = line.chars();
+    let mut field = String::new();
+    let mut has_escape = false;
+
     loop {
         match letters.next() {
             Some('\\') => {
@@ -95,12 +101,15 @@ pub(super) fn service(
         .into_iter()
         .chain([Path::new(&system).join("pg_service.conf")])
         .collect();
+
     for file in &files {
         let text = fs::read_to_string(file).unwrap_or_default();
         let mut lines = text
             .lines()
             .map(str::trim)
             .filter(|line| !line.is_empty() && !line.starts_with('#'));
+
+        // `any` consumes the lines up to the service's heading. Its parameters follow, up to the next heading.
         if lines.any(|line| line == format!("[{name}]")) {
             let parameter = |line: &str| {
                 line.split_once('=')
@@ -118,6 +127,7 @@ pub(super) fn service(
             });
         }
     }
+
     let files: Vec<_> = files.iter().map(|file| file.display().to_string()).collect();
     Err(Error::Url(format!(
         "cannot be used: the service `{name}` is not in {}",

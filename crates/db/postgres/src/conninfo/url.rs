@@ -13,6 +13,8 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
     let (login, rest) = split_login(rest);
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (servers, database) = rest.split_once('/').unwrap_or((rest, ""));
+
+    // A further `@` means that a password was cut at the wrong place. Later errors would show the rest of it.
     let has_stray_at =
         |pair: &str| pair.contains('@') && !pair.split_once('=').is_some_and(|(name, _)| is_known(name));
     if servers.contains('@')
@@ -23,9 +25,11 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
             "has more than one `@`; write an `@` in a password as `%40`".into(),
         ));
     }
+
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let (hosts, ports): (Vec<_>, Vec<_>) = servers.split(',').map(split_port).unzip();
-    let (hosts, ports) = (hosts.join(","), ports.join(","));
+    let hosts = hosts.join(",");
+    let ports = ports.join(",");
     let named = [
         ("user", user),
         ("password", password),
@@ -37,11 +41,13 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
     let mut parameters = given
         .map(|(name, value)| Ok((name.to_owned(), decode(value)?)))
         .collect::<Result<Vec<_>, Error>>()?;
+
     let from_query = parameters.len();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, raw) = pair
             .split_once('=')
             .ok_or_else(|| Error::Url(format!("has a parameter without a value: {pair}")))?;
+
         let mut escapes = raw.split('%').skip(1).map(str::as_bytes);
         // Decoding alone would leave a `%` without two digits as it is.
         if name != "password"
@@ -49,11 +55,14 @@ pub(super) fn parameters(url: &str) -> Result<Vec<(String, String)>, Error> {
         {
             return Err(bad_encoding());
         }
+
+        // These are other names for the same parameters.
         let (name, value) = match (name, raw) {
             ("ssl", "true") | ("requiressl", "1") => ("sslmode", "require".to_owned()),
             ("keepalives_retries", _) => ("keepalives_count", decode(raw)?),
             _ => (name, decode(raw)?),
         };
+
         // A repeated `host` names one more server.
         let repeated = parameters[from_query..]
             .iter_mut()

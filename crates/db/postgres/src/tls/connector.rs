@@ -17,7 +17,7 @@ use rustls::{
 pub(crate) use tokio_postgres_rustls::MakeRustlsConnect as Maker;
 
 use super::{
-    Verify,
+    TlsMode,
     verifier::{Roots, Verifier},
 };
 use crate::{Error, conninfo::Conninfo};
@@ -32,8 +32,9 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    pub(crate) fn new(mode: Verify, info: &Conninfo) -> Result<Self, Error> {
+    pub(crate) fn new(mode: TlsMode, info: &Conninfo) -> Result<Self, Error> {
         let provider = Arc::new(ring::default_provider());
+
         let numbers = [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
         let lowest = info.choice("ssl_min_protocol_version", &numbers)?.unwrap_or(2);
         let highest = info.choice("ssl_max_protocol_version", &numbers)?.unwrap_or(3);
@@ -45,7 +46,9 @@ impl Connector {
             .map_err(|_| {
                 Error::Url("allows neither TLS 1.2 nor 1.3; correct ssl_max_protocol_version".into())
             })?;
-        let verifier = Verifier::new(roots(mode, info, &provider)?, mode == Verify::Full, &provider);
+
+        // Esker's verifier replaces that of rustls, because it must follow `sslmode`.
+        let verifier = Verifier::new(roots(mode, info, &provider)?, mode == TlsMode::Full, &provider);
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
@@ -53,6 +56,7 @@ impl Connector {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
             None => builder.with_no_client_auth(),
         };
+
         config.enable_sni = info.get("sslsni") != Some("0");
         // Servers from version 17 on demand it with `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
@@ -65,15 +69,17 @@ impl Connector {
 }
 
 /// The authorities that the server's certificate must come from, if it is checked.
-fn roots(mode: Verify, info: &Conninfo, provider: &Arc<CryptoProvider>) -> Result<Option<Roots>, Error> {
+fn roots(mode: TlsMode, info: &Conninfo, provider: &Arc<CryptoProvider>) -> Result<Option<Roots>, Error> {
     let file = info.tls_file("sslrootcert", "root.crt");
-    if mode == Verify::Disable || file.is_none() && mode < Verify::Chain {
+    if mode == TlsMode::Disable || file.is_none() && mode < TlsMode::Chain {
         return Ok(None);
     }
+
     let revoked = match info.tls_file("sslcrl", "root.crl") {
         Some(file) => read_all(&file, "revocation list")?,
         None => Vec::new(),
     };
+
     let (file, roots) = match file.filter(|file| file != Path::new("system")) {
         Some(file) => {
             let roots = Roots::of(read_all(&file, "certificate")?, revoked, provider);
@@ -88,16 +94,21 @@ fn roots(mode: Verify, info: &Conninfo, provider: &Arc<CryptoProvider>) -> Resul
 }
 
 /// The client's certificate and key, if it has any.
-fn identity(mode: Verify, info: &Conninfo, provider: &CryptoProvider) -> Result<Option<CertifiedKey>, Error> {
+fn identity(
+    mode: TlsMode,
+    info: &Conninfo,
+    provider: &CryptoProvider,
+) -> Result<Option<CertifiedKey>, Error> {
     let sends = info
         .choice("sslcertmode", &[("disable", false), ("allow", true)])?
         .unwrap_or(true);
     let Some(file) = info
         .tls_file("sslcert", "postgresql.crt")
-        .filter(|_| sends && mode != Verify::Disable)
+        .filter(|_| sends && mode != TlsMode::Disable)
     else {
         return Ok(None);
     };
+
     let chain: Vec<CertificateDer<'_>> = read_all(&file, "certificate")?;
     let key_file = info.tls_file("sslkey", "postgresql.key");
     let key_file = key_file.ok_or_else(|| {
@@ -106,6 +117,8 @@ fn identity(mode: Verify, info: &Conninfo, provider: &CryptoProvider) -> Result<
             &"this certificate needs a private key; name its file with sslkey",
         )
     })?;
+
+    // The key may be in PEM or in DER format.
     let bytes = fs::read(&key_file).map_err(|error| unusable(&key_file, &error))?;
     let key = PrivateKeyDer::from_pem_slice(&bytes)
         .ok()
@@ -115,6 +128,7 @@ fn identity(mode: Verify, info: &Conninfo, provider: &CryptoProvider) -> Result<
                       encrypted key with `openssl pkey -in KEY -out PLAIN`, and use `sslkey=PLAIN`";
         unusable(&key_file, &reason)
     })?;
+
     // rustls would compare the two, but cannot read a certificate of version 1.
     Ok(Some(CertifiedKey::new(chain, key)))
 }
@@ -144,6 +158,7 @@ pub(crate) fn cause(error: &tokio_postgres::Error) -> Option<String> {
         .downcast_ref::<io::Error>()?
         .get_ref()?
         .downcast_ref()?;
+
     let remedy = match error {
         TlsError::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "name the file of the authority that signed the server's certificate with sslrootcert, and add any intermediate \

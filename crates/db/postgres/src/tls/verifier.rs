@@ -34,13 +34,13 @@ pub(super) struct Roots {
     own: Vec<Certificate>,
 }
 
-type Revoked = Vec<CertificateRevocationListDer<'static>>;
+type RevocationLists = Vec<CertificateRevocationListDer<'static>>;
 
 impl Roots {
     /// The certificates of a file.
     pub(super) fn of(
         certificates: Vec<CertificateDer<'static>>,
-        revoked: Revoked,
+        revoked: RevocationLists,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, String> {
         let own = certificates
@@ -56,7 +56,7 @@ impl Roots {
     }
 
     /// The authorities that the system trusts, and those that browsers trust.
-    pub(super) fn public(revoked: Revoked, provider: &Arc<CryptoProvider>) -> Result<Self, String> {
+    pub(super) fn public(revoked: RevocationLists, provider: &Arc<CryptoProvider>) -> Result<Self, String> {
         let mut store: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
         store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         Self::new(store, Vec::new(), revoked, provider)
@@ -65,7 +65,7 @@ impl Roots {
     fn new(
         store: RootCertStore,
         own: Vec<Certificate>,
-        revoked: Revoked,
+        revoked: RevocationLists,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, String> {
         let strict =
@@ -121,9 +121,11 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // Without roots, `sslmode` asks only for encryption.
         let Some(roots) = &self.roots else {
             return Ok(ServerCertVerified::assertion());
         };
+
         let error = match roots
             .strict
             .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
@@ -131,14 +133,17 @@ impl ServerCertVerifier for Verifier {
             Ok(verified) => return Ok(verified),
             Err(error) => error,
         };
+
+        // rustls checks the name last, so the chain is valid if only the name is wrong. Otherwise libpq's rules may
+        // still accept the certificate: it is one of the operator's roots, or has version 1 and is signed by one.
         let certificate = parse(end_entity)?;
-        // rustls checks the name last.
-        if !matches!(
+        let has_valid_chain = matches!(
             error,
             Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
             )
-        ) {
+        );
+        if !has_valid_chain {
             let is_version_1 = certificate.tbs_certificate.version == Version::V1;
             let vouches = |root: &Certificate| {
                 *root == certificate || is_version_1 && self.has_signed(root, &certificate)
@@ -156,6 +161,7 @@ impl ServerCertVerifier for Verifier {
             check_dates(root, now)?;
             check_dates(&certificate, now)?;
         }
+
         let has_name = ParsedCertificate::try_from(end_entity)
             .is_ok_and(|parsed| verify_server_name(&parsed, name).is_ok());
         if self.checks_name && !has_name && !has_common_name(&certificate, name) {
@@ -250,6 +256,7 @@ fn has_common_name(certificate: &Certificate, name: &ServerName<'_>) -> bool {
             GeneralName::IpAddress(_) => is_address,
             _ => false,
         });
+
     let mut parts = certificate
         .tbs_certificate
         .subject
@@ -259,6 +266,7 @@ fn has_common_name(certificate: &Certificate, name: &ServerName<'_>) -> bool {
     let common = parts
         .find(|part| part.oid == COMMON_NAME)
         .and_then(|part| str::from_utf8(part.value.value()).ok());
+
     let host = name.to_str();
     !has_alternative
         && common.is_some_and(|common| match (common.strip_prefix("*."), host.split_once('.')) {

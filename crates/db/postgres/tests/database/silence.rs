@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use esker_db_postgres::{
     Channel, Database, HeldTransaction, Options, Outcome, Parameter,
-    internal::{Mode, begin_with_queries, hold_longer},
+    internal::{TransactionMode, begin_with_queries, hold_longer},
     tokio_postgres::{Client, Row, types::Type},
 };
 use esker_testing::{
@@ -90,7 +90,7 @@ async fn db_39_the_server_frees_the_locks_of_a_frozen_process() {
         lock_is_freed_after_freezing(
             &database,
             &wire,
-            begin_with_queries(&handle, Mode::Short, "", &[(LOCK, &[])]),
+            begin_with_queries(&handle, TransactionMode::Short, "", &[(LOCK, &[])]),
         )
         .await;
     }
@@ -127,7 +127,7 @@ async fn db_39_a_forgotten_short_transaction_ends_although_its_process_lives() {
     let url = database.url() + "?silence_timeout=300ms";
     let handle = Database::open(&url, options, &[NOTES]).await.unwrap();
 
-    let (mut forgotten, _) = begin_with_queries(&handle, Mode::Short, "", &[(LOCK, &[])])
+    let (mut forgotten, _) = begin_with_queries(&handle, TransactionMode::Short, "", &[(LOCK, &[])])
         .await
         .unwrap();
     timeout(MAX_WAIT, handle.write(LOCK, &[])).await.unwrap().unwrap();
@@ -173,7 +173,8 @@ async fn db_40_the_server_frees_the_locks_of_a_process_that_stops_reading_an_ans
     for url in [database.url(), pooler.url()] {
         let wire = Wire::to(&url);
         let handle = open(wire.url(), "200ms").await;
-        let in_transaction = begin_with_queries(&handle, Mode::Short, "", &[(LOCK_AND_FLOOD, &[])]);
+        let in_transaction =
+            begin_with_queries(&handle, TransactionMode::Short, "", &[(LOCK_AND_FLOOD, &[])]);
         lock_is_freed_after_freezing(&database, &wire, in_transaction).await;
 
         let handle = open(wire.url(), "200ms").await;
@@ -237,7 +238,7 @@ async fn db_42_the_server_frees_the_locks_of_a_process_that_freezes_in_the_middl
     let wire = Wire::to(&database.url());
     let handle = open(wire.url(), "1s").await;
     let client = database.client().await;
-    let (mut transaction, _) = begin_with_queries(&handle, Mode::Short, "", &[(LOCK, &[])])
+    let (mut transaction, _) = begin_with_queries(&handle, TransactionMode::Short, "", &[(LOCK, &[])])
         .await
         .unwrap();
 

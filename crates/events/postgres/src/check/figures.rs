@@ -1,4 +1,4 @@
-//! The number and size of the events of each kind (STORE-K01).
+//! Checks the *figures*: the stored number and size of the events of each kind (STORE-K01).
 
 use std::time::Duration;
 
@@ -17,15 +17,16 @@ const DIFFERENCES: &str = "SELECT kind, (coalesce(e.events, 0) - coalesce(k.even
     FULL JOIN {schema}.event_kinds k USING (kind)";
 
 /// The time limit of that statement, which reads the whole table and blocks nobody.
-const LIMIT: Duration = Duration::from_hours(6);
+const TIME_LIMIT: Duration = Duration::from_hours(6);
 
-/// Writes keep a difference as it is, so that it can be mended afterwards.
+/// Concurrent writes change the events and the figures alike, so a difference can be repaired after the statement.
 pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
     let (first, last) = Half::Rooms.times(0, i64::MAX);
     let of_rooms = [(&first as _, Type::INT8), (&last as _, Type::INT8)];
     let rows = writer
         .database
-        .read_with("SET LOCAL jit = off", LIMIT, DIFFERENCES, &of_rooms);
+        .read_with("SET LOCAL jit = off", TIME_LIMIT, DIFFERENCES, &of_rooms);
+
     let mut kinds = KindChanges::default();
     for row in rows.await? {
         let kind = u16::try_from(row.get::<_, i32>(0)).unwrap_or_default();
@@ -34,6 +35,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
     for text in kinds.problems() {
         found(report, Part::Figures, text, repair);
     }
+
     let mut parameters = Parameters::default();
     if repair && let Some(add) = figures::add(&kinds, &mut parameters) {
         let mut transaction = super::begin(writer, true).await?;

@@ -1,4 +1,8 @@
-//! The events and the index tables, as `esker_events_api::check` compares them.
+//! Reads and repairs the events and the index tables for `esker_events_api::check`, which compares them.
+//!
+//! The check derives the index rows that each event should have from its JSON. It first finds suspects in snapshots,
+//! which block nobody. It then examines each suspect again in one transaction, because a write may have come in
+//! between. A repair holds the write lock during that transaction.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -25,12 +29,13 @@ use crate::{
     writing::{Writer, facts, stored::intact},
 };
 
-/// The columns beside the JSON of an event, as a row of one more table. The lists are there as their sum.
-const OWN: usize = rows::TABLES.len();
+/// The number of a pseudo-table, whose row for each event has the columns that `events` stores beside the JSON. The
+/// event's entries in `event_lists` appear in that row as their sum.
+const EVENT_COLUMNS: usize = rows::TABLES.len();
 
 const NEWEST: &str = "SELECT last_offset FROM {schema}.event_log";
 
-/// What [`own`] reads, of the events `e`.
+/// The columns of the events `e` that [`event_columns`] reads.
 const COLUMNS: &str = "e.seq, e.time, e.id_order, author, e.kind::bigint, coalesce(expires, 0), coalesce(address, 0), \
     entries, json, mark, pubkey, id_rest, checksum, ((l.time, l.id_order, l.kind) <> (e.time, e.id_order, e.kind)) IS TRUE";
 const WITH_LISTS: &str =
@@ -41,16 +46,17 @@ const NEXT: &str = "SELECT * FROM (SELECT *, sum(octet_length(json)) OVER (ORDER
     - octet_length(json) AS before FROM (SELECT * FROM {schema}.events WHERE seq > $1 ORDER BY seq LIMIT 250) e) e \
     WHERE before < 4194304";
 
-const ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
+/// Those of the offsets `$1` whose events were set aside as damaged.
+const SET_ASIDE: &str = "SELECT seq FROM {schema}.damaged_events WHERE seq = ANY ($1)";
 
-const SET_OWN: &str = "WITH lists AS (DELETE FROM {schema}.event_lists WHERE seq = $1) \
+const SET_EVENT_COLUMNS: &str = "WITH lists AS (DELETE FROM {schema}.event_lists WHERE seq = $1) \
     UPDATE {schema}.events SET time = $2, id_order = $3, author = $4, kind = $5::bigint::int, \
     expires = nullif($6, 0), address = nullif($7, 0), mark = $8, id_rest = $9 WHERE seq = $1";
 
 /// The tables during one check.
-pub(super) struct Index<'w>(pub(super) &'w Writer);
+pub(super) struct CheckedTables<'w>(pub(super) &'w Writer);
 
-impl Tables for Index<'_> {
+impl Tables for CheckedTables<'_> {
     const NAMES: &'static [&'static str] = &[rows::name(0), rows::name(1), "events"];
 
     async fn newest(&self) -> Result<i64, Error> {
@@ -63,7 +69,7 @@ impl Tables for Index<'_> {
     }
 
     async fn rows(&self, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
-        if table == OWN {
+        if table == EVENT_COLUMNS {
             // They were read with the events.
             return Ok(Vec::new());
         }
@@ -97,16 +103,14 @@ impl Tables for Index<'_> {
     }
 }
 
-impl Index<'_> {
-    /// The rows of an event, with its own columns.
+impl CheckedTables<'_> {
+    /// The rows that an event should have. The last one is that of [`EVENT_COLUMNS`].
     fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
         let Key { time, id_order, .. } = Key::of(event, seq);
         let secret = self.0.secret;
         let address = Address::of(event).map_or(0, |address| secret.address(&address));
-        let (author, expires) = (
-            keys::author(event.pubkey()),
-            event.expiration().unwrap_or_default(),
-        );
+        let author = keys::author(event.pubkey());
+        let expires = event.expiration().unwrap_or_default();
         let lists = lists::sum(&lists::entries(event, secret));
         let own = [
             time,
@@ -117,11 +121,14 @@ impl Index<'_> {
             address,
             lists,
         ];
+
         let mut rows = rows::of(event, seq, (secret, indexes), is_honoured);
-        rows.push(IndexRow::new(OWN, seq, own));
+        rows.push(IndexRow::new(EVENT_COLUMNS, seq, own));
         rows
     }
 
+    /// Reads the next events after an offset, with the rows that each should have, and whether a stored request or
+    /// a newer version forbids it.
     async fn examine(&self, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
         let Writer { options, secret, .. } = self.0;
         let mut snapshot = begin(self.0, false).await?;
@@ -132,12 +139,13 @@ impl Index<'_> {
             .iter()
             .map(|row| {
                 Examined::new(
-                    own(row, *secret),
+                    event_columns(row, *secret),
                     intact(row, &self.0.damage).unwrap_or_default(),
                     check,
                 )
             })
             .collect();
+
         let events: Vec<_> = examined
             .iter()
             .filter_map(|examined| examined.event.clone())
@@ -145,7 +153,8 @@ impl Index<'_> {
             .collect();
         let (mut stored, _) = facts::fetch(&mut snapshot, &events, self.0, None).await?;
         snapshot.rollback().await?;
-        // Of two versions, the same one is always taken for the stored one.
+
+        // The sort makes the choice between two stored versions of one address the same in each batch.
         stored.sort_unstable_by_key(|(seq, _)| *seq);
         let mut facts = BatchFacts::new(stored.into_iter().map(|(_, event)| event), options);
         for examined in &mut examined {
@@ -159,9 +168,11 @@ impl Index<'_> {
         Ok(examined)
     }
 
+    /// Finds the rows that these events lack, and with `repair` inserts them.
     async fn complete(&self, seqs: &[i64], repair: bool) -> Result<Vec<Incomplete>, DatabaseError> {
         let mut transaction = begin(self.0, repair).await?;
         let indexes = crate::indexes::read(&mut transaction).await?;
+
         let mut incomplete = Vec::new();
         let mut needed = Vec::new();
         for (found, event) in stored(&mut transaction, seqs, self.0).await?.into_values() {
@@ -169,7 +180,7 @@ impl Index<'_> {
             let mut rows = self.rows(&indexes, &event, found.seq, vanish::names_all_relays(&event));
             let own = rows.pop().filter(|own| *own != found);
             if repair && let Some(own) = &own {
-                set_own(&mut transaction, own, &event, self.0.secret).await?;
+                repair_event_columns(&mut transaction, own, &event, self.0.secret).await?;
             }
             needed.extend(rows);
             incomplete.push(Incomplete {
@@ -178,6 +189,7 @@ impl Index<'_> {
                 missing: own.into_iter().collect(),
             });
         }
+
         let missing = missing(&mut transaction, &needed).await?;
         if repair {
             let mut parameters = Parameters::default();
@@ -185,6 +197,7 @@ impl Index<'_> {
             run(&mut transaction, &parts, &parameters).await?;
         }
         end(transaction, repair).await?;
+
         for event in &mut incomplete {
             event
                 .missing
@@ -193,6 +206,7 @@ impl Index<'_> {
         Ok(incomplete)
     }
 
+    /// Returns those of the rows that no event needs, and with `repair` deletes them.
     async fn remove_extra(
         &self,
         mut rows: Vec<IndexRow>,
@@ -209,14 +223,18 @@ impl Index<'_> {
                 self.rows(&indexes, event, *seq, event.kind() == kind::VANISH),
             );
         }
+
         // Their events may have been removed since these rows were read.
         let gone = missing(&mut transaction, &rows).await?;
         rows.retain(|row| !gone.contains(row));
-        let aside = transaction.query(ASIDE, &[(&seqs, Type::INT8_ARRAY)]).await?;
+
+        // A damaged request that was set aside must still keep its targets out.
+        let aside = transaction.query(SET_ASIDE, &[(&seqs, Type::INT8_ARRAY)]).await?;
         rows.retain(|row| {
             row.table != rows::REQUESTS || aside.iter().all(|aside| aside.get::<_, i64>(0) != row.seq)
         });
-        // Each row is needed once.
+
+        // An event needs each of its rows once, so a duplicate is extra.
         rows.retain(|row| {
             let Some(own) = own.get_mut(&row.seq) else {
                 return true;
@@ -224,6 +242,7 @@ impl Index<'_> {
             let found = own.iter().position(|own| own == row);
             found.map(|found| own.swap_remove(found)).is_none()
         });
+
         if repair {
             let mut parameters = Parameters::default();
             let parts = rows::delete(&rows, &mut parameters);
@@ -246,7 +265,7 @@ async fn stored(
         Some((
             row.get(0),
             (
-                own(row, *secret),
+                event_columns(row, *secret),
                 Event::from_canonical(intact(row, damage)?).ok()?,
             ),
         ))
@@ -260,7 +279,7 @@ async fn missing(
     rows: &[IndexRow],
 ) -> Result<Vec<IndexRow>, DatabaseError> {
     let mut missing = Vec::new();
-    for table in 0..OWN {
+    for table in 0..EVENT_COLUMNS {
         let mut parameters = Parameters::default();
         if let Some(sql) = rows::missing(table, rows, &mut parameters) {
             let found = transaction.query(&sql, &parameters.list()).await?;
@@ -283,7 +302,7 @@ async fn run(
     transaction.query(&sql, &parameters.list()).await.map(drop)
 }
 
-async fn set_own(
+async fn repair_event_columns(
     transaction: &mut HeldTransaction,
     row: &IndexRow,
     event: &Event,
@@ -295,31 +314,37 @@ async fn set_own(
     }
     parameters.bigint(rows::mark(event.pubkey(), secret).into());
     parameters.bytea(Some(rows::id_rest(event)));
-    transaction.query(SET_OWN, &parameters.list()).await?;
+    transaction.query(SET_EVENT_COLUMNS, &parameters.list()).await?;
     let mut parameters = Parameters::default();
     let list = lists::insert([(row.seq, event)], secret, &mut parameters);
     run(transaction, list.as_slice(), &parameters).await
 }
 
-/// The columns of an event. A wrong mark, list or rest of the id shows as a wrong sum of the list. An older event may lack parts of them.
-fn own(row: &Row, secret: Secret) -> IndexRow {
+/// The stored columns of an event, as a row of [`EVENT_COLUMNS`].
+///
+/// The author's mark, the list and the rest of the id have no column in that row, so a wrong one is reported as a
+/// wrong sum of the list. Events from older releases may lack parts of them.
+fn event_columns(row: &Row, secret: Secret) -> IndexRow {
     let [time, id_order, author, kind, expires, address] = [1, 2, 3, 4, 5, 6].map(|column| row.get(column));
     let entries = row.get::<_, Option<Vec<i64>>>(7).unwrap_or_default();
-    let (mark, pubkey, id_rest): (Option<i32>, Option<&[u8]>, Option<&[u8]>) =
-        (row.get(9), row.get(10), row.get(11));
+    let mark: Option<i32> = row.get(9);
+    let pubkey: Option<&[u8]> = row.get(10);
+    let id_rest: Option<&[u8]> = row.get(11);
+    let list_has_other_key: bool = row.get(13);
+
     let is_wrong = |event: Event| {
         mark.is_some_and(|mark| mark != rows::mark(event.pubkey(), secret))
             || pubkey.is_some_and(|key| key != event.pubkey().0 || entries != lists::entries(&event, secret))
             || pubkey.is_none() && entries.iter().any(|entry| i32::try_from(*entry).is_err())
             || id_rest.is_some_and(|rest| rest != rows::id_rest(&event))
     };
-    let sum = if row.get(13) || Event::from_canonical(json(row)).is_ok_and(is_wrong) {
+    let sum = if list_has_other_key || Event::from_canonical(json(row)).is_ok_and(is_wrong) {
         i64::MIN
     } else {
         lists::sum(&entries)
     };
     IndexRow::new(
-        OWN,
+        EVENT_COLUMNS,
         row.get(0),
         [time, id_order, author, kind, expires, address, sum],
     )

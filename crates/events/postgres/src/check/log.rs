@@ -1,4 +1,4 @@
-//! The counters of the change log and the quarantine, and the log's removals.
+//! Checks the counters of the change log and the quarantine (DB-33), and the log's removals.
 
 use std::collections::HashMap;
 
@@ -29,7 +29,7 @@ const SET_QUARANTINE_COUNTER: &str = "SELECT setval('{schema}.event_quarantine_c
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT FROM {schema}.events e WHERE e.seq = r.seq) \
     FROM {schema}.event_removals r WHERE seq > $1 ORDER BY seq LIMIT 1000";
 
-/// Forgets the removals up to an offset, as those that are old. Readers that have not come so far begin again.
+/// Forgets the removals up to an offset, as if they were old. Readers that are before that offset must start again.
 const FORGET: &str = "WITH gone AS (DELETE FROM {schema}.event_removals WHERE seq <= $1) \
     UPDATE {schema}.event_log SET forgotten_to = greatest(forgotten_to, $1)";
 
@@ -40,7 +40,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
         let text = format!("the offset counter is at {counter}, but offset {last} is in use");
         found(report, Part::Log, text, repair);
         if repair {
-            change(writer, SET_COUNTER, last).await?;
+            repair_with(writer, SET_COUNTER, last).await?;
         }
     }
 
@@ -50,7 +50,7 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
         let text = format!("the counter of the quarantine is at {value}, but {used} is in use");
         found(report, Part::Log, text, repair);
         if repair {
-            change(writer, SET_QUARANTINE_COUNTER, used).await?;
+            repair_with(writer, SET_QUARANTINE_COUNTER, used).await?;
         }
     }
 
@@ -62,8 +62,10 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
         snapshot.rollback().await?;
         let Some(end) = removals.last() else { return Ok(()) };
         after = end.get(0);
+
         for row in &removals {
-            let (seq, id): (i64, &[u8]) = (row.get(0), row.get(1));
+            let seq: i64 = row.get(0);
+            let id: &[u8] = row.get(1);
             let is_stored_before = stored.get(id).is_some_and(|stored| *stored < seq);
             let Some(problem) = removal_problem(id, row.get(2), row.get(3), is_stored_before) else {
                 continue;
@@ -71,14 +73,14 @@ pub(super) async fn check(writer: &Writer, repair: bool, report: Reporter<'_>) -
             let text = format!("the removal at offset {seq} {problem}");
             found(report, Part::Log, text, repair);
             if repair {
-                change(writer, FORGET, seq).await?;
+                repair_with(writer, FORGET, seq).await?;
             }
         }
-        let (done, total) = (after.unsigned_abs(), last.unsigned_abs());
+
         report(CheckReport::Progress {
             part: Part::Log,
-            done,
-            total,
+            done: after.unsigned_abs(),
+            total: last.unsigned_abs(),
         });
     }
 }
@@ -94,7 +96,8 @@ async fn stored(snapshot: &mut HeldTransaction, removals: &[Row]) -> Result<Hash
     Ok(rows.iter().map(event).collect())
 }
 
-async fn change(writer: &Writer, statement: &str, offset: i64) -> Result<(), Error> {
+/// Runs a statement with this parameter under the write lock.
+async fn repair_with(writer: &Writer, statement: &str, offset: i64) -> Result<(), Error> {
     let mut transaction = begin(writer, true).await?;
     transaction.query(statement, &[(&offset, Type::INT8)]).await?;
     transaction.commit().await

@@ -5,7 +5,7 @@ use esker_events_api::audience::Half;
 
 use super::{
     QueryExecutor, Source,
-    index_only::{MOST_EXPIRED, marks, private_kinds},
+    index_only::{MAX_EXPIRED, marks, private_kinds},
 };
 use crate::{log::only_row, parameters::Parameters};
 
@@ -31,7 +31,7 @@ impl QueryExecutor<'_> {
         let private = parameters.kinds(private.iter().copied());
         let expired = self.expired(&mut parameters);
         let sql = format!(
-            "l.last_offset, l.has_audiences, (SELECT count(*) FROM ({expired}) e) <= {MOST_EXPIRED} AND bool_and(n.is_proven) IS NOT FALSE, \
+            "l.last_offset, l.has_audiences, (SELECT count(*) FROM ({expired}) e) <= {MAX_EXPIRED} AND bool_and(n.is_proven) IS NOT FALSE, \
              coalesce(sum(n.rows), 0)::bigint FROM {{schema}}.event_log l LEFT JOIN (\
              SELECT c.rows, c.is_proven AND (c.rows = 0 OR p.kind <> ALL ({private})) AS is_proven FROM ({}) p CROSS JOIN LATERAL (\
              SELECT count(*) AS rows, bool_and(is_match IS TRUE) IS NOT FALSE AS is_proven FROM ({}) w WHERE seq NOT IN ({expired})) c\

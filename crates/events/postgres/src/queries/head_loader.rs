@@ -1,4 +1,7 @@
 //! Answers scans from the [head cache](crate::heads), and loads the heads that are missing or too short.
+//!
+//! A *path* is the range of an index under one value and kind, and its *head* is its newest rows. Each statement
+//! here also returns the store's version. The cache's answer is used only once the cache has reached that version.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,7 +15,7 @@ use super::{
 };
 use crate::{
     heads::{
-        CacheMiss, EXHAUSTED, Head, HeadCache, HeadRequest, Index, Path, SortKey, StoreVersion, sort_key,
+        CacheMiss, EXHAUSTED, Head, HeadCache, HeadIndex, HeadRequest, Path, SortKey, StoreVersion, sort_key,
     },
     log,
     parameters::Parameters,
@@ -31,18 +34,18 @@ const MANY_PATHS: usize = 32;
 const RARE_TAG_ROWS: usize = 32;
 
 /// The most rows that one statement may read for heads.
-const MOST_ROWS: usize = 100_000;
+const MAX_ROWS: usize = 100_000;
 
 /// The most keys of a head.
 const MAX_DEPTH: usize = 1_100;
 
 /// The most bytes of text that one statement for heads may bring along, and the most for one event.
-const MOST_TEXT_BYTES: usize = 2 << 20;
+const MAX_TEXT_BYTES: usize = 2 << 20;
 const LONGEST_TEXT: usize = 128 << 10;
 
 /// The most changes that a query reads from the log itself. If the cache is further behind, the query
 /// bypasses it.
-const MOST_CHANGES: i64 = 64;
+const MAX_CHANGES: i64 = 64;
 
 /// Returns the newest offset that the answer includes, and the keys for each request. Returns `None` if the
 /// server should run the scans instead.
@@ -94,8 +97,8 @@ async fn catch_up(writer: &Writer, now: StoreVersion) {
         None if writer.knows_audiences() || writer.read_audiences().await.is_ok() => {
             writer.heads.begin_at(now);
         }
-        Some(followed) if (1..=MOST_CHANGES).contains(&(now.offset - followed.offset)) => {
-            if let Ok(next) = log::tell(writer, followed.offset, now.offset).await {
+        Some(followed) if (1..=MAX_CHANGES).contains(&(now.offset - followed.offset)) => {
+            if let Ok(next) = log::changes_for_observers(writer, followed.offset, now.offset).await {
                 writer.update_caches(next.after, next.up_to, &next.changes);
             }
         }
@@ -124,11 +127,11 @@ impl<'p> HeadRead<'p> {
         let mut reads = Vec::new();
         for (request, found) in requests.iter().zip(found) {
             let has_kinds_of_tags =
-                request.index == Index::Tags && (request.kinds.len() > 2 || request.kinds == [None]);
+                request.index == HeadIndex::Tags && (request.kinds.len() > 2 || request.kinds == [None]);
             reads.push(match found {
                 Ok(_) => continue,
                 Err(CacheMiss::Unsuited) => return None,
-                Err(CacheMiss::Unknown(paths)) if request.index == Index::Lists => Self {
+                Err(CacheMiss::Unknown(paths)) if request.index == HeadIndex::Lists => Self {
                     paths,
                     depth: request.limit,
                     end: EXHAUSTED,
@@ -155,7 +158,7 @@ impl<'p> HeadRead<'p> {
                 Err(CacheMiss::Short { paths, depth, end }) => Self {
                     paths,
                     // Few of many paths need their whole depth, and the next statement reads these.
-                    depth: (MOST_ROWS / requests.len() / paths.len())
+                    depth: (MAX_ROWS / requests.len() / paths.len())
                         .max(RARE_TAG_ROWS)
                         .min(*depth),
                     end: *end,
@@ -166,7 +169,7 @@ impl<'p> HeadRead<'p> {
         }
 
         let rows: usize = reads.iter().map(|read| read.paths.len() * read.depth).sum();
-        (rows <= MOST_ROWS && reads.iter().all(|read| read.depth <= MAX_DEPTH)).then_some(reads)
+        (rows <= MAX_ROWS && reads.iter().all(|read| read.depth <= MAX_DEPTH)).then_some(reads)
     }
 
     fn by_value(&self) -> impl Iterator<Item = &'p [Path]> {
@@ -174,7 +177,9 @@ impl<'p> HeadRead<'p> {
     }
 
     fn is_of_lists(&self) -> bool {
-        self.paths.first().is_some_and(|path| path.index == Index::Lists)
+        self.paths
+            .first()
+            .is_some_and(|path| path.index == HeadIndex::Lists)
     }
 
     fn statement(&self, longest_text: usize, parameters: &mut Parameters<'_>) -> String {
@@ -264,7 +269,7 @@ async fn read(
 
     let with_texts = reads.iter().filter(|read| read.has_texts);
     let texts: usize = with_texts.map(|read| read.paths.len()).sum();
-    let longest_text = LONGEST_TEXT.min(MOST_TEXT_BYTES / texts.max(1));
+    let longest_text = LONGEST_TEXT.min(MAX_TEXT_BYTES / texts.max(1));
 
     let parts = reads.iter().enumerate().map(|(number, read)| {
         let keys = read.statement(longest_text, &mut parameters);

@@ -4,7 +4,7 @@
 
 use super::index_scan::{BY_AUTHOR, BY_TAG, EVENTS, KINDS_PRESENT, REPLACEABLE, TAGS};
 use crate::{
-    heads::{Index, Path, SortKey},
+    heads::{HeadIndex, Path, SortKey},
     parameters::Parameters,
     rows::WITH_ID,
 };
@@ -23,13 +23,14 @@ pub(super) fn of_paths(
     parameters: &mut Parameters<'_>,
 ) -> String {
     let (table, leading, condition) = match paths.first().map(|path| path.index) {
-        Some(Index::Authors) => (EVENTS, "author", BY_AUTHOR),
-        Some(Index::Tags) => (TAGS, "tag", BY_TAG),
+        Some(HeadIndex::Authors) => (EVENTS, "author", BY_AUTHOR),
+        Some(HeadIndex::Tags) => (TAGS, "tag", BY_TAG),
         _ => (WITH_ID, "", "true"),
     };
     let values = parameters.bigints(paths.iter().map(|path| path.value).collect());
     let [time, id_order] = [end.0, end.1].map(|number| parameters.bigint(number));
     let depth = parameters.size(depth);
+
     let (text_columns, texts) = longest_text.map_or(("", NO_TEXTS.to_owned()), |longest| {
         let longest = parameters.size(longest);
         let texts = format!(
@@ -49,6 +50,7 @@ pub(super) fn of_paths(
         );
     }
 
+    // Without a kind, a skip scan first finds the kinds under each value.
     let kinds = KINDS_PRESENT.replace("TABLE", table).replace("LEADING", leading);
     format!(
         "SELECT {KEYS}, NULL::int[], {NO_TEXTS} FROM unnest({values}) WITH ORDINALITY p (value, number) CROSS JOIN LATERAL (\

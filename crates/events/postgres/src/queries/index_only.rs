@@ -18,12 +18,12 @@ use super::{
 use crate::{parameters::Parameters, rows};
 
 /// While more expired events than this wait for the sweep, only an event tells whether it is hidden.
-pub(super) const MOST_EXPIRED: usize = 10_000;
+pub(super) const MAX_EXPIRED: usize = 10_000;
 
 /// The most statements with which one part of a result fetches events.
-const MOST_READS: usize = 16;
+const MAX_READS: usize = 16;
 
-/// The places of the [rest of the id](rows::id_rest) and of the author in canonical JSON.
+/// The offsets of the [rest of the id](rows::id_rest) and of the author in canonical JSON.
 const ID_REST: &str = "FROM 24 FOR 48";
 const AUTHOR: &str = "FROM 84 FOR 64";
 
@@ -72,7 +72,7 @@ impl QueryExecutor<'_> {
                 }
             } else {
                 if texts.len() == 0 {
-                    if reads == MOST_READS || source.is_spent() {
+                    if reads == MAX_READS || source.is_spent() {
                         return Ok(Some(true));
                     }
                     texts = self
@@ -129,12 +129,12 @@ impl QueryExecutor<'_> {
         ))
     }
 
-    /// A query for the offsets of expired events, with one more than [`MOST_EXPIRED`] at most.
+    /// A query for the offsets of expired events, with one more than [`MAX_EXPIRED`] at most.
     pub(super) fn expired(&self, parameters: &mut Parameters<'_>) -> String {
         let now = self
             .expired_by
             .map_or_else(|| "NULL".to_owned(), |now| parameters.bigint(now));
-        format!("SELECT seq FROM {{schema}}.events WHERE expires <= {now} LIMIT {MOST_EXPIRED} + 1")
+        format!("SELECT seq FROM {{schema}}.events WHERE expires <= {now} LIMIT {MAX_EXPIRED} + 1")
     }
 
     /// Reads the next rows of the [only scan](Self::single_scan).
@@ -190,7 +190,7 @@ impl QueryExecutor<'_> {
 
         let is_cut = rows.len() >= limit && !matches!(scan, IndexScan::Lists(..));
         let more = order(&mut rows, is_cut) || found.get(7);
-        let is_stuck = more && rows.is_empty() || hidden.len() > MOST_EXPIRED;
+        let is_stuck = more && rows.is_empty() || hidden.len() > MAX_EXPIRED;
         Ok((!is_stuck).then_some(IndexRows { rows, more, hidden }))
     }
 }
@@ -222,6 +222,7 @@ pub(super) fn private_kinds(filter: &Filter) -> (&[u16], &[u16]) {
     }
 }
 
+/// Each author's index key, combined with the check value that a row of that author has.
 pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
     let authors = filter.authors.iter().flat_map(|authors| authors.iter());
     authors
@@ -231,9 +232,9 @@ pub(super) fn marks(filter: &Filter, secret: Secret) -> Vec<i64> {
 
 /// An expression for the bytes that an outline needs of the event of a row `w`.
 fn needed(outline: &Outline) -> String {
-    let field = |place: &str| {
+    let field = |range_in_json: &str| {
         format!(
-            "(SELECT decode(encode(substring(e.json {place}), 'escape'), 'hex') FROM {{schema}}.events e WHERE e.seq = w.seq)"
+            "(SELECT decode(encode(substring(e.json {range_in_json}), 'escape'), 'hex') FROM {{schema}}.events e WHERE e.seq = w.seq)"
         )
     };
     match (&outline.positions, &outline.authors) {
@@ -256,6 +257,7 @@ fn order(rows: &mut Vec<IndexRow>, is_cut: bool) -> bool {
     end.inspect(|end| rows.truncate(*end)).is_some()
 }
 
+/// Adds a match to the outline. `needed` are the bytes that [`needed`] has selected.
 fn add(outline: &mut Outline, key: Key, needed: &[u8]) {
     outline.offsets.push(key.seq);
     if let Some(positions) = &mut outline.positions {

@@ -13,7 +13,7 @@ use esker_events_api::{
 };
 
 use crate::{
-    heads::{HeadRequest, Index, SortKey},
+    heads::{HeadIndex, HeadRequest, SortKey},
     parameters::Parameters,
     rows::{AT_ADDRESS, WITH_ID},
 };
@@ -98,7 +98,7 @@ const TWO_PASS_PATHS: usize = 9;
 /// The rows that a feed scan may read per author, and in total. Seeking to one author costs about as much as
 /// reading 16 rows.
 const FEED_ROWS: usize = 25;
-const MOST_FEED_ROWS: usize = 10_000;
+const MAX_FEED_ROWS: usize = 10_000;
 
 /// The rows that a feed scan samples to judge whether it would find enough. On a public relay, most are by
 /// other authors.
@@ -140,7 +140,7 @@ impl IndexScan {
             return format!("{lists} {order} LIMIT {limit}");
         }
         if let Self::Addresses(addresses) = self {
-            // Most combinations of an author and a name do not exist, and one search for all is twice as fast.
+            // Most combinations of an author and a `d` value do not exist, and one search for all is twice as fast.
             let addresses = parameters.bigints(addresses.clone());
             let [time, id_order, since] =
                 [range.from.0, range.from.1, range.since].map(|bound| parameters.bigint(bound));
@@ -320,7 +320,7 @@ impl IndexScan {
             return None;
         }
 
-        let most = authors.len().saturating_mul(FEED_ROWS).min(MOST_FEED_ROWS);
+        let most = authors.len().saturating_mul(FEED_ROWS).min(MAX_FEED_ROWS);
         let enough = limit.saturating_mul(SAMPLE).div_ceil(2 * most);
         let [limit, most, enough] = [limit, most, enough].map(|number| parameters.size(number));
 
@@ -365,10 +365,10 @@ impl IndexScan {
     /// The scan as a request to the heads, if it [has some](Self::has_heads).
     pub(crate) fn head_request(&self, Range { from, since }: Range, limit: usize) -> Option<HeadRequest> {
         let (index, values, kinds) = match self {
-            Self::Ids(ids) => (Index::Ids, ids, &None),
-            Self::Authors(authors, kinds) => (Index::Authors, authors, kinds),
-            Self::Tags(tags, kinds) => (Index::Tags, tags, kinds),
-            Self::Lists(tags, None) => (Index::Lists, tags, &None),
+            Self::Ids(ids) => (HeadIndex::Ids, ids, &None),
+            Self::Authors(authors, kinds) => (HeadIndex::Authors, authors, kinds),
+            Self::Tags(tags, kinds) => (HeadIndex::Tags, tags, kinds),
+            Self::Lists(tags, None) => (HeadIndex::Lists, tags, &None),
             _ => return None,
         };
 

@@ -48,6 +48,7 @@ async fn scans(database: &Database, sql: &str, parameters: &Parameters<'_>) -> V
     let plan = transaction.query(&explain, &[]).await.unwrap();
     transaction.query("DEALLOCATE scan", &[]).await.unwrap();
     transaction.rollback().await.unwrap();
+
     let lines: Vec<&str> = plan.iter().map(|row| row.get(0)).collect();
     let scans = lines
         .iter()
@@ -88,9 +89,12 @@ async fn check_scans(events: &str) {
     let server = postgres::Database::new();
     let database = database(&server, events).await;
     let range = Range::after(None, Some(100), None).unwrap();
+
     let many: Vec<i64> = (0..100).collect();
-    let (author, kind) = (("events_by_author", "author ="), ("events_by_kind", "kind ="));
+    let author = ("events_by_author", "author =");
+    let kind = ("events_by_kind", "kind =");
     let tag = ("event_tags_by_tag", "tag =");
+
     for (scan, expected) in [
         (IndexScan::Time, &[("events_by_time", "ROW")][..]),
         (IndexScan::Ids(vec![1, 2]), &[("events_by_id", "id_order =")]),
@@ -138,6 +142,7 @@ async fn check_scans(events: &str) {
             let mut parameters = Parameters::default();
             let count = scan.count(range, limit, &mut parameters);
             statements.push((count, parameters));
+
             for (sql, parameters) in statements {
                 let scans = scans(&database, &sql, &parameters).await;
                 let is_expected = |scan: &String| {
@@ -154,6 +159,7 @@ async fn check_scans(events: &str) {
             }
         }
     }
+
     let mut parameters = Parameters::default();
     parameters.bigints(vec![1, 2]);
     parameters.size(100);
@@ -169,10 +175,8 @@ async fn check_scans(events: &str) {
 fn store_f09_other_limits_and_longer_lists_need_no_other_statement() {
     let range = Range::after(None, None, None).unwrap();
     let statements = |authors: i64, limit| {
-        let (many, mut parameters) = (
-            IndexScan::Authors((0..authors).collect(), None),
-            Parameters::default(),
-        );
+        let mut parameters = Parameters::default();
+        let many = IndexScan::Authors((0..authors).collect(), None);
         let one = IndexScan::Authors(vec![authors], None);
         [
             many.feed(range, limit, &mut parameters).unwrap(),
@@ -189,7 +193,8 @@ fn store_f09_other_limits_and_longer_lists_need_no_other_statement() {
 async fn store_f09_a_feed_reads_no_kind_further_back_than_its_limit_needs() {
     let server = postgres::Database::new();
     let database = database(&server, EVENTS).await;
-    let (range, mut parameters) = (Range::after(None, None, None).unwrap(), Parameters::default());
+    let range = Range::after(None, None, None).unwrap();
+    let mut parameters = Parameters::default();
     let feed = IndexScan::Authors((0..300).collect(), Some(vec![1, 6, 7])).feed(range, 100, &mut parameters);
     let rows = database.read(&feed.unwrap(), &parameters.list()).await.unwrap();
     let found: Vec<_> = rows.iter().map(|row| row.get::<_, Vec<i64>>(0).len()).collect();
@@ -208,7 +213,8 @@ async fn store_c03_an_outline_of_many_kinds_reads_few_rows_in_vain() {
         &EVENTS.replace("(ARRAY[1, 1, 7, 6, 30023])[1 + s % 5]", kinds),
     )
     .await;
-    let (range, mut parameters) = (Range::after(None, None, None).unwrap(), Parameters::default());
+    let range = Range::after(None, None, None).unwrap();
+    let mut parameters = Parameters::default();
     let proofs = IndexScan::Authors(vec![0], None).proofs(range, 1_000, vec![0], &[], &mut parameters);
     let mut transaction = database.begin_with(BY_INDEX).await.unwrap();
     let found = transaction
@@ -233,12 +239,11 @@ async fn store_f09_a_filter_without_kinds_searches_most_kinds_of_an_author_once(
         &EVENTS.replace("(ARRAY[1, 1, 7, 6, 30023])[1 + s % 5]", "100 + s % 7"),
     )
     .await;
+
     let searches = "SELECT pg_stat_get_xact_numscans('{schema}.events_by_author'::regclass)";
     for (until, most) in [(9_000, 1_900), (8_500, 2_300)] {
-        let (range, mut parameters) = (
-            Range::after(None, None, Some(until)).unwrap(),
-            Parameters::default(),
-        );
+        let range = Range::after(None, None, Some(until)).unwrap();
+        let mut parameters = Parameters::default();
         let newest = IndexScan::Authors((0..300).collect(), None).newest(range, 10, &mut parameters);
         let plain = format!(
             "SELECT time, id_order, seq FROM {{schema}}.events WHERE time + 0 <= {until} ORDER BY time + 0 DESC, 2 DESC LIMIT 10"
@@ -248,6 +253,7 @@ async fn store_f09_a_filter_without_kinds_searches_most_kinds_of_an_author_once(
         let before: i64 = transaction.query(searches, &[]).await.unwrap()[0].get(0);
         let found = transaction.query(&newest, &parameters.list()).await.unwrap();
         let after: i64 = transaction.query(searches, &[]).await.unwrap()[0].get(0);
+
         let [found, expected] =
             [found, expected].map(|rows| rows.iter().map(|row| row.get(2)).collect::<Vec<i64>>());
         assert_eq!(found, expected);
@@ -278,6 +284,7 @@ async fn store_f09_few_rows_are_read_for_a_tag_in_lists() {
         .unwrap();
     database.write(CONTACTS, &[]).await.unwrap();
     database.write("ANALYZE {schema}.event_lists", &[]).await.unwrap();
+
     let range = Range::after(None, Some(100), Some(11_000)).unwrap();
     for (tag, expected, most_rows) in [
         (100, vec![11_000, 10_999, 10_998], 10_010),
@@ -325,7 +332,7 @@ async fn store_f09_a_table_that_counts_as_large_gets_no_parallel_workers() {
 #[test]
 #[ignore = "slow"]
 fn store_f09_the_shape_of_a_filter_decides_its_scans() {
-    let (one, two) = (Keys::from_seed(1).public(), Keys::from_seed(2).public());
+    let [one, two] = [1, 2].map(|seed| Keys::from_seed(seed).public());
     let of = |filter: &str| {
         let filter = filter
             .replace("ONE", &one.to_string())
@@ -346,6 +353,7 @@ fn store_f09_the_shape_of_a_filter_decides_its_scans() {
         });
         names.collect::<Vec<_>>().join(", or ")
     };
+
     let id = "00".repeat(32);
     for (filter, expected) in [
         ("{}", "time"),

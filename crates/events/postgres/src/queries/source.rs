@@ -10,20 +10,20 @@ use super::RouteRequest;
 use crate::{
     log,
     parameters::Parameters,
-    replicas::{End, Replica},
+    replicas::{LogEnd, Replica},
     writing::Writer,
 };
 
 /// The connection that a query reads from.
 pub(crate) enum Source<'s> {
     /// The connections of the pools.
-    Pool(Pool<'s>),
+    Pool(PoolSource<'s>),
     /// The transaction of a write, with its own changes.
     Write(&'s mut HeldTransaction),
 }
 
 /// The primary and its replicas, for one round of a query.
-pub(crate) struct Pool<'s> {
+pub(crate) struct PoolSource<'s> {
     writer: &'s Writer,
     /// The time that is left to the query.
     left: &'s mut Duration,
@@ -36,7 +36,7 @@ enum Route {
     Undecided,
     Primary,
     /// A replica, with the end of the primary's log that it must reach, and the primary's generation.
-    Replica(Arc<Replica>, End, Option<i64>),
+    Replica(Arc<Replica>, LogEnd, Option<i64>),
 }
 
 /// The SQL for the generation of cached heads. A backup contains the stored number too, so the table's OID
@@ -56,7 +56,7 @@ impl<'s> Source<'s> {
         } else {
             Route::Primary
         };
-        Self::Pool(Pool { writer, left, route })
+        Self::Pool(PoolSource { writer, left, route })
     }
 
     /// Returns the primary's generation and newest offset, if a replica may run the next statement. The
@@ -77,7 +77,7 @@ impl<'s> Source<'s> {
 
     /// Makes later statements see all changes up to `offset`, even on a replica.
     pub(super) fn needs(&mut self, offset: i64) {
-        if let Self::Pool(Pool {
+        if let Self::Pool(PoolSource {
             route: Route::Replica(_, end, _),
             ..
         }) = self
@@ -112,7 +112,7 @@ impl<'s> Source<'s> {
     }
 }
 
-impl Pool<'_> {
+impl PoolSource<'_> {
     async fn choose_route(&mut self) -> Result<(), Error> {
         if !matches!(self.route, Route::Undecided) {
             return Ok(());

@@ -4,7 +4,7 @@
 use esker_db_postgres::{Call, Database, Error};
 
 use super::source::GENERATION;
-use crate::{heads::StoreVersion, log, replicas::End};
+use crate::{heads::StoreVersion, log, replicas::LogEnd};
 
 /// A request for the current version. The answer is `None` if no generation has begun.
 pub(crate) struct VersionRequest;
@@ -39,7 +39,7 @@ pub(crate) struct RouteRequest;
 /// The answer to a [`RouteRequest`].
 #[derive(Clone, Copy)]
 pub(crate) struct PrimaryState {
-    pub(super) end: End,
+    pub(super) end: LogEnd,
     /// `None` if no generation has begun.
     pub(super) generation: Option<i64>,
     /// True between a fail-over and the jump of the offsets.
@@ -64,7 +64,7 @@ impl Call for RouteRequest {
         let row = log::only_row(&rows)?;
 
         let state = PrimaryState {
-            end: End {
+            end: LogEnd {
                 epoch: row.get(0),
                 offset: row.get(1),
                 resumed_at: row.get(2),

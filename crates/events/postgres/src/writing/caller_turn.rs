@@ -1,4 +1,7 @@
-//! A write turn whose transaction belongs to the caller, and is lent for each call (STORE-T01).
+//! A write turn that a caller keeps open over several calls (STORE-T01).
+//!
+//! A *turn* is a transaction that holds the write lock. Here the caller owns the transaction, so that other components
+//! can write in it too, and lends it for each call. Each call writes its batch at once, so the next call sees it.
 
 use std::sync::Arc;
 

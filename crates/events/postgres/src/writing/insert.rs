@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use esker_db_postgres::{Call, Database, Error, HeldTransaction, internal::Mode};
+use esker_db_postgres::{Call, Database, Error, HeldTransaction, internal::TransactionMode};
 use esker_events_api::{
     BatchFacts, Decision, Outcome, Refused,
     audience::{Assignment, Lacking},
@@ -25,7 +25,7 @@ pub(crate) struct Insert {
     pub(crate) events: Vec<Arc<Event>>,
 }
 
-/// Each this many bytes of JSON count as one more event, so that batches of large events stay small.
+/// An event counts once more for each this many bytes of JSON, so that batches of large events stay small.
 const BYTES_PER_WEIGHT: usize = 8 << 10;
 
 /// With this many events, a round trip for the newest run of id sums is cheaper than a search for each
@@ -70,7 +70,7 @@ impl Writer {
     /// Inserts a batch in one transaction (STORE-W08). The decisions are made in memory, so a refused event
     /// leaves nothing to undo. If the database refuses a value, the batch is repeated with a savepoint for
     /// each event.
-    async fn insert(&self, events: &[Arc<Event>], mode: Mode) -> Result<Vec<Outcome>, Error> {
+    async fn insert(&self, events: &[Arc<Event>], mode: TransactionMode) -> Result<Vec<Outcome>, Error> {
         let (turn, outcomes) = self.begin_insert(events, mode).await?;
         match turn.commit().await {
             Ok(()) => Ok(outcomes),
@@ -88,7 +88,7 @@ impl Writer {
     async fn insert_all_or_none(
         &self,
         events: &[Arc<Event>],
-        mode: Mode,
+        mode: TransactionMode,
     ) -> Result<Result<(), Refused>, Error> {
         let (turn, outcomes) = self.begin_insert(events, mode).await?;
         if let Err(refused) = Refused::check(&outcomes) {
@@ -104,7 +104,7 @@ impl Writer {
     async fn begin_insert(
         &self,
         events: &[Arc<Event>],
-        mode: Mode,
+        mode: TransactionMode,
     ) -> Result<(WriteTurn<'_>, Vec<Outcome>), Error> {
         let mut turn = self.turn_with(mode, Some(&FactsQuery::new(events, self))).await?;
         let outcomes = turn.insert(events).await?;

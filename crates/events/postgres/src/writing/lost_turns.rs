@@ -1,8 +1,11 @@
-//! Tells a write turn whose connection has gone silent from one that is only slow (STORE-W18).
+//! Distinguishes a write turn whose connection has gone silent from one that is only slow (STORE-W18).
 //!
-//! A turn on a silent connection stops all writes of this process until a timeout, while other connections may work. Time alone
-//! does not reveal that: a turn may also wait for another writer, or for its caller. So each turn marks its transaction with an
-//! advisory lock. A turn is lost if it makes no progress, and the server knows no transaction with the mark.
+//! A *turn* is the transaction of one write, and this process runs one at a time. A turn on a silent connection
+//! therefore stops all its writes until a timeout, although other connections may work.
+//!
+//! Time alone does not reveal that, because a turn may also wait for another writer, or for its caller. So each turn
+//! marks its transaction with an advisory lock. A turn is lost if it makes no progress, and the server has no
+//! transaction with the mark.
 
 use std::{
     hash::{BuildHasher as _, RandomState},

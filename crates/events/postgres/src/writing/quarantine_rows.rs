@@ -1,9 +1,12 @@
-//! Moves events into the quarantine and out of it. Each call is one turn (STORE-Q01, Q02).
+//! Moves events into the quarantine and out of it (STORE-Q01, Q02).
+//!
+//! Each call is one transaction under the write lock, so an event is never in both the store and the quarantine, or
+//! in neither. A *case* is the number under which the events of one ban or removal are kept.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use esker_db_postgres::{Error, internal::Mode};
+use esker_db_postgres::{Error, internal::TransactionMode};
 use esker_events_api::{
     Address, Outcome, Progress, Reason,
     quarantine::{self, Destination, Held, address_key},
@@ -28,15 +31,18 @@ pub(crate) fn of_row(row: &Row) -> Held {
 }
 
 impl Writer {
+    /// Moves stored events into a case, and returns their number.
     pub(crate) async fn hold(&self, case: i64, ids: Vec<EventId>) -> Result<u64, Error> {
         let filter = Filter::default().ids(ids);
         self.repeat_if_slow(|mode| self.hold_matching(case, filter.clone(), mode))
             .await
     }
 
-    async fn hold_matching(&self, case: i64, filter: Filter, mode: Mode) -> Result<u64, Error> {
+    async fn hold_matching(&self, case: i64, filter: Filter, mode: TransactionMode) -> Result<u64, Error> {
         let mut executor = QueryExecutor::new(self, Progress::new([filter]), None);
-        let (mut turn, mut events) = (self.turn_with(mode, None).await?, Vec::new());
+        let mut turn = self.turn_with(mode, None).await?;
+
+        let mut events = Vec::new();
         loop {
             let round = executor
                 .next(&mut Source::Write(&mut turn.transaction), SLICE)
@@ -52,11 +58,13 @@ impl Writer {
                 break;
             }
         }
+
         turn.put(case, &events).await?;
         turn.commit().await?;
         Ok(events.len() as u64)
     }
 
+    /// Adds events to a case, without removing them from the store.
     pub(crate) async fn put(&self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
         let put = |mode| async move {
             let mut turn = self.turn_with(mode, None).await?;
@@ -66,11 +74,12 @@ impl Writer {
         self.repeat_if_slow(put).await
     }
 
+    /// Takes events out of the quarantine. Returns their number, or for the store the number that it has accepted.
     pub(crate) async fn release(&self, ids: &[EventId], to: Destination) -> Result<u64, Error> {
         self.repeat_if_slow(|mode| self.take_out(ids, to, mode)).await
     }
 
-    async fn take_out(&self, ids: &[EventId], to: Destination, mode: Mode) -> Result<u64, Error> {
+    async fn take_out(&self, ids: &[EventId], to: Destination, mode: TransactionMode) -> Result<u64, Error> {
         let ids: Vec<&[u8]> = ids.iter().map(|id| &id.0[..]).collect();
         let mut turn = self.turn_with(mode, None).await?;
         let taken = turn.transaction.query(TAKE, &[(&ids, Type::BYTEA_ARRAY)]).await?;
@@ -80,6 +89,7 @@ impl Writer {
             .filter_map(|row| of_row(row).event())
             .map(Arc::new)
             .collect();
+
         let mut released = taken.len();
         match to {
             Destination::Store => {
@@ -92,12 +102,14 @@ impl Writer {
             Destination::Case(case) => turn.put(case, &events).await?,
             _ => {}
         }
+
         turn.commit().await?;
         Ok(released as u64)
     }
 }
 
 impl WriteTurn<'_> {
+    /// Inserts events into a case. One that is in the quarantine already moves to the end of this case.
     async fn put(&mut self, case: i64, events: &[Arc<Event>]) -> Result<(), Error> {
         let events = || events.iter().filter(|event| quarantine::takes(&***event));
         let address = |event: &Event| Address::of(event).map(|address| address_key(&address).to_vec());
@@ -106,6 +118,7 @@ impl WriteTurn<'_> {
         let addresses: Vec<Option<Vec<u8>>> = events().map(|event| address(event)).collect();
         let owners: Vec<Vec<u8>> = events().map(|event| event.owner().0.into()).collect();
         let texts: Vec<&[u8]> = events().map(|event| &event.stored()[..]).collect();
+
         let parameters = [
             (&case as _, Type::INT8),
             (&times as _, Type::INT8_ARRAY),

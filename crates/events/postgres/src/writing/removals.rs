@@ -30,7 +30,7 @@ const FORGET_REMOVALS: &str = "
 const FORGET_EPHEMERAL: &str = "DELETE FROM {schema}.ephemeral_events WHERE time < $1";
 
 impl Writer {
-    /// Removes the events that the filters match, and gives their number (STORE-D08).
+    /// Removes the events that the filters match, and returns their number (STORE-D08).
     pub(crate) async fn delete(&self, filters: Filters) -> Result<u64, Error> {
         let mut progress = Progress::new(filters);
         for (filter, remaining) in progress.filters.iter().zip(&mut progress.remaining) {
@@ -52,7 +52,7 @@ impl Writer {
         }
     }
 
-    /// Removes the events that have expired by now, and gives their number (STORE-W05).
+    /// Removes the events that have expired by now, and returns their number (STORE-W05).
     pub(crate) async fn delete_expired(&self) -> Result<u64, Error> {
         let now = self.options.clock.now();
         let slice = i64::try_from(SLICE.events).unwrap_or(i64::MAX);
@@ -134,7 +134,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
         }
     }
 
-    /// Removes the next events of a query whose owner passes the test. Gives their number, and whether there
+    /// Removes the next events of a query whose owner passes the test. Returns their number, and whether there
     /// are more.
     pub(super) async fn remove_next(
         &mut self,

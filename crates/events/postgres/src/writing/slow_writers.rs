@@ -7,22 +7,22 @@ use std::time::Instant;
 
 use esker_db_postgres::{
     Error,
-    internal::{Mode, was_too_slow},
+    internal::{TransactionMode, was_too_slow},
 };
 
 use super::Writer;
 
 impl Writer {
     /// Runs a write, and once more if the server has rolled it back for being slow.
-    pub(super) async fn repeat_if_slow<T, F>(&self, write: impl Fn(Mode) -> F) -> Result<T, Error>
+    pub(super) async fn repeat_if_slow<T, F>(&self, write: impl Fn(TransactionMode) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let began = Instant::now();
-        match write(Mode::Short).await {
+        match write(TransactionMode::Short).await {
             Err(error) if was_too_slow(&self.database, &error, began.elapsed()) => {
                 tracing::warn!(%error, "a write was too slow for `silence_timeout`; repeating it with a longer limit");
-                Box::pin(write(Mode::Held)).await
+                Box::pin(write(TransactionMode::Held)).await
             }
             other => other,
         }

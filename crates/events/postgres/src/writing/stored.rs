@@ -22,6 +22,7 @@ pub(crate) fn intact(row: &Row, damage: &Damage) -> Option<Bytes> {
     json.map(Bytes::copy_from_slice)
 }
 
+/// Parses an event's JSON that has passed its checksum.
 pub(crate) fn parse(json: Bytes) -> Result<Arc<Event>, Error> {
     let event = Event::from_canonical(json).map_err(|error| Error::Damaged(format!("an event: {error}")))?;
     Ok(Arc::new(event))
