@@ -1,4 +1,7 @@
 //! HTTP: WebSocket upgrades, the NIP-11 document, the stream of changes, the landing page and the console.
+//!
+//! This file serves one connection. `routes.rs` finds the handler of each request, and `site.rs` has the state that
+//! the handlers share. `queries.rs` reads the store for the pages, and `html.rs` has their common parts.
 
 mod authorization;
 mod cached;
@@ -43,10 +46,10 @@ use hyper_util::{
 };
 
 pub use self::console::{sign_in_path, sign_in_path_of};
-use self::{progress::Progress, site::FORWARDED_PROTO};
+use self::{progress::ProgressTimer, site::FORWARDED_PROTO};
 pub(crate) use self::{
     routes::Hosts,
-    site::{Front, Panel, Peer, Site, Surface},
+    site::{Interceptor, Panel, Peer, Site, SiteFeatures},
 };
 use crate::{
     client::Client,
@@ -67,7 +70,7 @@ pub(crate) async fn serve(
     permit: ConnectionPermit,
 ) {
     let account = Arc::clone(permit.account());
-    let progress = Arc::new(Progress::new());
+    let progress = Arc::new(ProgressTimer::new());
     let is_encrypted = matches!(stream, Socket::Right(_));
     let peer = Peer {
         is_encrypted,

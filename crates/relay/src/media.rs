@@ -1,13 +1,13 @@
 //! Pictures and files (Blossom, RELAY-140 to 149).
 //!
-//! - `catalog.rs` has what the store knows of them, and `storage.rs` their bytes. `cache.rs` keeps the small ones in memory.
-//! - `routes.rs` finds the request; `upload.rs` and `download.rs` answer the two large ones. `token.rs` tells who asks, and
-//!   `types.rs` what a browser may show.
+//! - `catalog.rs` has the files' records in the store, and `storage.rs` their bytes. `cache.rs` keeps small files in memory.
+//! - `routes.rs` dispatches the requests, and `upload.rs` and `download.rs` answer the two main ones. `token.rs` authenticates
+//!   the client, and `types.rs` decides what a browser may show.
 //! - An upload passes `upload_request.rs` (headers), `reservation.rs` (quotas), `spooling.rs` (body) and, for `/media`, `cleaning.rs`.
 //! - `maintenance.rs` removes bytes that nothing refers to, and the files of bans that can no longer be undone.
 //!   `heartbeat.rs` tells it which uploads a crash has ended.
-//! - `part.rs`, `recovery.rs`, `check.rs` and `mirror.rs` take them through copies, restores, checks and backups.
-//! - `page.rs` is their page of the console.
+//! - `part.rs`, `recovery.rs`, `check.rs` and `mirror.rs` handle files in copies, restores, checks and backups.
+//! - `page.rs` is the console's page for files.
 
 mod cache;
 mod catalog;
@@ -40,7 +40,7 @@ use tokio::time::Instant;
 use self::{
     catalog::Usage,
     cleaning::CleaningQueue,
-    refusal::{Reason, Refusal, RefusalCounts},
+    refusal::{FileRefusal, RefusalCounts, RefusalReason},
 };
 pub use self::{
     check::FileCheck,
@@ -54,6 +54,7 @@ use crate::{
     text::duration,
 };
 
+/// The name of the line in the health report.
 const CHECK: &str = "files";
 
 const FOLDER_REMEDY: &str = "run `esker check`. The folder must belong to the relay's user; \
@@ -65,22 +66,22 @@ const FAILURE_SHOWN: Duration = Duration::from_mins(5);
 /// The files that need no token on a relay that limits its readers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ByLink {
-    /// All need one.
+    /// Every file needs a token.
     None,
-    /// Those that look encrypted.
+    /// Files that look encrypted need no token.
     Encrypted,
-    /// None needs one.
+    /// No file needs a token.
     All,
 }
 
 /// The limits and rights for files. Sizes are in bytes.
 #[derive(Debug, Clone)]
 pub struct MediaOptions {
-    /// The size of one file.
+    /// The largest size of one file.
     pub file_bytes: u64,
-    /// The size of one author's files.
+    /// The largest size of one author's files together.
     pub author_bytes: Option<u64>,
-    /// The size of all files.
+    /// The largest size of all files together.
     pub total_bytes: Option<u64>,
     /// The files that anybody with the link can read.
     pub by_link: ByLink,
@@ -90,9 +91,9 @@ pub struct MediaOptions {
 pub(crate) struct Media {
     options: MediaOptions,
     storage: Storage,
-    /// The usage at the last look.
+    /// The usage as it was last read, for the health report.
     usage: Mutex<Usage>,
-    failure: Mutex<Option<Failure>>,
+    failure: Mutex<Option<StorageFailure>>,
     /// The hashes of the files that could not be read.
     unreadable: Mutex<BTreeSet<String>>,
     /// The names of the uploads that run on this node.
@@ -103,21 +104,21 @@ pub(crate) struct Media {
     refusals: RefusalCounts,
 }
 
-/// The error's own text names a wrong key, secret or region.
+/// The advice for a bucket that fails. If a key, a secret or the region is wrong, the error's own text says so.
 const BUCKET_REMEDY: &str = "unless the error names another cause, check that the server at `media.s3_url` is up and reachable; then run `esker check`";
 
 /// The storage's latest failure.
 #[derive(Clone)]
-struct Failure {
+struct StorageFailure {
     at: Instant,
     is_of_reading: bool,
     is_of_writing: bool,
-    /// An empty file can be written in spite of it, as on a full disk, so only a real upload shows that it is over.
+    /// True if only a real upload can show that the failure is over. A probe writes an empty file, which works even on a full disk.
     needs_upload: bool,
     text: String,
 }
 
-impl Failure {
+impl StorageFailure {
     /// Returns `true` if writing an empty file would show that the failure is over.
     fn is_outage(&self) -> bool {
         !self.is_of_reading && !self.needs_upload
@@ -139,17 +140,19 @@ impl Media {
         })
     }
 
-    /// Notes a failure of the storage. Clients do not learn its cause.
-    fn failed(&self, action: &str, error: &std::io::Error) -> Refusal {
+    /// Notes a failure of the storage, and returns the refusal for the client, which does not name the cause.
+    fn failed(&self, action: &str, error: &std::io::Error) -> FileRefusal {
         let text = format!("cannot {action} a file in {}: {error}", self.storage);
-        let refusal = Refusal::of_storage(error);
-        let before = self.failure.lock().replace(Failure {
+        let refusal = FileRefusal::of_storage(error);
+        let before = self.failure.lock().replace(StorageFailure {
             at: Instant::now(),
             is_of_reading: action == "read",
             is_of_writing: action == "write",
-            needs_upload: refusal == Refusal::NO_SPACE,
+            needs_upload: refusal == FileRefusal::NO_SPACE,
             text: text.clone(),
         });
+
+        // Log at most once while failures follow each other within a second.
         if before.is_none_or(|before| before.at.elapsed() > Duration::from_secs(1)) {
             tracing::error!("{text}");
         }
@@ -157,16 +160,17 @@ impl Media {
     }
 
     /// Notes a file that cannot be read, so that its repair ends the alarm.
-    fn failed_to_read(&self, hash: &str, error: &std::io::Error) -> Refusal {
+    fn failed_to_read(&self, hash: &str, error: &std::io::Error) -> FileRefusal {
         self.unreadable.lock().insert(hash.to_owned());
         self.failed("read", error)
     }
 
-    /// Notes that an upload was written. Other files may still be lost.
+    /// Notes that an upload was written. That does not end a failure to read, because other files may still be lost.
     fn note_success(&self) {
         self.failure.lock().take_if(|failure| !failure.is_of_reading);
     }
 
+    /// The finding for a disk that is nearly full.
     fn lack_of_space(&self, usage: &str) -> Finding {
         match &self.storage {
             Storage::Folder(_) => Level::Problem
@@ -188,14 +192,16 @@ impl Media {
         }
     }
 
-    /// Its line of the health report. It may block.
+    /// Returns the files' line of the health report. It may block.
     pub(crate) fn check(&self) -> Finding {
-        let (usage, failure) = (self.usage.lock().clone(), self.failure.lock().clone());
+        let usage = self.usage.lock().clone();
+        let failure = self.failure.lock().clone();
         let found = format!("{} in {}", bytes(usage.bytes), counted(usage.files, "file"));
         let is_nearly_full = self
             .options
             .total_bytes
             .is_some_and(|most| usage.bytes > most - most / 10);
+
         let finding = match failure.filter(|failure| failure.at.elapsed() < FAILURE_SHOWN) {
             Some(failure) => Level::Problem
                 .of(
@@ -216,6 +222,7 @@ impl Media {
                 .remedy("raise `media.total_bytes`"),
             None => Level::Ok.of(CHECK, found),
         };
+
         finding.gauge(
             "esker_media_bytes",
             "The size of all uploaded files.",

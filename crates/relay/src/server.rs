@@ -32,7 +32,7 @@ use crate::{
     settings::Rules,
 };
 
-/// The time between two looks at the memory of the connections while it exceeds the budget.
+/// The time between two checks of the connections' memory while it exceeds the budget.
 const MEMORY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The pause after the settings could not be read at the start.
@@ -40,7 +40,7 @@ const START_PAUSE: Duration = Duration::from_secs(1);
 
 /// A listening server for one or more relays. It serves clients while it [runs](Self::run).
 pub struct Server {
-    /// The first one is for requests that name the host of no other, and its limits hold for all connections.
+    /// The relays. The first one serves requests for unknown hosts, and its limits apply to all connections.
     sites: Vec<Arc<Site>>,
     listener: TcpListener,
     address: SocketAddr,
@@ -161,15 +161,18 @@ impl Server {
         let limit = ConnectionLimit::new(&first.limits, Arc::clone(&self.memory), self.counters());
         tokio::select! {
             () = self.serve(&limit) => {}
-            () = save_memory(&self.memory) => {}
+            () = enforce_memory_budget(&self.memory) => {}
             () = shutdown => {}
         }
+
+        // Hand the leader's work over first, and then stop accepting connections.
         for site in &self.sites {
             site.services.leadership.resign().await;
         }
         drop(self.listener);
         #[cfg(feature = "serve-tls")]
         drop(self.tls);
+
         for site in &self.sites {
             site.relay.phase.send_replace(Phase::Draining);
         }
@@ -179,6 +182,7 @@ impl Server {
         {
             tracing::warn!("some connections did not close in time and were dropped");
         }
+
         for site in &self.sites {
             site.relay.end();
         }
@@ -186,13 +190,15 @@ impl Server {
 
     /// Loads the settings, then runs the services and accepts connections, without end.
     async fn serve(&self, limit: &Arc<ConnectionLimit>) {
-        // With several relays, the log tells which one it is about.
+        // With several relays, each log line names the one that it is about.
         let span = |site: &Site| match &self.sites[..] {
             [_] => Span::none(),
             _ => tracing::info_span!("relay", url = site.node.settings().rules.info.url),
         };
-        // Nobody gets past a ban, and no member is refused, because the relay has just started.
+
+        // No client is served before the settings are loaded, so that bans and memberships apply from the start.
         join_all(self.sites.iter().map(|site| load(site).instrument(span(site)))).await;
+
         let services = self
             .sites
             .iter()
@@ -201,7 +207,9 @@ impl Server {
             .sites
             .iter()
             .map(|site| store_watch::run(&site.relay, self.store_check_interval).instrument(span(site)));
-        let (first, hosts) = (&self.sites[0], Arc::new(Hosts::new(&self.sites)));
+
+        let first = &self.sites[0];
+        let hosts = Arc::new(Hosts::new(&self.sites));
         let accepting = accept(
             &self.listener,
             Protocol::Http,
@@ -219,12 +227,14 @@ impl Server {
                 tokio::spawn(serving);
             },
         );
+
         let encrypted = async {
             #[cfg(feature = "serve-tls")]
             if let Some(ports) = &self.tls {
                 ports.accept(limit, &first.relay, &hosts).await;
             }
         };
+
         tokio::join!(join_all(services), join_all(watches), accepting, encrypted);
     }
 }
@@ -240,7 +250,7 @@ pub fn with_store_check_interval(server: &mut Server, interval: Duration) {
     server.store_check_interval = interval;
 }
 
-/// Returns when a relay has its key and its settings.
+/// Returns when a relay has loaded its key and its settings. It retries until then.
 async fn load(site: &Site) {
     let load = async || {
         site.node.signer().await?;
@@ -254,12 +264,12 @@ async fn load(site: &Site) {
     }
 }
 
-/// Ends the connections that hold the most whenever all together hold too much memory, without end.
-async fn save_memory(memory: &Budget) {
+/// Closes the connections that hold the most memory whenever all together exceed the budget, without end.
+async fn enforce_memory_budget(memory: &Budget) {
     loop {
         memory.exceeded().await;
         memory.revoke_largest();
-        // They need a moment to end.
+        // The connections need a moment to end.
         sleep(MEMORY_PAUSE).await;
     }
 }

@@ -22,12 +22,12 @@ const TOLERANCE: u64 = 60;
 pub(super) const REPLAYED: &str = "this signed request was already used; sign a new one";
 
 /// A request whose signature is valid.
-pub(super) struct Signed {
+pub(super) struct SignedRequest {
     pub(super) key: PublicKey,
     event: Event,
 }
 
-impl Signed {
+impl SignedRequest {
     /// Checks the signature of a request. The error is a text for the client.
     pub(super) fn check(node: &Node, request: &Parts, body: &[u8]) -> Result<Self, String> {
         let header = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
@@ -40,12 +40,15 @@ impl Signed {
             .map_err(|_| "the event in the `Authorization` header is not valid base64")?;
         let event = Event::parse(&json)
             .map_err(|error| format!("the event in the `Authorization` header is invalid: {error}"))?;
+
+        // This returns the value of the first tag with a name.
         let value = |name| {
             let mut tags = event.tags();
             tags.find(|tag| tag.name() == name)
                 .and_then(|tag| tag.value())
                 .unwrap_or_default()
         };
+
         if event.kind() != HTTP_AUTH {
             return Err(format!(
                 "the authorization event must be of kind {HTTP_AUTH}, not {}",
@@ -58,6 +61,7 @@ impl Signed {
         if !value("method").eq_ignore_ascii_case(request.method.as_str()) {
             return Err(format!("the `method` tag must be {}", request.method));
         }
+
         let is_local = request
             .extensions
             .get::<Peer>()
@@ -67,10 +71,12 @@ impl Signed {
             .fixed
             .urls
             .check_page(value("u"), request.uri.path(), local_host)?;
+
         // Without the hash, the signature would hold for any body.
         if !body.is_empty() && value("payload") != hex::encode(&Sha256::digest(body)) {
             return Err("the `payload` tag does not match the SHA-256 of the request body".into());
         }
+
         event.verify().map_err(|error| error.to_string())?;
         Ok(Self {
             key: event.pubkey(),
@@ -78,8 +84,8 @@ impl Signed {
         })
     }
 
-    /// Uses the signature up, on all nodes. False if it was used before.
-    pub(super) async fn use_up(&self, node: &Node) -> Result<bool, Error> {
+    /// Marks the signature as used, on all nodes. Returns `false` if it was used before.
+    pub(super) async fn mark_used(&self, node: &Node) -> Result<bool, Error> {
         // Two honest requests in one second have the same id, but only the key's holder can make another signature.
         node.use_token(hex::encode(&Sha256::digest(self.event.json())))
             .await

@@ -21,7 +21,7 @@ use crate::{
     reason::Reason,
 };
 
-/// The header in which a browser that connects again names the last record that it got.
+/// The header in which a reconnecting browser sends the id of the last record that it got.
 const LAST_RECORD: &str = "last-event-id";
 
 /// Answers with the events that have arrived since a record, and then with each new one.
@@ -47,21 +47,23 @@ pub(super) async fn stream(site: &Site, peer: Peer, request: &Parts) -> Response
     response
 }
 
+/// Runs a `CHANGES` request in a task of its own, as if a WebSocket client had sent it. Returns the response once the
+/// request is admitted.
 async fn begin(
     relay: Arc<Relay>,
     peer: Peer,
     query: &str,
     last_record: Option<&str>,
 ) -> Result<Response, Reason> {
-    let question = question(query, last_record)?;
+    let changes_request = changes_request(query, last_record)?;
     let end = relay.node.store.log().end().await;
     let settings = Settings {
         epoch: end.map_err(|error| Reason::failure(&error))?.epoch(),
-        is_live: question["live"] == true,
+        is_live: changes_request["live"] == true,
         stall: relay.limits.stall_timeout(),
     };
 
-    let stream = EventStream::new(&question, settings, peer.permit.account());
+    let stream = EventStream::new(&changes_request, settings, peer.permit.account());
     tokio::spawn(async move {
         peer.progress.suspend();
         let account = peer.permit.account();
@@ -75,6 +77,7 @@ async fn begin(
         .await;
         peer.progress.note();
     });
+
     let begun = stream.begun.await;
     begun.map_err(|_| Reason::error("the relay is shutting down"))??;
 
@@ -82,21 +85,21 @@ async fn begin(
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // nginx would keep the events until it has a buffer full.
+    // Without this header, nginx would hold the events back until its buffer is full.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     Ok(response)
 }
 
-/// The object of the CHANGES that a request means. The id of the last record counts more than `since`, because a browser repeats
-/// its first address when it connects again.
-fn question(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
-    let mut question = Map::new();
+/// Builds the object of a `CHANGES` message from a query string. The id of the last record overrides `since`, because a
+/// browser repeats its first URL when it reconnects.
+fn changes_request(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
+    let mut changes_request = Map::new();
     let mut since = None;
     let mut is_live = true;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         match &*name {
             "filter" => {
-                question = serde_json::from_str(&value).map_err(|error| {
+                changes_request = serde_json::from_str(&value).map_err(|error| {
                     Reason::invalid(format!("`filter` is not a valid JSON filter: {error}"))
                 })?;
             }
@@ -114,7 +117,7 @@ fn question(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
         }
     }
 
-    question.insert("live".into(), is_live.into());
+    changes_request.insert("live".into(), is_live.into());
     if let Some(record) = last_record.map(str::to_owned).or(since) {
         let (offset, epoch) = match record.split_once('@') {
             Some((offset, epoch)) => (offset, Some(epoch)),
@@ -123,17 +126,17 @@ fn question(query: &str, last_record: Option<&str>) -> Result<Value, Reason> {
         let offset: u64 = offset
             .parse()
             .map_err(|_| Reason::invalid("`since` must be an offset, or the id of a record"))?;
-        question.insert("since".into(), offset.into());
-        question.extend(epoch.map(|epoch| ("epoch".into(), epoch.into())));
+        changes_request.insert("since".into(), offset.into());
+        changes_request.extend(epoch.map(|epoch| ("epoch".into(), epoch.into())));
     }
-    Ok(question.into())
+    Ok(changes_request.into())
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::question;
+    use super::changes_request;
 
     #[test]
     fn relay_15_a_request_names_a_filter_and_a_place() {
@@ -155,7 +158,7 @@ mod tests {
                 json!({"since":9,"epoch":"00ff","live":true}),
             ),
         ] {
-            assert_eq!(question(query, last_record), Ok(expected), "{query}");
+            assert_eq!(changes_request(query, last_record), Ok(expected), "{query}");
         }
         for (query, reason) in [
             ("since=-1", "since"),
@@ -164,7 +167,7 @@ mod tests {
             ("live=1", "live"),
             ("kinds=1", "kinds"),
         ] {
-            let error = question(query, None).unwrap_err().to_string();
+            let error = changes_request(query, None).unwrap_err().to_string();
             assert!(
                 error.starts_with("invalid: ") && error.contains(reason),
                 "{error}"

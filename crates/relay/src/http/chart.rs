@@ -1,11 +1,11 @@
-//! Figures, and the chart of the last day.
+//! The figures and the chart of the last day, which the landing page and the console show.
 
 use esker_dashboard::internal::{Bar, bar_chart};
 use maud::{Markup, html};
 
 use super::html::{counted, number};
 
-/// A bar for each hour up to the current one, with a scale. Its description is for those who cannot see it.
+/// Draws a bar chart of the events per hour. `hours` ends with the current hour. Screen readers get a summary.
 pub(super) fn chart(hours: &[u64]) -> Markup {
     let most = hours.iter().copied().max().unwrap_or_default();
     let bar = |(ago, events): (usize, &u64)| {
@@ -16,11 +16,13 @@ pub(super) fn chart(hours: &[u64]) -> Markup {
         };
         Bar::new(*events, 0, format!("{}{when}", counted(*events, "event")))
     };
+
     let summary = format!(
         "{} in the last 24 hours, and {} in the busiest hour",
         counted(hours.iter().sum(), "event"),
         number(most)
     );
+
     let bars: Vec<_> = hours.iter().rev().enumerate().rev().map(bar).collect();
     bar_chart(
         "New events per hour",

@@ -37,62 +37,67 @@ use crate::{
 /// The time after which a store that does not answer counts as failing.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The seconds for which a failed event counts, unless a later one is stored.
+/// The seconds for which a failed insert is reported, unless a later event is stored.
 const FAILURE_SHOWN: i64 = 300;
 
-/// The seconds from which a step of the clock is reported, and the time for which it is.
-const STEP: i64 = 60;
-const STEP_SHOWN: Duration = Duration::from_hours(1);
+/// The smallest jump of the clock that is reported, in seconds.
+const CLOCK_JUMP_MIN: i64 = 60;
+
+/// The time for which a jump of the clock is reported.
+const CLOCK_JUMP_SHOWN: Duration = Duration::from_hours(1);
 
 const READ_LOG: &str = "the relay's log names the cause";
 
+/// The state that the health checks keep between requests.
 #[derive(Default)]
 pub(crate) struct Health {
-    obstacle: Cached<Option<Obstacle>>,
-    obstacle_warning: Warning,
+    write_failure: Cached<Option<WriteFailure>>,
+    write_warning: Warning,
     report: Cached<Vec<Finding>>,
     quarantine: QuarantineCheck,
-    /// The clock at the last report, and its last step.
+    /// When the last report was made, and what the wall clock said then.
     clock: Mutex<Option<(Instant, i64)>>,
-    step: Mutex<Option<(Instant, i64)>>,
+    /// When the wall clock last jumped, and by how many seconds.
+    jump: Mutex<Option<(Instant, i64)>>,
 }
 
 /// The reason why no event can be stored.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) enum Obstacle {
+pub(super) enum WriteFailure {
     Full,
     #[default]
     Other,
 }
 
 impl Health {
-    pub(super) async fn obstacle(&self, store: &dyn EventStore) -> Option<Obstacle> {
+    /// Returns the reason why the store takes no events, if there is one. The result is cached for a second.
+    pub(super) async fn write_failure(&self, store: &dyn EventStore) -> Option<WriteFailure> {
         let ask = async {
             match timeout(TIMEOUT, store.check_writable()).await {
                 Ok(Ok(())) => None,
-                Ok(Err(Error::DiskFull)) => Some(Obstacle::Full),
-                Ok(Err(error)) => Some(self.log_obstacle(&error.to_string())),
-                Err(_) => Some(self.log_obstacle("the store has not answered in time")),
+                Ok(Err(Error::DiskFull)) => Some(WriteFailure::Full),
+                Ok(Err(error)) => Some(self.log_write_failure(&error.to_string())),
+                Err(_) => Some(self.log_write_failure("the store has not answered in time")),
             }
         };
-        self.obstacle.get(|_| ask).await
+        self.write_failure.get(|_| ask).await
     }
 
-    fn log_obstacle(&self, error: &str) -> Obstacle {
-        if self.obstacle_warning.is_due(std::time::Instant::now()) {
+    fn log_write_failure(&self, error: &str) -> WriteFailure {
+        if self.write_warning.is_due(std::time::Instant::now()) {
             tracing::warn!(error, "no event can be stored");
         }
-        Obstacle::Other
+        WriteFailure::Other
     }
 
     async fn writes(&self, node: &Node) -> Finding {
         let failed_at = node.counters.failed_at.load(Relaxed);
         let problem = |found| Level::Problem.of("writes", found);
-        match self.obstacle(&*node.store).await {
-            Some(Obstacle::Full) => problem("no event can be stored, because the store is full").remedy(
+        match self.write_failure(&*node.store).await {
+            Some(WriteFailure::Full) => problem("no event can be stored, because the store is full").remedy(
                 "enlarge the disk or `sqlite.max_bytes`, or free space with `esker purge` and `esker prune`",
             ),
-            Some(Obstacle::Other) => problem("no event can be stored").remedy(READ_LOG),
+            Some(WriteFailure::Other) => problem("no event can be stored").remedy(READ_LOG),
             None if failed_at != 0 && Clock::system().now() - failed_at < FAILURE_SHOWN => {
                 problem("the last event could not be stored").remedy(READ_LOG)
             }
@@ -100,39 +105,43 @@ impl Health {
         }
     }
 
-    /// The seconds by which the clock was set within the last hour, or 0.
-    fn step(&self, now: i64) -> i64 {
+    /// Returns the seconds by which the wall clock has jumped within the last hour, or 0.
+    fn jump(&self, now: i64) -> i64 {
         let before = self.clock.lock().replace((Instant::now(), now));
         let moved = before.map_or(0, |(at, then)| now - then - at.elapsed().as_secs().cast_signed());
-        let mut step = self.step.lock();
-        if moved.abs() >= STEP {
-            *step = Some((Instant::now(), moved));
+
+        let mut jump = self.jump.lock();
+        if moved.abs() >= CLOCK_JUMP_MIN {
+            *jump = Some((Instant::now(), moved));
         }
-        step.filter(|(at, _)| at.elapsed() < STEP_SHOWN)
+        jump.filter(|(at, _)| at.elapsed() < CLOCK_JUMP_SHOWN)
             .map_or(0, |(_, moved)| moved)
     }
 
+    /// Warns if the clock has jumped, or is behind the last time that the relay has stored.
     async fn clock(&self, node: &Node) -> Result<Finding, Error> {
         let stored: Timeline = node.blob(Timeline::BLOB).await?.unwrap_or_default();
         let now = node.clock.now();
-        let found = match (self.step(now), stored.now - now) {
-            (_, behind @ STEP..) => format!(
+        let found = match (self.jump(now), stored.now - now) {
+            (_, behind @ CLOCK_JUMP_MIN..) => format!(
                 "it is {} behind the last time at which the relay ran",
                 duration(behind)
             ),
             (0, _) => return Ok(Level::Ok.of("clock", "it has not jumped")),
-            (step, _) => format!(
+            (jump, _) => format!(
                 "it has jumped {} {}",
-                duration(step.abs()),
-                if step < 0 { "back" } else { "ahead" }
+                duration(jump.abs()),
+                if jump < 0 { "back" } else { "ahead" }
             ),
         };
+
         Ok(Level::Warning
             .of("clock", found)
             .remedy("if it is wrong now, run `sudo timedatectl set-ntp true` on each node"))
     }
 }
 
+/// Runs all checks side by side. The report is cached for a second.
 pub(super) async fn report(site: &Site) -> Vec<Finding> {
     let ask = async {
         let probes = site.surface.probes.clone();
@@ -140,8 +149,9 @@ pub(super) async fn report(site: &Site) -> Vec<Finding> {
         let (writes, outside, stored) = tokio::join!(
             site.health.writes(&site.node),
             timeout(TIMEOUT, running),
-            timeout(TIMEOUT, of_store(site))
+            timeout(TIMEOUT, store_findings(site))
         );
+
         let unread = || {
             vec![
                 Level::Problem
@@ -157,12 +167,12 @@ pub(super) async fn report(site: &Site) -> Vec<Finding> {
     site.health.report.get(|_| ask).await
 }
 
-async fn of_store(site: &Site) -> Result<Vec<Finding>, ServiceError> {
-    let (node, inspection) = (
-        &site.node,
-        inspect_without_streams(&site.node.coordination).await?,
-    );
+/// The checks that read the store.
+async fn store_findings(site: &Site) -> Result<Vec<Finding>, ServiceError> {
+    let node = &site.node;
+    let inspection = inspect_without_streams(&node.coordination).await?;
     let mut statuses = site.services.statuses(node, leader(&inspection)).await?;
+
     let mut findings = vec![
         match leader(&inspection) {
             Some(_) => Level::Ok.of("leader", "a node leads"),
@@ -177,6 +187,8 @@ async fn of_store(site: &Site) -> Result<Vec<Finding>, ServiceError> {
     for part in &node.extensions.parts {
         findings.extend(part.findings(node).await?);
     }
+
+    // A panel takes the statuses of its own services. The last finding covers the rest.
     let panels = site.surface.panels.iter();
     findings.extend(panels.filter_map(|panel| panel.health(&mut statuses, &inspection)));
     statuses.retain(|status| status.health == status::Health::Failing);

@@ -24,7 +24,7 @@ const STYLE: &str = include_str!("page.css");
 /// The one script of all pages.
 const SCRIPT: &str = include_str!("page.js");
 
-/// Somebody else's text, isolated so that its direction cannot reorder the text around it (RELAY-42).
+/// Shows text that somebody else wrote. It is isolated, so that its direction cannot reorder the text around it (RELAY-42).
 pub(crate) fn foreign(text: &str) -> Markup {
     html! { bdi { (text.replace(is_direction_mark, "")) } }
 }
@@ -43,6 +43,7 @@ pub(crate) fn page(title: &str, color: &str, body: &Markup) -> Response {
             body { (body) }
         }
     };
+
     let mut response = part(page);
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_POLICY));
@@ -52,7 +53,7 @@ pub(crate) fn page(title: &str, color: &str, body: &Markup) -> Response {
     response
 }
 
-/// A part of a page, which the script puts in the place of the old one.
+/// A fragment of a page, which the script fetches to replace an outdated one.
 pub(crate) fn part(body: Markup) -> Response {
     with_type(body.into_string().into(), "text/html; charset=utf-8")
 }
@@ -71,6 +72,7 @@ pub(crate) fn public(title: &str, info: &Info, body: &Markup) -> Response {
     page(title, &info.color, &body)
 }
 
+/// The header of a public page: the relay's banner, icon, name and description.
 fn hero(info: &Info) -> Markup {
     html! {
         header {
@@ -111,12 +113,15 @@ pub(crate) fn qr_code(text: &str) -> Markup {
     let Ok(code) = QrCode::encode_text(text, QrCodeEcc::Low) else {
         return html! {};
     };
-    let (size, mut path) = (code.size() + 2 * MARGIN, String::new());
+
+    let size = code.size() + 2 * MARGIN;
+    let mut path = String::new();
     for (x, y) in (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y))) {
         if code.get_module(x, y) {
             let _ = write!(path, "M{} {}h1v1h-1z", x + MARGIN, y + MARGIN);
         }
     }
+
     html! {
         svg.qr role="img" aria-label="QR code" viewBox={ "0 0 " (size) " " (size) } shape-rendering="crispEdges" {
             rect width=(size) height=(size) fill="#fff" {}
@@ -131,7 +136,7 @@ pub(crate) fn fields<'f>(fields: &'f [u8], name: &'f str) -> impl Iterator<Item 
     found.map(|(_, value)| value.into_owned())
 }
 
-/// The first of them. It is empty if there is none.
+/// The value of the first field with a name, or an empty string.
 pub(crate) fn field(form: &[u8], name: &str) -> String {
     fields(form, name).next().unwrap_or_default()
 }

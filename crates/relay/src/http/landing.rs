@@ -25,9 +25,10 @@ const NAME_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Markup {
     // The operator's profile is an event like any other, so a closed relay keeps it to itself.
     let operator = PublicKey::from_hex(&info.pubkey).filter(|_| settings.is_public());
-    let look = ConsoleQueries::new(&site.relay, Operator::Local);
-    let people = timeout(NAME_TIMEOUT, look.people(operator.into_iter().collect())).await;
+    let queries = ConsoleQueries::new(&site.relay, Operator::Local);
+    let people = timeout(NAME_TIMEOUT, queries.people(operator.into_iter().collect())).await;
     let people = people.ok().and_then(Result::ok).unwrap_or_default();
+
     html! {
         section.card { (address(info)) }
         (joining(settings))
@@ -40,7 +41,8 @@ pub(super) async fn body(site: &Site, settings: &Settings, info: &Info) -> Marku
 
 /// The figures, which update themselves.
 pub(super) fn figures(site: &Site) -> Markup {
-    let (hours, counters) = (site.activity.hours(site.node.clock.now()), &site.node.counters);
+    let hours = site.activity.hours(site.node.clock.now());
+    let counters = &site.node.counters;
     let figures = [
         (number(hours.iter().sum()), "events in 24 hours"),
         (number(counters.sessions_open.get()), "open connections"),
@@ -94,7 +96,9 @@ fn joining(settings: &Settings) -> Markup {
 
 /// The events that the relay takes, and from whom.
 fn rules(settings: &Settings) -> Markup {
-    let (limits, rules) = (&settings.fixed.limits, &settings.rules);
+    let limits = &settings.fixed.limits;
+    let rules = &settings.rules;
+
     let writers = match (
         settings.limits_writers(),
         rules.accept_replies,
@@ -105,18 +109,21 @@ fn rules(settings: &Settings) -> Markup {
         (false, _, true) => "authenticated users",
         (false, _, false) => "everybody",
     };
+
     let readers = match (settings.limits_readers(), settings.may_read(&[], &[])) {
         (true, _) => "allowed authors only",
         (false, Err(_)) => "authenticated users",
         (false, Ok(_)) if settings.is_public() => "everybody",
         (false, Ok(_)) => "only some filters are answered",
     };
+
     let kinds = match settings.kinds() {
         Kinds::Only(kinds) if kinds.is_empty() => "none".to_owned(),
         Kinds::Only(kinds) => format!("only {}", text::kinds(&kinds)),
         Kinds::AllExcept(kinds) if kinds.is_empty() => "all".to_owned(),
         Kinds::AllExcept(kinds) => format!("all except {}", text::kinds(&kinds)),
     };
+
     html! {
         h2 { "Rules" }
         dl {
@@ -162,7 +169,7 @@ fn links(info: &Info) -> Markup {
     }
 }
 
-/// The same as a card, if there are any.
+/// The [`links`] as a card, if there are any.
 pub(crate) fn policies(info: &Info) -> Markup {
     let links = links(info);
     html! { @if !links.0.is_empty() { section.card { h2 { "About" } dl { (links) } } } }

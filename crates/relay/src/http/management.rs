@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::{
-    authorization::{REPLAYED, Signed},
+    authorization::{REPLAYED, SignedRequest},
     queries::{ConsoleQueries, Reported},
     response,
     site::Site,
@@ -31,14 +31,15 @@ const RPC: &str = "application/nostr+json+rpc";
 /// The most bytes of a call.
 const CALL_MAX: usize = 64 << 10;
 
+/// The body of a call.
 #[derive(Deserialize)]
-struct Question {
+struct RpcRequest {
     method: String,
     #[serde(default)]
     params: Vec<Json>,
 }
 
-/// True for a call, signed or not.
+/// Returns `true` for a management call, whether or not it is signed.
 pub(super) fn is_call(request: &Request) -> bool {
     let media = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     request.method() == Method::POST && media.is_some_and(|media| media.starts_with(RPC.as_bytes()))
@@ -46,13 +47,15 @@ pub(super) fn is_call(request: &Request) -> bool {
 
 /// Answers a call at the relay's endpoint.
 pub(super) async fn call(site: &Site, request: Request) -> Response {
-    if let Some(response) = response::off_endpoint(&site.node, request.uri()) {
+    if let Some(response) = response::refuse_wrong_path(&site.node, request.uri()) {
         return response;
     }
+
     let (status, answer) = match answer(site, request).await {
         Ok(result) => (StatusCode::OK, json!({ "result": result })),
         Err((status, error)) => (status, json!({ "error": error })),
     };
+
     let mut response = Response::new(Body::from(answer.to_string()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -61,19 +64,23 @@ pub(super) async fn call(site: &Site, request: Request) -> Response {
     response
 }
 
+/// Authenticates a call, checks the caller's rights, and runs it. The error is a status and a text for the client.
 async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, String)> {
-    let (node, (parts, body)) = (&site.node, request.into_parts());
+    let node = &site.node;
+    let (parts, body) = request.into_parts();
     let refuse = |status| move |error: String| (status, error);
     // Any key gets this far, so the cause goes only to the log.
     let failed = |error: esker_coord_api::Error| {
         tracing::warn!(error = error.report(), "a management call failed");
         (StatusCode::SERVICE_UNAVAILABLE, STORE_FAILED.to_owned())
     };
+
     let body = to_bytes(body, CALL_MAX).await;
     let body = body.map_err(|_| format!("the request is too large: the limit is {CALL_MAX} bytes"));
     let body = body.map_err(refuse(StatusCode::PAYLOAD_TOO_LARGE))?;
-    let signed = Signed::check(node, &parts, &body).map_err(refuse(StatusCode::UNAUTHORIZED))?;
+    let signed = SignedRequest::check(node, &parts, &body).map_err(refuse(StatusCode::UNAUTHORIZED))?;
     let by = Operator::Key(signed.key);
+
     // Another node may have changed the operator's rights a moment ago.
     node.read_changes().await.map_err(failed)?;
     let settings = node.snapshot();
@@ -81,19 +88,22 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
     if !settings.may_invite(by) {
         may_look.clone().map_err(refuse(StatusCode::FORBIDDEN))?;
     }
-    let question: Question = serde_json::from_slice(&body)
+
+    let rpc: RpcRequest = serde_json::from_slice(&body)
         .map_err(|error| {
             format!("the request must have the form `{{\"method\":\"…\",\"params\":[…]}}`: {error}")
         })
         .map_err(refuse(StatusCode::BAD_REQUEST))?;
-    // A refused call is an answer too.
-    let Some(method @ (name, call)) = METHODS.iter().find(|(name, _)| *name == question.method) else {
+
+    // NIP-86 reports an error of the call itself in the body, with status 200.
+    let Some(method @ (name, call)) = METHODS.iter().find(|(name, _)| *name == rpc.method) else {
         let error = format!(
             "unknown method `{}`; call `supportedmethods` for a list",
-            question.method
+            rpc.method
         );
         return Err((StatusCode::OK, error));
     };
+
     if !settings.may_call(by, method) {
         may_look.map_err(refuse(StatusCode::FORBIDDEN))?;
         if call.is_for_invites() {
@@ -101,22 +111,27 @@ async fn answer(site: &Site, request: Request) -> Result<Json, (StatusCode, Stri
             return Err((StatusCode::OK, error));
         }
     }
-    // Also a call that changes nothing now could do so later.
-    if !call.reads() && !signed.use_up(node).await.map_err(failed)? {
+
+    // A replay could change something later, even if the call changes nothing now.
+    if !call.reads() && !signed.mark_used(node).await.map_err(failed)? {
         return Err((StatusCode::UNAUTHORIZED, REPLAYED.into()));
     }
-    make(site, by, *call, &question)
+
+    run_call(site, by, *call, &rpc)
         .await
         .map_err(refuse(StatusCode::OK))
 }
 
-async fn make(
+/// Runs a call. One that only reads returns early, and most others become one change of the settings.
+async fn run_call(
     site: &Site,
     by: Operator,
     call: Call,
-    Question { method, params }: &Question,
+    RpcRequest { method, params }: &RpcRequest,
 ) -> Result<Json, String> {
-    let (node, settings) = (&site.node, site.node.snapshot());
+    let node = &site.node;
+    let settings = node.snapshot();
+
     let parameter = |index: usize| match params.get(index) {
         Some(Json::String(text)) => Some(text.clone()),
         Some(Json::Number(number)) => Some(number.to_string()),
@@ -132,6 +147,7 @@ async fn make(
             .map(|(entry, value)| json!({ field: entry, "reason": value.text() }))
             .collect())
     };
+
     let change = match call {
         Call::Methods => return Ok(settings.methods_of(by).into()),
         Call::Allowed(subject, field) => return list(subject, field, true),
@@ -158,7 +174,7 @@ async fn make(
             };
             return Ok(reports.into_iter().filter_map(object).collect());
         }
-        // Only what was allowed is taken back by `unallow…`, and only what was denied by `un…`.
+        // `unallow…` removes only an allowance, and `unban…` or `unblock…` only a ban.
         Call::Unallow(subject) | Call::Undeny(subject) => {
             let entry = Change::new(subject, needed(0)?, None);
             return done(node.lift(by, entry, matches!(call, Call::Unallow(_))).await);
@@ -183,6 +199,7 @@ async fn make(
     done(node.change(by, change).await)
 }
 
+/// The result of a call that changes something: `true`, or the error's text.
 fn done<T>(result: Result<T, ChangeError>) -> Result<Json, String> {
     result.map(|_| true.into()).map_err(|error| error.to_string())
 }

@@ -33,7 +33,9 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
             "this relay serves its metrics only to its own network\n",
         );
     }
-    let (relay, findings) = (&site.relay, health::report(&site).await);
+
+    let relay = &site.relay;
+    let findings = health::report(&site).await;
     let mut text = String::new();
     let overflows = &relay.dispatcher.counters().overflows;
     write(
@@ -42,19 +44,21 @@ pub(super) async fn page(State(site): State<Arc<Site>>, Extension(peer): Extensi
         &relay.slow_queries.count,
         overflows,
     );
+
     let is_leader = u8::from(site.services.leadership.is_leading());
     MetricFamily::new(&mut text, "esker_leader", "1 if this node is the leader.").sample(&[], is_leader);
     levels(&mut text, &findings, peer.is_inside);
+
     for panel in &site.surface.panels {
         panel.metrics(&mut text, peer.is_inside);
     }
-    if let Some(front) = &site.surface.front {
-        front.metrics(&mut text);
+    if let Some(interceptor) = &site.surface.interceptor {
+        interceptor.metrics(&mut text);
     }
     plain(StatusCode::OK, text)
 }
 
-/// Metrics that strfry has too have its names, so that dashboards go on working.
+/// Writes the counters. Those that strfry has too use its names, so that existing dashboards keep working.
 fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) {
     let reasons = Refusal::ALL.map(|reason| (reason.name(), counters.refused(reason).get()));
     let received = MetricFamily::new(text, "nostr_client_messages_total", "Messages from clients.");
@@ -68,6 +72,7 @@ fn write(text: &mut String, counters: &Counters, slow_queries: &Counter, overflo
     singles(text, counters, slow_queries, overflows);
 }
 
+/// Writes the counters that have no label.
 #[rustfmt::skip]
 fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overflows: &Counter) {
     for (name, counter, help) in [
@@ -94,7 +99,7 @@ fn singles(text: &mut String, counters: &Counters, slow_queries: &Counter, overf
     }
 }
 
-/// The level of each check. Strangers do not get the figures behind them.
+/// Writes the level of each health check. Strangers do not get the gauges behind them.
 fn levels(text: &mut String, findings: &[Finding], is_inside: bool) {
     let help = "The result of a check: 0 is fine, 1 a warning, 2 a problem.";
     let mut health = MetricFamily::new(text, "esker_health", help);
@@ -107,6 +112,7 @@ fn levels(text: &mut String, findings: &[Finding], is_inside: bool) {
         };
         health.sample(&[("check", &check.replace(' ', "_"))], level);
     }
+
     let gauges = findings.iter().filter_map(|finding| finding.gauge);
     for (name, help, value) in gauges.filter(|_| is_inside) {
         MetricFamily::new(text, name, help).sample(&[], value);

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::{
     console, html, landing,
-    response::{allow_all_origins, off_endpoint, plain, preflight, with_cors, with_type},
+    response::{allow_all_origins, plain, preflight, refuse_wrong_path, with_cors, with_type},
     site::Site,
 };
 use crate::protocol::Phase;
@@ -26,7 +26,7 @@ pub(super) async fn document(site: &Site, request: Request, next: Next) -> Respo
     match *request.method() {
         Method::OPTIONS if !console::has_path(request.uri().path()) => preflight(),
         Method::GET | Method::HEAD if accepts_nostr_json(request.headers()) => {
-            if let Some(response) = off_endpoint(&site.node, request.uri()) {
+            if let Some(response) = refuse_wrong_path(&site.node, request.uri()) {
                 return response;
             }
             let epoch = site.epoch.get(|known| epoch(site, known.flatten())).await;
@@ -56,7 +56,7 @@ pub(crate) async fn landing(State(site): State<Arc<Site>>) -> Response {
     with_cors(html::public(&info.name, &info, &body))
 }
 
-/// `/figures`: those of the landing page, as they are now. A relay that restricts reading has none.
+/// `/figures`: the current figures of the landing page. A relay that restricts reading has none.
 pub(super) async fn figures(State(site): State<Arc<Site>>) -> Response {
     let is_public = site.node.settings().is_public();
     with_cors(html::part(
@@ -64,9 +64,9 @@ pub(super) async fn figures(State(site): State<Arc<Site>>) -> Response {
     ))
 }
 
-/// `/healthz`.
+/// `/healthz`: whether the relay can store events.
 pub(super) async fn health(State(site): State<Arc<Site>>) -> Response {
-    if site.health.obstacle(&*site.node.store).await.is_none() {
+    if site.health.write_failure(&*site.node.store).await.is_none() {
         with_cors(plain(StatusCode::OK, "ok\n"))
     } else {
         with_cors(plain(

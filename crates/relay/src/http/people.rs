@@ -16,7 +16,7 @@ impl Profile {
         Self(serde_json::from_str(&event.content()).unwrap_or_default())
     }
 
-    /// A text that is not empty.
+    /// Returns a text field, unless it is empty.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         self.0[name]
             .as_str()
@@ -45,7 +45,7 @@ impl People {
         self.0.get(&key).cloned().unwrap_or_else(|| short(key))
     }
 
-    /// Anybody can take any name, so the key stands beside it.
+    /// The avatar and the name. Anybody can take any name, so the key stands beside it.
     pub(crate) fn label(&self, key: PublicKey) -> Markup {
         html! {
             (avatar(key)) b { (foreign(&self.name(key))) }
@@ -53,7 +53,7 @@ impl People {
         }
     }
 
-    /// The same, as a link to the author's page in the console.
+    /// The [`label`](Self::label) as a link to the author's page in the console.
     pub(crate) fn link(&self, key: PublicKey) -> Markup {
         html! { a.person href={ "/admin/author/" (key) } { (self.label(key)) } }
     }
@@ -68,15 +68,18 @@ impl People {
 
 /// A symmetric pattern of five by five squares.
 pub(crate) fn avatar(key: PublicKey) -> Markup {
-    // Mined keys have a chosen beginning.
+    // The pattern comes from the end of the key, because a mined key has a chosen beginning.
     let [.., hue, first, second] = key.0;
-    let (hue, bits) = (u32::from(hue) * 360 / 256, u16::from_le_bytes([first, second]));
+    let hue = u32::from(hue) * 360 / 256;
+    let bits = u16::from_le_bytes([first, second]);
+
     let mut path = String::new();
     for (x, y) in (0..5_u8).flat_map(|x| (0..5_u8).map(move |y| (x, y))) {
         if bits >> (5 * x.abs_diff(2) + y) & 1 == 1 {
             let _ = write!(path, "M{x} {y}h1v1h-1z");
         }
     }
+
     html! {
         svg.avatar viewBox="-1 -1 7 7" aria-hidden="true" style={ "background:hsl(" (hue) " 65% 88%)" } {
             path fill={ "hsl(" (hue) " 60% 36%)" } d=(path) {}

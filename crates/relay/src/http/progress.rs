@@ -5,16 +5,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// The time of an exchange's last progress, or `None` while its time does not count. A change wakes no task, since each
-/// chunk of a transfer makes one.
-pub(crate) struct Progress(Mutex<Option<Instant>>);
+/// The time of an exchange's last progress, or `None` while the time limit is suspended. An update wakes no task, because
+/// each chunk of a transfer makes one.
+pub(crate) struct ProgressTimer(Mutex<Option<Instant>>);
 
-impl Progress {
+impl ProgressTimer {
     pub(super) fn new() -> Self {
         Self(Mutex::new(Some(Instant::now())))
     }
 
-    /// Gives the exchange its whole time again.
+    /// Notes progress, which restarts the time limit.
     pub(crate) fn note(&self) {
         *self.0.lock() = Some(Instant::now());
     }
@@ -43,7 +43,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_exchange_is_stalled_one_limit_after_its_last_progress() {
         for (is_suspended, progress_at, end) in [(false, 9, 19), (false, 11, 10), (true, 95, 105)] {
-            let (progress, began) = (Progress::new(), Instant::now());
+            let progress = ProgressTimer::new();
+            let began = Instant::now();
             if is_suspended {
                 progress.suspend();
             }

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{net::proxies::Proxies, url::Url};
 
-/// The route must be outside the layer that replaces the peer by the client behind it.
+/// The route must be outside the layer that replaces the proxy's address with its client's.
 pub(super) fn route() -> MethodRouter<Arc<Site>> {
     get(answer)
 }
@@ -36,8 +36,10 @@ async fn answer(
     let host = Url::of_request(&headers);
     let urls = &site.node.settings().fixed.urls;
     let knows_host = host.is_some_and(|host| urls.all().any(|own| own.host() == host.host()));
+
     let from = field(query.unwrap_or_default().as_bytes(), "from").parse().ok();
     let address = verdict(&site.proxies, peer.client.address(), &headers, from);
+
     let answer = json!({ "knows_host": knows_host, "address": address });
     let mut response = with_type(answer.to_string().into(), "application/json");
     let uncached = HeaderValue::from_static("no-store");

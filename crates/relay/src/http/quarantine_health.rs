@@ -1,4 +1,7 @@
 //! The line of the health report about events that await deletion (RELAY-170).
+//!
+//! Such events are in the quarantine, grouped in *cases*. A case comes from a ban, or from a *sudden removal*: events that
+//! became overdue all at once, which suggests a changed rule or a wrong clock.
 
 use std::time::Duration;
 
@@ -28,6 +31,7 @@ pub(super) struct QuarantineCheck(Mutex<Option<(Instant, Finding)>>);
 struct PendingCase {
     number: i64,
     events: u64,
+    /// The time at which its events were hidden.
     since: i64,
     /// `None` for a ban.
     cause: Option<Cause>,
@@ -40,6 +44,7 @@ impl QuarantineCheck {
         if let Some((_, finding)) = last.filter(|(until, _)| began < *until) {
             return Ok(finding);
         }
+
         let finding = match timeout(COUNT_TIMEOUT, cases(node)).await {
             Ok(cases) => describe(node, &cases?).await?,
             Err(_) => Level::Warning
@@ -65,6 +70,7 @@ fn pending(settings: &Settings, cases: &[Case]) -> Vec<PendingCase> {
     let moved = cases
         .iter()
         .filter(|case| !stored.deferred.contains_key(&case.number));
+
     let mut pending = Vec::new();
     for (number, events) in moved.map(|case| (case.number, case.events)).chain(unmoved) {
         if let Hold::Since(since) = settings.hold(number) {
@@ -86,6 +92,7 @@ async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
     let (removals, bans): (Vec<_>, Vec<_>) = pending(&node.settings(), cases)
         .into_iter()
         .partition(|case| case.cause.is_some());
+
     let mut sentences = Vec::new();
     let mut total = 0;
     for (group, reason) in [(&removals, "removed suddenly"), (&bans, "hidden by bans")] {
@@ -100,6 +107,7 @@ async fn describe(node: &Node, cases: &[Case]) -> Result<Finding, Error> {
             total += events;
         }
     }
+
     let finding = match removals.first() {
         Some(first) => Level::Warning.of(CHECK, sentences.join("; ")).remedy(format!(
             "to get the removed events back, correct {}. If you meant it, `esker purge {}` deletes {} now; `esker changes` lists all removals",

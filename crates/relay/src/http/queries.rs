@@ -1,4 +1,4 @@
-//! The questions that pages ask the store. Each reads a limited number of events, and only those that the operator
+//! The queries of the console's pages. Each reads a limited number of events, and only those that the operator
 //! could read as a client (RELAY-32).
 
 mod arrivals;
@@ -13,7 +13,7 @@ use esker_events_api::{
 use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, kind};
 
 pub(crate) use self::{
-    arrivals::{Recent, Tally},
+    arrivals::{RecentArrivals, Tally},
     reports::{REPORTS, Reported, targets_of},
 };
 use super::people::People;
@@ -52,8 +52,8 @@ impl<'r> ConsoleQueries<'r> {
         self.access.reader().sees(event) && self.visibility.sees(Canonical::new(event.stored()))
     }
 
-    /// Looks at each event that a filter finds. Only one page of them is in memory.
-    pub(crate) async fn each(&self, mut filter: Filter, mut look: impl FnMut(Event)) -> Result<(), Error> {
+    /// Calls `visit` for each event that a filter finds. Only one page of events is in memory at a time.
+    pub(crate) async fn each(&self, mut filter: Filter, mut visit: impl FnMut(Event)) -> Result<(), Error> {
         let share = Share::default();
         self.access.restrict(&mut filter);
         let mut pager = Pager::new((!filter.matches_nothing()).then(|| Query::new([filter])));
@@ -62,21 +62,23 @@ impl<'r> ConsoleQueries<'r> {
             let page = pager.page(&self.store).await?;
             permit.complete();
             let events = page.into_iter().flat_map(|page| page.events);
-            events.flat_map(Event::from_canonical).for_each(&mut look);
+            events.flat_map(Event::from_canonical).for_each(&mut visit);
         }
         Ok(())
     }
 
-    /// The few events that a filter finds.
-    async fn ask(&self, filter: Filter) -> Result<Vec<Event>, Error> {
+    /// Collects the events that a filter finds. The filter must limit their number.
+    async fn collect_events(&self, filter: Filter) -> Result<Vec<Event>, Error> {
         let mut events = Vec::new();
         self.each(filter, |event| events.push(event)).await?;
         Ok(events)
     }
 
-    /// The names of these people. Those of banned ones come from the quarantine.
+    /// Looks up the names of these people. The profiles of banned people come from the quarantine.
     pub(crate) async fn people(&self, keys: Vec<PublicKey>) -> Result<People, Error> {
-        let (node, mut people) = (&self.relay.node, People::default());
+        let node = &self.relay.node;
+        let mut people = People::default();
+
         let banned = keys
             .iter()
             .filter(|key| node.settings().stored.allows(Target::Author(**key)) == Some(false));
@@ -102,6 +104,7 @@ impl<'r> ConsoleQueries<'r> {
                 people.add(&profile);
             }
         }
+
         self.each(
             Filter::default().authors(keys).kinds([kind::METADATA]),
             |profile| people.add(&profile),
@@ -112,12 +115,12 @@ impl<'r> ConsoleQueries<'r> {
 
     /// The first events that a filter finds.
     pub(crate) async fn first(&self, filter: Filter) -> Result<Vec<Event>, Error> {
-        self.ask(filter.limit(EVENTS)).await
+        self.collect_events(filter.limit(EVENTS)).await
     }
 
     /// The events with these ids.
     pub(crate) async fn events(&self, ids: Vec<EventId>) -> Result<Vec<Event>, Error> {
-        self.ask(Filter::default().ids(ids)).await
+        self.collect_events(Filter::default().ids(ids)).await
     }
 
     /// The events at these offsets that pass a test, each with its offset, the newest first.
@@ -128,13 +131,17 @@ impl<'r> ConsoleQueries<'r> {
     ) -> Result<Vec<(i64, Event)>, Error> {
         offsets.sort_unstable();
         offsets.dedup();
-        let (log, mut found) = (self.relay.node.store.log(), Vec::new());
+
+        let log = self.relay.node.store.log();
+        let mut found = Vec::new();
         while !offsets.is_empty() {
+            // A read stops at the size of a page. The offsets after its last change are read next.
             let changes = log
                 .accepted_at(offsets.clone(), PageLimits::default().bytes)
                 .await?;
             let last = changes.last().and_then(Change::offset);
             offsets.retain(|offset| last.is_some_and(|last| *offset > last));
+
             self.visibility.catch_up(last.unwrap_or_default()).await?;
             found.extend(changes.into_iter().filter_map(|change| match change {
                 Change::Accepted(new) if self.sees(&new.event) && test(&new.event) => {
@@ -143,11 +150,12 @@ impl<'r> ConsoleQueries<'r> {
                 _ => None,
             }));
         }
+
         found.reverse();
         Ok(found)
     }
 
-    /// The first events in a case of the quarantine.
+    /// The first events in a case of the quarantine, which has the hidden events of one ban.
     pub(crate) async fn examples(&self, case: i64, events: usize) -> Result<Vec<Event>, Error> {
         let Some(quarantine) = self.relay.node.store.quarantine() else {
             return Ok(Vec::new());

@@ -27,8 +27,8 @@ use super::{
 };
 use crate::node::Node;
 
-/// The answer to a client that looks for the relay at another path than its own, if it does.
-pub(super) fn off_endpoint(node: &Node, asked: &Uri) -> Option<Response> {
+/// Returns a 404 response if a client looks for the relay at a path other than the relay's own.
+pub(super) fn refuse_wrong_path(node: &Node, asked: &Uri) -> Option<Response> {
     let urls = &node.settings().fixed.urls;
     let path = Some(urls.endpoint())
         .filter(|path| !path.is_empty())
@@ -37,7 +37,7 @@ pub(super) fn off_endpoint(node: &Node, asked: &Uri) -> Option<Response> {
     (!urls.is_endpoint(asked.path())).then(|| plain(StatusCode::NOT_FOUND, text()))
 }
 
-/// Any other path or method.
+/// Answers any path or method that has no route.
 pub(super) async fn not_served(method: Method, uri: Uri) -> Response {
     if matches!(method, Method::GET | Method::HEAD) {
         return refusal(
@@ -57,27 +57,27 @@ pub(super) async fn not_served(method: Method, uri: Uri) -> Response {
     response
 }
 
-/// Marks a response after which the client may well ask again, so that a new handshake of TLS would be a waste.
+/// Marks a response after which a TLS connection stays open, because the client is likely to send another request.
 #[derive(Clone)]
 pub(crate) struct KeepAlive;
 
 /// The last second that HTTP can name, in the year 9999.
 const LAST_DATE: i64 = 253_402_300_799;
 
-/// hyper's own date stands still after the clock is set back, until the clock has caught up.
-fn date(response: &mut Response, now: i64) {
+/// Sets the `Date` header. hyper's own date stands still after the clock is set back, until the clock has caught up.
+fn set_date(response: &mut Response, now: i64) {
     let now = UNIX_EPOCH + Duration::from_secs(now.clamp(0, LAST_DATE).unsigned_abs());
     let now = HeaderValue::try_from(httpdate::fmt_http_date(now)).expect("it is printable");
     response.headers_mut().entry(DATE).or_insert(now);
 }
 
 /// Dates a response, and ends the connection after it, unless it becomes a WebSocket or is [kept alive](KeepAlive).
-pub(super) async fn last(
+pub(super) async fn finish(
     State(site): State<Arc<Site>>,
     Extension(peer): Extension<Peer>,
     mut response: Response,
 ) -> Response {
-    date(&mut response, site.node.clock.now());
+    set_date(&mut response, site.node.clock.now());
     if peer.is_encrypted && response.extensions().get::<KeepAlive>().is_some() {
         peer.progress.note();
     } else if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -78,7 +78,7 @@ fn routes(site: &Arc<Site>) -> Router {
         )
         .layer(from_fn_with_state(Arc::clone(site), intercept))
         .route("/proxyz", super::proxy_check::route())
-        .layer(map_response_with_state(Arc::clone(site), response::last))
+        .layer(map_response_with_state(Arc::clone(site), response::finish))
         .with_state(Arc::clone(site))
 }
 
@@ -100,8 +100,8 @@ async fn intercept(
     }
 
     request.extensions_mut().insert(peer);
-    if let Some(front) = &site.surface.front {
-        request = match Arc::clone(front).answer(&site, request) {
+    if let Some(interceptor) = &site.surface.interceptor {
+        request = match Arc::clone(interceptor).answer(&site, request) {
             Ok(answer) => return answer.await,
             Err(request) => *request,
         };

@@ -9,7 +9,7 @@ use hyper::HeaderMap;
 use maud::Markup;
 use tokio::sync::Mutex;
 
-use super::{cached::Cached, health::Health, progress::Progress};
+use super::{cached::Cached, health::Health, progress::ProgressTimer};
 use crate::{
     client::Client,
     finding::{Finding, Probe},
@@ -24,7 +24,7 @@ use crate::{
 /// The header in which a proxy says that a request came over TLS. The port for TLS sets it too.
 pub(super) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 
-/// A feature's share of the console's page about work, and of the metrics.
+/// What a feature adds to the console's page "Work", to the health report and to the metrics.
 pub(crate) trait Panel: Send + Sync {
     /// Returns its card, and takes the statuses that it shows there out of the list.
     fn card(&self, statuses: &mut Vec<Status>, inspection: &Inspection, controls: &Controls) -> Markup;
@@ -37,8 +37,8 @@ pub(crate) trait Panel: Send + Sync {
 }
 
 /// A feature that answers some requests before the relay's routes see them.
-pub(crate) trait Front: Send + Sync {
-    /// Gives a request back that is not its own.
+pub(crate) trait Interceptor: Send + Sync {
+    /// Answers a request, or returns it unchanged if it is not for this feature.
     fn answer(
         self: Arc<Self>,
         site: &Arc<Site>,
@@ -49,11 +49,12 @@ pub(crate) trait Front: Send + Sync {
     fn metrics(&self, text: &mut String);
 }
 
-/// The features' additions to the pages.
-pub(crate) struct Surface {
+/// What the features add to a relay's routes and pages.
+pub(crate) struct SiteFeatures {
     pub(crate) routes: Router<Arc<Site>>,
-    pub(crate) front: Option<Arc<dyn Front>>,
+    pub(crate) interceptor: Option<Arc<dyn Interceptor>>,
     pub(crate) panels: Vec<Box<dyn Panel>>,
+    /// Health checks that may block, and so run on another thread.
     pub(crate) probes: Vec<Probe>,
     /// The routes of the embedding program.
     pub(crate) mounted: Router<Arc<Node>>,
@@ -66,7 +67,7 @@ pub(crate) struct Site {
     pub(crate) services: Services,
     pub(crate) proxies: Proxies,
     pub(super) activity: Arc<Activity>,
-    pub(super) surface: Surface,
+    pub(super) surface: SiteFeatures,
     pub(super) deflate: Arc<DeflatePool>,
     pub(super) health: Health,
     /// The epoch of the store's change log, as it was last read.
@@ -81,7 +82,7 @@ impl Site {
         services: Services,
         activity: Arc<Activity>,
         proxies: Proxies,
-        surface: Surface,
+        surface: SiteFeatures,
         deflate: DeflatePool,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -115,9 +116,9 @@ impl Site {
 pub(crate) struct Peer {
     pub(crate) client: Arc<Client>,
     pub(crate) permit: Arc<ConnectionPermit>,
-    /// True if it is on the relay's machine or its private network, and not behind a proxy.
+    /// True if the client is on the relay's machine or its private network, and not behind a proxy.
     pub(super) is_inside: bool,
-    /// True if it connected to the TLS port, which is never behind a proxy.
+    /// True if the client connected to the TLS port, which is never behind a proxy.
     pub(super) is_encrypted: bool,
-    pub(crate) progress: Arc<Progress>,
+    pub(crate) progress: Arc<ProgressTimer>,
 }

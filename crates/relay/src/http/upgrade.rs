@@ -14,7 +14,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 
 use super::{
-    response::{off_endpoint, plain},
+    response::{plain, refuse_wrong_path},
     site::{Peer, Site},
 };
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
 pub(super) fn websocket(site: &Arc<Site>, peer: &Peer, request: &mut Request) -> Option<Response> {
     let handshake = Handshake::read(request.method(), request.version(), request.headers())?;
     Some(match handshake {
-        _ if let Some(response) = off_endpoint(&site.node, request.uri()) => response,
+        _ if let Some(response) = refuse_wrong_path(&site.node, request.uri()) => response,
         Ok(handshake) => {
             let upgrade = hyper::upgrade::on(request);
             let agreed = handshake.deflate.as_ref();

@@ -1,6 +1,6 @@
 //! A cache of small files (RELAY-140). Fetching one from the storage is about a third of the cost of its download.
 //!
-//! It has only bytes. Whether a file exists, and who may read it, is decided anew for each request.
+//! It holds only bytes. Whether a file exists, and who may read it, is decided anew for each request.
 
 use std::{io, ops::Range, sync::LazyLock, time::Duration};
 
@@ -14,8 +14,10 @@ use super::{
     storage::{CHUNK, Chunks, Storage},
 };
 
-/// The cache's size in bytes, and the files that it is expected to hold.
+/// The cache's size in bytes.
 const CAPACITY: u64 = 4 << 20;
+
+/// The number of files that the cache is expected to hold.
 const FILES: usize = 128;
 
 /// The bytes that an entry takes besides its content.
@@ -25,8 +27,8 @@ const OVERHEAD: u64 = 256;
 const LIFETIME: Duration = Duration::from_secs(10);
 
 /// Names are random and never reused, so all relays of a process share one cache.
-static CACHE: LazyLock<Cache<String, Entry, Size>> =
-    LazyLock::new(|| Cache::with_weighter(FILES, CAPACITY, Size));
+static CACHE: LazyLock<Cache<String, Entry, ByteWeighter>> =
+    LazyLock::new(|| Cache::with_weighter(FILES, CAPACITY, ByteWeighter));
 
 #[derive(Clone)]
 struct Entry {
@@ -35,19 +37,20 @@ struct Entry {
 }
 
 #[derive(Clone)]
-struct Size;
+struct ByteWeighter;
 
-impl Weighter<String, Entry> for Size {
+impl Weighter<String, Entry> for ByteWeighter {
     fn weight(&self, _: &String, entry: &Entry) -> u64 {
         entry.content.len() as u64 + OVERHEAD
     }
 }
 
-/// Reads a part of a file. It uses the cache if that is the whole file, and at most one chunk.
+/// Reads a range of a file. It uses the cache only for a whole file of at most one chunk.
 pub(super) async fn read(storage: &Storage, file: &File, range: Range<u64>) -> io::Result<Chunks> {
     if file.size > CHUNK as u64 || range != (0..file.size) {
         return storage.read(&file.name, range).await;
     }
+
     let entry = match CACHE.get(&file.name) {
         Some(entry) if entry.read_at.elapsed() < LIFETIME => entry,
         _ => {

@@ -1,16 +1,20 @@
-//! The metadata of uploaded files (RELAY-143). Each change takes one write turn. The records are JSON blobs:
+//! The metadata of uploaded files (RELAY-143). Each change takes one write turn, a transaction that excludes other writers.
+//! The records are JSON blobs:
 //!
 //! | name | content |
 //! |---|---|
 //! | `media.file.HASH` | a [`File`] |
-//! | `media.owner.KEY` | the [`Owned`] files of an author, oldest first |
+//! | `media.owner.KEY` | the [`OwnedFile`] files of an author, oldest first |
 //! | `media.deleted.DIGEST` | a [`tombstone`]: the time of an upload that was deleted |
 //! | `media.lost.DIGEST` | a [`loss`]: `true` for an upload that `check --set-aside` gave up |
 //! | `media.usage` | the [`Usage`] |
 //! | `media.loose` | the [`Unreferenced`] bytes |
 //!
-//! Bytes get their entry as unreferenced before they are written, and keep it until a file has them or they are gone. So no crash leaves any
-//! behind, and nobody has to list the storage.
+//! # Invariants
+//!
+//! - Bytes are recorded as unreferenced before they are written. They stay so until a file refers to them, or they are
+//!   removed. So a crash leaves no bytes behind, and nobody has to list the storage.
+//! - The owners' lists and the usage are derived from the files' records, and change in the same commit.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +34,13 @@ const LOSSES: &str = "media.lost.";
 pub(super) const USAGE: &str = "media.usage";
 pub(super) const UNREFERENCED: &str = "media.loose";
 
-/// The uploads that the console lists.
+/// The number of latest uploads that the console lists.
 const LATEST: usize = 30;
 
-/// The files that one turn removes.
+/// The most files that one turn removes.
 const SLICE: usize = 100;
 
+/// The record of a stored file. The file's SHA-256 is part of the record's name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct File {
     /// The name of its bytes. It is random, so removing one copy never touches a later upload of the same file.
@@ -54,10 +59,11 @@ pub(super) struct File {
     pub(super) owners: BTreeMap<String, i64>,
 }
 
-/// The hash of a file, its size, and the time of the upload.
+/// An entry of an owner's list: the file's hash, its size, and the time of the upload.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Owned(pub(super) String, pub(super) u64, pub(super) i64);
+pub(super) struct OwnedFile(pub(super) String, pub(super) u64, pub(super) i64);
 
+/// The number and the total size of all files.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Usage {
     pub(super) files: u64,
@@ -68,9 +74,10 @@ pub(super) struct Usage {
     pub(super) version: u64,
 }
 
-/// Bytes that no file has, by their names. They are those of a running upload, or else are to be removed.
+/// The names of bytes that no file refers to. Those with a reservation belong to a running upload, and the others await removal.
 pub(super) type Unreferenced = BTreeMap<String, Option<Reservation>>;
 
+/// The space that a running upload takes from the quotas.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Reservation {
     pub(super) owner: String,
@@ -81,7 +88,8 @@ pub(super) struct Reservation {
     pub(super) heartbeat: Option<u32>,
 }
 
-/// The name of the record that an owner's file was deleted. It shows neither, because it outlives a request to vanish.
+/// The name of the record that an owner's file was deleted. It reveals neither the hash nor the owner, because it outlives a
+/// request to vanish.
 pub(super) fn tombstone(hash: &str, owner: &str) -> String {
     format!("{TOMBSTONES}{}", digest(hash, owner))
 }
@@ -95,7 +103,7 @@ fn digest(hash: &str, owner: &str) -> String {
     hex::encode(&Sha256::new().chain_update(hash).chain_update(owner).finalize()[..16])
 }
 
-/// Reads a record. One that is damaged is an error, since its absence would mean something else.
+/// Reads a record. A damaged record is an error, because `None` would mean that it does not exist.
 async fn read<T: DeserializeOwned>(store: &dyn EventStore, name: String) -> Result<Option<T>, Error> {
     let blob = store.log().state_of(name.clone()).await?;
     blob.map(|blob| parse(&name, &blob)).transpose()
@@ -115,12 +123,12 @@ pub(super) async fn is_current(node: &Node, hash: &str, read: &File) -> Result<b
     Ok(file(node, hash).await?.is_some_and(|now| now.name == read.name))
 }
 
-/// The number of files that only this author has, or of those whose hash is this id.
+/// Counts the files that a ban would hide: those that only this author owns, or the one whose hash is this id.
 pub(super) async fn count(node: &Node, target: Target) -> Result<u64, Error> {
     Ok(match target {
         Target::Author(key) => {
             let mut count = 0;
-            for Owned(hash, ..) in owned(node, &key.to_string()).await? {
+            for OwnedFile(hash, ..) in owned(node, &key.to_string()).await? {
                 count += u64::from(
                     file(node, &hash)
                         .await?
@@ -143,13 +151,13 @@ pub(super) async fn unreferenced(node: &Node) -> Result<Unreferenced, Error> {
         .unwrap_or_default())
 }
 
-pub(super) async fn owned(node: &Node, owner: &str) -> Result<Vec<Owned>, Error> {
+pub(super) async fn owned(node: &Node, owner: &str) -> Result<Vec<OwnedFile>, Error> {
     Ok(read(&*node.store, format!("{OWNERS}{owner}"))
         .await?
         .unwrap_or_default())
 }
 
-/// Reads the records whose names begin alike, page by page.
+/// Reads the records whose names have a prefix, page by page.
 pub(super) struct Records<'s> {
     store: &'s dyn EventStore,
     prefix: &'static str,
@@ -165,7 +173,7 @@ impl<'s> Records<'s> {
         }
     }
 
-    /// The whole names and the contents of the next ones.
+    /// Returns the full names and the contents of the next page of records.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<(String, Vec<u8>)>>, Error> {
         let page = self
             .store
@@ -180,19 +188,19 @@ impl<'s> Records<'s> {
     }
 }
 
-/// A change of the records. Dropping it changes nothing.
-pub(super) struct Edit<'n> {
+/// A transaction over the records. Dropping it rolls it back.
+pub(super) struct CatalogEdit<'n> {
     turn: Turn<'n>,
     pub(super) usage: Usage,
     pub(super) unreferenced: Unreferenced,
-    /// The lists that it has read.
-    owners: BTreeMap<String, Vec<Owned>>,
+    /// The owners' lists that it has read. The commit writes them back.
+    owners: BTreeMap<String, Vec<OwnedFile>>,
     changes_files: bool,
     /// False if the files that it removes were lost by accident, so that a recovery may bring them back.
     pub(super) leaves_tombstones: bool,
 }
 
-impl<'n> Edit<'n> {
+impl<'n> CatalogEdit<'n> {
     pub(super) async fn begin(node: &'n Node) -> Result<Self, TurnError> {
         Ok(Self {
             turn: node.begin_short().await?,
@@ -217,7 +225,7 @@ impl<'n> Edit<'n> {
         self.get(&format!("{FILES}{hash}")).await
     }
 
-    pub(super) async fn owned(&mut self, owner: &str) -> Result<&mut Vec<Owned>, TurnError> {
+    pub(super) async fn owned(&mut self, owner: &str) -> Result<&mut Vec<OwnedFile>, TurnError> {
         let mut stored = None;
         if !self.owners.contains_key(owner) {
             stored = self.get(&format!("{OWNERS}{owner}")).await?;
@@ -228,14 +236,17 @@ impl<'n> Edit<'n> {
             .or_insert_with(|| stored.unwrap_or_default()))
     }
 
-    /// Stores a file as it is given, and brings the other records in line. One without owners is removed.
+    /// Stores a file's record, and updates the records that are derived from it. A file without owners is removed.
     pub(super) async fn set(&mut self, hash: &str, file: &File) -> Result<(), TurnError> {
+        // Take the old version out of the sums. Its bytes stay unreferenced unless the new version has them too.
         let before = self.file(hash).await?;
         if let Some(before) = &before {
             self.unreferenced.insert(before.name.clone(), None);
             self.usage.files = self.usage.files.saturating_sub(1);
             self.usage.bytes = self.usage.bytes.saturating_sub(before.size);
         }
+
+        // Update the lists of the owners who leave, and of those who join.
         let earlier = before.map(|before| before.owners).unwrap_or_default();
         for (owner, at) in &earlier {
             if !file.owners.contains_key(owner) {
@@ -254,8 +265,10 @@ impl<'n> Edit<'n> {
         {
             self.owned(owner)
                 .await?
-                .push(Owned(hash.to_owned(), file.size, *at));
+                .push(OwnedFile(hash.to_owned(), file.size, *at));
         }
+
+        // Add the new version.
         let kept = Some(file).filter(|file| !file.owners.is_empty());
         if kept.is_some() {
             self.unreferenced.remove(&file.name);
@@ -270,11 +283,12 @@ impl<'n> Edit<'n> {
                 .latest
                 .drain(..self.usage.latest.len().saturating_sub(LATEST));
         }
+
         self.changes_files = true;
         save(&mut self.turn, &format!("{FILES}{hash}"), kept).await
     }
 
-    /// Takes a file from the owners that pass a test, and returns it if there were any.
+    /// Takes a file from the owners that pass a test. Returns the changed file, or `None` if no owner passed.
     pub(super) async fn disown(
         &mut self,
         hash: &str,
@@ -287,6 +301,7 @@ impl<'n> Edit<'n> {
         else {
             return Ok(None);
         };
+
         file.owners.retain(|owner, _| !test(owner));
         self.set(hash, &file).await?;
         Ok(Some(file))
@@ -305,6 +320,7 @@ impl<'n> Edit<'n> {
                 .await?;
             }
         }
+
         save(
             &mut self.turn,
             UNREFERENCED,
@@ -315,6 +331,7 @@ impl<'n> Edit<'n> {
     }
 }
 
+/// Writes a record, or deletes it if it is `None`.
 pub(super) async fn save<T: Serialize>(
     turn: &mut Turn<'_>,
     name: &str,
@@ -328,17 +345,18 @@ pub(super) async fn save<T: Serialize>(
 pub(super) async fn disown_all(node: &Node, owner: &str, until: i64) -> Result<(), TurnError> {
     let is_own = |upload: &Reservation| upload.owner == owner && upload.began <= until;
     if unreferenced(node).await?.values().flatten().any(is_own) {
-        let mut edit = Edit::begin(node).await?;
+        let mut edit = CatalogEdit::begin(node).await?;
         for upload in edit.unreferenced.values_mut() {
             upload.take_if(|upload| is_own(upload));
         }
         edit.commit().await?;
     }
+
     let mut files = owned(node, owner).await?;
-    files.retain(|Owned(_, _, at)| *at <= until);
+    files.retain(|OwnedFile(_, _, at)| *at <= until);
     for slice in files.chunks(SLICE) {
-        let mut edit = Edit::begin(node).await?;
-        for Owned(hash, ..) in slice {
+        let mut edit = CatalogEdit::begin(node).await?;
+        for OwnedFile(hash, ..) in slice {
             edit.disown(hash, |key| key == owner).await?;
         }
         edit.commit().await?;

@@ -12,7 +12,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     Storage,
-    catalog::{self, Edit, FILES, File, OWNERS, Owned, Records, UNREFERENCED, USAGE, Unreferenced, Usage},
+    catalog::{
+        self, CatalogEdit, FILES, File, OWNERS, OwnedFile, Records, UNREFERENCED, USAGE, Unreferenced, Usage,
+    },
     storage::is_name,
 };
 use crate::{
@@ -21,7 +23,7 @@ use crate::{
     services::ServiceError,
 };
 
-/// The folder for bytes that no file has.
+/// The subfolder into which `--set-aside` moves the bytes that no file refers to.
 const UNLISTED: &str = "unlisted";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -45,16 +47,19 @@ pub struct FileCheck {
 
 /// The state derived from the file records.
 #[derive(Default)]
-struct Expected {
+struct DerivedRecords {
+    /// The sums.
     usage: Usage,
-    owners: BTreeMap<String, Vec<Owned>>,
+    /// The owners' lists, by the names of their records.
+    owners: BTreeMap<String, Vec<OwnedFile>>,
+    /// The names of the files' bytes.
     names: HashSet<String>,
     /// The records that cannot be read.
     damaged: Vec<String>,
 }
 
 /// A file whose bytes are missing or damaged.
-struct Lost {
+struct LostFile {
     hash: String,
     name: String,
     fault: FileFault,
@@ -66,26 +71,33 @@ type Result<T> = std::result::Result<T, ServiceError>;
 pub(crate) async fn check(
     node: &Node,
     storage: Option<&Storage>,
-    how: FileCheck,
+    options: FileCheck,
 ) -> Result<(u64, Vec<Problem>)> {
     let blob = async |name: &str| node.store.log().state_of(name.to_owned()).await;
     let folder = match storage {
         Some(Storage::Folder(folder)) => Some(&*folder.path),
         _ => None,
     };
-    // In this order, the bytes of an upload that ends meanwhile are found as unreferenced or in its file.
+
+    // The folder is listed before the records are read. So the bytes of an upload that ends meanwhile are found either as
+    // unreferenced or in their file's record.
     let mut stray = folder.map(names_in).transpose()?.unwrap_or_default();
-    let (unreferenced, usage) = (blob(UNREFERENCED).await?, blob(USAGE).await?);
-    let (mut problems, mut expected, mut lost) = (Vec::new(), Expected::default(), Vec::new());
+    let unreferenced = blob(UNREFERENCED).await?;
+    let usage = blob(USAGE).await?;
+
+    // Compare each file's record with its bytes.
+    let mut expected = DerivedRecords::default();
+    let mut lost = Vec::new();
     let mut records = Records::new(&*node.store, FILES);
     while let Some(page) = records.next().await? {
         for (name, record) in page {
-            let (hash, Ok(file)) = (&name[FILES.len()..], serde_json::from_slice::<File>(&record)) else {
+            let hash = &name[FILES.len()..];
+            let Ok(file) = serde_json::from_slice::<File>(&record) else {
                 expected.damaged.push(name);
                 continue;
             };
             if let Some(storage) = storage
-                && let Some(fault) = fault_of(storage, hash, &file, how.reads).await.transpose()
+                && let Some(fault) = fault_of(storage, hash, &file, options.reads).await.transpose()
                 // Neither a fault nor an error counts for a file that was deleted meanwhile.
                 && catalog::is_current(node, hash, &file).await?
             {
@@ -93,7 +105,7 @@ pub(crate) async fn check(
                     let text = format!("cannot read the file {hash} in {storage}: {error}");
                     io::Error::new(error.kind(), text)
                 })?;
-                lost.push(Lost {
+                lost.push(LostFile {
                     hash: hash.to_owned(),
                     name: file.name.clone(),
                     fault,
@@ -102,7 +114,10 @@ pub(crate) async fn check(
             expected.add(hash, file);
         }
     }
-    problems.extend(check_records(node, &expected, usage, how).await?);
+
+    let mut problems = check_records(node, &expected, usage, options).await?;
+
+    // Bytes are stray if no file has them, and they were unreferenced neither before nor after the scan.
     for unreferenced in [unreferenced, blob(UNREFERENCED).await?].into_iter().flatten() {
         let unreferenced: Unreferenced = serde_json::from_slice(&unreferenced).unwrap_or_default();
         stray.retain(|name| !unreferenced.contains_key(name));
@@ -110,37 +125,39 @@ pub(crate) async fn check(
     stray.retain(|name| !expected.names.contains(name));
     problems.extend(
         folder
-            .map(|folder| check_stray(folder, stray, how.sets_aside))
+            .map(|folder| check_stray(folder, stray, options.sets_aside))
             .transpose()?
             .flatten(),
     );
+
     if let Some(storage) = storage {
-        problems.extend(check_lost(node, storage, lost, expected.usage.files, how).await?);
+        problems.extend(check_lost(node, storage, lost, expected.usage.files, options).await?);
     }
     Ok((expected.usage.files, problems))
 }
 
-/// Reports the lost ones among a number of `files`, and gives them up if asked to. Whatever is left of their bytes is kept.
+/// Reports the lost files, and gives them up if asked to. Whatever is left of their bytes is kept. `files` counts all files.
 async fn check_lost(
     node: &Node,
     storage: &Storage,
-    lost: Vec<Lost>,
+    lost: Vec<LostFile>,
     files: u64,
-    how: FileCheck,
+    options: FileCheck,
 ) -> Result<Vec<Problem>> {
     let missing = lost
         .iter()
         .filter(|lost| lost.fault == FileFault::Missing)
         .count() as u64;
-    if how.sets_aside && missing > 0 && missing == files {
+    if options.sets_aside && missing > 0 && missing == files {
         return Ok(vec![Problem::unrepaired(format!(
             "no file was given up, because all are missing from {storage}; check the mount and the configuration. If they cannot be recovered, upload a new file and run this again"
         ))]);
     }
+
     let mut problems = Vec::new();
-    for Lost { hash, name, fault } in lost {
+    for LostFile { hash, name, fault } in lost {
         let remedy = match storage {
-            _ if how.sets_aside => "it was given up".into(),
+            _ if options.sets_aside => "it was given up".into(),
             Storage::Folder(_) => format!(
                 "bring `{name}` back with `esker restore --merge BACKUP`, or give it up with --set-aside"
             ),
@@ -148,8 +165,8 @@ async fn check_lost(
                 format!("copy `{name}` there from a backup, or give it up with --set-aside")
             }
         };
-        if how.sets_aside {
-            let mut edit = Edit::begin(node).await?;
+        if options.sets_aside {
+            let mut edit = CatalogEdit::begin(node).await?;
             // It may have been deleted or uploaded anew during the check.
             if edit.file(&hash).await?.is_none_or(|now| now.name != name) {
                 continue;
@@ -164,9 +181,10 @@ async fn check_lost(
                 set_aside(&folder.path, &name)?;
             }
         }
+
         problems.push(Problem {
             text: format!("the file {hash} {fault} {storage}; {remedy}"),
-            is_repaired: how.sets_aside,
+            is_repaired: options.sets_aside,
             is_derived: false,
         });
     }
@@ -179,19 +197,21 @@ fn set_aside(folder: &Path, name: &str) -> io::Result<()> {
     fs::rename(folder.join(name), aside.join(name))
 }
 
-impl Expected {
+impl DerivedRecords {
     fn add(&mut self, hash: &str, file: File) {
-        (self.usage.files, self.usage.bytes) = (self.usage.files + 1, self.usage.bytes + file.size);
+        self.usage.files += 1;
+        self.usage.bytes += file.size;
         for (owner, at) in file.owners {
             self.owners
                 .entry(format!("{OWNERS}{owner}"))
                 .or_default()
-                .push(Owned(hash.to_owned(), file.size, at));
+                .push(OwnedFile(hash.to_owned(), file.size, at));
         }
         self.names.insert(file.name);
     }
 }
 
+/// Compares a file's bytes with its record: their size, and with `reads` also their hash.
 async fn fault_of(storage: &Storage, hash: &str, file: &File, reads: bool) -> io::Result<Option<FileFault>> {
     let Some(size) = storage.size(&file.name).await? else {
         return Ok(Some(FileFault::Missing));
@@ -207,17 +227,22 @@ async fn fault_of(storage: &Storage, hash: &str, file: &File, reads: bool) -> io
     Ok((!is_intact).then_some(FileFault::Damaged))
 }
 
-/// `usage` is the record from before the files were read. If it has changed, differences mean nothing.
+/// Compares the derived records with what the files imply, and rebuilds them if asked to.
+///
+/// `usage` is the record from before the files were read. If it has changed since, the relay has changed files during the
+/// check, and differences mean nothing.
 async fn check_records(
     node: &Node,
-    expected: &Expected,
+    expected: &DerivedRecords,
     usage: Option<Vec<u8>>,
-    how: FileCheck,
+    options: FileCheck,
 ) -> Result<Vec<Problem>> {
-    let sorted = |mut owned: Vec<Owned>| {
+    let sorted = |mut owned: Vec<OwnedFile>| {
         owned.sort_by(|a, b| (a.2, &a.0).cmp(&(b.2, &b.0)));
         owned
     };
+
+    // `wrong` ends up with the owners' lists that differ, each with its correct content. `None` is a list that must not exist.
     let mut wrong: BTreeMap<_, _> = expected
         .owners
         .iter()
@@ -232,30 +257,35 @@ async fn check_records(
             }
         }
     }
+
     let counted = usage
         .as_ref()
         .map_or(Some(Usage::default()), |usage| serde_json::from_slice(usage).ok());
     let is_counted =
         counted.is_some_and(|own| (own.files, own.bytes) == (expected.usage.files, expected.usage.bytes));
     let is_unreferenced_damaged = catalog::unreferenced(node).await.is_err();
+
     let damaged = expected.damaged.iter().map(|name| Problem {
         text: format!(
             "the record `{name}` is damaged; restore a backup, or give the file up with --set-aside"
         ),
-        is_repaired: how.sets_aside,
+        is_repaired: options.sets_aside,
         is_derived: false,
     });
     let mut problems: Vec<_> = damaged.collect();
-    for name in expected.damaged.iter().filter(|_| how.sets_aside) {
+    for name in expected.damaged.iter().filter(|_| options.sets_aside) {
         let mut turn = node.begin_short().await?;
         catalog::save(&mut turn, &catalog::loss(&name[FILES.len()..], None), Some(&true)).await?;
         turn.save_state(name, None).await?;
         turn.commit().await?;
     }
+
     if wrong.is_empty() && is_counted && !is_unreferenced_damaged {
         return Ok(problems);
     }
-    let mut turn = if how.repairs {
+
+    // The turn begins before the usage is read again, so that no upload can commit between the comparison and the repair.
+    let mut turn = if options.repairs {
         Some(node.begin_short().await?)
     } else {
         None
@@ -263,6 +293,7 @@ async fn check_records(
     if node.store.log().state_of(USAGE.to_owned()).await? != usage {
         return Ok(problems);
     }
+
     if let Some(mut turn) = turn.take() {
         for (name, owned) in &wrong {
             catalog::save(&mut turn, name, owned.as_ref()).await?;
@@ -277,14 +308,16 @@ async fn check_records(
         catalog::save(&mut turn, USAGE, Some(&usage)).await?;
         turn.commit().await?;
     }
+
     problems.push(Problem {
         text: "the lists and sums of uploaded files differ from the files".into(),
-        is_repaired: how.repairs,
+        is_repaired: options.repairs,
         is_derived: true,
     });
     Ok(problems)
 }
 
+/// Lists the files in a folder whose names the relay could have generated.
 fn names_in(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -296,13 +329,15 @@ fn names_in(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names.filter(|name| is_name(name)).collect())
 }
 
-/// Such bytes were uploaded after the backup that was restored, or belong to another store. So they are never deleted.
+/// Reports the bytes that the store does not know. They were uploaded after the backup that was restored, or belong to
+/// another store, so they are never deleted.
 fn check_stray(folder: &Path, mut names: Vec<String>, sets_aside: bool) -> io::Result<Option<Problem>> {
     names.retain(|name| folder.join(name).metadata().is_ok_and(|found| found.len() > 0));
     let aside = folder.join(UNLISTED);
     for name in names.iter().filter(|_| sets_aside) {
         set_aside(folder, name)?;
     }
+
     Ok((!names.is_empty()).then(|| Problem {
         text: format!(
             "{} has {} that the store does not know; --set-aside moves them to {}",

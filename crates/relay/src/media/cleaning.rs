@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    Media, Reason, Refusal,
+    FileRefusal, Media, RefusalReason,
     spooling::{SpoolWriter, SpooledFile},
     storage::{Sink, Spool},
     types::UNKNOWN,
@@ -64,7 +64,7 @@ impl Media {
         author: PublicKey,
         original: Spool,
         name: &str,
-    ) -> Result<(SpooledFile, &'static str), Refusal> {
+    ) -> Result<(SpooledFile, &'static str), FileRefusal> {
         let failed = |error| self.failed("write", &error);
         let _guards = self.cleaning.acquire(author).await;
 
@@ -83,7 +83,8 @@ impl Media {
     }
 }
 
-/// Fails if a client announces a format that cannot be cleaned. Primal on the web chooses the path by this answer alone.
+/// Fails if a client announces a format that cannot be cleaned. Primal's web app chooses between `/media` and `/upload` by
+/// this answer alone.
 pub(super) fn check_declared_type(declared: &str) -> Result<(), Error> {
     let essence = declared.split(';').next().unwrap_or_default().trim();
     let is_possible = POSSIBLE_TYPES
@@ -98,12 +99,12 @@ pub(super) fn check_signature(head: &[u8]) -> Result<(), Error> {
     is_possible.then_some(()).ok_or(Error::Unsupported)
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for FileRefusal {
     fn from(error: Error) -> Self {
         let reason = match error {
-            Error::TooLarge => Reason::FileSize,
-            Error::Unsupported => Reason::Format,
-            Error::Malformed => Reason::DamagedPicture,
+            Error::TooLarge => RefusalReason::FileSize,
+            Error::Unsupported => RefusalReason::Format,
+            Error::Malformed => RefusalReason::DamagedPicture,
         };
         Self::new(reason, error.to_string())
     }

@@ -1,4 +1,4 @@
-//! Reading a file (RELAY-144, 145).
+//! Serves a file, or a range of it, to a client that may read it (RELAY-144, 145).
 
 use std::{
     ops::Range,
@@ -22,7 +22,7 @@ use hyper::{
 };
 
 use super::{
-    ByLink, Media, Reason, Refusal, cache,
+    ByLink, FileRefusal, Media, RefusalReason, cache,
     catalog::{self, File},
     routes::peer_of,
     storage::CHUNK,
@@ -52,19 +52,20 @@ pub(super) fn is_hidden(settings: &Settings, hash: &str, file: &File) -> bool {
 }
 
 impl Media {
-    /// A stranger gets the same answer whether or not a file exists that they may not read.
+    /// `GET /HASH`. A stranger who may not read a file gets the same answer whether or not it exists.
     pub(super) async fn download(
         self: &Arc<Self>,
         node: &Node,
         request: &Parts,
         hash: &str,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, FileRefusal> {
         let file = catalog::file(node, hash).await?;
         let settings = node.snapshot();
         settings
             .check_readable(&[])
-            .map_err(|reason| Refusal::new(Reason::Unavailable, reason))?;
+            .map_err(|reason| FileRefusal::new(RefusalReason::Unavailable, reason))?;
         let file = file.filter(|file| !is_hidden(&settings, hash, file));
+
         let is_public = settings.may_read(&[], &[]).is_ok();
         let is_by_link = match self.options.by_link {
             ByLink::All => true,
@@ -76,26 +77,27 @@ impl Media {
             token.check_reads(hash)?;
             settings
                 .may_read(&[token.key], &[])
-                .map_err(|reason| Refusal::new(Reason::NotAllowed, reason.to_string()))?;
+                .map_err(|reason| FileRefusal::new(RefusalReason::NotAllowed, reason.to_string()))?;
         }
         drop(settings);
+
         self.send(
             request,
             hash,
-            &file.ok_or(Refusal::NOT_FOUND)?,
+            &file.ok_or(FileRefusal::NOT_FOUND)?,
             if is_public { PUBLIC } else { PRIVATE },
         )
         .await
     }
 
-    /// Answers somebody who may read the file.
+    /// Sends a file to a client whose right to read it has been checked. `caching` is the `Cache-Control` header.
     pub(super) async fn send(
         self: &Arc<Self>,
         request: &Parts,
         hash: &str,
         file: &File,
         caching: &str,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, FileRefusal> {
         let tag = format!("\"{hash}\"");
         let mut response = Response::builder()
             .extension(KeepAlive)
@@ -112,24 +114,25 @@ impl Media {
                 .header(CONTENT_DISPOSITION, name)
                 .header(CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'");
         }
-        let is_known =
-            text(&request.headers, IF_NONE_MATCH).is_some_and(|known| known == "*" || known.contains(&tag));
-        let range = match wanted(&request.headers, &tag, file.size) {
+
+        let is_known = header_text(&request.headers, IF_NONE_MATCH)
+            .is_some_and(|known| known == "*" || known.contains(&tag));
+        let range = match requested_range(&request.headers, &tag, file.size) {
             _ if is_known => {
                 response = response.status(StatusCode::NOT_MODIFIED);
                 None
             }
-            Wanted::Whole => Some(0..file.size),
-            Wanted::Part(range) => {
+            RequestedRange::Whole => Some(0..file.size),
+            RequestedRange::Part(range) => {
                 let part = format!("bytes {}-{}/{}", range.start, range.end - 1, file.size);
                 response = response
                     .status(StatusCode::PARTIAL_CONTENT)
                     .header(CONTENT_RANGE, part);
                 Some(range)
             }
-            Wanted::Nothing => {
+            RequestedRange::Unsatisfiable => {
                 let mut refusal =
-                    Refusal::new(Reason::Range, "the range is outside the file").into_response();
+                    FileRefusal::new(RefusalReason::Range, "the range is outside the file").into_response();
                 refusal.headers_mut().insert(
                     CONTENT_RANGE,
                     format!("bytes */{}", file.size).parse().expect("it is printable"),
@@ -137,6 +140,7 @@ impl Media {
                 return Ok(refusal);
             }
         };
+
         let mut body = Body::empty();
         if let Some(range) = range {
             response = response
@@ -151,19 +155,20 @@ impl Media {
             .map_err(|error| self.failed("describe", &std::io::Error::other(error)))
     }
 
-    /// Each chunk that the client takes gives it time for the next. Waiting for the storage does not use up that time.
+    /// Streams a range of a file. Each chunk that the client takes restarts its time limit, and waiting for the storage does not count.
     async fn body(
         self: &Arc<Self>,
         request: &Parts,
         hash: &str,
         file: &File,
         range: Range<u64>,
-    ) -> Result<Body, Refusal> {
+    ) -> Result<Body, FileRefusal> {
         let peer = peer_of(request).clone();
         peer.progress.suspend();
         let opened = cache::read(&self.storage, file, range).await;
         peer.progress.note();
         let mut chunks = opened.map_err(|error| self.failed_to_read(hash, &error))?;
+
         let mut memory = Charge::new(peer.permit.account());
         let media = Arc::clone(self);
         let hash = hash.to_owned();
@@ -180,23 +185,27 @@ impl Media {
     }
 }
 
-fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
+/// The part of a file that a request asks for.
 #[derive(Debug, PartialEq)]
-enum Wanted {
+enum RequestedRange {
     Whole,
     Part(Range<u64>),
-    Nothing,
+    Unsatisfiable,
 }
 
-/// Several ranges, and any that cannot be read, mean the whole file.
-fn wanted(headers: &HeaderMap, tag: &str, size: u64) -> Wanted {
-    let asked = text(headers, RANGE).filter(|_| text(headers, IF_RANGE).is_none_or(|known| known == tag));
+/// Parses the `Range` header. A request with several ranges, or with a malformed one, gets the whole file.
+fn requested_range(headers: &HeaderMap, tag: &str, size: u64) -> RequestedRange {
+    let asked = header_text(headers, RANGE)
+        .filter(|_| header_text(headers, IF_RANGE).is_none_or(|known| known == tag));
     match asked.map(|asked| parse_range_header(asked)?.validate(size)) {
-        Some(Ok(ranges)) if ranges.len() == 1 => Wanted::Part(*ranges[0].start()..ranges[0].end() + 1),
-        Some(Err(RangeUnsatisfiableError::Unsatisfiable)) => Wanted::Nothing,
-        _ => Wanted::Whole,
+        Some(Ok(ranges)) if ranges.len() == 1 => {
+            RequestedRange::Part(*ranges[0].start()..ranges[0].end() + 1)
+        }
+        Some(Err(RangeUnsatisfiableError::Unsatisfiable)) => RequestedRange::Unsatisfiable,
+        _ => RequestedRange::Whole,
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     Media,
-    catalog::{Edit, Unreferenced},
+    catalog::{CatalogEdit, Unreferenced},
 };
 use crate::node::Node;
 
@@ -21,7 +21,7 @@ impl Media {
         if names.is_empty() {
             return Ok(());
         }
-        let mut edit = Edit::begin(node).await?;
+        let mut edit = CatalogEdit::begin(node).await?;
         for name in &names {
             if let Some(Some(reservation)) = edit.unreferenced.get_mut(name) {
                 reservation.heartbeat = Some(fastrand::u32(..));

@@ -1,4 +1,10 @@
-//! Removes the bytes that no file has, and the files of bans that can no longer be undone (RELAY-143, 146).
+//! The background work for files (RELAY-143, 146).
+//!
+//! - Each node renews the reservations of its running uploads, and probes the storage for the health report.
+//! - The leader removes the bytes that no file refers to, and the files of bans that can no longer be undone.
+//!
+//! Bytes are removed in three steps, so that a crash or a late upload does no harm. One commit cancels their reservation,
+//! after which no upload can store them. Then they leave the storage, and a second commit removes their entry.
 
 use std::{collections::HashSet, io, sync::Arc, time::Duration};
 
@@ -6,10 +12,10 @@ use esker_events_turn::TurnError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    FAILURE_SHOWN, Failure, Media,
-    catalog::{self, Edit, Reservation},
+    FAILURE_SHOWN, Media, StorageFailure,
+    catalog::{self, CatalogEdit, Reservation},
     heartbeat::{HEARTBEAT_INTERVAL, HeartbeatMonitor},
-    upload::LONGEST,
+    upload::UPLOAD_SECONDS_MAX,
 };
 use crate::{
     node::Node,
@@ -17,19 +23,22 @@ use crate::{
     settings::{Hold, Target},
 };
 
-/// The time between two checks of the unreferenced bytes, and of the age of bans.
+/// The time between two checks of the unreferenced bytes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The time between two checks of the age of bans.
 const BAN_POLL_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The time between two checks of the usage, and between two log entries about a storage that fails.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The unreferenced bytes that are removed for one commit.
+/// The most entries of unreferenced bytes that one commit removes.
 const SLICE: usize = 100;
 
 impl Media {
     pub(crate) fn services(self: &Arc<Self>) -> [Service; 2] {
-        let (watching, tidying) = (Arc::clone(self), Arc::clone(self));
+        let watching = Arc::clone(self);
+        let tidying = Arc::clone(self);
         [
             Service::on_every_node("files", move |node| Arc::clone(&watching).watch(node)),
             Service::on_leader("removal of files", move |node| Arc::clone(&tidying).tidy(node)),
@@ -55,7 +64,7 @@ impl Media {
     pub(super) async fn release_dropped(&self, node: &Node) -> Result<(), TurnError> {
         let names = self.dropped_reservations.lock().clone();
         if !names.is_empty() {
-            give_up(node, names.iter().cloned().collect()).await?;
+            cancel_reservations(node, names.iter().cloned().collect()).await?;
             self.dropped_reservations
                 .lock()
                 .retain(|name| !names.contains(name));
@@ -69,12 +78,15 @@ impl Media {
         loop {
             let usage = catalog::usage(node).await?;
             self.usage.lock().clone_from(&usage);
+
             works = works || self.probe(false).await;
             if let Some(hash) = usage.latest.first().filter(|_| works)
                 && let Err(error) = self.try_reading(node, hash).await
             {
                 self.failed_to_read(hash, &io::Error::other(error));
             }
+
+            // Until the next full check, retry only what has failed.
             let due = Instant::now() + MONITOR_INTERVAL;
             while Instant::now() < due {
                 sleep(POLL_INTERVAL).await;
@@ -87,7 +99,10 @@ impl Media {
     }
 
     fn has_outage(&self) -> bool {
-        self.failure.lock().as_ref().is_some_and(Failure::is_outage)
+        self.failure
+            .lock()
+            .as_ref()
+            .is_some_and(StorageFailure::is_outage)
     }
 
     /// Tries to write to the storage, raises or ends the alarm, and returns whether it worked.
@@ -101,6 +116,7 @@ impl Media {
             latest.take_if(|failure| failure.is_outage());
             return true;
         };
+
         let failed_at = self.failure.lock().as_ref().map(|failure| failure.at);
         if failed_at.is_none_or(|at| at.elapsed() >= MONITOR_INTERVAL) {
             self.failed("write", &error);
@@ -114,6 +130,7 @@ impl Media {
         if failed_at.is_none_or(|at| at.elapsed() >= FAILURE_SHOWN) {
             return;
         }
+
         let hashes = self.unreadable.lock().clone();
         for hash in hashes {
             if self.try_reading(node, &hash).await.is_err() {
@@ -121,6 +138,7 @@ impl Media {
             }
             self.unreadable.lock().remove(&hash);
         }
+
         self.failure
             .lock()
             .take_if(|failure| failure.is_of_reading && Some(failure.at) == failed_at);
@@ -141,9 +159,13 @@ impl Media {
         Ok(())
     }
 
+    /// The leader's loop. A change of the settings may have made a ban final, so it triggers a check of the bans.
     async fn tidy(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
-        let (mut swaps, mut settled, mut bans_due) = (node.swaps(), HashSet::new(), Instant::now());
+        let mut swaps = node.swaps();
+        let mut settled = HashSet::new();
+        let mut bans_due = Instant::now();
         let mut monitor = HeartbeatMonitor::default();
+
         loop {
             if bans_due <= Instant::now() {
                 carry_out_bans(&node, &mut settled).await?;
@@ -157,14 +179,16 @@ impl Media {
         }
     }
 
-    /// Removes some of the unreferenced bytes that no running upload has, and returns whether there were any.
+    /// Removes some of the unreferenced bytes that belong to no running upload. Returns `true` if there were any.
     async fn remove_slice(&self, node: &Node, monitor: &mut HeartbeatMonitor) -> Result<bool, ServiceError> {
-        let (unreferenced, now) = (catalog::unreferenced(node).await?, node.clock.now());
+        let unreferenced = catalog::unreferenced(node).await?;
+        let now = node.clock.now();
         monitor.observe(&unreferenced);
+
         let is_over = |upload: &Option<Reservation>| {
             upload
                 .as_ref()
-                .is_none_or(|upload| (now - upload.began).abs() > LONGEST)
+                .is_none_or(|upload| (now - upload.began).abs() > UPLOAD_SECONDS_MAX)
         };
         let names: Vec<_> = unreferenced
             .into_iter()
@@ -172,13 +196,15 @@ impl Media {
             .map(|(name, _)| name)
             .take(SLICE)
             .collect();
+
         if names.is_empty() {
             return Ok(false);
         }
-        self.remove(node, give_up(node, names).await?).await?;
+        self.remove(node, cancel_reservations(node, names).await?).await?;
         Ok(true)
     }
 
+    /// Removes bytes from the storage, and then their entries.
     async fn remove(&self, node: &Node, names: Vec<String>) -> Result<(), ServiceError> {
         for name in &names {
             self.storage
@@ -186,7 +212,8 @@ impl Media {
                 .await
                 .inspect_err(|error| drop(self.failed("remove", error)))?;
         }
-        let mut edit = Edit::begin(node).await?;
+
+        let mut edit = CatalogEdit::begin(node).await?;
         edit.unreferenced.retain(|name, _| !names.contains(name));
         Ok(edit.commit().await?)
     }
@@ -198,7 +225,7 @@ impl Media {
 
     /// Ends an upload, unless a commit whose answer was lost has stored its file.
     pub(super) async fn abandon(&self, node: &Node, name: &str) -> Result<(), TurnError> {
-        let unused = give_up(node, vec![name.to_owned()]).await?;
+        let unused = cancel_reservations(node, vec![name.to_owned()]).await?;
         // The client must not wait for a storage that is down, so the leader removes the bytes in that case.
         if !unused.is_empty() && !self.has_outage() {
             self.remove_soon(node, name).await;
@@ -207,19 +234,20 @@ impl Media {
     }
 }
 
-/// Makes sure that no upload can store these bytes any more, and returns those that none has stored.
-async fn give_up(node: &Node, mut names: Vec<String>) -> Result<Vec<String>, TurnError> {
-    let mut edit = Edit::begin(node).await?;
+/// Cancels reservations, so that no upload can store their bytes any more. Returns the names that are still unreferenced.
+async fn cancel_reservations(node: &Node, mut names: Vec<String>) -> Result<Vec<String>, TurnError> {
+    let mut edit = CatalogEdit::begin(node).await?;
     names.retain(|name| edit.unreferenced.get_mut(name).map(Option::take).is_some());
     edit.commit().await?;
     Ok(names)
 }
 
-/// Deletes files when the quarantine deletes the events of their ban. `settled` has the cases that need no further look.
+/// Deletes the files of each ban that can no longer be undone. `settled` has the numbers of the bans that are done.
 async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), ServiceError> {
     node.read_changes().await?;
     let timeline = Timeline::read(node).await?;
     let bans = node.snapshot();
+
     for (&case, ban) in &bans.stored.bans {
         let settings = node.snapshot();
         let is_final = match settings.hold(case) {
@@ -230,10 +258,11 @@ async fn carry_out_bans(node: &Node, settled: &mut HashSet<i64>) -> Result<(), S
         if !is_final || settled.contains(&case) {
             continue;
         }
+
         match ban.target {
             Target::Author(key) => catalog::disown_all(node, &key.to_string(), i64::MAX).await?,
             Target::Event(id) if catalog::count(node, ban.target).await? > 0 => {
-                let mut edit = Edit::begin(node).await?;
+                let mut edit = CatalogEdit::begin(node).await?;
                 edit.disown(&id.to_string(), |_| true).await?;
                 edit.commit().await?;
             }
@@ -366,12 +395,13 @@ mod tests {
         let node = new_node();
 
         // An upload seems to begin in the future after the clock was set back. One without a reservation has stored its file.
-        let mut edit = Edit::begin(&node).await.unwrap();
+        let mut edit = CatalogEdit::begin(&node).await.unwrap();
         let names = [Some(3600), Some(3601), Some(-3600), Some(-3601), None].map(|age| {
             let name = new_name();
             fs::write(folder.path().join(&name), "").unwrap();
             if let Some(age) = age {
-                let (owner, began) = (String::new(), node.clock.now() - age);
+                let owner = String::new();
+                let began = node.clock.now() - age;
                 edit.unreferenced.insert(
                     name.clone(),
                     Some(Reservation {

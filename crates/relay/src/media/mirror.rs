@@ -30,14 +30,15 @@ pub struct FileMirror {
     pub verifies: bool,
     /// Only counts the files.
     pub is_dry_run: bool,
-    /// Files never change, so a hard link serves wherever one can be made and this accepts its source.
+    /// Decides whether a source file may be hard-linked instead of copied. Files never change, so a link serves as well.
     pub may_link: Box<dyn Fn(&Path) -> bool + Send + Sync>,
 }
 
 impl FileMirror {
     /// Gives the folder each file of the store that it lacks.
     pub async fn fill(self, store: &dyn EventStore) -> Result<FileCounts, ServiceError> {
-        let (mut records, mut counts) = (Records::new(store, FILES), FileCounts::default());
+        let mut records = Records::new(store, FILES);
+        let mut counts = FileCounts::default();
         let mirror = Arc::new(self);
         while let Some(page) = records.next().await? {
             let mirror = Arc::clone(&mirror);
@@ -47,7 +48,8 @@ impl FileMirror {
     }
 
     fn fill_page(&self, page: &[(String, Vec<u8>)], before: FileCounts) -> io::Result<FileCounts> {
-        let (folder, mut counts) = (&self.folder.path, before);
+        let folder = &self.folder.path;
+        let mut counts = before;
         for (name, record) in page {
             let hash = &name[FILES.len()..];
             match serde_json::from_slice(record)
@@ -62,6 +64,7 @@ impl FileMirror {
                 _ => counts.missing += 1,
             }
         }
+
         if counts.added > before.added && !self.is_dry_run {
             files::flush_folder(folder)?;
         }
@@ -73,7 +76,7 @@ impl FileMirror {
             && (!self.verifies || hash_of(path).is_ok_and(|found| found == hash))
     }
 
-    /// Returns `false` if no source has the file in readable form.
+    /// Links or copies a file into the folder. Returns `false` if no source has a readable copy.
     fn add(&self, hash: &str, file: &File) -> io::Result<bool> {
         let copies: Vec<_> = self
             .sources
@@ -87,6 +90,8 @@ impl FileMirror {
         if self.is_dry_run {
             return Ok(true);
         }
+
+        // The file gets its name only once it is complete.
         files::create_private_folder(&self.folder.path)?;
         let path = self.folder.path.join(&file.name);
         let unfinished = path.with_extension("unfinished");
@@ -118,10 +123,8 @@ impl FileMirror {
 }
 
 fn hash_of(path: &Path) -> io::Result<String> {
-    let (mut file, mut hash) = (
-        BufReader::with_capacity(CHUNK, fs::File::open(path)?),
-        Sha256::new(),
-    );
+    let mut file = BufReader::with_capacity(CHUNK, fs::File::open(path)?);
+    let mut hash = Sha256::new();
     while !file.fill_buf()?.is_empty() {
         hash.update(file.buffer());
         file.consume(file.buffer().len());

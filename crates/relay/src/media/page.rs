@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use maud::{Markup, html};
 
 use super::{
-    Media, Refusal,
+    FileRefusal, Media,
     catalog::{self, File},
     download::is_hidden,
     routes::parse_hash,
@@ -31,9 +31,13 @@ use crate::{
     text::excerpt,
 };
 
-/// The files that count of each report, the reported files that are shown, and the owners and reports of each.
-const NAMED: usize = 5;
-const SHOWN: usize = 50;
+/// The most files that count of one report.
+const FILES_PER_REPORT: usize = 5;
+
+/// The most reported files on the page.
+const REPORTED_MAX: usize = 50;
+
+/// The owners and the reports that are listed of each file.
 const LISTED: usize = 5;
 
 struct Report {
@@ -43,7 +47,7 @@ struct Report {
 }
 
 /// A file, with the open reports about it.
-struct Shown {
+struct FileRow {
     hash: String,
     file: File,
     reports: Vec<Report>,
@@ -58,12 +62,13 @@ pub(super) fn reported_files(report: &Event) -> Vec<(String, String)> {
             excerpt(tag.get(2).unwrap_or_default(), 100),
         ))
     });
-    files.take(NAMED).collect()
+    files.take(FILES_PER_REPORT).collect()
 }
 
 impl Media {
     pub(crate) fn pages(self: &Arc<Self>) -> Router<Arc<Site>> {
-        let (listing, showing) = (Arc::clone(self), Arc::clone(self));
+        let listing = Arc::clone(self);
+        let showing = Arc::clone(self);
         Router::new()
             .route("/admin/files", get(move |console| listing.page(console)))
             .route(
@@ -72,7 +77,7 @@ impl Media {
             )
     }
 
-    /// An operator may see any file, also a hidden one, in order to judge it.
+    /// `GET /admin/files/{hash}`. An operator may see any file, even a hidden one, in order to judge it.
     async fn show(self: Arc<Self>, console: Console, request: Request) -> Page {
         let (request, _) = request.into_parts();
         let hash = request
@@ -86,37 +91,42 @@ impl Media {
             Some(file) => Ok(self
                 .send(&request, &hash, &file, "no-store")
                 .await
-                .unwrap_or_else(Refusal::into_response)),
+                .unwrap_or_else(FileRefusal::into_response)),
             None => console.problem(StatusCode::NOT_FOUND, "File not found.").await,
         }
     }
 
+    /// `GET /admin/files`.
     async fn page(self: Arc<Self>, console: Console) -> Page {
         let node = &console.site.node;
         let usage = catalog::usage(node).await?;
-        let (reported, mut latest) = (reported(&console).await?, Vec::new());
+        let reported = reported(&console).await?;
+        let mut latest = Vec::new();
         for hash in usage.latest.iter().rev() {
             let file = catalog::file(node, hash).await?;
-            latest.extend(file.map(|file| Shown {
+            latest.extend(file.map(|file| FileRow {
                 hash: hash.clone(),
                 file,
                 reports: Vec::new(),
             }));
         }
+
         let private = private_reports(&console).await?;
         let no_reports = if private.is_some() {
             "No other reports are open."
         } else {
             "No reports are open."
         };
+
         let all = || reported.iter().chain(&latest);
         let reporters = all().flat_map(|shown| shown.reports.iter().take(LISTED).map(|report| report.by));
         let people = console
             .queries()
-            .people(all().flat_map(Shown::owners).chain(reporters).collect())
+            .people(all().flat_map(FileRow::owners).chain(reporters).collect())
             .await?;
+
         let items =
-            |files: &[Shown], none| list(files.iter().map(|shown| shown.item(&console, &people)), none);
+            |files: &[FileRow], none| list(files.iter().map(|shown| shown.item(&console, &people)), none);
         let body = html! {
             section.card {
                 p { b { (bytes(usage.bytes)) } @if let Some(most) = self.options.total_bytes { " of " (bytes(most)) } " in " (counted(usage.files, "file")) "." }
@@ -136,10 +146,11 @@ impl Media {
 }
 
 /// The visible files with open reports. Those with the most reporters come first.
-async fn reported(console: &Console) -> Result<Vec<Shown>, Failed> {
+async fn reported(console: &Console) -> Result<Vec<FileRow>, Failed> {
     let mut by_file = BTreeMap::<String, Vec<Report>>::new();
     let note = |report: Event| {
-        let (id, by) = (report.id(), report.pubkey());
+        let id = report.id();
+        let by = report.pubkey();
         // An operator dismisses a report by allowing it.
         for (hash, reason) in reported_files(&report)
             .into_iter()
@@ -153,6 +164,7 @@ async fn reported(console: &Console) -> Result<Vec<Shown>, Failed> {
         .queries()
         .each(Filter::default().kinds([REPORT]).limit(REPORTS), note)
         .await?;
+
     let mut by_file = Vec::from_iter(by_file);
     by_file.sort_by_cached_key(|(_, reports)| {
         Reverse(
@@ -163,20 +175,21 @@ async fn reported(console: &Console) -> Result<Vec<Shown>, Failed> {
                 .len(),
         )
     });
+
     let mut shown = Vec::new();
     for (hash, reports) in by_file {
         let file = catalog::file(&console.site.node, &hash)
             .await?
             .filter(|file| !is_hidden(&console.settings, &hash, file));
-        shown.extend(file.map(|file| Shown { hash, file, reports }));
-        if shown.len() == SHOWN {
+        shown.extend(file.map(|file| FileRow { hash, file, reports }));
+        if shown.len() == REPORTED_MAX {
             break;
         }
     }
     Ok(shown)
 }
 
-impl Shown {
+impl FileRow {
     fn owners(&self) -> impl Iterator<Item = PublicKey> {
         self.file
             .owners
@@ -193,6 +206,7 @@ impl Shown {
             (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))
             button { "Dismiss" }
         };
+
         html! {
             div.row {
                 span {

@@ -1,4 +1,5 @@
-//! The files' records as a part of the relay's state (RELAY-146, 147).
+//! The files' records as a part of the relay's state: how they are copied, restored, and forgotten when their owner asks to
+//! vanish (RELAY-146, 147).
 
 use std::collections::HashSet;
 
@@ -15,11 +16,12 @@ use crate::{
     settings::Target,
 };
 
-/// The blob in which a destination remembers the usage that was copied last. It is empty during a copy.
+/// The blob in which a copy's destination keeps the source's usage record from the last copy. That record changes with any
+/// file, so it shows whether either store has changed since. The blob is empty during a copy.
 const COPIED: &str = "copy.media";
 
 /// The seconds by which a client's clock may be behind, so that its request to vanish seems older than its last upload.
-pub(super) const SKEW: i64 = 300;
+pub(super) const CLOCK_SKEW: i64 = 300;
 
 pub(crate) struct Files;
 
@@ -43,7 +45,7 @@ impl Part for Files {
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             for (key, until) in vanished {
-                catalog::disown_all(node, &key.to_string(), until.saturating_add(SKEW)).await?;
+                catalog::disown_all(node, &key.to_string(), until.saturating_add(CLOCK_SKEW)).await?;
             }
             Ok(())
         })
@@ -69,12 +71,15 @@ impl Copier for Files {
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             let Transfer { source, target, .. } = transfer;
-            let (usage, copied) = (blob(source, USAGE).await?, blob(target, COPIED).await?);
+            let usage = blob(source, USAGE).await?;
+            let copied = blob(target, COPIED).await?;
             if usage.is_none() {
                 return Ok(());
             }
-            if copied.as_ref().is_none_or(|copied| !copied.is_empty()) && blob(target, USAGE).await? != copied
-            {
+
+            // The copy must not overwrite the destination's own changes. An interrupted copy is not such a change.
+            let was_interrupted = copied.as_ref().is_some_and(Vec::is_empty);
+            if !was_interrupted && blob(target, USAGE).await? != copied {
                 if usage != copied {
                     transfer.omit("the uploaded files were not copied because the destination has changed its own; copy to a new store");
                 }
@@ -83,21 +88,25 @@ impl Copier for Files {
             if usage == copied {
                 return take_unreferenced(source, target, Vec::new()).await;
             }
+
             let log = target.store.log();
             log.save_state(COPIED.to_owned(), Some(Vec::new())).await?;
             make_equal(source, target).await?;
-            // The source may have changed meanwhile. With the earlier usage, the next run sees that.
+            // The source may have changed during the copy. Saving the earlier usage lets the next run notice that.
             log.save_state(USAGE.to_owned(), usage.clone()).await?;
             Ok(log.save_state(COPIED.to_owned(), usage).await?)
         })
     }
 }
 
-/// Gives a store the records of another in place of its own.
+/// Replaces the target's records with the source's.
 async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
     let mut names = HashSet::from([UNREFERENCED.to_owned()]);
+    // The names of the bytes that the target's files no longer refer to.
     let mut dropped = Vec::new();
     let bytes_of = |record: &[u8]| serde_json::from_slice(record).ok().map(|file: File| file.name);
+
+    // Copy the records that differ.
     let mut records = Records::new(&*source.store, ALL);
     while let Some(page) = records.next().await? {
         let mut turn = target.begin_short().await?;
@@ -112,6 +121,8 @@ async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
         }
         turn.commit().await?;
     }
+
+    // Delete the records that the source lacks.
     let mut records = Records::new(&*target.store, ALL);
     while let Some(page) = records.next().await? {
         for (name, record) in page.into_iter().filter(|(name, _)| !names.contains(name)) {
@@ -122,7 +133,8 @@ async fn make_equal(source: &Node, target: &Node) -> Result<(), ServiceError> {
     take_unreferenced(source, target, dropped).await
 }
 
-/// Gives a store the unreferenced bytes of another, and those of the files that it has `dropped`. It still removes those that it meant to.
+/// Gives the target the source's unreferenced bytes, and those of the files that it has `dropped`. The bytes that already
+/// await removal in the target stay on the list.
 async fn take_unreferenced(source: &Node, target: &Node, dropped: Vec<String>) -> Result<(), ServiceError> {
     let mut unreferenced = catalog::unreferenced(target).await.unwrap_or_default();
     unreferenced.retain(|_, upload| upload.is_none());

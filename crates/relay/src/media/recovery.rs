@@ -1,5 +1,8 @@
 //! Unites the files of two states of a store, without undoing a deletion (RELAY-161).
 //!
+//! `restore.node` is the store that gets the files. `restore.previous` is the store that a restore replaces, or the backup
+//! that is merged.
+//!
 //! A store may lack a file because its owner has deleted it, or because the store never had it. A tombstone tells these apart.
 
 use std::collections::HashSet;
@@ -7,8 +10,8 @@ use std::collections::HashSet;
 use esker_nostr::{EventId, PublicKey};
 
 use super::{
-    catalog::{self, Edit, FILES, File, Records, TOMBSTONES, Usage},
-    part::SKEW,
+    catalog::{self, CatalogEdit, FILES, File, Records, TOMBSTONES, Usage},
+    part::CLOCK_SKEW,
 };
 use crate::{
     node::{Node, Restore},
@@ -18,6 +21,7 @@ use crate::{
 
 type Result<T = ()> = std::result::Result<T, ServiceError>;
 
+// The labels under which the report of a restore counts files.
 const INFERRED: &str = "files of an older release that seem to have been deleted";
 const CHANGES: &str = "uploads and deletions of files";
 pub(super) const UNREADABLE: &str = "unreadable records of files";
@@ -47,8 +51,8 @@ async fn has_tombstone(node: &Node, hash: &str, owner: &str, at: i64) -> Result<
     Ok(deleted.is_some_and(|deleted| at <= deleted))
 }
 
-/// Older releases left no tombstones. A store that lacks such a file has deleted it if its relay ran at the time of the upload,
-/// unless it has given the file up as lost.
+/// Guesses whether a store has deleted an upload of an older release, which left no tombstones. It has if its relay was
+/// running at the time of the upload, unless the file was given up as lost.
 async fn seems_deleted(node: &Node, hash: &str, file: &File, owner: &str, at: i64) -> Result<bool> {
     if file.is_tracked || catalog::usage(node).await? == Usage::default() {
         return Ok(false);
@@ -74,18 +78,20 @@ async fn repeat_all_deletions(restore: &Restore, is_merge: bool) -> Result {
     Ok(())
 }
 
-/// A merge repeats only the deletions that have a tombstone.
+/// Takes a file from each owner whose upload the previous store has deleted. A merge requires a tombstone for that.
 async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: bool) -> Result {
     let previous = &*restore.previous;
-    // An unreadable record is no deletion, and `add_files` reports it.
+    // An unreadable record does not mean that the file was deleted. `add_files` reports it.
     let Ok(later) = catalog::file(previous, hash).await else {
         return Ok(());
     };
     let later_owners = later.map(|later| later.owners).unwrap_or_default();
+
     for (owner, at) in &file.owners {
         if later_owners.get(owner) == Some(at) {
             continue;
         }
+
         let is_recorded = has_tombstone(previous, hash, owner, *at).await?;
         let is_deleted = if is_merge {
             // A store that has both the file and the tombstone got the file again within a second.
@@ -96,7 +102,8 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
         if !is_deleted {
             continue;
         }
-        let mut edit = Edit::begin(&restore.node).await?;
+
+        let mut edit = CatalogEdit::begin(&restore.node).await?;
         // A running relay may have got the file again meanwhile.
         if edit
             .file(hash)
@@ -115,7 +122,7 @@ async fn repeat_deletions(restore: &Restore, hash: &str, file: &File, is_merge: 
     Ok(())
 }
 
-/// Adds the other store's files and tombstones. Returns the names of the bytes whose records differed.
+/// Adds the previous store's files and tombstones. Returns the names of the bytes whose records differed.
 async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>> {
     let mut names = HashSet::new();
     let mut records = Records::new(&*restore.previous.store, FILES);
@@ -133,6 +140,8 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
             }
         }
     }
+
+    // Of two tombstones, the later one counts.
     let mut records = Records::new(&*restore.previous.store, TOMBSTONES);
     while let Some(page) = records.next().await? {
         let mut turn = restore.node.begin_short().await?;
@@ -146,13 +155,16 @@ async fn add_files(restore: &Restore, is_merge: bool) -> Result<HashSet<String>>
     Ok(names)
 }
 
+/// Adds the owners that a file has in the previous store, except those who have deleted it or vanished. A merge also omits banned ones.
 async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -> Result {
     let node = &*restore.node;
-    let mut edit = Edit::begin(node).await?;
+    let mut edit = CatalogEdit::begin(node).await?;
     let own = edit.file(hash).await?;
-    // The store that ran last knows which bytes the storage has.
+
+    // The store that ran last knows which bytes the storage has. In a merge that is this store, and in a restore the previous one.
     let mut file = own.as_ref().filter(|_| is_merge).unwrap_or(other).clone();
     file.owners = own.as_ref().map(|own| own.owners.clone()).unwrap_or_default();
+
     let mut reason = "files that are deleted or banned";
     for (owner, at) in &other.owners {
         let stays_out = has_vanished(restore, owner, *at)
@@ -167,6 +179,7 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
             file.owners.entry(owner.clone()).or_insert(*at);
         }
     }
+
     if file.owners.is_empty() {
         restore.lose(reason, 1);
     } else if own.as_ref() != Some(&file) {
@@ -179,7 +192,7 @@ async fn add_file(restore: &Restore, hash: &str, other: &File, is_merge: bool) -
 
 fn has_vanished(restore: &Restore, owner: &str, uploaded_at: i64) -> bool {
     let until = PublicKey::from_hex(owner).and_then(|key| restore.vanished.get(&key));
-    until.is_some_and(|until| uploaded_at <= until.saturating_add(SKEW))
+    until.is_some_and(|until| uploaded_at <= until.saturating_add(CLOCK_SKEW))
 }
 
 fn is_banned(restore: &Restore, hash: &str, owner: &str) -> bool {
@@ -188,7 +201,7 @@ fn is_banned(restore: &Restore, hash: &str, owner: &str) -> bool {
     author.into_iter().chain(file).any(|target| restore.bans(target))
 }
 
-/// Lets the relay remove those of these bytes that none of its files has.
+/// Marks those of these bytes that no file refers to as unreferenced, so that the relay removes them.
 async fn remove_unused(node: &Node, mut names: HashSet<String>) -> Result {
     let mut records = Records::new(&*node.store, FILES);
     while let Some(page) = records.next().await? {
@@ -198,10 +211,11 @@ async fn remove_unused(node: &Node, mut names: HashSet<String>) -> Result {
             }
         }
     }
+
     if names.is_empty() {
         return Ok(());
     }
-    let mut edit = Edit::begin(node).await?;
+    let mut edit = CatalogEdit::begin(node).await?;
     edit.unreferenced
         .extend(names.into_iter().map(|name| (name, None)));
     Ok(edit.commit().await?)

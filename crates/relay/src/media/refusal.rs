@@ -19,7 +19,7 @@ use crate::http::response::plain;
 
 /// Why a request is refused. `docs/reference/metrics.md` describes each reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reason {
+pub(super) enum RefusalReason {
     BannedFile,
     DamagedPicture,
     FileSize,
@@ -40,7 +40,7 @@ pub(super) enum Reason {
     Unavailable,
 }
 
-impl Reason {
+impl RefusalReason {
     fn status_and_label(self) -> (StatusCode, &'static str) {
         match self {
             Self::BannedFile => (StatusCode::FORBIDDEN, "banned_file"),
@@ -65,48 +65,65 @@ impl Reason {
     }
 }
 
-/// A reason, its explanation for the client, and the author whose quota is full, if any.
+/// A refused request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal(Reason, Cow<'static, str>, Option<PublicKey>);
+pub(super) struct FileRefusal {
+    reason: RefusalReason,
+    /// The explanation for the client.
+    text: Cow<'static, str>,
+    /// The author whose quota is full, if that is the reason.
+    author: Option<PublicKey>,
+}
 
-impl Refusal {
-    pub(super) const NOT_FOUND: Self = Self(Reason::NotFound, Cow::Borrowed("there is no such file"), None);
-    pub(super) const NO_SPACE: Self = Self(
-        Reason::NoSpace,
-        Cow::Borrowed("this relay has no room for more files"),
-        None,
-    );
-    pub(super) const EXPIRED: Self = Self(
-        Reason::Timeout,
-        Cow::Borrowed(
-            "the upload was interrupted or has taken more than an hour, or its author has asked to vanish",
-        ),
-        None,
+impl FileRefusal {
+    pub(super) const NOT_FOUND: Self = Self::constant(RefusalReason::NotFound, "there is no such file");
+    pub(super) const NO_SPACE: Self =
+        Self::constant(RefusalReason::NoSpace, "this relay has no room for more files");
+    pub(super) const EXPIRED: Self = Self::constant(
+        RefusalReason::Timeout,
+        "the upload was interrupted or has taken more than an hour, or its author has asked to vanish",
     );
 
-    pub(super) fn new(reason: Reason, text: impl Into<Cow<'static, str>>) -> Self {
-        Self(reason, text.into(), None)
+    const fn constant(reason: RefusalReason, text: &'static str) -> Self {
+        Self {
+            reason,
+            text: Cow::Borrowed(text),
+            author: None,
+        }
+    }
+
+    pub(super) fn new(reason: RefusalReason, text: impl Into<Cow<'static, str>>) -> Self {
+        Self {
+            reason,
+            text: text.into(),
+            author: None,
+        }
     }
 
     pub(super) fn of_quota(author: PublicKey, text: String) -> Self {
-        Self(Reason::Quota, text.into(), Some(author))
+        Self {
+            reason: RefusalReason::Quota,
+            text: text.into(),
+            author: Some(author),
+        }
     }
 
     pub(super) fn of_storage(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NO_SPACE,
             _ => Self::new(
-                Reason::Storage,
+                RefusalReason::Storage,
                 "the relay cannot reach its files; try again later",
             ),
         }
     }
 
-    /// Some clients show the header, and others the body.
+    /// Builds the response. It has the explanation twice, because some clients show the header `X-Reason`, and others the body.
     pub(super) fn into_response(self) -> Response {
-        let Self(reason, text, _) = &self;
+        let Self { reason, text, .. } = &self;
         let (status, _) = reason.status_and_label();
         let printable = text.replace(|letter: char| !letter.is_ascii_graphic(), " ");
+
         let mut response = plain(status, format!("{text}\n"));
         let headers = response.headers_mut();
         headers.insert("x-reason", printable.parse().expect("it is printable"));
@@ -114,6 +131,8 @@ impl Refusal {
         if status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Nostr"));
         }
+
+        // `RefusalCounts::record` finds the refusal among the extensions.
         response.extensions_mut().insert(self);
         response
     }
@@ -126,9 +145,10 @@ pub(super) struct RefusalCounts(Mutex<BTreeMap<&'static str, u64>>);
 impl RefusalCounts {
     /// Counts and logs a response if it is a refusal. The log omits the path, because a file's hash can give access to it.
     pub(super) fn record(&self, request: &Parts, response: &Response) {
-        let Some(Refusal(reason, text, author)) = response.extensions().get::<Refusal>() else {
+        let Some(FileRefusal { reason, text, author }) = response.extensions().get::<FileRefusal>() else {
             return;
         };
+
         let (status, label) = reason.status_and_label();
         *self.0.lock().entry(label).or_default() += 1;
         tracing::debug!(
@@ -151,19 +171,19 @@ impl RefusalCounts {
     }
 }
 
-impl From<JoinError> for Refusal {
+impl From<JoinError> for FileRefusal {
     fn from(error: JoinError) -> Self {
         if error.is_panic() {
             tracing::error!(%error, "an upload failed");
         }
         Self::new(
-            Reason::Unavailable,
+            RefusalReason::Unavailable,
             "the relay could not process the upload; try again later",
         )
     }
 }
 
-impl From<TurnError> for Refusal {
+impl From<TurnError> for FileRefusal {
     fn from(error: TurnError) -> Self {
         tracing::warn!(
             error = esker_coord_api::with_sources(&error),
@@ -171,12 +191,12 @@ impl From<TurnError> for Refusal {
         );
         match error {
             TurnError::Events(esker_events_api::Error::DiskFull) => Self::NO_SPACE,
-            _ => Self::new(Reason::Unavailable, crate::reason::STORE_FAILED),
+            _ => Self::new(RefusalReason::Unavailable, crate::reason::STORE_FAILED),
         }
     }
 }
 
-impl From<esker_events_api::Error> for Refusal {
+impl From<esker_events_api::Error> for FileRefusal {
     fn from(error: esker_events_api::Error) -> Self {
         TurnError::from(error).into()
     }

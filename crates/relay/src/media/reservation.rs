@@ -1,19 +1,24 @@
 //! Limits and quotas, and the reservations through which running uploads count against them (RELAY-142, 176).
+//!
+//! An upload reserves its size before it writes anything. If its size is unknown, it updates the reservation as it grows.
+//! The limits are checked in the write turn that stores the reservation, so concurrent uploads cannot exceed a quota together.
 
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
 
 use super::{
-    Media, Reason, Refusal, Storage,
-    catalog::{self, Edit, Owned, Reservation, Unreferenced, Usage},
+    FileRefusal, Media, RefusalReason, Storage,
+    catalog::{self, CatalogEdit, OwnedFile, Reservation, Unreferenced, Usage},
     storage::new_name,
     upload_request::{Endpoint, UploadRequest},
 };
 use crate::{http::html::bytes, node::Node};
 
-/// The most uploads of one author at a time, and the most files.
+/// The most uploads of one author at a time.
 const RUNNING_MAX: usize = 32;
+
+/// The most files of one author.
 const FILES_MAX: usize = 10_000;
 
 /// The bytes by which an upload of unknown length may outgrow its reservation. Each update costs a commit.
@@ -29,6 +34,7 @@ pub(super) struct ReservationGuard<'a> {
     checked_size: u64,
     /// True if the local disk had space for the upload when it began.
     pub(super) fits_on_disk: bool,
+    /// False once the reservation has been released, or has become a file.
     is_armed: bool,
 }
 
@@ -38,8 +44,9 @@ impl<'a> ReservationGuard<'a> {
         media: &'a Arc<Media>,
         node: &'a Node,
         request: &UploadRequest,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, FileRefusal> {
         let free_space = media.check_unlocked(node, request).await?;
+
         // The guard exists before the commit, which can take effect although it returns an error.
         let mut guard = Self {
             media,
@@ -50,7 +57,8 @@ impl<'a> ReservationGuard<'a> {
             is_armed: true,
         };
         media.running_reservations.lock().insert(guard.name.clone());
-        let edit = Edit::begin(node).await?;
+
+        let edit = CatalogEdit::begin(node).await?;
         guard.fits_on_disk = fits(incoming_bytes(request, &edit.unreferenced), free_space);
         guard.commit(edit, request, node.clock.now(), free_space).await?;
         Ok(guard)
@@ -62,30 +70,32 @@ impl<'a> ReservationGuard<'a> {
     }
 
     /// Checks the limits for an upload whose size or hash has changed, and reserves its new size.
-    pub(super) async fn update(&mut self, request: &UploadRequest) -> Result<(), Refusal> {
-        let mut edit = Edit::begin(self.node).await?;
+    pub(super) async fn update(&mut self, request: &UploadRequest) -> Result<(), FileRefusal> {
+        let mut edit = CatalogEdit::begin(self.node).await?;
         let Some(previous) = edit.unreferenced.remove(&self.name).flatten() else {
             // The bytes may have been created after the leader had removed their entry.
             edit.unreferenced.insert(self.name.clone(), None);
             edit.commit().await?;
-            return Err(Refusal::EXPIRED);
+            return Err(FileRefusal::EXPIRED);
         };
         // The spool checks the free space as it grows.
         self.commit(edit, request, previous.began, None).await
     }
 
+    /// Checks the limits, and stores the reservation.
     async fn commit(
         &mut self,
-        mut edit: Edit<'_>,
+        mut edit: CatalogEdit<'_>,
         request: &UploadRequest,
         began: i64,
         free_space: Option<u64>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), FileRefusal> {
         let owner = request.owner.to_string();
         let files = edit.owned(&owner).await?.clone();
         let headroom =
             self.media
                 .check_limits(request, &files, &edit.usage, &edit.unreferenced, free_space)?;
+
         let reservation = Reservation {
             owner,
             size: request.size,
@@ -94,6 +104,7 @@ impl<'a> ReservationGuard<'a> {
         };
         edit.unreferenced.insert(self.name.clone(), Some(reservation));
         edit.commit().await?;
+
         self.checked_size = request.size + headroom.min(UPDATE_INTERVAL);
         Ok(())
     }
@@ -121,12 +132,12 @@ impl Drop for ReservationGuard<'_> {
 }
 
 impl Media {
-    /// Checks the limits without making others wait, and returns the free space in the storage.
+    /// Checks the limits without a write turn, so that no writer has to wait. Returns the free space in the storage.
     pub(super) async fn check_unlocked(
         self: &Arc<Self>,
         node: &Node,
         request: &UploadRequest,
-    ) -> Result<Option<u64>, Refusal> {
+    ) -> Result<Option<u64>, FileRefusal> {
         let media = Arc::clone(self);
         let free_space = spawn_blocking(move || media.storage.usable_space())
             .await
@@ -138,23 +149,25 @@ impl Media {
         Ok(free_space)
     }
 
-    /// Returns the bytes by which the upload can still grow. `files` are its owner's, and `unreferenced` has only the other uploads.
+    /// Checks all limits, and returns the bytes by which the upload can still grow. `files` are those of its owner, and
+    /// `unreferenced` has only the other uploads.
     fn check_limits(
         &self,
         request: &UploadRequest,
-        files: &[Owned],
+        files: &[OwnedFile],
         usage: &Usage,
         unreferenced: &Unreferenced,
         free_space: Option<u64>,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, FileRefusal> {
         let file_limit = match request.endpoint {
             Endpoint::Upload => self.options.file_bytes,
             Endpoint::Media => self.options.file_bytes.min(esker_pictures::MAX_BYTES as u64),
         };
         let file_headroom = file_limit.checked_sub(request.size).ok_or_else(|| {
             let text = format!("the file is too large: the limit is {}", bytes(file_limit));
-            Refusal::new(Reason::FileSize, text)
+            FileRefusal::new(RefusalReason::FileSize, text)
         })?;
+
         let owner = request.owner.to_string();
         let own = || {
             unreferenced
@@ -163,25 +176,29 @@ impl Media {
                 .filter(|upload| upload.owner == owner)
         };
         if own().count() >= RUNNING_MAX {
-            return Err(Refusal::new(
-                Reason::Rate,
+            return Err(FileRefusal::new(
+                RefusalReason::Rate,
                 "you have too many uploads at once; try again later",
             ));
         }
+
         let coming = incoming_bytes(request, unreferenced);
+        // A bucket can take an upload of known length directly.
         let can_skip_disk = matches!(self.storage, Storage::Bucket(_))
             && request.endpoint == Endpoint::Upload
             && request.has_length;
         if !fits(coming, free_space) && !can_skip_disk {
-            return Err(Refusal::NO_SPACE);
+            return Err(FileRefusal::NO_SPACE);
         }
+
         // A file that its owner uploads again needs no further quota.
         let known = files
             .iter()
-            .find(|Owned(hash, ..)| Some(hash) == request.hash.as_ref());
-        if let Some(remaining) = known.and_then(|Owned(_, size, _)| size.checked_sub(request.size)) {
+            .find(|OwnedFile(hash, ..)| Some(hash) == request.hash.as_ref());
+        if let Some(remaining) = known.and_then(|OwnedFile(_, size, _)| size.checked_sub(request.size)) {
             return Ok(remaining.min(file_headroom));
         }
+
         let stored_with_request = files
             .iter()
             .map(|file| file.1)
@@ -195,18 +212,20 @@ impl Media {
         } else {
             "delete some first"
         };
+
         let author_headroom = quota.checked_sub(author_usage).ok_or_else(|| {
             let text = format!("your files would take more than {}; {remedy}", bytes(quota));
-            Refusal::of_quota(request.owner, text)
+            FileRefusal::of_quota(request.owner, text)
         })?;
         if files.len() + own().count() >= FILES_MAX {
             let text = format!("you have {FILES_MAX} files, which is the limit; {remedy}");
-            return Err(Refusal::of_quota(request.owner, text));
+            return Err(FileRefusal::of_quota(request.owner, text));
         }
+
         let total_limit = self.options.total_bytes.unwrap_or(u64::MAX);
         let total_headroom = total_limit
             .checked_sub(usage.bytes.saturating_add(coming))
-            .ok_or(Refusal::NO_SPACE)?;
+            .ok_or(FileRefusal::NO_SPACE)?;
         Ok(file_headroom.min(author_headroom).min(total_headroom))
     }
 }
@@ -308,7 +327,7 @@ mod tests {
         catalog::disown_all(&node, &request(0).owner.to_string(), i64::MAX)
             .await
             .unwrap();
-        assert_eq!(guard.update(&request(2)).await, Err(Refusal::EXPIRED));
+        assert_eq!(guard.update(&request(2)).await, Err(FileRefusal::EXPIRED));
     }
 
     #[tokio::test]
@@ -316,7 +335,7 @@ mod tests {
         let (media, node) = relay(|_| Some(512 << 20));
         assert_eq!(
             media.check_unlocked(&node, &request(0)).await,
-            Err(Refusal::NO_SPACE)
+            Err(FileRefusal::NO_SPACE)
         );
         let (media, node) = relay(|_| Some((512 << 20) + 1));
         assert_eq!(media.check_unlocked(&node, &request(0)).await, Ok(Some(1)));

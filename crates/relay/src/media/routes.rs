@@ -21,15 +21,15 @@ use hyper::{
 use serde_json::{Value, json};
 
 use super::{
-    Media, Reason, Refusal,
-    catalog::{self, Edit, File, Owned},
+    FileRefusal, Media, RefusalReason,
+    catalog::{self, CatalogEdit, File, OwnedFile},
     download::is_hidden,
     token::Token,
     types,
     upload_request::Endpoint,
 };
 use crate::{
-    http::{Front, Peer, Site, html::field, response::with_type},
+    http::{Interceptor, Peer, Site, html::field, response::with_type},
     kinds::REPORT,
     policy::Verdict,
     settings::{Action, Operator},
@@ -70,6 +70,7 @@ impl Route {
     }
 }
 
+/// Returns a SHA-256 in lower case, if the text is one.
 pub(super) fn parse_hash(text: &str) -> Option<String> {
     let hash = text.to_ascii_lowercase();
     EventId::from_hex(&hash).map(|_| hash)
@@ -79,18 +80,20 @@ pub(super) fn peer_of(request: &Parts) -> &Peer {
     request.extensions.get().expect("each request has one")
 }
 
-impl Front for Media {
+impl Interceptor for Media {
     fn answer(
         self: Arc<Self>,
         site: &Arc<Site>,
         request: Request,
     ) -> Result<BoxFuture<'static, Response>, Box<Request>> {
         let path = request.uri().path();
+        // The relay's own path may look like one of these routes. Only a `PUT` there is meant for files.
         let Some(route) = Route::of(path).filter(|_| {
             *request.method() == Method::PUT || !site.node.settings().fixed.urls.is_endpoint(path)
         }) else {
             return Err(request.into());
         };
+
         let site = Arc::clone(site);
         Ok(Box::pin(async move {
             let (request, body) = request.into_parts();
@@ -98,10 +101,11 @@ impl Front for Media {
                 // In a task of its own, an upload runs to its end even if the client leaves.
                 let responding = Box::pin(self.respond(site, route, request, body));
                 let joined = tokio::spawn(responding).await;
-                joined.unwrap_or_else(|error| Refusal::from(error).into_response())
+                joined.unwrap_or_else(|error| FileRefusal::from(error).into_response())
             } else {
                 self.respond(site, route, request, body).await
             };
+
             let headers = response.headers_mut();
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
             headers.insert(
@@ -120,7 +124,7 @@ impl Front for Media {
 impl Media {
     async fn respond(self: Arc<Self>, site: Arc<Site>, route: Route, request: Parts, body: Body) -> Response {
         let answer = Arc::clone(&self).route(&site, route, &request, body).await;
-        let response = answer.unwrap_or_else(Refusal::into_response);
+        let response = answer.unwrap_or_else(FileRefusal::into_response);
         self.refusals.record(&request, &response);
         response
     }
@@ -131,7 +135,7 @@ impl Media {
         route: Route,
         request: &Parts,
         body: Body,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, FileRefusal> {
         match (route, request.method.clone()) {
             (_, Method::OPTIONS) => Ok(preflight()),
             (Route::File(hash), Method::GET | Method::HEAD) => {
@@ -144,38 +148,41 @@ impl Media {
             }
             (Route::List(owner), Method::GET) => list(site, request, owner).await,
             (Route::Report, Method::PUT) => report(site, request, body).await,
-            (Route::Mirror, _) => Err(Refusal::new(
-                Reason::Method,
+            (Route::Mirror, _) => Err(FileRefusal::new(
+                RefusalReason::Method,
                 "this relay does not fetch URLs; upload the file instead",
             )),
-            _ => Err(Refusal::new(
-                Reason::Method,
+            _ => Err(FileRefusal::new(
+                RefusalReason::Method,
                 "this path does not take this method",
             )),
         }
     }
 
     /// Anybody may delete their own files, also after a ban or the end of a membership.
-    async fn delete(&self, site: &Site, request: &Parts, hash: &str) -> Result<Response, Refusal> {
+    async fn delete(&self, site: &Site, request: &Parts, hash: &str) -> Result<Response, FileRefusal> {
         let token = Token::of(&site.node, request, &["delete"])?;
         token.check_names(hash)?;
         let owner = token.key.to_string();
+
         // A stranger must not make others wait for a write turn.
         let file = catalog::file(&site.node, hash).await?;
-        if !file.ok_or(Refusal::NOT_FOUND)?.owners.contains_key(&owner) {
+        if !file.ok_or(FileRefusal::NOT_FOUND)?.owners.contains_key(&owner) {
             let may_know = site.node.settings().may(Operator::Key(token.key), Action::Look);
-            may_know.map_err(|_| Refusal::NOT_FOUND)?;
-            return Err(Refusal::new(
-                Reason::NotAllowed,
+            may_know.map_err(|_| FileRefusal::NOT_FOUND)?;
+            return Err(FileRefusal::new(
+                RefusalReason::NotAllowed,
                 "only its owner may delete a file; remove it in the console, or with `esker ban HASH`",
             ));
         }
-        let mut edit = Edit::begin(&site.node).await?;
+
+        let mut edit = CatalogEdit::begin(&site.node).await?;
         let file = edit
             .disown(hash, |key| key == owner)
             .await?
-            .ok_or(Refusal::NOT_FOUND)?;
+            .ok_or(FileRefusal::NOT_FOUND)?;
         edit.commit().await?;
+
         if file.owners.is_empty() {
             let progress = &peer_of(request).progress;
             progress.suspend();
@@ -197,7 +204,8 @@ fn preflight() -> Response {
 
 /// The description of a file (BUD-02). Its URL has the host at which the client has asked, if that is one of the relay's.
 pub(super) fn descriptor(site: &Site, headers: &HeaderMap, hash: &str, file: &File, uploaded: i64) -> Value {
-    let (settings, asked) = (site.node.settings(), Url::of_request(headers));
+    let settings = site.node.settings();
+    let asked = Url::of_request(headers);
     let own = settings
         .fixed
         .urls
@@ -207,6 +215,7 @@ pub(super) fn descriptor(site: &Site, headers: &HeaderMap, hash: &str, file: &Fi
         .cloned()
         .or_else(|| site.url(headers))
         .map(|url| url.pages().to_string());
+
     let url = format!(
         "{}/{hash}.{}",
         root.unwrap_or_default(),
@@ -219,37 +228,42 @@ pub(super) fn json_response(value: &Value) -> Response {
     with_type(value.to_string().into(), "application/json")
 }
 
-async fn list(site: &Site, request: &Parts, owner: PublicKey) -> Result<Response, Refusal> {
-    let (token, settings) = (Token::of(&site.node, request, &["list"])?, site.node.snapshot());
+/// `GET /list/KEY`: an owner's files, newest first.
+async fn list(site: &Site, request: &Parts, owner: PublicKey) -> Result<Response, FileRefusal> {
+    let token = Token::of(&site.node, request, &["list"])?;
+    let settings = site.node.snapshot();
     if token.key != owner && settings.may(Operator::Key(token.key), Action::Look).is_err() {
-        return Err(Refusal::new(
-            Reason::NotAllowed,
+        return Err(FileRefusal::new(
+            RefusalReason::NotAllowed,
             "only their owner and the relay's operators may list files",
         ));
     }
+
     let parameter = |name| field(request.uri.query().unwrap_or_default().as_bytes(), name);
     let number = |name, default: i64| match &*parameter(name) {
         "" => Ok(default),
-        text => text
-            .parse()
-            .ok()
-            .filter(|number| *number >= 0)
-            .ok_or_else(|| Refusal::new(Reason::Malformed, format!("`{name}` must be a whole number"))),
+        text => text.parse().ok().filter(|number| *number >= 0).ok_or_else(|| {
+            FileRefusal::new(
+                RefusalReason::Malformed,
+                format!("`{name}` must be a whole number"),
+            )
+        }),
     };
     let times = number("since", i64::MIN)?..=number("until", i64::MAX)?;
     let limit = usize::try_from(number("limit", i64::MAX)?).map_or(LISTED, |limit| limit.min(LISTED));
-    let (mut files, cursor) = (
-        catalog::owned(&site.node, &owner.to_string()).await?,
-        parameter("cursor"),
-    );
+
+    // The stored list is oldest first, so the next page is the part before the cursor.
+    let mut files = catalog::owned(&site.node, &owner.to_string()).await?;
+    let cursor = parameter("cursor");
     if !cursor.is_empty() {
         let place = files.iter().position(|file| file.0 == cursor);
-        files.truncate(
-            place.ok_or_else(|| Refusal::new(Reason::Malformed, "`cursor` is not a file of this list"))?,
-        );
+        files.truncate(place.ok_or_else(|| {
+            FileRefusal::new(RefusalReason::Malformed, "`cursor` is not a file of this list")
+        })?);
     }
+
     let mut found = Vec::new();
-    for Owned(hash, _, at) in files.iter().rev().filter(|file| times.contains(&file.2)) {
+    for OwnedFile(hash, _, at) in files.iter().rev().filter(|file| times.contains(&file.2)) {
         if found.len() == limit {
             break;
         }
@@ -262,8 +276,8 @@ async fn list(site: &Site, request: &Parts, owner: PublicKey) -> Result<Response
 }
 
 /// Stores a report as if its author had published it (BUD-09).
-async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Refusal> {
-    let wrong = |reason: String| Refusal::new(Reason::Malformed, reason);
+async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, FileRefusal> {
+    let wrong = |reason: String| FileRefusal::new(RefusalReason::Malformed, reason);
     let json = to_bytes(body, REPORT_MAX)
         .await
         .map_err(|_| wrong(format!("a report has at most {REPORT_MAX} bytes")))?;
@@ -286,10 +300,10 @@ async fn report(site: &Site, request: &Parts, body: Body) -> Result<Response, Re
     if let Verdict::Refuse { message, .. } = site.relay.policies.decide(client, &event).await {
         let message = crate::reason::Reason::parse(message);
         let reason = match message.prefix {
-            Some(ReasonPrefix::RateLimited) => Reason::Rate,
-            _ => Reason::NotAllowed,
+            Some(ReasonPrefix::RateLimited) => RefusalReason::Rate,
+            _ => RefusalReason::NotAllowed,
         };
-        return Err(Refusal::new(reason, message));
+        return Err(FileRefusal::new(reason, message));
     }
 
     match site

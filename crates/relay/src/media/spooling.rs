@@ -1,4 +1,5 @@
-//! Writes a file to a spool, and computes what the relay needs to know about its bytes.
+//! Writes an upload to its *spool*, the local file that takes it while it arrives. On the way, it computes the hash and keeps
+//! the first bytes.
 
 use std::io;
 
@@ -76,6 +77,7 @@ impl SpoolWriter {
     async fn flush(&mut self) -> io::Result<()> {
         let chunk = self.buffer.split().freeze();
         self.sink.write(chunk.clone()).await?;
+
         let hasher = self.hasher.clone();
         let _permit = HASHING.acquire().await;
         self.hasher = spawn_blocking(move || hasher.chain_update(chunk)).await?;

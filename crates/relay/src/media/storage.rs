@@ -1,4 +1,4 @@
-//! The bytes of files, under names that the relay has made up. They never change once they are written.
+//! The bytes of files, in a folder or a bucket, under random names. They never change once they are written.
 
 mod bucket;
 mod folder;
@@ -115,7 +115,7 @@ impl Storage {
         unless_missing(size)
     }
 
-    /// Succeeds if there are none, too.
+    /// Removes a file's bytes. It also succeeds if they do not exist.
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {
         let removed = match self {
             Self::Folder(folder) => folder.remove(name).await,
@@ -147,11 +147,12 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await?
 }
 
+/// Generates the name for the bytes of an upload.
 pub(super) fn new_name() -> String {
     esker_nostr::hex::encode(&crate::identity::random::<16>())
 }
 
-/// True for a name that the relay could have made up. No other reaches a path, even from a damaged record.
+/// Returns `true` for a name that the relay could have generated. No other name becomes part of a path, even from a damaged record.
 pub(super) fn is_name(name: &str) -> bool {
     esker_nostr::hex::decode::<16>(name.as_bytes()).is_some()
 }

@@ -1,41 +1,45 @@
-//! The signed event with which a client asks for something about files (BUD-11, RELAY-141).
+//! The signed event with which a client authorizes a request about files (BUD-11, RELAY-141).
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use esker_nostr::{Event, EventFields as _, PublicKey};
 use hyper::{header::AUTHORIZATION, http::request::Parts};
 
-use super::{Reason, Refusal};
+use super::{FileRefusal, RefusalReason};
 use crate::{http::Peer, node::Node, url::Url};
 
 const KIND: u16 = 24242;
 
-/// The seconds by which a client's clock may be ahead, and behind.
+/// The seconds by which a client's clock may be ahead.
 const AHEAD: i64 = 300;
+
+/// The seconds by which a client's clock may be behind.
 const BEHIND: i64 = 60;
 
 /// A valid token. It may be used any number of times.
 pub(super) struct Token {
     pub(super) key: PublicKey,
-    /// The files that it names.
+    /// The hashes of the files that it names.
     pub(super) hashes: Vec<String>,
     /// True if it names this server.
     names_server: bool,
 }
 
-pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
-    Refusal::new(Reason::Token, reason.into())
+pub(super) fn invalid(reason: impl Into<String>) -> FileRefusal {
+    FileRefusal::new(RefusalReason::Token, reason.into())
 }
 
 impl Token {
     /// Checks the token of a request, which must have one of these verbs.
-    pub(super) fn of(node: &Node, request: &Parts, verbs: &[&str]) -> Result<Self, Refusal> {
+    pub(super) fn of(node: &Node, request: &Parts, verbs: &[&str]) -> Result<Self, FileRefusal> {
         let urls = &node.settings().fixed.urls;
         let is_local = request
             .extensions
             .get::<Peer>()
             .is_some_and(|peer| peer.client.is_local);
+        // The `Host` header is trusted only from a local client, or if the relay has no URL.
         let asked = Url::of_request(&request.headers).filter(|_| is_local || urls.is_empty());
         let hosts: Vec<_> = urls.all().chain(&asked).map(Url::host).collect();
+
         let header = request
             .headers
             .get(AUTHORIZATION)
@@ -43,7 +47,7 @@ impl Token {
         Self::parse(header.unwrap_or_default(), verbs, &hosts, node.clock.now())
     }
 
-    fn parse(header: &str, verbs: &[&str], hosts: &[String], now: i64) -> Result<Self, Refusal> {
+    fn parse(header: &str, verbs: &[&str], hosts: &[String], now: i64) -> Result<Self, FileRefusal> {
         let (_, encoded) = header
             .split_once(' ')
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("nostr"))
@@ -58,6 +62,7 @@ impl Token {
             .decode(encoded)
             .map_err(|_| invalid("the token is not valid base64"))?;
         let event = Event::parse(&json).map_err(|error| invalid(format!("the token is invalid: {error}")))?;
+
         let values = |name| {
             let tags = event.tags().filter(move |tag| tag.name() == name);
             tags.filter_map(|tag| tag.value())
@@ -68,6 +73,7 @@ impl Token {
                 verbs.join("` or `")
             )));
         }
+
         let expires = event
             .expiration()
             .ok_or_else(|| invalid("the token needs an `expiration` tag"))?;
@@ -76,6 +82,7 @@ impl Token {
                 "the token has expired, or is from the future; check your clock",
             ));
         }
+
         // Some clients name the server in `u`, and sign for any that asks.
         let is_own = |named: &str| {
             Url::parse(named)
@@ -86,6 +93,7 @@ impl Token {
         if !servers.is_empty() && !servers.contains(&true) {
             return Err(invalid("the token is for another server"));
         }
+
         event
             .verify()
             .map_err(|error| invalid(format!("the token is invalid: {error}")))?;
@@ -96,15 +104,16 @@ impl Token {
         })
     }
 
-    pub(super) fn check_names(&self, hash: &str) -> Result<(), Refusal> {
+    /// Checks that the token names a file.
+    pub(super) fn check_names(&self, hash: &str) -> Result<(), FileRefusal> {
         let is_named = self.hashes.iter().any(|own| own == hash);
         is_named
             .then_some(())
             .ok_or_else(|| invalid("the token's `x` tag must be the SHA-256 of the file"))
     }
 
-    /// A token for this server reads any file, since some clients use their first one for all.
-    pub(super) fn check_reads(&self, hash: &str) -> Result<(), Refusal> {
+    /// Checks that the token may read a file. One that names this server reads any file, because some clients reuse their first token.
+    pub(super) fn check_reads(&self, hash: &str) -> Result<(), FileRefusal> {
         if self.names_server || self.hashes.is_empty() {
             return Ok(());
         }
@@ -131,7 +140,7 @@ mod tests {
             .to_vec()
     }
 
-    fn parse(encoded: &str, verb: &str) -> Result<Token, Refusal> {
+    fn parse(encoded: &str, verb: &str) -> Result<Token, FileRefusal> {
         Token::parse(
             &format!("Nostr {encoded}"),
             &[verb],

@@ -49,20 +49,22 @@ pub(super) struct FileType {
     pub(super) is_encrypted: bool,
 }
 
-/// Judges a file by the client's `Content-Type` and by its first [`HEAD`] bytes.
+/// Determines a file's type from the client's `Content-Type` and from its first [`HEAD`] bytes.
 pub(super) fn judge(declared: &str, head: &[u8]) -> FileType {
     // curl sends this type for any file.
     let declared = essence(declared).filter(|declared| declared != "application/x-www-form-urlencoded");
     let declared = declared.as_deref().map(usual_name);
     let found = detect(head);
+
     // Some clients declare the type that the file had before they encrypted it.
     let may_be_encrypted = declared
         .is_none_or(|declared| declared == UNKNOWN || (is_recognisable(declared) && found != Some(declared)));
     let is_encrypted = may_be_encrypted && looks_encrypted(head);
     let found = found.filter(|_| !is_encrypted);
+
     let media_type = match declared {
         None => found.unwrap_or(UNKNOWN),
-        // The console's pages may run any script of their origin.
+        // The console's pages may run any script of their origin, so no file is served as one.
         Some(script)
             if ["javascript", "ecmascript", "jscript", "livescript"]
                 .iter()
@@ -72,6 +74,7 @@ pub(super) fn judge(declared: &str, head: &[u8]) -> FileType {
         }
         Some(declared) => declared,
     };
+
     let is_inline = found.is_some_and(|found| {
         (RASTER.contains(&media_type) && RASTER.contains(&found))
             || (is_recording(media_type) && is_recording(found))
@@ -336,15 +339,11 @@ mod tests {
 
     #[test]
     fn relay_145_only_pictures_sound_and_video_that_are_what_they_claim_are_shown() {
-        let (png, zip, html) = (
-            &b"\x89PNG\r\n\x1a\n...."[..],
-            &b"PK\x03\x04...."[..],
-            &b"<html><script>1</script>"[..],
-        );
-        let (webm, apk) = (
-            &[&b"\x1a\x45\xdf\xa3\x42\x82\x84webm"[..], &[0; 256]].concat()[..],
-            "application/vnd.android.package-archive",
-        );
+        let png = &b"\x89PNG\r\n\x1a\n...."[..];
+        let zip = &b"PK\x03\x04...."[..];
+        let html = &b"<html><script>1</script>"[..];
+        let webm = &[&b"\x1a\x45\xdf\xa3\x42\x82\x84webm"[..], &[0; 256]].concat()[..];
+        let apk = "application/vnd.android.package-archive";
         for (declared, head, stored, is_inline, end) in [
             ("Image/PNG; x=y", png, "image/png", true, "png"),
             ("", png, "image/png", true, "png"),

@@ -13,8 +13,8 @@ use hyper::{StatusCode, http::request::Parts};
 use tokio::time::timeout;
 
 use super::{
-    Media, Reason, Refusal,
-    catalog::{self, Edit, File},
+    FileRefusal, Media, RefusalReason,
+    catalog::{self, CatalogEdit, File},
     cleaning,
     reservation::ReservationGuard,
     routes::{descriptor, json_response, peer_of},
@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The seconds that an upload may take.
-pub(super) const LONGEST: i64 = UPLOAD_TIMEOUT.as_secs().cast_signed();
+pub(super) const UPLOAD_SECONDS_MAX: i64 = UPLOAD_TIMEOUT.as_secs().cast_signed();
 
 /// An upload that has passed the checks of its headers.
 struct Upload<'a> {
@@ -47,36 +47,41 @@ struct Upload<'a> {
 
 impl Upload<'_> {
     /// Receives and stores the file. Returns the answer, and whether the new bytes are used.
-    async fn run(&mut self, body: Body) -> Result<(Response, bool), Refusal> {
+    async fn run(&mut self, body: Body) -> Result<(Response, bool), FileRefusal> {
         let received = timeout(UPLOAD_TIMEOUT, self.receive(body)).await;
         // The rest is the relay's own work, which has its own time limits.
         peer_of(self.request).progress.suspend();
-        let received = received.map_err(|_| Refusal::EXPIRED)??;
+        let received = received.map_err(|_| FileRefusal::EXPIRED)??;
         self.check_hash(&received.hash)?;
+
         let owner = self.declared.owner;
         let name = self.reservation.name.clone();
         let (spooled, declared_type) = match self.declared.endpoint {
             Endpoint::Upload => (received, header(self.request, "content-type").unwrap_or_default()),
             Endpoint::Media => {
                 let Sink::Spool(original) = received.sink else {
-                    return Err(Refusal::NO_SPACE);
+                    return Err(FileRefusal::NO_SPACE);
                 };
                 self.media.clean(owner, original, &name).await?
             }
         };
         let SpooledFile { sink, hash, head } = spooled;
         let size = sink.size();
+
+        // The body or the cleaning may have changed the size and the hash, so the limits are checked again.
         if size != self.declared.size || self.declared.endpoint == Endpoint::Media {
             self.declared.size = size;
             self.declared.hash = Some(hash.clone());
             self.reservation.update(&self.declared).await?;
         }
+
         let written = match sink {
             Sink::Spool(spool) => self.media.storage.store(spool).await,
             Sink::Direct(upload) => upload.finish().await,
         };
         written.map_err(|error| self.media.failed("write", &error))?;
         self.media.note_success();
+
         let file_type = types::judge(declared_type, &head);
         let file = File {
             name,
@@ -93,12 +98,13 @@ impl Upload<'_> {
     }
 
     /// Spools the body, and stops as soon as it exceeds a limit.
-    async fn receive(&mut self, body: Body) -> Result<SpooledFile, Refusal> {
+    async fn receive(&mut self, body: Body) -> Result<SpooledFile, FileRefusal> {
         let media = self.media;
         let failed = |error| media.failed("write", &error);
         let peer = peer_of(self.request);
         let mut memory = Charge::new(peer.permit.account());
         memory.set(3 * CHUNK);
+
         let name = &self.reservation.name;
         let sink = match self.declared.endpoint {
             Endpoint::Upload if !self.reservation.fits_on_disk => {
@@ -108,9 +114,11 @@ impl Upload<'_> {
             Endpoint::Media => media.storage.scratch().await.map(Sink::Spool),
         };
         let mut writer = SpoolWriter::new(sink.map_err(failed)?);
+
         let mut body = body.into_data_stream();
         while let Some(part) = body.next().await {
-            let part = part.map_err(|_| Refusal::new(Reason::Incomplete, "the upload has ended early"))?;
+            let part =
+                part.map_err(|_| FileRefusal::new(RefusalReason::Incomplete, "the upload has ended early"))?;
             let size = writer.size() + part.len() as u64;
             if size / UPLOAD_PROGRESS > writer.size() / UPLOAD_PROGRESS {
                 peer.progress.note();
@@ -119,6 +127,7 @@ impl Upload<'_> {
                 self.declared.size = size;
                 self.reservation.update(&self.declared).await?;
             }
+
             writer.write(&part).await.map_err(failed)?;
             if self.declared.endpoint == Endpoint::Media {
                 cleaning::check_signature(writer.head())?;
@@ -128,15 +137,15 @@ impl Upload<'_> {
     }
 
     /// Checks that the request names the received bytes, and that they are not banned.
-    fn check_hash(&self, hash: &str) -> Result<(), Refusal> {
+    fn check_hash(&self, hash: &str) -> Result<(), FileRefusal> {
         let is_claimed = self
             .declared
             .hash
             .as_deref()
             .is_none_or(|claimed| claimed == hash);
         if !is_claimed || self.token.check_names(hash).is_err() {
-            return Err(Refusal::new(
-                Reason::Hash,
+            return Err(FileRefusal::new(
+                RefusalReason::Hash,
                 "the file does not have the SHA-256 that the request names",
             ));
         }
@@ -167,10 +176,11 @@ impl Media {
         node: &Node,
         endpoint: Endpoint,
         request: &Parts,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, FileRefusal> {
         let token = endpoint.token(node, request)?;
         if token.hashes.is_empty() {
-            // The client only asks whether there is a server. After a refusal it sends files to a public one, even once its user has joined.
+            // The client only asks whether the relay takes files. After a refusal, it would keep sending them to a public
+            // server, even once its user has joined.
             let settings = node.settings();
             if settings.may_read(&[], &[]).is_ok() && !settings.rules.has_members {
                 check_rights(&settings, &token.key, None)?;
@@ -185,17 +195,18 @@ impl Media {
         Ok(StatusCode::OK.into_response())
     }
 
-    /// `PUT /upload` and `PUT /media`. The token counts as it was at the beginning.
+    /// `PUT /upload` and `PUT /media`. The token is checked only at the beginning, so it may expire during the upload.
     pub(super) async fn upload(
         self: Arc<Self>,
         site: &Site,
         endpoint: Endpoint,
         request: &Parts,
         body: Body,
-    ) -> Result<Response, Refusal> {
+    ) -> Result<Response, FileRefusal> {
         let token = endpoint.token(&site.node, request)?;
         let declared = UploadRequest::from_request(&site.node, endpoint, &token, request, "content-length")?;
         let reservation = ReservationGuard::acquire(&self, &site.node, &declared).await?;
+
         let mut upload = Upload {
             media: &self,
             site,
@@ -204,6 +215,7 @@ impl Media {
             declared,
             reservation,
         };
+
         let stored = Box::pin(upload.run(body)).await;
         if matches!(stored, Ok((_, true))) {
             upload.reservation.disarm();
@@ -222,8 +234,9 @@ impl Media {
         owner: PublicKey,
         hash: &str,
         new: File,
-    ) -> Result<(Response, bool), Refusal> {
+    ) -> Result<(Response, bool), FileRefusal> {
         let node = &site.node;
+
         // Uploading a lost file again restores it.
         let mut lost = None;
         if let Some(known) = catalog::file(node, hash).await? {
@@ -234,13 +247,16 @@ impl Media {
                 .map_err(|error| self.failed_to_read(hash, &error))?;
             lost = (found != Some(known.size)).then_some(known.name);
         }
-        let mut edit = Edit::begin(node).await?;
+
+        // The reservation is gone if the leader has cancelled the upload. Its bytes then await removal.
+        let mut edit = CatalogEdit::begin(node).await?;
         if !matches!(edit.unreferenced.get(&new.name), Some(Some(_))) {
             edit.unreferenced.insert(new.name, None);
             edit.commit().await?;
-            return Err(Refusal::EXPIRED);
+            return Err(FileRefusal::EXPIRED);
         }
         check_rights(&node.settings(), &owner, Some(hash))?;
+
         let known = edit.file(hash).await?;
         let status = if known.is_some() {
             StatusCode::OK
@@ -253,10 +269,12 @@ impl Media {
         }
         correct_type(&mut file, &new, owner);
         let uploaded = *file.owners.entry(owner.to_string()).or_insert(node.clock.now());
+
         edit.set(hash, &file).await?;
         let usage = edit.usage.clone();
         edit.commit().await?;
         *self.usage.lock() = usage;
+
         let answer = json_response(&descriptor(site, &request.headers, hash, &file, uploaded));
         Ok(((status, answer).into_response(), file.name == new.name))
     }

@@ -4,7 +4,7 @@ use esker_nostr::PublicKey;
 use hyper::http::request::Parts;
 
 use super::{
-    Reason, Refusal,
+    FileRefusal, RefusalReason,
     download::is_blocked,
     routes::parse_hash,
     token::{Token, invalid},
@@ -21,7 +21,7 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn token(self, node: &Node, request: &Parts) -> Result<Token, Refusal> {
+    pub(super) fn token(self, node: &Node, request: &Parts) -> Result<Token, FileRefusal> {
         match self {
             Self::Upload => Token::of(node, request, &["upload"]),
             // Primal signs one `upload` token for both paths.
@@ -48,8 +48,8 @@ impl UploadRequest {
         token: &Token,
         request: &Parts,
         length_header: &str,
-    ) -> Result<Self, Refusal> {
-        let malformed = |text| Refusal::new(Reason::Malformed, text);
+    ) -> Result<Self, FileRefusal> {
+        let malformed = |text| FileRefusal::new(RefusalReason::Malformed, text);
         let hash = match (header(request, "x-sha-256"), token.hashes.as_slice()) {
             (Some(text), _) => {
                 Some(parse_hash(text).ok_or_else(|| malformed("`X-SHA-256` must be 64 hexadecimal digits"))?)
@@ -58,6 +58,7 @@ impl UploadRequest {
             (None, _) => None,
         };
         check_rights(&node.settings(), &token.key, hash.as_deref())?;
+
         let size = header(request, length_header)
             .map_or(Ok(0), str::parse::<u64>)
             .map_err(|_| malformed("the length must be a whole number"))?;
@@ -68,6 +69,7 @@ impl UploadRequest {
             }
             None => {}
         }
+
         Ok(Self {
             endpoint,
             owner: token.key,
@@ -79,23 +81,29 @@ impl UploadRequest {
     }
 }
 
+/// Returns a header's value, or `?` if it is not text, so that such a header fails instead of counting as absent.
 pub(super) fn header<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
     Some(request.headers.get(name)?.to_str().unwrap_or("?"))
 }
 
-pub(super) fn check_rights(settings: &Settings, key: &PublicKey, hash: Option<&str>) -> Result<(), Refusal> {
+/// Checks that a key may upload, and that the file is not banned.
+pub(super) fn check_rights(
+    settings: &Settings,
+    key: &PublicKey,
+    hash: Option<&str>,
+) -> Result<(), FileRefusal> {
     settings
         .check_readable(&[*key])
-        .map_err(|text| Refusal::new(Reason::Unavailable, text))?;
+        .map_err(|text| FileRefusal::new(RefusalReason::Unavailable, text))?;
     if !settings.is_allowed_author(key) {
-        return Err(Refusal::new(
-            Reason::NotAllowed,
+        return Err(FileRefusal::new(
+            RefusalReason::NotAllowed,
             "this relay takes files only from its members",
         ));
     }
     if hash.is_some_and(|hash| is_blocked(settings, hash)) {
-        return Err(Refusal::new(
-            Reason::BannedFile,
+        return Err(FileRefusal::new(
+            RefusalReason::BannedFile,
             "this relay does not accept this file",
         ));
     }

@@ -23,7 +23,7 @@ use crate::{
     finding::{Finding, Probe},
     handlers::{Handler, Handlers},
     hooks::{self, Hook, HookPanel},
-    http::{Front, Site, Surface},
+    http::{Interceptor, Site, SiteFeatures},
     mirrors::{self, Mirror},
     net::listen::listen,
     net::transport::websocket::DeflatePool,
@@ -36,7 +36,7 @@ use crate::{
     url::{OwnUrls, Url},
 };
 
-type Edit = Box<dyn FnOnce(&mut Rules) + Send>;
+type RulesEdit = Box<dyn FnOnce(&mut Rules) + Send>;
 
 /// Builds a [`Server`]. `examples/custom_relay.rs` shows each part.
 #[derive(Default)]
@@ -44,7 +44,7 @@ type Edit = Box<dyn FnOnce(&mut Rules) + Send>;
 pub struct Builder {
     config: Config,
     listener: Option<net::TcpListener>,
-    edits: Vec<Edit>,
+    edits: Vec<RulesEdit>,
     has_private_app_data: bool,
     compresses_thoroughly: bool,
     indexes: Indexes,
@@ -59,7 +59,7 @@ pub struct Builder {
     routes: Router<Arc<Node>>,
     /// The pages and the requests of a feature that is off by default.
     pages: Router<Arc<Site>>,
-    front: Option<Arc<dyn Front>>,
+    interceptor: Option<Arc<dyn Interceptor>>,
 }
 
 /// Lets a relay store pictures and files.
@@ -72,7 +72,7 @@ pub fn with_media(
     let media = crate::media::Media::new(options, storage);
     builder.services.extend(media.services());
     builder.pages = media.pages();
-    builder.front = Some(Arc::clone(&media) as _);
+    builder.interceptor = Some(Arc::clone(&media) as _);
     with_probe(builder, move || media.check())
 }
 
@@ -182,6 +182,7 @@ impl Builder {
         listener.set_nonblocking(true).map_err(failed)?;
         let listener = TcpListener::from_std(listener).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
+
         let memory = Budget::new(self.config.limits.memory());
         Ok(Server {
             sites: vec![self.start(store, &memory, address)?],
@@ -197,6 +198,7 @@ impl Builder {
     /// Adds the relay to a server as a virtual host, like [`Server::add`].
     pub fn add_to(self, server: &mut Server, store: Arc<dyn EventStore>) -> Result<Reloader, Error> {
         let site = self.start(store, &server.memory, server.address)?;
+
         let hosts = |site: &Site| {
             site.node
                 .settings()
@@ -206,15 +208,18 @@ impl Builder {
                 .map(Url::host)
                 .collect::<Vec<_>>()
         };
-        let (own, mut others) = (hosts(&site), server.sites.iter().flat_map(|other| hosts(other)));
+        let own = hosts(&site);
+        let mut others = server.sites.iter().flat_map(|other| hosts(other));
         if own.is_empty() || others.any(|host| own.contains(&host)) {
             let url = site.node.settings().rules.info.url.clone();
             return Err(Error::Host { url });
         }
+
         server.sites.push(Arc::clone(&site));
         Ok(Reloader(Arc::clone(&site.node)))
     }
 
+    /// Assembles one relay, and starts its threads.
     fn start(
         self,
         store: Arc<dyn EventStore>,
@@ -225,6 +230,7 @@ impl Builder {
         if let Some((name, least)) = config.limits.too_small() {
             return Err(Error::Limit { name, least });
         }
+
         let mut rules = Rules {
             info: config.info,
             operators: config.operators,
@@ -241,10 +247,13 @@ impl Builder {
         if Url::parse(&rules.info.url).is_some_and(|url| url.is_console()) {
             return Err(Error::Path { url: rules.info.url });
         }
+
         let write_policies = [config.policies, self.write_policies].concat();
         let plugin = config.read_plugin.map(|plugin| plugin as Arc<dyn ReadPolicy>);
         let read_policies: Vec<_> = plugin.into_iter().chain(self.read_policies).collect();
         let app_data = kind::APP_DATA.into_iter().filter(|_| self.has_private_app_data);
+
+        // The options that cannot change while the relay runs.
         let fixed = Fixed {
             is_serving: true,
             limits: config.limits,
@@ -255,6 +264,8 @@ impl Builder {
             has_write_policies: !write_policies.is_empty() || !self.handlers.is_empty(),
             has_read_policies: !read_policies.is_empty(),
         };
+
+        // The node, with its stores and its settings.
         let in_memory = || {
             Store::new(MemoryEngine::open(Options {
                 clock: config.clock.clone(),
@@ -270,6 +281,8 @@ impl Builder {
             settings,
             features::extensions(&self.hooks),
         );
+
+        // The features, and the path from an incoming event to the store.
         let room_services = community::services(&node);
         let handlers = Handlers::new(&node, community::handlers(), self.handlers);
         let hook_panel = HookPanel::new(&self.hooks);
@@ -280,6 +293,8 @@ impl Builder {
         let mirrors = mirrors.chain(self.mirrors).collect();
         let (mirror_services, mirror_panel) = mirrors::services(&node, &policies, mirrors, &self.connector);
         let relay = Relay::start(&handlers, policies, read_policies, Arc::clone(memory))?;
+
+        // The background work.
         let activity = Arc::new(Activity::default());
         let own = [
             services::settings(),
@@ -302,9 +317,10 @@ impl Builder {
             .map(Arc::new)
             .collect();
         let services = Services { list, leadership };
-        let surface = Surface {
+
+        let surface = SiteFeatures {
             routes: community::routes().merge(self.pages),
-            front: self.front,
+            interceptor: self.interceptor,
             panels: vec![Box::new(mirror_panel), Box::new(hook_panel)],
             probes: self.probes,
             mounted: self.routes,

@@ -16,28 +16,32 @@ use crate::{
     settings::{Change, Record, Subject, Target, Value},
 };
 
-/// The time for which a page waits for events to be hidden or restored, so that it can tell how many there were.
+/// The longest wait until a change has hidden or restored its events, so that the next page can show their number.
 const CARRY_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The decision that ends a membership, with its roles.
 pub(super) const DISMISS: &str = "dismiss";
 
 /// A submitted form: one decision, applied to each of its entries.
-pub(super) struct Asked {
+pub(super) struct ChangeForm {
     pub(super) subject: Subject,
     pub(super) decision: String,
     pub(super) reason: String,
     pub(super) changes: Vec<Change>,
 }
 
-impl Asked {
-    fn read(form: &[u8]) -> Result<Self, &'static str> {
-        let (choice, reason) = (field(form, "choice"), field(form, "reason"));
+impl ChangeForm {
+    /// Parses a form of `forms.rs`. The error is a text for the operator.
+    fn parse(form: &[u8]) -> Result<Self, &'static str> {
+        // The button of a selection names both the subject and the decision. Other forms have a field for each.
+        let choice = field(form, "choice");
         let (subject, decision) = match choice.split_once(' ') {
             Some((subject, decision)) => (subject.to_owned(), decision.to_owned()),
             None => (field(form, "subject"), field(form, "decision")),
         };
         let subject = Subject::named(&subject).ok_or("the form contains an unknown subject")?;
+
+        let reason = field(form, "reason");
         let value = match &*decision {
             "allow" => Some(Value::Allowed(reason.clone())),
             "deny" => Some(Value::Denied(reason.clone())),
@@ -46,22 +50,19 @@ impl Asked {
             DISMISS if subject == Subject::Author => None,
             _ => return Err("choose whether to allow or to ban"),
         };
-        let (right, mut seen) = (field(form, "right"), HashSet::new());
+
+        let right = field(form, "right");
         let entry = |entry: String| match (subject, entry.split_once(' ').filter(|_| !choice.is_empty())) {
+            // A selected event is `AUTHOR ID`, and the button decides which of the two is meant.
             (Subject::Author, Some((part, _))) | (Subject::Event, Some((_, part))) => part.to_owned(),
-            // The two parts have fields of their own in the form for a new one.
+            // The form that grants a right has one field for the holder and one for the right.
             (Subject::Right, _) if !right.is_empty() => format!("{} {right}", entry.trim()),
             _ => entry,
         };
-        let entries = fields(
-            form,
-            if field(form, "all").is_empty() {
-                "entry"
-            } else {
-                "listed"
-            },
-        )
-        .map(entry);
+        let selects_all = !field(form, "all").is_empty();
+        let entries = fields(form, if selects_all { "listed" } else { "entry" }).map(entry);
+
+        let mut seen = HashSet::new();
         let entries = entries.filter(|entry| seen.insert(entry.clone()));
         let changes: Vec<_> = entries
             .map(|entry| Change::new(subject, entry, value.clone()))
@@ -69,6 +70,7 @@ impl Asked {
         if changes.is_empty() {
             return Err("nothing is selected");
         }
+
         Ok(Self {
             subject,
             decision,
@@ -78,22 +80,27 @@ impl Asked {
     }
 }
 
-/// `POST /admin/change`: changes settings, or asks first.
+/// `POST /admin/change`: changes settings, or shows a page that asks for confirmation.
 pub(super) async fn change(console: Console, form: Bytes) -> Page {
-    let asked = match Asked::read(&form) {
-        Ok(asked) => asked,
+    let submitted = match ChangeForm::parse(&form) {
+        Ok(submitted) => submitted,
         Err(reason) => return console.refuse(reason).await,
     };
-    // A form that does not show what it affects asks for a second look, and so does whatever cannot be undone.
-    let asks = !field(&form, "ask").is_empty()
-        && (asked.decision != "allow" || confirm::overridden(&console, &asked.changes[0]).is_some())
-        || asked.changes.len() > 1
-        || asked.subject == Subject::Quarantine;
-    if asks && field(&form, "confirmed").is_empty() {
-        return confirm::page(&console, asked, &console.back(&form)).await;
+
+    // A change needs confirmation if its form asks for that, if it has several entries, or if it cannot be undone.
+    // Allowing one entry needs it only if that overrides an earlier decision.
+    let needs_confirmation = !field(&form, "ask").is_empty()
+        && (submitted.decision != "allow" || confirm::overridden(&console, &submitted.changes[0]).is_some())
+        || submitted.changes.len() > 1
+        || submitted.subject == Subject::Quarantine;
+    if needs_confirmation && field(&form, "confirmed").is_empty() {
+        return confirm::page(&console, submitted, &console.back(&form)).await;
     }
-    let (mut changes, mut others) = (asked.changes, Vec::new());
-    if asked.decision == DISMISS {
+
+    let mut changes = submitted.changes;
+    let mut other_records = Vec::new();
+    if submitted.decision == DISMISS {
+        // Ending a membership takes several records, which replace the form's changes.
         let keys: Vec<_> = changes
             .iter()
             .filter_map(|change| Target::of(change)?.author())
@@ -105,21 +112,27 @@ pub(super) async fn change(console: Console, form: Bytes) -> Page {
         for record in dismissals {
             match record {
                 Record::Change { change, .. } => changes.push(change),
-                other => others.push(other),
+                other => other_records.push(other),
             }
         }
     }
-    let action = console.site.node.change_all(console.by, changes, others).await;
-    answer(&console, action, &form).await
+
+    let action = console
+        .site
+        .node
+        .change_all(console.by, changes, other_records)
+        .await;
+    redirect_back(&console, action, &form).await
 }
 
-/// `POST /admin/undo`: brings back what was there before some changes.
+/// `POST /admin/undo`: restores the settings from before the changes that the form lists.
 pub(super) async fn undo(console: Console, form: Bytes) -> Page {
     let mut offsets: Vec<i64> = fields(&form, "change")
         .map(|offset| offset.parse().unwrap_or_default())
         .collect();
     offsets.sort_unstable();
     offsets.dedup();
+
     if let Some(reason) = offsets
         .iter()
         .find_map(|offset| console.settings.stored.history.undoable(*offset).err())
@@ -128,7 +141,8 @@ pub(super) async fn undo(console: Console, form: Bytes) -> Page {
             .problem(StatusCode::NOT_FOUND, &format!("Nothing was changed: {reason}."))
             .await;
     }
-    answer(
+
+    redirect_back(
         &console,
         console.site.node.undo(console.by, &offsets).await,
         &form,
@@ -136,7 +150,8 @@ pub(super) async fn undo(console: Console, form: Bytes) -> Page {
     .await
 }
 
-async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8]) -> Page {
+/// Redirects to the page that sent the form, with a notice about the action. `changed` has the action's number.
+async fn redirect_back(console: &Console, changed: Result<i64, ChangeError>, form: &[u8]) -> Page {
     let node = &console.site.node;
     match changed {
         Ok(action) => {
@@ -147,8 +162,9 @@ async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8
                 .action(action)
                 .last()
                 .map_or(action, |made| made.number);
-            // Otherwise the page shows events that are about to go.
+            // Without this wait, the next page would still show the events that the change hides.
             let _ = tokio::time::timeout(CARRY_OUT_TIMEOUT, node.carried_out(last)).await;
+
             let page = with(&console.back(form), DONE, &action.to_string());
             Ok(match field(form, SPARED).parse::<u64>() {
                 Ok(spared) => see(&format!("{page}&{SPARED}={spared}")),
@@ -159,6 +175,7 @@ async fn answer(console: &Console, changed: Result<i64, ChangeError>, form: &[u8
     }
 }
 
+/// The error page for a change that was refused, or whose outcome is unknown.
 pub(crate) async fn failure(console: &Console, error: &ChangeError) -> Page {
     match error {
         ChangeError::Invalid(_) => console.refuse(&error.to_string()).await,

@@ -1,4 +1,5 @@
-//! The page on which an operator reviews a wave: the new keys, or the arrivals with one text, word or address (RELAY-62).
+//! The page on which an operator reviews a wave of spam: the new keys, or the arrivals with one text, word or IP address
+//! (RELAY-62). An *arrival* is an event that was stored recently, whatever date it claims.
 
 use std::collections::HashSet;
 
@@ -16,17 +17,17 @@ use super::{
 use crate::{
     http::{
         html::{ago, counted, number},
-        queries::Recent,
+        queries::RecentArrivals,
     },
     node::{Arrival, TOGETHER},
     settings::{Operator, Subject, Value},
     text::has_word,
 };
 
-/// The latest arrivals that are searched for a word.
+/// The number of latest arrivals that are searched for a word.
 const SEARCHED: usize = 3000;
 
-/// A time up to now, by its name in URLs and its seconds.
+/// A period that ends now: its name in URLs, and its length in seconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Period(&'static str, i64);
 
@@ -34,6 +35,7 @@ impl Period {
     const ALL: [Self; 3] = [Self("Hour", 3600), Self("Day", 86_400), Self::WEEK];
     pub(super) const WEEK: Self = Self("Week", 7 * 86_400);
 
+    /// The period that the URL asks for, or a day by default.
     pub(super) fn of(console: &Console) -> Self {
         let name = console.parameter("period");
         Self::ALL
@@ -42,10 +44,11 @@ impl Period {
             .unwrap_or(Self::ALL[1])
     }
 
-    pub(super) fn recent(self, console: &Console) -> Recent<'_> {
-        Recent::new(&console.site.node, self.1)
+    pub(super) fn recent(self, console: &Console) -> RecentArrivals<'_> {
+        RecentArrivals::new(&console.site.node, self.1)
     }
 
+    /// The link to the arrivals of this period that one parameter selects.
     pub(super) fn link(self, name: &str, value: &str) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         format!(
@@ -57,6 +60,7 @@ impl Period {
         )
     }
 
+    /// The links to the same page for each period.
     pub(super) fn switch(self, console: &Console) -> Markup {
         html! {
             nav.switch aria-label="Period" {
@@ -67,7 +71,7 @@ impl Period {
 }
 
 /// Says which events the lists are about.
-pub(super) fn coverage(console: &Console, recent: &Recent<'_>) -> Markup {
+pub(super) fn coverage(console: &Console, recent: &RecentArrivals<'_>) -> Markup {
     html! {
         p.small {
             (counted(recent.arrivals.len() as u64, "event")) " arrived, whatever date they claim. Private ones are not counted."
@@ -76,21 +80,22 @@ pub(super) fn coverage(console: &Console, recent: &Recent<'_>) -> Markup {
     }
 }
 
-/// As [`Recent::new_keys`], but without the operators, who need no review.
-pub(super) fn new_keys(console: &Console, recent: &Recent<'_>) -> (HashSet<PublicKey>, usize) {
+/// As [`RecentArrivals::new_keys`], but without the operators, who need no review.
+pub(super) fn new_keys(console: &Console, recent: &RecentArrivals<'_>) -> (HashSet<PublicKey>, usize) {
     let (mut keys, unknown_authors) = recent.new_keys();
     keys.retain(|key| !console.settings.is_operator(Operator::Key(*key)));
     (keys, unknown_authors)
 }
 
+/// Says how many authors have not been checked for earlier events yet.
 pub(super) fn unknown(authors: usize) -> Markup {
     html! { @if authors > 0 { p.small { "Still looking up " (counted(authors as u64, "author")) ", who may be new too." } } }
 }
 
-/// The latest arrivals with a word, and the number of those that were searched.
+/// Returns the latest arrivals that contain a word, and the number of arrivals that were searched.
 pub(super) async fn with_word(
     console: &Console,
-    recent: &Recent<'_>,
+    recent: &RecentArrivals<'_>,
     word: &str,
 ) -> Result<(Vec<(i64, Event)>, usize), Error> {
     let offsets: Vec<_> = recent
@@ -99,7 +104,9 @@ pub(super) async fn with_word(
         .take(SEARCHED)
         .map(|arrival| arrival.offset)
         .collect();
-    let (searched, word) = (offsets.len(), word.to_lowercase());
+    let searched = offsets.len();
+
+    let word = word.to_lowercase();
     let found = console
         .queries()
         .at(offsets, |event| has_word(&event.content().to_lowercase(), &word))
@@ -107,10 +114,13 @@ pub(super) async fn with_word(
     Ok((found, searched))
 }
 
+/// `GET /admin/arrivals`: lists the arrivals with a `text`, a `word` or an `address`, or by default those of new keys.
 pub(super) async fn page(console: Console) -> Page {
     let period = Period::of(&console);
     let [text, word, address] = ["text", "word", "address"].map(|name| console.parameter(name));
     let recent = period.recent(&console);
+
+    // A row is an arrival and a number of events. It stands for one event, or for all events of an author.
     let each = |test: &dyn Fn(&Arrival) -> bool| {
         recent
             .arrivals
@@ -125,7 +135,6 @@ pub(super) async fn page(console: Console) -> Page {
             .into_iter();
         tallies.map(|(_, tally)| (tally.latest, tally.events)).collect()
     };
-    // A row stands for one event, or for an author with a number of events.
     let (title, about, is_by_author, found): (_, _, _, Vec<(Arrival, u64)>) =
         if let Ok(text) = u64::from_str_radix(&text, 16) {
             let about =
@@ -171,6 +180,7 @@ pub(super) async fn page(console: Console) -> Page {
                 by_author(&|arrival| new.contains(&arrival.author)),
             )
         };
+
     let (shown, pages) = paged(&console, "page", &found, TOGETHER);
     let events = console
         .queries()
@@ -182,6 +192,7 @@ pub(super) async fn page(console: Console) -> Page {
         .queries()
         .people(events::people_in(events.iter().map(|(_, event)| event)))
         .await?;
+
     let row = |(arrival, count): &(Arrival, u64)| {
         let (_, event) = events.iter().find(|(offset, _)| *offset == arrival.offset)?;
         let more = if *count > 1 {
@@ -201,6 +212,7 @@ pub(super) async fn page(console: Console) -> Page {
     } else {
         events::choices(&console)
     };
+
     let body = html! {
         div.row { (coverage(&console, &recent)) (period.switch(&console)) }
         (about)

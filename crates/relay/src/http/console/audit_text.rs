@@ -1,4 +1,4 @@
-//! The words for what an operator has done (RELAY-67).
+//! Describes in words what an operator has done (RELAY-67). An *action* is the group of changes that one form or command made.
 
 use maud::{Markup, html};
 
@@ -14,12 +14,15 @@ use crate::{
 
 /// The changes of an action, grouped by what they did.
 pub(super) fn groups<'m>(action: &[&'m HistoryEntry]) -> Vec<Vec<&'m HistoryEntry>> {
-    let sort = |made: &HistoryEntry| (made.change.subject, made.verb());
+    let group_key = |record: &HistoryEntry| (record.change.subject, record.verb());
     let mut groups: Vec<Vec<&HistoryEntry>> = Vec::new();
-    for &made in action {
-        match groups.iter_mut().find(|group| sort(group[0]) == sort(made)) {
-            Some(group) => group.push(made),
-            None => groups.push(vec![made]),
+    for &record in action {
+        match groups
+            .iter_mut()
+            .find(|group| group_key(group[0]) == group_key(record))
+        {
+            Some(group) => group.push(record),
+            None => groups.push(vec![record]),
         }
     }
     groups
@@ -38,20 +41,24 @@ pub(super) fn sentence(people: &People, action: &[&HistoryEntry]) -> Markup {
 }
 
 /// Describes a single change.
-pub(super) fn deed(people: &People, made: &HistoryEntry) -> Markup {
-    clause(people, &[made], true)
+pub(super) fn describe_change(people: &People, record: &HistoryEntry) -> Markup {
+    clause(people, &[record], true)
 }
 
-/// What a group of changes did, with their reason if they share one.
+/// Describes a group of changes, with their reason if they share one. `is_alone` is true if the sentence has no other clause.
 fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
-    let (first, count) = (group[0], group.len() as u64);
-    let (subject, value) = (first.change.subject, &first.change.value);
+    let first = group[0];
+    let count = group.len() as u64;
+    let subject = first.change.subject;
+    let value = &first.change.value;
     let shared = value
         .as_ref()
-        .filter(|_| group.iter().all(|made| made.change.value == *value));
+        .filter(|_| group.iter().all(|record| record.change.value == *value));
+
     if subject == Subject::Event && shared == Some(&Value::Allowed(DISMISSED.into())) {
         return html! { "dismissed " a href={ "/admin/event/" (first.change.entry) } { (counted(count, "report")) } };
     }
+
     let reason = excerpt(shared.map_or("", Value::text), 200);
     html! {
         (first.verb()) " "
@@ -67,8 +74,9 @@ fn clause(people: &People, group: &[&HistoryEntry], is_alone: bool) -> Markup {
 }
 
 /// The entry of a change, as it follows the verb.
-fn object(people: &People, made: &HistoryEntry) -> Markup {
-    let (subject, entry) = (made.change.subject, &*made.change.entry);
+fn object(people: &People, record: &HistoryEntry) -> Markup {
+    let subject = record.change.subject;
+    let entry = &*record.change.entry;
     if subject == Subject::Removal {
         return html! { (entry) };
     }
@@ -76,10 +84,11 @@ fn object(people: &People, made: &HistoryEntry) -> Markup {
         return html! {
             @if METHODS.iter().any(|(name, _)| *name == right) { "the method " } @else { "the role " }
             b { (foreign(right)) }
-            @if made.change.value.is_some() { " to " } @else { " from " }
+            @if record.change.value.is_some() { " to " } @else { " from " }
             @if let Ok(key) = author(holder) { (people.link(key)) } @else { "the role " b { (foreign(holder)) } }
         };
     }
+
     html! {
         @match subject {
             Subject::Author => {},
@@ -88,6 +97,6 @@ fn object(people: &People, made: &HistoryEntry) -> Markup {
             _ => { "the " (subject.name()) " " },
         }
         (link(people, subject, entry))
-        @if let Some(end) = made.ends { " for " (duration((end - made.at).max(0))) }
+        @if let Some(end) = record.ends { " for " (duration((end - record.at).max(0))) }
     }
 }

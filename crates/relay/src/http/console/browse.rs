@@ -25,15 +25,14 @@ use crate::{
     text::excerpt,
 };
 
-/// Goes to the author or the event that a text names, and else shows the events that have these words.
+/// `GET /admin/find`: redirects to the author or the event that a text names. Any other text is a search for words.
 pub(super) async fn find(console: Console) -> Page {
-    let (text, look) = (
-        without_secret_keys(console.parameter("q").trim()),
-        console.queries(),
-    );
+    let text = without_secret_keys(console.parameter("q").trim());
+    let queries = console.queries();
+
     let path = match (author(&text), event(&text)) {
         // An id in hexadecimal looks like a key.
-        (Ok(key), Ok(id)) if look.events(vec![id]).await?.is_empty() => format!("/admin/author/{key}"),
+        (Ok(key), Ok(id)) if queries.events(vec![id]).await?.is_empty() => format!("/admin/author/{key}"),
         (_, Ok(id)) => format!("/admin/event/{id}"),
         (Ok(key), _) => format!("/admin/author/{key}"),
         (Err(error), _)
@@ -44,7 +43,7 @@ pub(super) async fn find(console: Console) -> Page {
             return console.problem(StatusCode::NOT_FOUND, &error).await;
         }
         _ if console.site.node.store.has_search() => {
-            let found = look.first(Filter::default().search(&*text)).await?;
+            let found = queries.first(Filter::default().search(&*text)).await?;
             let body = html! {
                 div.bar {
                     a href=(Period::WEEK.link("word", &text)) { "Search the latest arrivals instead" }
@@ -61,17 +60,24 @@ pub(super) async fn find(console: Console) -> Page {
     Ok(see(&path))
 }
 
+/// `GET /admin/author/{key}`: an author's profile, status and latest events.
 pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page {
     let key = match author(&key) {
         Ok(key) => key,
         Err(error) => return console.problem(StatusCode::NOT_FOUND, &error).await,
     };
-    let (look, entry, target) = (console.queries(), key.to_string(), [Target::Author(key)]);
+
+    let queries = console.queries();
+    let entry = key.to_string();
+    let target = [Target::Author(key)];
     let own = Filter::default().authors([key]);
-    let (profile, latest) =
-        tokio::try_join!(look.first(own.clone().kinds([kind::METADATA])), look.first(own))?;
+    let (profile, latest) = tokio::try_join!(
+        queries.first(own.clone().kinds([kind::METADATA])),
+        queries.first(own)
+    )?;
     let (count, stored) = events::affected(&console, &target).await?;
-    let people = look.people(events::people_in(&profile)).await?;
+    let people = queries.people(events::people_in(&profile)).await?;
+
     let decided = console.settings.stored.allows(target[0]);
     let change = Change::new(Subject::Author, &entry, Some(Value::Denied(String::new())));
     let may_ban = decided != Some(false)
@@ -79,9 +85,12 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
             .settings
             .may(console.by, Action::Change(&change, None))
             .is_ok();
+
+    // The count covers all events that a ban would hide, so it includes private ones, which the list omits.
     let listed = latest.iter().filter(|event| !is_withdrawal(event.kind())).count();
     let unlisted = count.map(|count| count.saturating_sub(listed as u64));
     let ban = html! { (hidden("entry", &entry)) (reason("")) button.danger { "Ban and hide " (stored) } };
+
     let body = html! {
         section.card {
             div.profile {
@@ -112,14 +121,18 @@ pub(super) async fn of_author(console: Console, Path(key): Path<String>) -> Page
     console.page("", &people.name(key), body).await
 }
 
+/// `GET /admin/event/{id}`: one event, and the operators' decision about it.
 pub(super) async fn of_event(console: Console, Path(id): Path<String>) -> Page {
     let id = match event(&id) {
         Ok(id) => id,
         Err(error) => return console.problem(StatusCode::NOT_FOUND, &error).await,
     };
-    let (found, entry) = (console.queries().events(vec![id]).await?.pop(), id.to_string());
+
+    let found = console.queries().events(vec![id]).await?.pop();
+    let entry = id.to_string();
     let people = console.queries().people(events::people_in(&found)).await?;
     let is_open = console.settings.stored.allows(Target::Event(id)).is_none();
+
     let body = html! {
         section.card {
             @if let Some(event) = &found {

@@ -1,4 +1,4 @@
-//! The question before a change, which says what it will affect and what it leaves out (RELAY-67).
+//! The page that asks an operator to confirm a change. It says what the change affects, and which entries it skips (RELAY-67).
 
 use esker_nostr::{PublicKey, text::without_secret_keys};
 use hyper::Uri;
@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use maud::{Markup, html};
 
 use super::{
-    actions::{Asked, DISMISS, failure},
+    actions::{ChangeForm, DISMISS, failure},
     arrivals::{self, Period},
     events,
     forms::{form, hidden, link, list, reason},
@@ -19,43 +19,50 @@ use crate::{
     text::duration,
 };
 
-/// The events that a question shows as examples.
+/// The number of events that a question shows as examples.
 const EXAMPLES: usize = 5;
 
 /// The title of a question, what the change affects, and the label of its button.
 type Question = (String, Markup, String);
 
-pub(super) async fn page(console: &Console, mut asked: Asked, back: &Uri) -> Page {
+/// Shows the question for a form. Confirming sends the form again, without the entries that would fail or do nothing.
+pub(super) async fn page(console: &Console, mut submitted: ChangeForm, back: &Uri) -> Page {
     let checked = match console
         .site
         .node
-        .check_each(console.by, asked.changes.clone())
+        .check_each(console.by, submitted.changes.clone())
         .await
     {
         Ok(checked) => checked,
         Err(error) => return failure(console, &error).await,
     };
-    let (mut changes, mut skipped) = (Vec::new(), Vec::new());
-    for (change, checked) in asked.changes.iter().zip(checked) {
-        match checked.and_then(|change| has_effect(console, &asked, change)) {
+
+    let mut changes = Vec::new();
+    let mut skipped = Vec::new();
+    for (change, checked) in submitted.changes.iter().zip(checked) {
+        match checked.and_then(|change| check_effect(console, &submitted, change)) {
             Ok(change) => changes.push(change),
             Err(reason) => skipped.push((change.entry.clone(), without_secret_keys(&reason))),
         }
     }
-    if let (true, Some((_, reason))) = (changes.is_empty(), skipped.first()) {
+    if changes.is_empty()
+        && let Some((_, reason)) = skipped.first()
+    {
         return console.refuse(reason).await;
     }
-    asked.changes = changes;
-    let (title, text, button) = question(console, &asked).await?;
-    let affected: Vec<_> = asked
+    submitted.changes = changes;
+
+    let (title, text, button) = question(console, &submitted).await?;
+    let affected: Vec<_> = submitted
         .changes
         .iter()
-        .map(|change| named(console, asked.subject, &change.entry))
+        .map(|change| named(console, submitted.subject, &change.entry))
         .collect();
     let skipped: Vec<_> = skipped
         .into_iter()
-        .map(|(entry, reason)| (named(console, asked.subject, &entry), reason))
+        .map(|(entry, reason)| (named(console, submitted.subject, &entry), reason))
         .collect();
+
     let key =
         |(subject, entry): &(Subject, String)| author(entry).ok().filter(|_| *subject == Subject::Author);
     let keys = affected
@@ -64,21 +71,22 @@ pub(super) async fn page(console: &Console, mut asked: Asked, back: &Uri) -> Pag
         .filter_map(key)
         .collect();
     let people = console.queries().people(keys).await?;
+
     let fields = html! {
-        @for change in &asked.changes { (hidden("entry", &change.entry)) }
+        @for change in &submitted.changes { (hidden("entry", &change.entry)) }
         (hidden("confirmed", "yes")) (hidden("back", &back.to_string()))
-        @if asked.decision == "deny" && asked.subject != Subject::Quarantine { (reason(&asked.reason)) } @else { (hidden("reason", &asked.reason)) }
-        button.main.danger[asked.decision != "clear" || asked.subject == Subject::Role] { (button) }
+        @if submitted.decision == "deny" && submitted.subject != Subject::Quarantine { (reason(&submitted.reason)) } @else { (hidden("reason", &submitted.reason)) }
+        button.main.danger[submitted.decision != "clear" || submitted.subject == Subject::Role] { (button) }
     };
     let body = html! {
-        section.card { (text) (form(asked.subject, &asked.decision, &fields)) a href=(back) { "Cancel" } }
+        section.card { (text) (form(submitted.subject, &submitted.decision, &fields)) a href=(back) { "Cancel" } }
         @if !skipped.is_empty() {
             h2 { "Left out" }
             div.card {
                 (list(skipped.iter().map(|((subject, entry), reason)| html! { (link(&people, *subject, &without_secret_keys(entry))) ": " (foreign(reason)) }), ""))
             }
         }
-        @if matches!(asked.subject, Subject::Author | Subject::Quarantine) || asked.changes.len() > 1 && asked.subject != Subject::Event {
+        @if matches!(submitted.subject, Subject::Author | Subject::Quarantine) || submitted.changes.len() > 1 && submitted.subject != Subject::Event {
             h2 { "Affected" }
             div.card {
                 (list(affected.iter().map(|named| html! {
@@ -92,7 +100,7 @@ pub(super) async fn page(console: &Console, mut asked: Asked, back: &Uri) -> Pag
     console.page("", &title, body).await
 }
 
-/// The entry that a question shows. For hidden events, that is the banned author or event.
+/// Returns the subject and entry to show. An entry of the quarantine is a ban's number, so its author or event is shown instead.
 fn named(console: &Console, subject: Subject, entry: &str) -> (Subject, String) {
     let case = entry
         .parse::<i64>()
@@ -105,15 +113,18 @@ fn named(console: &Console, subject: Subject, entry: &str) -> (Subject, String) 
     }
 }
 
-/// The question before an entry is allowed, if that lifts a ban or drops the end of a membership.
+/// Returns the question before an entry is allowed, if that would lift a ban or remove the end date of a membership.
 pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question> {
-    let (settings, change) = (&console.settings, change.clone().checked().ok()?);
+    let settings = &console.settings;
+    let change = change.clone().checked().ok()?;
     let target = Target::of(&change);
-    let (key, noun) = (target.and_then(Target::author), change.subject.name());
+    let key = target.and_then(Target::author);
+    let noun = change.subject.name();
     let ban = settings
         .stored
         .get(change.subject, &change.entry)
         .filter(|value| matches!(value, Value::Denied(_)));
+
     let (action, text) = if ban.is_some() || settings.listed_in_configuration(&change, false).is_some() {
         let text = html! {
             "This " (noun) " is banned"
@@ -129,6 +140,7 @@ pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question>
         let text = html! { "This key is already a member, and the membership ends in " b { (left) } ". Adding the key again removes that end date." };
         ("Make the membership permanent", text)
     };
+
     Some((
         format!("{action}?"),
         html! { p { (text) " You can undo this." } },
@@ -136,12 +148,12 @@ pub(super) fn overridden(console: &Console, change: &Change) -> Option<Question>
     ))
 }
 
-/// Passes a change on, or says why it would not do what its button promises.
-fn has_effect(console: &Console, asked: &Asked, change: Change) -> Result<Change, String> {
+/// Returns the change, or the reason why it would not do what its button promises.
+fn check_effect(console: &Console, submitted: &ChangeForm, change: Change) -> Result<Change, String> {
     let settings = &console.settings;
     if let Some(key) = Target::of(&change)
         .and_then(Target::author)
-        .filter(|_| asked.decision == DISMISS)
+        .filter(|_| submitted.decision == DISMISS)
     {
         if settings.stays_member(key) {
             return Err("the configuration makes this key a member; remove it there".into());
@@ -154,26 +166,27 @@ fn has_effect(console: &Console, asked: &Asked, change: Change) -> Result<Change
             .then_some(change)
             .ok_or_else(|| "this key is not a member".into());
     }
+
     match settings.stored.get(change.subject, &change.entry) {
         None if change.value.is_none() => Err("no operator has decided about it".into()),
         _ => Ok(change),
     }
 }
 
-async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> {
-    let (node, count, entry) = (
-        &console.site.node,
-        asked.changes.len() as u64,
-        &*asked.changes[0].entry,
-    );
-    let targets: Vec<_> = asked.changes.iter().filter_map(Target::of).collect();
+/// Words the question, and counts the events and files that the change would hide or delete.
+async fn question(console: &Console, submitted: &ChangeForm) -> Result<Question, Failed> {
+    let node = &console.site.node;
+    let count = submitted.changes.len() as u64;
+    let entry = &*submitted.changes[0].entry;
+    let targets: Vec<_> = submitted.changes.iter().filter_map(Target::of).collect();
     let what = match count {
-        1 => format!("this {}", asked.subject.name()),
-        _ => counted(count, asked.subject.name()),
+        1 => format!("this {}", submitted.subject.name()),
+        _ => counted(count, submitted.subject.name()),
     };
     let undo = html! { p { "Undoing this within " (counted(console.settings.rules.undo_days.into(), "day")) " brings them back." } };
+
     let mut files = 0;
-    for change in asked.changes.iter().filter(|change| change.denies()) {
+    for change in submitted.changes.iter().filter(|change| change.denies()) {
         files += node.count_files(change).await?;
     }
     let with_files = |events: String| match files {
@@ -181,7 +194,8 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
         _ if events == counted(0, "event") => counted(files, "file"),
         _ => format!("{events} and {}", counted(files, "file")),
     };
-    Ok(match (asked.subject, &*asked.decision) {
+
+    Ok(match (submitted.subject, &*submitted.decision) {
         (Subject::Author, "deny") => {
             let events = with_files(events::affected(console, &targets).await?.1);
             let keys: Vec<PublicKey> = targets.iter().filter_map(|target| target.author()).collect();
@@ -210,11 +224,11 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
                         .collect(),
                 )
                 .await?;
-            let text = html! { p { "This hides " b { (events) } ". Their authors can still write." } (undo) (shown(console, &examples).await?) };
+            let text = html! { p { "This hides " b { (events) } ". Their authors can still write." } (undo) (example_list(console, &examples).await?) };
             (format!("Remove {what}?"), text, format!("Remove {events}"))
         }
         (Subject::Quarantine, _) => {
-            let cases: Vec<_> = asked
+            let cases: Vec<_> = submitted
                 .changes
                 .iter()
                 .map(|change| change.entry.parse().unwrap_or_default())
@@ -225,24 +239,25 @@ async fn question(console: &Console, asked: &Asked) -> Result<Question, Failed> 
         }
         (Subject::Word | Subject::Kind | Subject::Address, "deny") if count == 1 => (
             format!("Ban {what}?"),
-            refusal(console, asked.subject, entry).await?,
+            effect_of_ban(console, submitted.subject, entry).await?,
             format!("Ban {what}"),
         ),
-        (_, "allow") if count == 1 => {
-            overridden(console, &asked.changes[0]).unwrap_or_else(|| of_settings(console, asked, &what))
-        }
-        _ => of_settings(console, asked, &what),
+        (_, "allow") if count == 1 => overridden(console, &submitted.changes[0])
+            .unwrap_or_else(|| settings_question(console, submitted, &what)),
+        _ => settings_question(console, submitted, &what),
     })
 }
 
 /// The question before a change that leaves events alone.
-fn of_settings(console: &Console, asked: &Asked, what: &str) -> Question {
-    let (count, entry) = (asked.changes.len() as u64, &*asked.changes[0].entry);
-    match (asked.subject, &*asked.decision) {
+fn settings_question(console: &Console, submitted: &ChangeForm, what: &str) -> Question {
+    let count = submitted.changes.len() as u64;
+    let entry = &*submitted.changes[0].entry;
+
+    match (submitted.subject, &*submitted.decision) {
         (Subject::Author, DISMISS) => {
             let text = html! {
                 p { "They lose their membership and their roles. Their events stay, and you can undo this." }
-                @if asked.changes.iter().any(|change| change.entry == String::from(console.by)) { p.alarm { "This includes you." } }
+                @if submitted.changes.iter().any(|change| change.entry == String::from(console.by)) { p.alarm { "This includes you." } }
             };
             (
                 format!("Remove {}?", counted(count, "member")),
@@ -261,11 +276,9 @@ fn of_settings(console: &Console, asked: &Asked, what: &str) -> Question {
             ("Delete this role?".into(), text, "Delete the role".into())
         }
         (Subject::Relay, "text") if [WRITERS, READERS].contains(&entry) => {
-            let (verb, members) = (
-                if entry == WRITERS { "write" } else { "read" },
-                console.settings.members().count() as u64,
-            );
-            let (whom, text) = match (&*asked.reason, entry) {
+            let verb = if entry == WRITERS { "write" } else { "read" };
+            let members = console.settings.members().count() as u64;
+            let (whom, text) = match (&*submitted.reason, entry) {
                 (ALLOWED, _) => (
                     "only members",
                     format!(
@@ -305,10 +318,11 @@ fn of_settings(console: &Console, asked: &Asked, what: &str) -> Question {
     }
 }
 
-/// What a ban of a word, a kind or an address would have refused.
-async fn refusal(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
+/// Describes the events that a ban of a word, a kind or an IP address would have refused.
+async fn effect_of_ban(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
     let recent = Period::WEEK.recent(console);
     let review = |name| html! { " " a href=(Period::WEEK.link(name, entry)) { "Review them" } };
+
     let effect = if let (Subject::Address, Ok(network)) = (subject, entry.parse::<IpNet>()) {
         let sender = recent.senders();
         let sent = recent.by(|arrival| {
@@ -340,13 +354,15 @@ async fn refusal(console: &Console, subject: Subject, entry: &str) -> Result<Mar
         html! {
             p { "The relay then refuses every event that contains “" b { (foreign(entry)) } "”, whoever sends it. In scripts that put spaces between words, only whole words match." }
             p { "It occurs in " b { (number(found.len() as u64)) } " of the latest " (counted(searched as u64, "arrival")) "." @if !found.is_empty() { (review("word")) } }
-            (shown(console, &examples).await?)
+            (example_list(console, &examples).await?)
         }
     };
+
     Ok(html! { (effect) p { "Stored events stay, and you can undo this." } })
 }
 
-async fn shown(console: &Console, examples: &[esker_nostr::Event]) -> Result<Markup, Failed> {
+/// Lists events as examples.
+async fn example_list(console: &Console, examples: &[esker_nostr::Event]) -> Result<Markup, Failed> {
     let people = console.queries().people(events::people_in(examples)).await?;
     Ok(
         html! { @if !examples.is_empty() { (list(examples.iter().map(|event| events::item(console, &people, event, "")), "")) } },

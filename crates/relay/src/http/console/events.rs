@@ -1,4 +1,4 @@
-//! Events as what they are: a profile, a note, a reaction, an article (RELAY-61).
+//! Shows each event in the form that suits its kind, such as a profile, a note or a reaction (RELAY-61).
 
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use maud::{Markup, html};
@@ -23,8 +23,8 @@ use crate::{
 const REACTION: u16 = 7;
 const ARTICLE: u16 = 30_023;
 
-/// The characters of a text in a list.
-const SHORT: usize = 280;
+/// The characters of an event's text that a list shows.
+const EXCERPT_CHARS: usize = 280;
 
 /// The name of an event's kind.
 pub(super) fn noun(event: &Event) -> String {
@@ -57,7 +57,7 @@ pub(super) fn noun(event: &Event) -> String {
     noun.to_owned()
 }
 
-/// The words of a text, each with the person whom it mentions (NIP-27) and the length of that mention.
+/// Splits a text into words. A word that mentions a person (NIP-27) comes with the key, and the mention's length in bytes.
 fn words(text: &str) -> impl Iterator<Item = (&str, Option<(PublicKey, usize)>)> {
     text.split_inclusive(char::is_whitespace).map(|word| {
         let mention = word.strip_prefix("nostr:").and_then(|rest| {
@@ -73,14 +73,14 @@ fn words(text: &str) -> impl Iterator<Item = (&str, Option<(PublicKey, usize)>)>
     })
 }
 
-/// The people whom these events show.
+/// The keys whose names are needed to show these events.
 pub(crate) fn people_in<'e>(events: impl IntoIterator<Item = &'e Event>) -> Vec<PublicKey> {
     let mut keys = Vec::new();
     for event in events {
         keys.push(event.pubkey());
         match event.kind() {
             REACTION | REPORT | kind::REPOST | kind::GENERIC_REPOST => {
-                keys.extend(last(event, "p").and_then(PublicKey::from_hex));
+                keys.extend(last_tag(event, "p").and_then(PublicKey::from_hex));
             }
             _ => keys.extend(
                 words(&event.content())
@@ -92,11 +92,12 @@ pub(crate) fn people_in<'e>(events: impl IntoIterator<Item = &'e Event>) -> Vec<
     keys
 }
 
-fn last<'e>(event: &'e Event, name: &'e str) -> Option<&'e str> {
+/// The value of the last tag with this name.
+fn last_tag<'e>(event: &'e Event, name: &'e str) -> Option<&'e str> {
     values(event, name).last()
 }
 
-/// A text with names in place of the keys that it mentions. Its links stay text.
+/// Shortens a text to `most` characters, and replaces mentioned keys with names. URLs do not become links.
 fn text(people: &People, content: &str, most: usize) -> Markup {
     let mut text = String::new();
     for (word, mention) in words(content.trim()) {
@@ -104,6 +105,7 @@ fn text(people: &People, content: &str, most: usize) -> Markup {
             Some((key, length)) => text.extend(["@", &people.name(key), &word[length..]]),
             None => text.push_str(word),
         }
+        // A character has at most four bytes.
         if text.len() > 4 * most {
             break;
         }
@@ -111,16 +113,18 @@ fn text(people: &People, content: &str, most: usize) -> Markup {
     foreign(&excerpt(&text, most))
 }
 
-/// What an event says, with at most so many characters of its text.
+/// Shows what an event says, with at most `most` characters of its text.
 pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
     let link = |id: EventId| html! { a href={ "/admin/event/" (id) } { "an event" } };
     let target = || {
         html! {
-            @match last(event, "e").and_then(EventId::from_hex) { Some(id) => (link(id)), None => "something" }
-            @if let Some(key) = last(event, "p").and_then(PublicKey::from_hex) { " by " (people.link(key)) }
+            @match last_tag(event, "e").and_then(EventId::from_hex) { Some(id) => (link(id)), None => "something" }
+            @if let Some(key) = last_tag(event, "p").and_then(PublicKey::from_hex) { " by " (people.link(key)) }
         }
     };
-    let (content, tags) = (event.content(), |name| values(event, name).count() as u64);
+    let content = event.content();
+    let tags = |name| values(event, name).count() as u64;
+
     html! {
         @match event.kind() {
             kind::METADATA => {
@@ -149,7 +153,7 @@ pub(super) fn content(people: &People, event: &Event, most: usize) -> Markup {
             }
             _ => {
                 @if let Some(title) = values(event, "title").next() { b { (foreign(&excerpt(title, 120))) } "\n" }
-                @let summary = values(event, "summary").next().filter(|summary| most <= SHORT && !summary.is_empty());
+                @let summary = values(event, "summary").next().filter(|summary| most <= EXCERPT_CHARS && !summary.is_empty());
                 (text(people, summary.or_else(|| values(event, "alt").next().filter(|_| content.is_empty())).unwrap_or(&content), most))
             }
         }
@@ -163,10 +167,11 @@ pub(super) fn item(console: &Console, people: &People, event: &Event, facts: &st
             (people.link(event.pubkey()))
             span.small { a href={ "/admin/event/" (event.id()) } { (noun(event)) } ", signed " (ago(console.now - event.created_at())) (facts) }
         }
-        div.text { (content(people, event, SHORT)) }
+        div.text { (content(people, event, EXCERPT_CHARS)) }
     }
 }
 
+/// An event as a row that can be selected.
 pub(super) fn row(console: &Console, people: &People, event: &Event, facts: &str) -> Row {
     Row {
         entry: format!("{} {}", event.pubkey(), event.id()),
@@ -195,14 +200,14 @@ pub(crate) async fn selectable(console: &Console, events: &[Event]) -> Result<Ma
 }
 
 /// Pages stop counting here, because the busiest authors have millions of events.
-const COUNTED: u64 = 2_000;
+const COUNT_MAX: u64 = 2_000;
 
-/// The events that a ban would hide: their number unless they are too many, and the same in words.
+/// Counts the events that a ban would hide. Returns their number, or `None` if there are too many, and the same in words.
 pub(super) async fn affected(console: &Console, targets: &[Target]) -> Result<(Option<u64>, String), Failed> {
-    let count = moderation::count(&console.site.node, targets, Some(COUNTED)).await?;
+    let count = moderation::count(&console.site.node, targets, Some(COUNT_MAX)).await?;
     let over = if count.is_none() { "over " } else { "" };
     Ok((
         count,
-        format!("{over}{}", counted(count.unwrap_or(COUNTED), "event")),
+        format!("{over}{}", counted(count.unwrap_or(COUNT_MAX), "event")),
     ))
 }

@@ -17,7 +17,7 @@ use crate::{
     text::excerpt,
 };
 
-/// A list, or a sentence if it is empty.
+/// Shows a list, or the sentence `none` if it is empty.
 pub(crate) fn list(items: impl IntoIterator<Item = Markup>, none: &str) -> Markup {
     let items: Vec<_> = items.into_iter().collect();
     html! {
@@ -25,11 +25,13 @@ pub(crate) fn list(items: impl IntoIterator<Item = Markup>, none: &str) -> Marku
     }
 }
 
-/// The part of a long list that the URL's parameter with this name asks for, and the links to the others.
+/// Returns one page of a list, and the links to its neighbours. The URL's parameter `name` has the page's number.
 pub(crate) fn paged<'i, T>(console: &Console, name: &str, items: &'i [T], size: usize) -> (&'i [T], Markup) {
     let last = items.len().div_ceil(size).max(1);
     let page = console.parameter(name).parse().unwrap_or(1).clamp(1, last);
-    let (start, end) = ((page - 1) * size, items.len().min(page * size));
+    let start = (page - 1) * size;
+    let end = items.len().min(page * size);
+
     let link = |page: usize, label| html! { a href={ (console.with(name, &page.to_string())) "#" (name) } { (label) } };
     let links = html! {
         @if last > 1 {
@@ -43,19 +45,22 @@ pub(crate) fn paged<'i, T>(console: &Console, name: &str, items: &'i [T], size: 
     (&items[start..end], links)
 }
 
-/// A row of a [`selection`]. Its entry is empty if it cannot be selected. That of an event is its author's key, a space and its id.
+/// A row of a [`selection`].
 pub(crate) struct Row {
+    /// The value of its check box, which is empty if the row cannot be selected. For an event, it is `AUTHOR ID`.
     pub(crate) entry: String,
+    /// The name of its check box for screen readers.
     pub(crate) label: String,
     pub(crate) body: Markup,
 }
 
-/// Rows with check boxes, below the [`choice`]s for those that are selected. Without a choice, it is a plain list.
+/// Shows rows with check boxes, below the [`choice`]s that act on the selected ones. Without a choice, it is a plain list.
 pub(crate) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup {
     let selectable = rows.iter().filter(|row| !row.entry.is_empty()).count();
     if selectable == 0 || choices.0.is_empty() {
         return list(rows.into_iter().map(|row| row.body), none);
     }
+
     let item = |row: Row| {
         html! {
             div.pick {
@@ -66,6 +71,7 @@ pub(crate) fn selection(rows: Vec<Row>, choices: &Markup, none: &str) -> Markup 
             }
         }
     };
+
     html! {
         form method="post" action="/admin/change" {
             (hidden("ask", "yes"))
@@ -83,7 +89,7 @@ pub(crate) fn choice(subject: Subject, decision: &str, label: &str) -> Markup {
     html! { button.danger[decision != "clear"] name="choice" value={ (subject.name()) " " (decision) } { (label) } }
 }
 
-/// The same for a ban, if the operator may make it.
+/// A [`choice`] that bans the selected rows, if the operator may do that.
 pub(crate) fn ban(console: &Console, subject: Subject, label: &str) -> Markup {
     html! { @if console.may(subject, "", Value::Denied) { (choice(subject, "deny", label)) } }
 }
@@ -111,6 +117,7 @@ pub(crate) fn labelled(label: &str, control: &Markup) -> Markup {
     html! { label { span { (label) } (control) } }
 }
 
+/// The field for the reason of a decision.
 pub(crate) fn reason(text: &str) -> Markup {
     labelled(
         "Reason",
@@ -125,7 +132,7 @@ pub(crate) fn form(subject: Subject, decision: &str, fields: &Markup) -> Markup 
     }
 }
 
-/// Such a form with one button. If its label ends with an ellipsis, a question follows, as it does before a ban is overridden.
+/// A [`form`] with one button. The operator must confirm if its label ends with an ellipsis, or if it lifts a ban.
 pub(crate) fn decide(subject: Subject, entry: &str, decision: &str, label: &str) -> Markup {
     let fields = html! {
         (hidden("entry", entry)) @if label.ends_with('…') || decision == "allow" { (hidden("ask", "yes")) }
@@ -134,7 +141,7 @@ pub(crate) fn decide(subject: Subject, entry: &str, decision: &str, label: &str)
     form(subject, decision, &fields)
 }
 
-/// Sends the browser to another page after a change.
+/// Redirects the browser after a change, with the status `303 See Other`.
 pub(crate) fn see(path: &str) -> Response {
     let location = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static("/admin"));
     (StatusCode::SEE_OTHER, [(LOCATION, location)]).into_response()

@@ -19,7 +19,7 @@ use crate::{
     settings::{Action, Change, Operator, Settings, Subject, Value},
 };
 
-/// The parameter with the number of the action that has led to a page.
+/// The URL parameter with the number of the action that has redirected to a page.
 pub(crate) const DONE: &str = "done";
 
 /// The field and the parameter with the number of changes that an undo leaves in place.
@@ -41,11 +41,11 @@ const TABS: [(&str, &str); 9] = [
 /// The result of a page.
 pub(crate) type Page = Result<Response, Failed>;
 
-/// An error of a store.
+/// The text of a store's error, which becomes a page with status 503.
 pub(crate) struct Failed(String);
 
 impl Failed {
-    /// Keeps the cause from someone who is not known to be an operator (RELAY-212).
+    /// Logs the cause, and hides it from someone who is not known to be an operator (RELAY-212).
     pub(super) fn hidden(error: impl std::error::Error) -> Self {
         tracing::warn!(%error, "a sign-in could not be checked");
         Self("the relay's log names the cause".to_owned())
@@ -71,9 +71,11 @@ impl IntoResponse for Failed {
 /// The request of an operator who is signed in.
 pub(crate) struct Console {
     pub(crate) site: Arc<Site>,
+    /// The operator.
     pub(crate) by: Operator,
-    /// The settings and the time at its beginning.
+    /// The settings when the request began.
     pub(crate) settings: Arc<Settings>,
+    /// The time when the request began.
     pub(crate) now: i64,
     pub(crate) headers: HeaderMap,
     uri: Uri,
@@ -115,7 +117,7 @@ impl Console {
         with(&self.uri, name, value)
     }
 
-    /// The page with the form that was sent. A question passes it on in the field `back`.
+    /// Returns the page from which a form was sent. A confirmation page passes it on in the field `back`.
     pub(crate) fn back(&self, form: &[u8]) -> Uri {
         let referer = self.headers.get(REFERER).and_then(|value| value.to_str().ok());
         let named = field(form, "back")
@@ -123,6 +125,8 @@ impl Console {
             .ok()
             .or_else(|| referer?.parse().ok());
         let path = named.and_then(|uri| uri.into_parts().path_and_query);
+
+        // Only a page of this console is a safe target. The paths of its forms have no page.
         let is_page = |path: &str| {
             super::has_path(path) && !["/admin/change", "/admin/undo", "/admin/session"].contains(&path)
         };
@@ -140,17 +144,16 @@ impl Console {
         self.settings.check_permission(self.by, &change).is_ok()
     }
 
-    /// A page of the section with this name, which may be empty.
+    /// Puts a body into the console's frame. `section` names the tab to highlight, and may be empty.
     pub(crate) async fn page(&self, section: &str, title: &str, body: Markup) -> Page {
-        let (info, people) = (
-            self.settings.info(),
-            self.queries().people(self.by.key().into_iter().collect()).await?,
-        );
+        let info = self.settings.info();
+        let people = self.queries().people(self.by.key().into_iter().collect()).await?;
         let done = match self.parameter(DONE).parse() {
             Ok(action) => history::notice(self, action).await?,
             Err(_) => html! {},
         };
         let sent_from = (self.method == Method::POST).then(|| self.back(b""));
+
         let page = html! {
             header.top {
                 a.skip href="#main" { "Skip to the content" }
@@ -166,11 +169,12 @@ impl Console {
             }
             div.console {
                 nav.tabs aria-label="Sections" {
-                    @for (name, path) in TABS.into_iter().filter(|(name, _)| *name != "Files" || self.site.surface.front.is_some()) { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
+                    @for (name, path) in TABS.into_iter().filter(|(name, _)| *name != "Files" || self.site.surface.interceptor.is_some()) { a href=(path) aria-current=[(name == section).then_some("page")] { (name) } }
                 }
                 main #main data-sent-from=[sent_from] { (done) h1 { (foreign(title)) } (body) }
             }
         };
+
         Ok(html::page(
             &format!("{title} – {}", info.name),
             &info.color,
@@ -189,7 +193,7 @@ impl Console {
         Ok((status, self.page("", title, body).await?).into_response())
     }
 
-    /// The answer to a form that is wrong.
+    /// The error page for an invalid form.
     pub(crate) async fn refuse(&self, reason: &str) -> Page {
         self.problem(
             StatusCode::BAD_REQUEST,

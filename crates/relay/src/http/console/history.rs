@@ -1,10 +1,13 @@
-//! The actions of operators, with what each did to events, and the buttons that undo them.
+//! The history of operators' actions, with what each did to events, and the buttons that undo them.
+//!
+//! An *action* is the group of changes that one form or command made. A ban moves its events into a *case* of the
+//! quarantine, which has the number of that change. They can be restored until the case is deleted.
 
 use esker_nostr::{Event, PublicKey};
 use maud::{Markup, html};
 
 use super::{
-    audit_text::{deed, groups, sentence},
+    audit_text::{describe_change, groups, sentence},
     events,
     forms::{form, hidden, list, paged},
     frame::{Console, Failed, Page, SPARED},
@@ -17,27 +20,32 @@ use crate::{
     text::duration,
 };
 
-/// The actions on one page, the changes that are listed of each, and the hidden events that are shown.
-const ACTIONS: usize = 30;
+/// The actions on one page.
+const ACTIONS_PER_PAGE: usize = 30;
+
+/// The changes that are listed of each action.
 const LISTED: usize = 20;
+
+/// The hidden events that are shown of each action.
 const EXAMPLES: usize = 3;
 
+/// `GET /admin/changes`: the actions, newest first.
 pub(super) async fn page(console: Console) -> Page {
-    let made: Vec<&HistoryEntry> = console.settings.stored.history.iter().collect();
-    let actions: Vec<_> = made
+    let record: Vec<&HistoryEntry> = console.settings.stored.history.iter().collect();
+    let actions: Vec<_> = record
         .chunk_by(|one, next| one.action == next.action)
         .rev()
         .collect();
-    let (shown, pages) = paged(&console, "page", &actions, ACTIONS);
+    let (shown, pages) = paged(&console, "page", &actions, ACTIONS_PER_PAGE);
     let body = html! { div.card #page { (list(describe(&console, shown, true).await?, "No operator has changed anything.")) (pages) } };
     console.page("Changes", "Changes", body).await
 }
 
 /// A summary of the action that redirected to this page.
 pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Failed> {
-    let made = console.settings.stored.history.action(action);
+    let record = console.settings.stored.history.action(action);
     Ok(html! {
-        @if !made.is_empty() { div.notice role="status" { @for item in describe(console, &[&made], false).await? { (item) } } }
+        @if !record.is_empty() { div.notice role="status" { @for item in describe(console, &[&record], false).await? { (item) } } }
         @if let Ok(spared) = console.parameter(SPARED).parse() {
             p.notice.problem role="alert" {
                 "This undo left " b { (counted(spared, "change")) } " in place. It spares entries that were changed since, and those that your role "
@@ -47,60 +55,73 @@ pub(super) async fn notice(console: &Console, action: i64) -> Result<Markup, Fai
     })
 }
 
-/// The change that has given an entry its setting, if it has one and no notice tells of it.
+/// Describes the change that has set an entry, unless the page's notice already describes it.
 pub(super) async fn decision(console: &Console, subject: Subject, entry: &str) -> Result<Markup, Failed> {
     let latest = console.settings.stored.history.latest(subject, entry);
-    let is_told = |made: &HistoryEntry| console.parameter(super::frame::DONE) == made.action.to_string();
+    let is_told = |record: &HistoryEntry| console.parameter(super::frame::DONE) == record.action.to_string();
     Ok(
-        match latest.filter(|made| made.change.value.is_some() && !is_told(made)) {
-            Some(made) => list(describe(console, &[&[made]], true).await?, ""),
+        match latest.filter(|record| record.change.value.is_some() && !is_told(record)) {
+            Some(record) => list(describe(console, &[&[record]], true).await?, ""),
             None => html! {},
         },
     )
 }
 
 /// The people whom a change names.
-fn people_in(made: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
-    let is_about_key = matches!(made.change.subject, Subject::Author | Subject::Right);
-    let holder = made.change.entry.split(' ').next().filter(|_| is_about_key);
+fn people_in(record: &HistoryEntry) -> impl Iterator<Item = PublicKey> {
+    let is_about_key = matches!(record.change.subject, Subject::Author | Subject::Right);
+    let holder = record.change.entry.split(' ').next().filter(|_| is_about_key);
     holder
         .and_then(|holder| author(holder).ok())
         .into_iter()
-        .chain(made.by.key())
+        .chain(record.by.key())
 }
 
+/// Describes each action. `in_full` adds its single changes, examples of its hidden events, and how long they can be restored.
 async fn describe(
     console: &Console,
     actions: &[&[&HistoryEntry]],
     in_full: bool,
 ) -> Result<Vec<Markup>, Failed> {
-    let (look, settings) = (console.queries(), &console.settings);
+    let queries = console.queries();
+    let settings = &console.settings;
     let cases = if in_full {
         moderation::cases(&console.site.node).await?
     } else {
         Vec::new()
     };
     let timeline = Timeline::read(&console.site.node).await?;
-    let end_of = |made: &HistoryEntry| match settings.hold(made.number) {
+
+    // This returns when the hidden events of a change are deleted, if the quarantine still has them.
+    let deleted_at = |record: &HistoryEntry| match settings.hold(record.number) {
         Hold::Since(since)
             if cases
-                .binary_search_by_key(&made.number, |case| case.number)
+                .binary_search_by_key(&record.number, |case| case.number)
                 .is_ok() =>
         {
             Some(console.now + settings.undo_seconds() - timeline.elapsed(since))
         }
         _ => None,
     };
-    let (mut keys, mut examples) = (Vec::new(), Vec::new());
+
+    // Collect the examples and the keys of all actions, so that one query finds all names.
+    let mut keys = Vec::new();
+    let mut examples = Vec::new();
     for action in actions {
         let mut hidden: Vec<Event> = Vec::new();
-        for made in action.iter().filter(|made| end_of(made).is_some()).take(EXAMPLES) {
+        for record in action
+            .iter()
+            .filter(|record| deleted_at(record).is_some())
+            .take(EXAMPLES)
+        {
             hidden.extend(
-                look.examples(made.number, EXAMPLES.div_ceil(action.len()))
+                queries
+                    .examples(record.number, EXAMPLES.div_ceil(action.len()))
                     .await?,
             );
         }
         hidden.truncate(EXAMPLES);
+
         keys.extend(
             action
                 .iter()
@@ -112,15 +133,18 @@ async fn describe(
         keys.extend(events::people_in(&hidden));
         examples.push(hidden);
     }
-    let people = look.people(keys).await?;
+    let people = queries.people(keys).await?;
+
     let item = |(action, examples): (&&[&HistoryEntry], Vec<Event>)| {
         let held: Vec<_> = action
             .iter()
-            .filter_map(|made| Some((made.number, end_of(made)?)))
+            .filter_map(|record| Some((record.number, deleted_at(record)?)))
             .collect();
-        let is_lost =
-            |made: &&HistoryEntry| settings.stored.bans.contains_key(&made.number) && made.events > Some(0);
+        let is_lost = |record: &&HistoryEntry| {
+            settings.stored.bans.contains_key(&record.number) && record.events > Some(0)
+        };
         let purge = html! { @for (case, _) in &held { (hidden("entry", &case.to_string())) } button.danger { "Delete forever…" } };
+
         html! {
             div.row {
                 div.grow {
@@ -144,7 +168,7 @@ async fn describe(
             @if in_full && action.len() > 1 {
                 details {
                     summary { "The changes" }
-                    @for made in action.iter().take(LISTED) { p { (deed(&people, made)) } }
+                    @for record in action.iter().take(LISTED) { p { (describe_change(&people, record)) } }
                     @if action.len() > LISTED { p.small { "and " (action.len() - LISTED) " more, which " code { "esker changes" } " lists" } }
                 }
             }
@@ -156,21 +180,29 @@ async fn describe(
 /// The button for those changes of an action that the operator can undo.
 fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
     let settings = &console.settings;
-    let may = |made: &HistoryEntry| settings.check_permission(console.by, &made.undoing()[0]).is_ok();
+    let may = |record: &HistoryEntry| {
+        settings
+            .check_permission(console.by, &record.undoing()[0])
+            .is_ok()
+    };
     let open: Vec<_> = action
         .iter()
         .copied()
-        .filter(|made| settings.stored.history.undoable(made.number).is_ok() && may(made))
+        .filter(|record| settings.stored.history.undoable(record.number).is_ok() && may(record))
         .collect();
-    let is_in = |list: &[&HistoryEntry], made: &HistoryEntry| {
-        list.binary_search_by_key(&made.number, |own| own.number).is_ok()
+
+    // The next page tells the operator how many changes the undo has left in place.
+    let is_in = |list: &[&HistoryEntry], record: &HistoryEntry| {
+        list.binary_search_by_key(&record.number, |own| own.number)
+            .is_ok()
     };
     let mut spared = settings.stored.not_undone(action[0].action);
-    spared.retain(|made| is_in(action, made) && !is_in(&open, made));
+    spared.retain(|record| is_in(action, record) && !is_in(&open, record));
+
     html! {
         @if !open.is_empty() {
             form method="post" action="/admin/undo" {
-                @for made in &open { (hidden("change", &made.number.to_string())) }
+                @for record in &open { (hidden("change", &record.number.to_string())) }
                 @if !spared.is_empty() { (hidden(SPARED, &spared.len().to_string())) }
                 button { "Undo" @if open.len() < action.len() { " " (open.len()) " of " (action.len()) } }
             }
@@ -178,26 +210,26 @@ fn undo(console: &Console, action: &[&HistoryEntry]) -> Markup {
     }
 }
 
-/// The number of events that an action hid, restored or deleted.
+/// Says how many events an action has hidden, restored or deleted.
 fn outcome(action: &[&HistoryEntry]) -> String {
-    let mut text = Vec::new();
-    for (done, doing, is_such) in [
-        (
-            "hidden",
-            "hiding",
-            (|effect| matches!(effect, Effect::Hide(_))) as fn(Effect) -> bool,
-        ),
+    type EffectTest = fn(Effect) -> bool;
+    let effects: [(&str, &str, EffectTest); 3] = [
+        ("hidden", "hiding", |effect| matches!(effect, Effect::Hide(_))),
         ("restored", "restoring", |effect| {
             matches!(effect, Effect::Restore(_))
         }),
         ("deleted", "deleting", |effect| matches!(effect, Effect::Purge(_))),
-    ] {
+    ];
+
+    let mut text = Vec::new();
+    for (done, doing, is_such) in effects {
         let mut counts = action
             .iter()
-            .filter(|made| made.effect.is_some_and(is_such))
-            .map(|made| made.events)
+            .filter(|record| record.effect.is_some_and(is_such))
+            .map(|record| record.events)
             .peekable();
         if counts.peek().is_some() {
+            // The sum is `None` while any of the changes is still being carried out.
             text.push(match counts.sum() {
                 Some(events) => format!(", {} {done}", counted(events, "event")),
                 None => format!(", still {doing} events"),

@@ -18,15 +18,17 @@ use crate::{
 /// The members on a page.
 const MEMBERS: usize = 100;
 
+/// `GET /admin/members`.
 pub(super) async fn page(console: Console) -> Page {
     let settings = &console.settings;
     let mut all: Vec<_> = settings.members().collect();
+
     // Operators come first, then those who have joined last.
     let joined: std::collections::HashMap<_, _> = settings
         .stored
         .history
         .iter()
-        .filter_map(|made| Some((Target::of(&made.change)?, made.number)))
+        .filter_map(|record| Some((Target::of(&record.change)?, record.number)))
         .collect();
     all.sort_by_cached_key(|key| {
         std::cmp::Reverse((
@@ -34,13 +36,16 @@ pub(super) async fn page(console: Console) -> Page {
             joined.get(&Target::Author(*key)),
         ))
     });
+
     let (shown, pages) = paged(&console, "page", &all, MEMBERS);
     let people = console
         .queries()
         .people([shown, &origin::operators(&console)].concat())
         .await?;
+
     let row = |key: &PublicKey| {
-        let (entry, stays) = (key.to_string(), settings.stays_member(*key));
+        let entry = key.to_string();
+        let stays = settings.stays_member(*key);
         let body = html! {
             div.row { (people.link(*key)) span { (badges(&console, *key)) } }
             div.small {
@@ -58,11 +63,13 @@ pub(super) async fn page(console: Console) -> Page {
             body,
         }
     };
+
     let may_allow = console.may(Subject::Author, "", Value::Allowed);
     let new = html! {
         (labelled("Public key", &html! { input name="entry" required placeholder="npub1…"; })) (reason(""))
         (hidden("ask", "yes")) button.main { "Add the member" }
     };
+
     let body = html! {
         p {
             (counted(all.len() as u64, "member")) ". "
@@ -84,7 +91,7 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Members", "Members", body).await
 }
 
-/// The standing and the roles of a key.
+/// Shows whether a key is an operator, banned or a member, and its roles.
 pub(super) fn badges(console: &Console, key: PublicKey) -> Markup {
     let settings = &console.settings;
     html! {
@@ -109,6 +116,7 @@ pub(super) fn role_form(console: &Console, key: PublicKey) -> Markup {
     html! { @if !console.settings.is_configured_operator(&key) { (form(Subject::Right, "allow", &fields)) } }
 }
 
+/// The relay's roles, as the options of a `select`.
 pub(crate) fn role_options(console: &Console) -> Markup {
     html! {
         @for (id, text) in console.settings.stored.roles() {

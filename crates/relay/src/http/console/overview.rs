@@ -79,10 +79,8 @@ fn with_code(text: &str) -> Markup {
 }
 
 fn figures_of(console: &Console, stats: &Stats) -> Markup {
-    let (hours, counters) = (
-        console.site.activity.hours(console.now),
-        &console.site.node.counters,
-    );
+    let hours = console.site.activity.hours(console.now);
+    let counters = &console.site.node.counters;
     let figures = [
         (number(stats.events), "stored events"),
         (bytes(stats.disk_bytes), "on disk"),
@@ -94,11 +92,15 @@ fn figures_of(console: &Console, stats: &Stats) -> Markup {
     html! { (chart::figures(&figures)) (chart(&hours)) }
 }
 
+/// `GET /admin`.
 pub(super) async fn page(console: Console) -> Page {
-    let (look, period) = (console.queries(), Period::of(&console));
-    let (stats, reports) = tokio::try_join!(console.site.node.store.stats(), look.reports())?;
+    let queries = console.queries();
+    let period = Period::of(&console);
+    let (stats, reports) = tokio::try_join!(console.site.node.store.stats(), queries.reports())?;
     let private = private_reports(&console).await?;
     let findings = health::report(&console.site).await;
+
+    // Group the period's arrivals into four lists: new keys, repeated texts, active authors and busy addresses.
     let recent = period.recent(&console);
     let (new_keys, unknown) = arrivals::new_keys(&console, &recent);
     let mut authors = recent.by(|arrival| Some(arrival.author));
@@ -108,8 +110,10 @@ pub(super) async fn page(console: Console) -> Page {
         .map(|(key, tally)| (tally.latest.offset, *key))
         .collect();
     newest.sort_unstable_by(|a, b| b.cmp(a));
+
     let mut texts = recent.by(|arrival| arrival.text);
     texts.retain(|(_, tally)| tally.events >= REPEATS);
+
     let may_block = console.may(Subject::Address, "", Value::Denied);
     let mut addresses = if may_block {
         recent.by(recent.senders())
@@ -117,11 +121,13 @@ pub(super) async fn page(console: Console) -> Page {
         Vec::new()
     };
     addresses.sort_by_key(|(_, tally)| std::cmp::Reverse(tally.events));
+
     newest.truncate(ROWS);
     authors.truncate(ROWS);
     texts.truncate(ROWS);
     addresses.truncate(ROWS);
 
+    // Each row shows its latest event as a sample.
     let latest = authors
         .iter()
         .map(|(_, tally)| tally)
@@ -129,10 +135,11 @@ pub(super) async fn page(console: Console) -> Page {
     let offsets = latest
         .map(|tally| tally.latest.offset)
         .chain(newest.iter().map(|(offset, _)| *offset));
-    let found = look.at(offsets.collect(), |_| true).await?;
-    let people = look
+    let found = queries.at(offsets.collect(), |_| true).await?;
+    let people = queries
         .people(events::people_in(found.iter().map(|(_, event)| event)))
         .await?;
+
     let sample = |offset: i64| sample(&people, &found, offset);
     let tallied = |name: &str, value: String, tally: &Tally| {
         html! { a href=(period.link(name, &value)) { (counted(tally.events, "event")) " by " (counted(tally.authors, "key")) } }
@@ -141,6 +148,7 @@ pub(super) async fn page(console: Console) -> Page {
         .iter()
         .filter(|reported| reported.target.event().is_some())
         .count() as u64;
+
     let body = html! {
         @if !reports.is_empty() {
             p.notice.warning { a href="/admin/reports" { "Open reports" } ": " (counted(reported, "event")) " and " (counted(reports.len() as u64 - reported, "author")) }

@@ -23,9 +23,13 @@ use crate::{
 /// The reason with which a report is allowed when an operator dismisses it.
 pub(crate) const DISMISSED: &str = "dismissed report";
 
-/// The targets on a page, the reports of each that are open to view, and those that are listed at all.
+/// The reported events and people on a page.
 const TARGETS: usize = 20;
+
+/// The reports of a target that are visible before its list is expanded.
 const OPEN: usize = 3;
+
+/// The reports of a target that are listed at all.
 const LISTED: usize = 25;
 
 /// The notice for an admin without a key, if private rooms have open reports. Other operators learn nothing about those rooms (RELAY-171).
@@ -42,12 +46,14 @@ pub(crate) async fn private_reports(console: &Console) -> Result<Option<Markup>,
     }))
 }
 
+/// `GET /admin/reports`.
 pub(super) async fn page(console: Console) -> Page {
-    let look = console.queries();
-    let all = look.reports().await?;
+    let queries = console.queries();
+    let all = queries.reports().await?;
     let private = private_reports(&console).await?;
     let (shown, pages) = paged(&console, "page", &all, TARGETS);
-    let events = look
+
+    let events = queries
         .events(
             shown
                 .iter()
@@ -60,7 +66,8 @@ pub(super) async fn page(console: Console) -> Page {
         keys.extend(reported.target.author());
         keys.extend(reported.reports.iter().take(LISTED).map(|report| report.by));
     }
-    let people = look.people(keys).await?;
+    let people = queries.people(keys).await?;
+
     let event = |target: Target| events.iter().find(|event| target == Target::Event(event.id()));
     let body = html! {
         p.small #page { "The events and people that clients have named in their latest " (number(REPORTS)) " reports. Those with the most reporters come first." }
@@ -75,11 +82,13 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Reports", "Reports", body).await
 }
 
+/// Shows a reported event or person, the reports about it, and the buttons that settle them.
 fn card(console: &Console, people: &People, reported: &Reported, event: Option<&Event>) -> Markup {
     let mut reasons: BTreeMap<&str, BTreeSet<_>> = BTreeMap::new();
     for report in reported.reports.iter().filter(|report| !report.reason.is_empty()) {
         reasons.entry(&report.reason).or_default().insert(report.by);
     }
+
     let lines = |skipped, taken| {
         html! {
             @for report in reported.reports.iter().skip(skipped).take(taken) {
@@ -92,10 +101,9 @@ fn card(console: &Console, people: &People, reported: &Reported, event: Option<&
         (hidden("reason", DISMISSED)) (hidden("confirmed", "yes"))
         button { "Dismiss" }
     };
-    let (count, author) = (
-        reported.reports.len(),
-        reported.target.author().or(event.map(Event::pubkey)),
-    );
+    let count = reported.reports.len();
+    let author = reported.target.author().or(event.map(Event::pubkey));
+
     html! {
         section.card {
             div.row {

@@ -1,5 +1,14 @@
-//! The sessions of operators in a browser (RELAY-40). A session is an event, signed with a key that all nodes share and
-//! that signs nothing else.
+//! The sessions of operators in a browser (RELAY-40).
+//!
+//! An operator signs in with a request that their key has signed, or with a link that works once. The browser then gets
+//! a cookie. Links and cookies both carry a *token*: an event that names the operator, an expiry and its purpose.
+//!
+//! # Invariants
+//!
+//! - Tokens are signed with a key that all nodes share, and that signs nothing else.
+//! - A token is valid only for its purpose, so a link cannot serve as a cookie.
+//! - Opening a link or signing out marks the token as used, on all nodes.
+//! - A token grants no rights of its own. Each request checks the operator's present rights.
 
 use std::sync::Arc;
 
@@ -21,7 +30,7 @@ use maud::html;
 use super::frame::{Console, Failed, Page};
 use crate::{
     http::{
-        authorization::{HTTP_AUTH, REPLAYED, Signed},
+        authorization::{HTTP_AUTH, REPLAYED, SignedRequest},
         html::{self, field},
         response::plain,
         site::{FORWARDED_PROTO, Site},
@@ -32,33 +41,36 @@ use crate::{
 };
 
 /// The seconds for which an operator stays signed in.
-const LASTS: i64 = 12 * 3600;
+const SESSION_SECONDS: i64 = 12 * 3600;
 
 /// The seconds for which a link to sign in can be used.
-const LINK_LASTS: i64 = 600;
+const LINK_SECONDS: i64 = 600;
 
 /// The name of the cookie, and the purpose of its token.
-const NAME: &str = "esker_session";
+const SESSION_COOKIE: &str = "esker_session";
 
 /// The parameter of a link to sign in, and the purpose of its token.
-const TOKEN: &str = "token";
+const LINK_PARAMETER: &str = "token";
 
-/// The operator who has sent a request. The error is the answer for anybody else.
+/// Returns the operator who has sent a request. The error is the response for anybody else.
 pub(super) async fn operator(site: &Site, parts: &Parts) -> Result<Operator, Box<Response>> {
     if parts.method != Method::GET && !is_from_own_page(&parts.headers) {
         let text = "This request came from another site and was refused.";
         return Err(html::problem(StatusCode::FORBIDDEN, text).into());
     }
+
     for token in tokens(&parts.headers) {
-        let checked = check(site, token, NAME).await;
+        let checked = check_token(site, token, SESSION_COOKIE).await;
         if let Some((operator, _)) = checked.map_err(|error| Failed::hidden(error).into_response())? {
             return Ok(operator);
         }
     }
+
     Err(sign_in_page(site).into())
 }
 
-/// True for a request that one of the relay's own pages has caused. A cookie is sent for those of other ports and neighbouring domains too.
+/// Returns `true` if one of the relay's own pages has sent a request. The cookie does not prove that, because browsers
+/// also send it for pages on other ports and on neighbouring domains.
 fn is_from_own_page(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     match (text("sec-fetch-site"), text("origin")) {
@@ -71,7 +83,7 @@ fn is_from_own_page(headers: &HeaderMap) -> bool {
     }
 }
 
-/// The tokens of all cookies with the name. A neighbouring domain can add one.
+/// The tokens of all session cookies. There may be several, because a neighbouring domain can add one.
 fn tokens(headers: &HeaderMap) -> Vec<&str> {
     let cookies = headers
         .get_all(COOKIE)
@@ -80,10 +92,11 @@ fn tokens(headers: &HeaderMap) -> Vec<&str> {
     let cookies = cookies.flat_map(|value| value.split(';'));
     let cookies = cookies.filter_map(|cookie| cookie.trim().split_once('='));
     cookies
-        .filter_map(|(name, token)| (name == NAME).then_some(token))
+        .filter_map(|(name, token)| (name == SESSION_COOKIE).then_some(token))
         .collect()
 }
 
+/// Returns the key that signs tokens. It is cached until an operator rotates it.
 async fn signer(
     Site {
         node, session_key, ..
@@ -91,18 +104,18 @@ async fn signer(
 ) -> Result<Signer, Error> {
     // The operator may have signed out, lost a role or replaced the secret on another node a moment ago.
     node.read_changes().await?;
-    let (version, mut known) = (
-        node.settings().stored.sessions_rotated_at,
-        session_key.lock().await,
-    );
+
+    let version = node.settings().stored.sessions_rotated_at;
+    let mut known = session_key.lock().await;
     if let Some((_, signer)) = known.as_ref().filter(|(loaded, _)| *loaded == version) {
         return Ok(signer.clone());
     }
+
     let signer = Signer::load(&node.coordination, SESSION_KEY, node.clock.clone()).await?;
     Ok(known.insert((version, signer)).1.clone())
 }
 
-/// A text with which an operator is signed in for a while. No two are the same.
+/// Creates a token that is valid until a time. No two are the same.
 fn token(signer: &Signer, operator: Operator, purpose: &str, until: i64) -> String {
     let tags = [
         vec!["p".to_owned(), operator.into()],
@@ -112,9 +125,11 @@ fn token(signer: &Signer, operator: Operator, purpose: &str, until: i64) -> Stri
     BASE64.encode(signer.sign(HTTP_AUTH, &tags, purpose).json())
 }
 
-/// The operator that a token signs in, with the token's id.
-async fn check(site: &Site, token: &str, purpose: &str) -> Result<Option<(Operator, String)>, Error> {
-    let (node, key) = (&site.node, signer(site).await?.public_key());
+/// Returns the operator whom a token signs in, and the token's id. Returns `None` if the token is invalid, expired or used.
+async fn check_token(site: &Site, token: &str, purpose: &str) -> Result<Option<(Operator, String)>, Error> {
+    let node = &site.node;
+    let key = signer(site).await?.public_key();
+
     let event = BASE64
         .decode(token)
         .ok()
@@ -126,14 +141,13 @@ async fn check(site: &Site, token: &str, purpose: &str) -> Result<Option<(Operat
     }) else {
         return Ok(None);
     };
+
     let named = event
         .tags()
         .find(|tag| tag.name() == "p")
         .and_then(|tag| tag.value());
-    let (operator, id) = (
-        named.map(|named| Operator::from(named.to_owned())),
-        event.id().to_string(),
-    );
+    let operator = named.map(|named| Operator::from(named.to_owned()));
+    let id = event.id().to_string();
     let is_valid =
         |operator: &Operator| !node.has_used(&id) && node.settings().may(*operator, Action::Look).is_ok();
     Ok(operator.filter(is_valid).map(|operator| (operator, id)))
@@ -145,13 +159,13 @@ pub async fn sign_in_path(store: &Store, clock: Clock) -> Result<String, Error> 
     sign_in_path_of(store, clock, Operator::Local).await
 }
 
-/// The same with the rights that an operator has when the link is used (RELAY-116).
+/// As [`sign_in_path`], but the link has only the rights that this operator has when it is used (RELAY-116).
 pub async fn sign_in_path_of(store: &Store, clock: Clock, operator: Operator) -> Result<String, Error> {
-    let until = clock.now().saturating_add(LINK_LASTS);
+    let until = clock.now().saturating_add(LINK_SECONDS);
     let signer = Signer::load(store, SESSION_KEY, clock).await?;
     Ok(format!(
-        "/admin/session?{TOKEN}={}",
-        token(&signer, operator, TOKEN, until)
+        "/admin/session?{LINK_PARAMETER}={}",
+        token(&signer, operator, LINK_PARAMETER, until)
     ))
 }
 
@@ -165,6 +179,7 @@ pub(super) async fn show_link(console: Console) -> Page {
     };
     let path = sign_in_path_of(&node.coordination, node.clock.clone(), console.by).await?;
     let link = format!("{}{path}", url.pages());
+
     let body = html! {
         section.card {
             p { "Scan this code with your phone. It signs you in with your own rights, works once, and expires in ten minutes." }
@@ -197,20 +212,23 @@ fn sign_in_page(site: &Site) -> Response {
 
 /// `POST /admin/session`: signs in with a request that the key of an operator has signed.
 pub(super) async fn sign_in(State(site): State<Arc<Site>>, request: Request) -> Page {
-    let (node, (parts, _)) = (&site.node, request.into_parts());
+    let node = &site.node;
+    let (parts, _) = request.into_parts();
     let refuse = |error: &str| Ok(plain(StatusCode::FORBIDDEN, error.to_owned()));
-    let signed = match Signed::check(node, &parts, &[]) {
+    let signed = match SignedRequest::check(node, &parts, &[]) {
         Ok(signed) => signed,
         Err(error) => return refuse(&error),
     };
+
     let operator = Operator::Key(signed.key);
     node.read_changes().await.map_err(Failed::hidden)?;
     if let Err(error) = node.settings().may(operator, Action::Look) {
         return refuse(&error);
     }
-    if !signed.use_up(node).await? {
+    if !signed.mark_used(node).await? {
         return refuse(REPLAYED);
     }
+
     begin(&site, operator, &parts.headers).await
 }
 
@@ -220,8 +238,10 @@ pub(super) async fn open_link(
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Page {
-    let token = field(query.unwrap_or_default().as_bytes(), TOKEN);
-    if let Some((operator, id)) = check(&site, &token, TOKEN).await.map_err(Failed::hidden)?
+    let token = field(query.unwrap_or_default().as_bytes(), LINK_PARAMETER);
+    if let Some((operator, id)) = check_token(&site, &token, LINK_PARAMETER)
+        .await
+        .map_err(Failed::hidden)?
         && site.node.use_token(id).await?
     {
         return begin(&site, operator, &headers).await;
@@ -232,13 +252,16 @@ pub(super) async fn open_link(
     ))
 }
 
+/// Begins a session by setting its cookie.
 async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
     let token = token(
         &signer(site).await?,
         operator,
-        NAME,
-        site.node.clock.now().saturating_add(LASTS),
+        SESSION_COOKIE,
+        site.node.clock.now().saturating_add(SESSION_SECONDS),
     );
+
+    // The cookie is restricted to HTTPS if a proxy, the relay's URL or the page's origin shows that the browser uses it.
     let origin = headers
         .get(ORIGIN)
         .and_then(|origin| Url::parse(origin.to_str().ok()?));
@@ -255,9 +278,10 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
             .filter(is_asked)
             .chain(&origin)
             .any(Url::is_encrypted);
+
     Ok(with_cookie(
         &token,
-        LASTS,
+        SESSION_SECONDS,
         if is_encrypted { "; Secure" } else { "" },
     ))
 }
@@ -265,16 +289,20 @@ async fn begin(site: &Site, operator: Operator, headers: &HeaderMap) -> Page {
 /// `POST /admin/session/end`: signs out, on every node.
 pub(super) async fn end(Console { site, headers, .. }: Console) -> Page {
     for token in tokens(&headers) {
-        if let Some((_, id)) = check(&site, token, NAME).await? {
+        if let Some((_, id)) = check_token(&site, token, SESSION_COOKIE).await? {
             site.node.use_token(id).await?;
         }
     }
     Ok(with_cookie("", 0, ""))
 }
 
+/// A page that sets the session cookie, and then opens the console.
 fn with_cookie(token: &str, seconds: i64, secure: &str) -> Response {
-    let cookie = format!("{NAME}={token}; Path=/admin; HttpOnly; SameSite=Strict; Max-Age={seconds}{secure}");
-    // A browser does not send a strict cookie with the answer to a link from elsewhere. So the page itself goes on.
+    let cookie = format!(
+        "{SESSION_COOKIE}={token}; Path=/admin; HttpOnly; SameSite=Strict; Max-Age={seconds}{secure}"
+    );
+
+    // A browser omits a strict cookie when it follows a redirect from another site's link. So this page navigates instead.
     let go_on = html! { meta http-equiv="refresh" content="0;url=/admin"; main.public { a href="/admin" { "Continue" } } };
     let mut response = html::page("Esker", "", &go_on);
     let cookie = HeaderValue::from_str(&cookie).expect("base64 is a header value");

@@ -19,8 +19,11 @@ use crate::{
     text::excerpt,
 };
 
+/// `GET /admin/settings`.
 pub(super) async fn page(console: Console) -> Page {
-    let (settings, lists) = (&console.settings, lists::all(&console));
+    let settings = &console.settings;
+    let lists = lists::all(&console);
+
     let holders = settings
         .stored
         .grants()
@@ -30,14 +33,19 @@ pub(super) async fn page(console: Console) -> Page {
         .chain(origin::operators(&console));
     let people = console
         .queries()
-        .people(keys.chain(lists.iter().flat_map(lists::Listed::people)).collect())
+        .people(
+            keys.chain(lists.iter().flat_map(lists::ListPage::people))
+                .collect(),
+        )
         .await?;
-    let (info, configured) = (settings.info(), &settings.rules.info);
+
+    let info = settings.info();
+    let configured = &settings.rules.info;
     let has_configuration = console.is_admin() && !settings.rules.configured.is_empty();
     let body = html! {
         p.small { "A change on this page overrides the configuration, at once and on every node." }
         nav.bar aria-label="On this page" {
-            @for (id, heading) in [("access", "Access"), ("operators", "Operators")].into_iter().chain(lists.iter().map(lists::Listed::anchor)) { a href={ "#" (id) } { (heading) } }
+            @for (id, heading) in [("access", "Access"), ("operators", "Operators")].into_iter().chain(lists.iter().map(lists::ListPage::anchor)) { a href={ "#" (id) } { (heading) } }
             @if has_configuration { a href="#configuration" { "Configuration" } }
         }
         section.card {
@@ -49,8 +57,8 @@ pub(super) async fn page(console: Console) -> Page {
         section.card {
             h2 #access { "Access" }
             ul.list {
-                li { (who(&console, &people, WRITERS, settings.limits_writers())) }
-                li { (who(&console, &people, READERS, settings.limits_readers())) }
+                li { (access_row(&console, &people, WRITERS, settings.limits_writers())) }
+                li { (access_row(&console, &people, READERS, settings.limits_readers())) }
             }
         }
         (operators(&console, &people))
@@ -60,8 +68,9 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Settings", "Settings", body).await
 }
 
-/// The origin of an entry of the relay, with a button that leaves it to the configuration.
-fn source(console: &Console, people: &People, entry: &str, key: &str, configured: &str) -> Markup {
+/// Says who has set one of the relay's own settings, with a button that returns it to the configuration. `key` is its key
+/// in the configuration, and `configured` is the value there.
+fn origin_row(console: &Console, people: &People, entry: &str, key: &str, configured: &str) -> Markup {
     html! {
         div.row {
             @if console.settings.stored.get(Subject::Relay, entry).is_some() {
@@ -76,6 +85,7 @@ fn source(console: &Console, people: &People, entry: &str, key: &str, configured
     }
 }
 
+/// Shows a text setting, as a form if the operator may change it.
 fn text(
     console: &Console,
     people: &People,
@@ -91,16 +101,14 @@ fn text(
         } @else {
             p { b { (label) ": " } (foreign(value)) }
         }
-        (source(console, people, entry, &format!("relay.{entry}"), configured))
+        (origin_row(console, people, entry, &format!("relay.{entry}"), configured))
     }
 }
 
-/// The choice between everyone and the members.
-fn who(console: &Console, people: &People, entry: &str, is_limited: bool) -> Markup {
-    let (rules, members) = (
-        &console.settings.rules,
-        counted(console.settings.members().count() as u64, "member"),
-    );
+/// Shows whether everyone or only members may write or read. `entry` is [`WRITERS`] or [`READERS`].
+fn access_row(console: &Console, people: &People, entry: &str, is_limited: bool) -> Markup {
+    let rules = &console.settings.rules;
+    let members = counted(console.settings.members().count() as u64, "member");
     let has_list = !rules.lists.only_allowed && !rules.lists.authors.allowed.is_empty();
     let (verb, key, is_configured) = match entry {
         WRITERS if has_list => ("write", "policy.allowed_authors", true),
@@ -114,6 +122,8 @@ fn who(console: &Console, people: &People, entry: &str, is_limited: bool) -> Mar
         (READERS, false) if !console.settings.is_public() => ", but only with some filters",
         _ => "",
     };
+
+    // The button switches to the other choice.
     let (other, whom) = if is_limited {
         (ALL, "everyone")
     } else {
@@ -125,13 +135,16 @@ fn who(console: &Console, people: &People, entry: &str, is_limited: bool) -> Mar
             b { @if is_limited { "Only members may " (verb) " (" (members) ")" } @else { "Everyone may " (verb) } (condition) }
             @if console.may(Subject::Relay, entry, Value::Text) { (form(Subject::Relay, "text", &switch)) }
         }
-        (source(console, people, entry, key, if is_configured { ALLOWED } else { ALL }))
+        (origin_row(console, people, entry, key, if is_configured { ALLOWED } else { ALL }))
     }
 }
 
+/// The cards with the operators and the roles.
 fn operators(console: &Console, people: &People) -> Markup {
-    let (settings, is_admin) = (&console.settings, console.is_admin());
+    let settings = &console.settings;
+    let is_admin = console.is_admin();
     let row = |what: Markup, origin: Markup, button: Markup| html! { div.row { div.grow { (what) div.small { (origin) } } @if is_admin { (button) } } };
+
     let configured = settings.configured_operators().map(|(key, name)| {
         row(
             html! { (people.link(key)) " with every right" },
@@ -154,6 +167,7 @@ fn operators(console: &Console, people: &People) -> Markup {
             html! { @if is_own { (decide(Subject::Role, id, "clear", "Delete…")) } },
         )
     });
+
     // A role gets methods in the same way as a key.
     let grant = html! {
         (labelled("Public key or role", &html! { input name="entry" required placeholder="npub1…"; }))
@@ -171,6 +185,7 @@ fn operators(console: &Console, people: &People) -> Markup {
         (labelled("What it is for", &html! { input name="reason" maxlength="200"; }))
         button { "Add" }
     };
+
     html! {
         section.card { h2 #operators { "Operators" } (list(configured.chain(granted), "No key may sign in.")) @if is_admin { (form(Subject::Right, "allow", &grant)) } }
         section.card { h2 { "Roles" } (list(roles, "")) @if is_admin { (form(Subject::Role, "text", &role)) } }

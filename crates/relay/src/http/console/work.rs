@@ -23,8 +23,11 @@ use crate::{
 
 const FOR_ADMINS: &str = "Only relay admins may do this.";
 
+/// `GET /admin/work`.
 pub(super) async fn page(console: Console) -> Page {
     let store = &console.site.node.coordination;
+
+    // These parameters ask for one of the dashboard's detail pages.
     if ["queue", "search", "stream", "streams"]
         .iter()
         .any(|name| !console.parameter(name).is_empty())
@@ -37,6 +40,7 @@ pub(super) async fn page(console: Console) -> Page {
             Err(problem) => console.problem(problem.0, &problem.1).await,
         };
     }
+
     let inspection = inspect_without_streams(store).await?;
     let body = if console.is_admin() {
         match dashboard::overview(store, &inspection).await {
@@ -52,6 +56,7 @@ pub(super) async fn page(console: Console) -> Page {
     console.page("Work", "Work", body).await
 }
 
+/// The numbers of a queue's jobs, in words.
 pub(crate) fn counts(queue: &QueueInspection) -> String {
     let [ready, scheduled, running, dead] =
         [queue.ready, queue.scheduled, queue.running, queue.dead].map(number);
@@ -71,16 +76,17 @@ pub(crate) fn badge(health: Health) -> Markup {
     }
 }
 
+/// A row with the name, the badge and the status text of some background work.
 pub(crate) fn item(name: &str, badge: &Markup, text: &str) -> Markup {
     html! { div.row { b { (foreign(name)) } (badge) } div.small { (foreign(&excerpt(text, 600))) } }
 }
 
+/// The card of each feature, and one for all other services.
 async fn services(console: &Console, inspection: &Inspection) -> Result<Markup, Failed> {
-    let (services, node) = (&console.site.services, &console.site.node);
-    let (mut statuses, controls) = (
-        services.statuses(node, leader(inspection)).await?,
-        node.coordination.controls().await?,
-    );
+    let node = &console.site.node;
+    let mut statuses = console.site.services.statuses(node, leader(inspection)).await?;
+    let controls = node.coordination.controls().await?;
+
     let panels = console.site.surface.panels.iter();
     let cards: Vec<_> = panels
         .map(|panel| panel.card(&mut statuses, inspection, &controls))
@@ -116,6 +122,7 @@ pub(super) async fn change_dead_jobs(console: Console, form: Bytes) -> Page {
     act(&console, form.as_bytes(), "").await
 }
 
+/// Passes a form to the dashboard, if the operator is an admin.
 async fn act(console: &Console, form: &[u8], query: &str) -> Page {
     if !console.is_admin() {
         return console.problem(StatusCode::FORBIDDEN, FOR_ADMINS).await;

@@ -1,4 +1,4 @@
-//! What has arrived lately, counted by author, by text and by address (RELAY-62).
+//! The *arrivals*, which are the events that were stored recently, counted by author, by text and by address (RELAY-62).
 
 use std::{
     cmp::Reverse,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The arrivals of a period that every reader sees, the newest first.
-pub(crate) struct Recent<'n> {
+pub(crate) struct RecentArrivals<'n> {
     node: &'n Node,
     since: i64,
     pub(crate) arrivals: Vec<Arrival>,
@@ -24,17 +24,20 @@ pub(crate) struct Recent<'n> {
     pub(crate) cut_at: Option<i64>,
 }
 
-/// Some arrivals with something in common.
+/// The counts for a group of arrivals that have something in common, such as their text.
 pub(crate) struct Tally {
     pub(crate) latest: Arrival,
     pub(crate) events: u64,
     pub(crate) authors: u64,
 }
 
-impl<'n> Recent<'n> {
+impl<'n> RecentArrivals<'n> {
+    /// Takes the arrivals of the last `seconds`.
     pub(crate) fn new(node: &'n Node, seconds: i64) -> Self {
-        let (mut arrivals, since) = (node.arrivals.all(), node.clock.now().saturating_sub(seconds));
-        // Removals leave gaps, so the offsets tell whether there were more.
+        let mut arrivals = node.arrivals.all();
+        let since = node.clock.now().saturating_sub(seconds);
+
+        // Removals shorten the list, so only the span of its offsets shows whether the node has forgotten arrivals.
         let ends = arrivals.first().zip(arrivals.last());
         let is_cut = |(newest, oldest): &(&Arrival, &Arrival)| {
             oldest.at > since
@@ -42,6 +45,7 @@ impl<'n> Recent<'n> {
                 && oldest.offset > 1
         };
         let cut_at = ends.filter(is_cut).map(|(_, oldest)| oldest.at);
+
         arrivals.retain(|arrival| arrival.is_public && arrival.at >= since);
         Self {
             node,
@@ -53,7 +57,8 @@ impl<'n> Recent<'n> {
 
     /// Counts the arrivals that have a value, by that value. The values with the most authors come first, then those with the most events.
     pub(crate) fn by<V: Copy + Eq + Hash>(&self, value: impl Fn(&Arrival) -> Option<V>) -> Vec<(V, Tally)> {
-        let (mut tallies, mut seen) = (HashMap::new(), HashSet::new());
+        let mut tallies = HashMap::new();
+        let mut seen = HashSet::new();
         for (value, arrival) in self
             .arrivals
             .iter()
@@ -67,6 +72,7 @@ impl<'n> Recent<'n> {
             tally.events += 1;
             tally.authors += u64::from(seen.insert((value, arrival.author)));
         }
+
         let mut tallies: Vec<_> = tallies.into_iter().collect();
         tallies
             .sort_unstable_by_key(|(_, tally)| Reverse((tally.authors, tally.events, tally.latest.offset)));
@@ -86,7 +92,7 @@ impl<'n> Recent<'n> {
         (authors.into_iter().filter(is_new).collect(), unknown)
     }
 
-    /// A function that tells an arrival's address. In IPv6 that is the sender's network.
+    /// Returns a function that finds the IP address from which an arrival came. For IPv6, that is the sender's /64 network.
     pub(crate) fn senders(&self) -> impl Fn(&Arrival) -> Option<IpNet> + use<> {
         let sender = self.node.arrivals.senders();
         move |arrival| match subscriber_network(sender(arrival)?) {

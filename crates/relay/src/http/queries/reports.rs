@@ -15,8 +15,10 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
 use super::ConsoleQueries;
 use crate::{kinds::REPORT, settings::Target, text::excerpt};
 
-/// The newest reports that are looked at, and the targets that count of each.
+/// The number of newest reports that are read.
 pub(crate) const REPORTS: u64 = 1000;
+
+/// The most events or people that count of one report.
 const TARGETS: usize = 5;
 
 /// An event or a person, with the reports about it, the newest first.
@@ -35,7 +37,8 @@ pub(crate) struct Report {
     pub(crate) comment: String,
 }
 
-/// What a report is about, each with the reason. A report about an event names its author too, but is not about the person.
+/// Returns what a report is about, each target with the reason. A report about an event names its author too, but is not
+/// about that person.
 pub(crate) fn targets_of(report: &Event) -> Vec<(Target, String)> {
     let named = |name, read: fn(&str) -> Option<Target>| {
         let tags = report.tags().filter(|tag| tag.name() == name);
@@ -45,6 +48,8 @@ pub(crate) fn targets_of(report: &Event) -> Vec<(Target, String)> {
     };
     let people = named("p", |key| PublicKey::from_hex(key).map(Target::Author));
     let mut events = named("e", |id| EventId::from_hex(id).map(Target::Event));
+
+    // Some clients give the reason only in the author's tag.
     for ((_, reason), (_, of_author)) in events.iter_mut().zip(people.iter().cycle()) {
         if reason.is_empty() {
             reason.clone_from(of_author);
@@ -56,6 +61,7 @@ pub(crate) fn targets_of(report: &Event) -> Vec<(Target, String)> {
 impl ConsoleQueries<'_> {
     /// The number of open reports in the rooms that are closed to the operator (RELAY-171).
     pub(crate) async fn count_private_reports(&self) -> Result<u64, Error> {
+        // Find the reports that the operator cannot see, each with its room.
         let store = &*self.relay.node.store;
         let mut unseen = HashMap::new();
         let mut pager = Pager::new(Query::new([Filter::default().kinds([REPORT]).limit(REPORTS)]));
@@ -72,6 +78,8 @@ impl ConsoleQueries<'_> {
         if unseen.is_empty() {
             return Ok(0);
         }
+
+        // List the open reports as someone who can see those rooms. Only their number is returned.
         let rooms = Filter::default().tag('h', unseen.values().map(String::as_str));
         let visibility = self.visibility.clone().with_rooms_of(&rooms).with_reports();
         let guest = Self {
@@ -94,13 +102,16 @@ impl ConsoleQueries<'_> {
 
     /// The people and the stored events with open reports. Those with the most reporters come first.
     pub(crate) async fn reports(&self) -> Result<Vec<Reported>, Error> {
-        let (settings, mut by_target) = (self.relay.node.snapshot(), HashMap::<Target, Vec<Report>>::new());
+        let settings = self.relay.node.snapshot();
         let is_open = |target: Target| match target {
             Target::Author(key) => !settings.is_banned(&key),
             Target::Event(_) => settings.stored.allows(target).is_none(),
         };
+
+        let mut by_target = HashMap::<Target, Vec<Report>>::new();
         self.each(Filter::default().kinds([REPORT]).limit(REPORTS), |report| {
-            let (id, by) = (report.id(), report.pubkey());
+            let id = report.id();
+            let by = report.pubkey();
             // An operator dismisses a report by allowing it.
             for (target, reason) in targets_of(&report)
                 .into_iter()
@@ -118,6 +129,8 @@ impl ConsoleQueries<'_> {
             }
         })
         .await?;
+
+        // A reported event counts only while it is stored, and the operator can see it.
         let (ids, mut targets): (Vec<_>, Vec<_>) = by_target
             .keys()
             .copied()
@@ -125,6 +138,7 @@ impl ConsoleQueries<'_> {
         let events = Filter::default().ids(ids.into_iter().filter_map(Target::event));
         self.each(events, |event| targets.push(Target::Event(event.id())))
             .await?;
+
         let reported = |target| {
             let reports = by_target.remove(&target)?;
             let mut keys: Vec<_> = reports.iter().map(|report| report.by).collect();

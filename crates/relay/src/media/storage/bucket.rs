@@ -20,7 +20,7 @@ use self::error::S3Error;
 use super::{Chunks, Folder, Spool, is_name, new_name};
 
 /// The time for which a signed URL is valid.
-const VALID: Duration = Duration::from_hours(1);
+const URL_LIFETIME: Duration = Duration::from_hours(1);
 
 /// A bucket of S3.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ pub struct Bucket {
 
 /// A request about one object. All are safe to repeat, because a key always gets the same bytes.
 #[derive(Clone, Copy)]
-enum Action<'a> {
+enum ObjectRequest<'a> {
     /// Without a spool, it writes an empty object.
     Put(Option<&'a Spool>),
     Get(&'a Range<u64>),
@@ -54,6 +54,7 @@ impl Bucket {
         spool_folder: Folder,
     ) -> Result<Self, &'static str> {
         const FORM: &str = "expected `https://HOST/BUCKET`, optionally with a folder after it";
+
         let uri: hyper::Uri = url.parse().map_err(|_| FORM)?;
         let (scheme, host) = uri.scheme_str().zip(uri.authority()).ok_or(FORM)?;
         let path = uri.path().trim_matches('/');
@@ -61,6 +62,7 @@ impl Bucket {
         if name.is_empty() || uri.query().is_some() || host.as_str().contains('@') {
             return Err(FORM);
         }
+
         let endpoint = format!("{scheme}://{host}").parse().map_err(|_| FORM)?;
         Ok(Self {
             signer: rusty_s3::Bucket::new(endpoint, UrlStyle::Path, name.to_owned(), region.to_owned())
@@ -82,20 +84,33 @@ impl Bucket {
             .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn signed_request(&self, key: &str, action: Action<'_>) -> Result<Request<RequestBody>, HttpError> {
+    fn signed_request(
+        &self,
+        key: &str,
+        action: ObjectRequest<'_>,
+    ) -> Result<Request<RequestBody>, HttpError> {
         let credentials = Some(&self.credentials);
-        let request = match action {
-            Action::Put(spool) => Request::put(self.signer.put_object(credentials, key).sign(VALID).as_str())
-                .header(CONTENT_LENGTH, spool.map_or(0, Spool::size)),
-            Action::Get(range) => Request::get(self.signer.get_object(credentials, key).sign(VALID).as_str())
-                .header(RANGE, format!("bytes={}-{}", range.start, range.end - 1)),
-            Action::Head => Request::head(self.signer.head_object(credentials, key).sign(VALID).as_str()),
-            Action::Delete => {
-                Request::delete(self.signer.delete_object(credentials, key).sign(VALID).as_str())
-            }
+        let url = match action {
+            ObjectRequest::Put(_) => self.signer.put_object(credentials, key).sign(URL_LIFETIME),
+            ObjectRequest::Get(_) => self.signer.get_object(credentials, key).sign(URL_LIFETIME),
+            ObjectRequest::Head => self.signer.head_object(credentials, key).sign(URL_LIFETIME),
+            ObjectRequest::Delete => self.signer.delete_object(credentials, key).sign(URL_LIFETIME),
         };
+
+        let url = url.as_str();
+        let request = match action {
+            ObjectRequest::Put(spool) => {
+                Request::put(url).header(CONTENT_LENGTH, spool.map_or(0, Spool::size))
+            }
+            ObjectRequest::Get(range) => {
+                Request::get(url).header(RANGE, format!("bytes={}-{}", range.start, range.end - 1))
+            }
+            ObjectRequest::Head => Request::head(url),
+            ObjectRequest::Delete => Request::delete(url),
+        };
+
         let body = match action {
-            Action::Put(Some(spool)) => RequestBody::new(spool.size(), spool.chunks()),
+            ObjectRequest::Put(Some(spool)) => RequestBody::new(spool.size(), spool.chunks()),
             _ => Bytes::new().into(),
         };
         request
@@ -103,7 +118,7 @@ impl Bucket {
             .map_err(|error| HttpError::Broken(error.to_string()))
     }
 
-    async fn send(&self, key: &str, action: Action<'_>) -> Result<Response<ResponseBody>, S3Error> {
+    async fn send(&self, key: &str, action: ObjectRequest<'_>) -> Result<Response<ResponseBody>, S3Error> {
         self.send_with(key, action, &mut self.client.retries()).await
     }
 
@@ -111,7 +126,7 @@ impl Bucket {
     async fn send_with(
         &self,
         key: &str,
-        action: Action<'_>,
+        action: ObjectRequest<'_>,
         retries: &mut Retries,
     ) -> Result<Response<ResponseBody>, S3Error> {
         loop {
@@ -138,7 +153,7 @@ impl Bucket {
 
     /// Without a spool, it stores an empty object.
     pub(super) async fn store(&self, name: &str, spool: Option<&Spool>) -> io::Result<()> {
-        self.send(&self.key(name)?, Action::Put(spool)).await?;
+        self.send(&self.key(name)?, ObjectRequest::Put(spool)).await?;
         Ok(())
     }
 
@@ -151,15 +166,16 @@ impl Bucket {
 
     pub(super) async fn size(&self, name: &str) -> io::Result<u64> {
         let key = self.key(name)?;
-        match self.send(&key, Action::Head).await {
+        match self.send(&key, ObjectRequest::Head).await {
             Ok(response) => return length(&response),
             Err(error) if error.is_transient() => return Err(error.into()),
             Err(_) => {}
         }
+
         // A response to HEAD has no error code, so a missing bucket or a wrong secret would look like a missing object.
-        let Err(error) = self.send(&key, Action::Get(&(0..1))).await else {
+        let Err(error) = self.send(&key, ObjectRequest::Get(&(0..1))).await else {
             // The cause has just been repaired.
-            return length(&self.send(&key, Action::Head).await?);
+            return length(&self.send(&key, ObjectRequest::Head).await?);
         };
         if error.kind() == io::ErrorKind::PermissionDenied && self.denial_means_missing().await? {
             return Err(io::ErrorKind::NotFound.into());
@@ -171,18 +187,19 @@ impl Bucket {
     /// a new name must be denied while it has no object, and be readable once it has one.
     async fn denial_means_missing(&self) -> io::Result<bool> {
         let key = self.key(&new_name())?;
-        match self.send(&key, Action::Get(&(0..1))).await {
+        match self.send(&key, ObjectRequest::Get(&(0..1))).await {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             _ => return Ok(false),
         }
-        self.send(&key, Action::Put(None)).await?;
-        let is_readable = self.send(&key, Action::Head).await.is_ok();
-        self.send(&key, Action::Delete).await?;
+
+        self.send(&key, ObjectRequest::Put(None)).await?;
+        let is_readable = self.send(&key, ObjectRequest::Head).await.is_ok();
+        self.send(&key, ObjectRequest::Delete).await?;
         Ok(is_readable)
     }
 
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {
-        self.send(&self.key(name)?, Action::Delete).await?;
+        self.send(&self.key(name)?, ObjectRequest::Delete).await?;
         Ok(())
     }
 }

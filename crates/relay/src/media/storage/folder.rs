@@ -61,7 +61,10 @@ impl Folder {
     }
 
     pub(super) async fn read(&self, name: &str, range: Range<u64>) -> io::Result<Chunks> {
-        let (path, length) = (self.path_of(name)?, range.end - range.start);
+        let path = self.path_of(name)?;
+        let length = range.end - range.start;
+
+        // The first chunk is read at once, so that a missing file fails before a response begins.
         let (first, rest) = blocking(move || {
             let mut file = File::open(path)?;
             if range.start > 0 {
@@ -70,6 +73,7 @@ impl Folder {
             next_chunk(file.take(length))
         })
         .await?;
+
         let rest = stream::try_unfold(rest, async |rest| match rest.limit() {
             0 => Ok(None),
             _ => blocking(|| next_chunk(rest)).await.map(Some),
@@ -83,7 +87,8 @@ impl Folder {
     }
 
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {
-        let (folder, path) = (self.path.clone(), self.path_of(name)?);
+        let folder = self.path.clone();
+        let path = self.path_of(name)?;
         blocking(move || fs::remove_file(path).and_then(|()| files::flush_folder(&folder))).await
     }
 
@@ -95,6 +100,7 @@ impl Folder {
         Ok(())
     }
 
+    /// The free space above the reserve, if it is known.
     pub(in crate::media) fn usable_space(&self) -> Option<u64> {
         // The nearest folder that exists is on the disk where the rest will be.
         let path = std::path::absolute(&self.path).ok()?;

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use super::{CHUNK, Chunks, Folder, blocking};
 
-/// The bytes after which an upload is flushed. A commit of the store may have to wait for all that is not.
+/// The bytes after which an upload is flushed. A commit of the store may have to wait for all unflushed bytes on its disk.
 const FLUSHED_AFTER: usize = 512 << 10;
 
 /// The uploads of a process flush one at a time, so that a commit waits for one of them at most.
@@ -57,11 +57,13 @@ impl Spool {
             file.write_all(&chunk)
         })
         .await?;
+
         self.size += length as u64;
         self.unflushed += length;
         if self.unflushed < FLUSHED_AFTER {
             return Ok(());
         }
+
         self.unflushed = 0;
         let file = Arc::clone(&self.file);
         let folder = self.folder.clone();

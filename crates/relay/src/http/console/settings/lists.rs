@@ -30,6 +30,7 @@ const LISTS: [(Subject, &str, &str); 5] = [
     (Subject::Event, "Events", "note1…"),
 ];
 
+/// An allowed or banned entry of a list.
 #[derive(Clone)]
 struct Entry {
     name: String,
@@ -39,20 +40,26 @@ struct Entry {
 }
 
 /// One page of a list.
-pub(super) struct Listed {
+pub(super) struct ListPage {
+    /// Its row of [`LISTS`].
     about: (Subject, &'static str, &'static str),
     entries: Vec<Entry>,
+    /// The links to the other pages.
     pages: Markup,
 }
 
-pub(super) fn all(console: &Console) -> [Listed; 5] {
+/// The page of each list that the URL asks for.
+pub(super) fn all(console: &Console) -> [ListPage; 5] {
     LISTS.map(|about @ (subject, ..)| {
+        // The operators' decisions come first, the latest at the top.
         let stored = &console.settings.stored;
         let changes = stored
             .history
             .iter()
-            .filter(|made| made.change.subject == subject);
-        let offsets: HashMap<_, _> = changes.map(|made| (&*made.change.entry, made.number)).collect();
+            .filter(|record| record.change.subject == subject);
+        let offsets: HashMap<_, _> = changes
+            .map(|record| (&*record.change.entry, record.number))
+            .collect();
         let mut decided: Vec<_> = stored.entries(subject).collect();
         decided.sort_by_key(|(entry, _)| std::cmp::Reverse(offsets.get(entry)));
         let decided = decided.into_iter().map(|(entry, value)| Entry {
@@ -60,9 +67,10 @@ pub(super) fn all(console: &Console) -> [Listed; 5] {
             is_allowed: matches!(value, Value::Allowed(_)),
             key: None,
         });
+
         let all: Vec<_> = decided.chain(configured(console, subject)).collect();
         let (entries, pages) = paged(console, subject.name(), &all, ROWS);
-        Listed {
+        ListPage {
             about,
             entries: entries.to_vec(),
             pages,
@@ -70,11 +78,13 @@ pub(super) fn all(console: &Console) -> [Listed; 5] {
     })
 }
 
+/// The entries that the configuration lists for a subject.
 fn configured(console: &Console, subject: Subject) -> Vec<Entry> {
     let rules = &console.settings.rules;
     let keys = |keys: &[PublicKey]| keys.iter().map(ToString::to_string).collect::<Vec<_>>();
-    // Ranges can have thousands of kinds.
+    // Ranges can have thousands of kinds, so all kinds share one entry.
     let kinds = |kinds: &[u16]| Vec::from_iter((!kinds.is_empty()).then(|| text::kinds(kinds)));
+
     let lists = match subject {
         Subject::Author => vec![
             ("policy.denied_authors", false, keys(&rules.lists.authors.denied)),
@@ -87,6 +97,7 @@ fn configured(console: &Console, subject: Subject) -> Vec<Entry> {
         Subject::Word => vec![("policy.denied_words", false, rules.denied_words.clone())],
         _ => Vec::new(),
     };
+
     let entries = |(key, is_allowed, entries): (_, _, Vec<_>)| {
         entries.into_iter().map(move |entry| Entry {
             name: entry,
@@ -97,7 +108,7 @@ fn configured(console: &Console, subject: Subject) -> Vec<Entry> {
     lists.into_iter().flat_map(entries).collect()
 }
 
-impl Listed {
+impl ListPage {
     /// The id of its card, and its heading.
     pub(super) fn anchor(&self) -> (&'static str, &'static str) {
         (self.about.0.name(), self.about.1)
@@ -133,6 +144,7 @@ impl Listed {
                 @if let Some(key) = key { (origin::configured(console, key)) } @else { (origin::with_reason(console, people, subject, entry)) }
             }
         };
+
         let label = author(entry)
             .ok()
             .filter(|_| subject == Subject::Author)
@@ -150,15 +162,14 @@ impl Listed {
 
     pub(super) fn card(&self, console: &Console, people: &People) -> Markup {
         let (subject, heading, example) = self.about;
-        let (may_allow, may_ban) = (
-            console.may(subject, "", Value::Allowed),
-            console.may(subject, "", Value::Denied),
-        );
+        let may_allow = console.may(subject, "", Value::Allowed);
+        let may_ban = console.may(subject, "", Value::Denied);
         let rows = self
             .entries
             .iter()
             .map(|entry| self.row(console, people, entry))
             .collect();
+
         html! {
             section.card id=(subject.name()) {
                 h2 { (heading) }

@@ -12,31 +12,31 @@ use crate::{
     settings::{Subject, Value},
 };
 
-/// The keys of those who have made the listed changes.
+/// The keys of the operators who appear in the history.
 pub(in crate::http::console) fn operators(console: &Console) -> Vec<PublicKey> {
     let mut keys: Vec<_> = console
         .settings
         .stored
         .history
         .iter()
-        .filter_map(|made| made.by.key())
+        .filter_map(|record| record.by.key())
         .collect();
     keys.sort_unstable();
     keys.dedup();
     keys
 }
 
-/// The operator who has set an entry.
+/// Says which operator has set an entry, and when.
 pub(super) fn stored(console: &Console, people: &People, subject: Subject, entry: &str) -> Markup {
     html! {
         @match console.settings.stored.history.latest(subject, entry) {
-            Some(made) => { "By " (people.operator(made.by)) ", " (ago(console.now - made.at)) },
+            Some(record) => { "By " (people.operator(record.by)) ", " (ago(console.now - record.at)) },
             None => "By an operator",
         }
     }
 }
 
-/// The same, with the operator's reason.
+/// As [`stored`], followed by the operator's reason.
 pub(in crate::http::console) fn with_reason(
     console: &Console,
     people: &People,

@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use hyper::header::CONTENT_LENGTH;
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{Action, Bucket, S3Error};
+use super::{Bucket, ObjectRequest, S3Error};
 
 /// An upload of known length. It keeps no copy, so it cannot be retried. Dropping it aborts the request.
 pub(in crate::media) struct DirectUpload {
@@ -81,11 +81,14 @@ async fn put(
     let Some(first) = chunks.recv().await else {
         return Ok(());
     };
+
     let rest = stream::poll_fn(move |context| chunks.poll_recv(context));
     let body = stream::iter([first]).chain(rest).map(io::Result::Ok).boxed();
-    let mut request = bucket.signed_request(&key, Action::Put(None))?;
+
+    let mut request = bucket.signed_request(&key, ObjectRequest::Put(None))?;
     request.headers_mut().insert(CONTENT_LENGTH, length.into());
     *request.body_mut() = RequestBody::new(length, body);
+
     let response = Box::pin(bucket.client.send_once(request)).await?;
     if response.status().is_success() {
         Ok(())

@@ -7,7 +7,7 @@ use esker_external::internal::{ResponseBody, Retries};
 use futures_util::{StreamExt as _, stream};
 use hyper::StatusCode;
 
-use super::{Action, Bucket, Chunks, length};
+use super::{Bucket, Chunks, ObjectRequest, length};
 
 /// Objects never change, so the parts of several responses fit together.
 struct Download {
@@ -28,13 +28,14 @@ pub(super) async fn start(bucket: &Bucket, key: String, range: Range<u64>) -> io
     Ok(stream::try_unfold(download, Download::next_chunk).boxed())
 }
 
+/// Requests a range, and checks that the response has exactly that range.
 async fn open(
     bucket: &Bucket,
     key: &str,
     range: &Range<u64>,
     retries: &mut Retries,
 ) -> io::Result<ResponseBody> {
-    let response = bucket.send_with(key, Action::Get(range), retries).await?;
+    let response = bucket.send_with(key, ObjectRequest::Get(range), retries).await?;
     if range.start > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
         return Err(io::Error::other("the server ignores the header `Range`"));
     }
@@ -49,6 +50,7 @@ impl Download {
         if self.remaining.is_empty() {
             return Ok(None);
         }
+
         // Each chunk has its own retries, so a long download survives any number of separate faults.
         let mut retries = self.bucket.client.retries();
         loop {

@@ -86,6 +86,7 @@ impl From<S3Error> for io::Error {
     }
 }
 
+/// Describes the server's answer, with advice if the cause is a known one.
 fn describe(status: StatusCode, code: &str) -> String {
     let answer = format!("{status} {code}").trim_end().to_owned();
     let advice = match (status.as_u16(), code) {
