@@ -1,4 +1,9 @@
 //! Hooks: each stored event that matches a filter becomes a job for a program, a web hook or a queue of the app (RELAY-52).
+//!
+//! 1. `follower.rs` reads the change log, and enqueues the jobs. `matching.rs` finds the hooks of an event.
+//! 2. Each node has a worker for each program and web hook. It delivers the jobs through `program.rs` or `web.rs`.
+//!
+//! The events that a program prints are its *answers*. `chains.rs` keeps hooks from answering each other forever.
 
 mod chains;
 mod filters;
@@ -30,7 +35,8 @@ use crate::{
 
 /// The seconds after which a delivery that a stopped node had begun is tried again.
 const CLAIM_SECS: i64 = 15;
-/// The longest wait for the wake of a hook's first job, since one may be lost.
+
+/// The longest wait between two checks for a hook's first job, in case the wake for that job is lost.
 const FIRST_JOB_PAUSE: Duration = Duration::from_mins(1);
 
 /// Turns each stored event that matches a filter into a job. Add it with [`Builder::hook`](crate::Builder::hook). It needs both
@@ -43,7 +49,7 @@ const FIRST_JOB_PAUSE: Duration = Duration::from_mins(1);
 pub struct Hook {
     name: String,
     filter: Filter,
-    target: Target,
+    target: HookTarget,
     keys: OnceCell<Keys>,
     concurrency: usize,
     timeout: Duration,
@@ -54,15 +60,17 @@ pub struct Hook {
 
 type Hooks = Arc<[Arc<Hook>]>;
 
+/// Where a hook's events go.
 #[derive(Clone)]
-enum Target {
+enum HookTarget {
     Program(String),
+    /// The error says what is wrong with the URL or the secret. [`Hook::check`] reports it.
     Web(Result<Endpoint, String>),
     Queue(String),
 }
 
 impl Hook {
-    fn new(name: impl Into<String>, filter: Filter, target: Target) -> Self {
+    fn new(name: impl Into<String>, filter: Filter, target: HookTarget) -> Self {
         let timeout = Duration::from_secs(30);
         Self {
             name: name.into(),
@@ -80,17 +88,17 @@ impl Hook {
     /// Runs a command with `sh -c` for each event, which is a line on its standard input. It may print events, one on each line:
     /// signed, or as templates for the hook's key. They commit with the end of the job, so each event is answered exactly once.
     pub fn program(name: impl Into<String>, filter: Filter, command: impl Into<String>) -> Self {
-        Self::new(name, filter, Target::Program(command.into()))
+        Self::new(name, filter, HookTarget::Program(command.into()))
     }
 
     /// Posts each event to a URL, at least once. Requests are signed with a secret `whsec_…`, as Standard Webhooks describes.
     pub fn web(name: impl Into<String>, filter: Filter, url: &str, secret: &str) -> Self {
-        Self::new(name, filter, Target::Web(Endpoint::new(url, secret)))
+        Self::new(name, filter, HookTarget::Web(Endpoint::new(url, secret)))
     }
 
     /// Enqueues each event exactly once, for the app's own workers. The payload is the event's JSON.
     pub fn queue(name: impl Into<String>, filter: Filter, queue: impl Into<String>) -> Self {
-        Self::new(name, filter, Target::Queue(queue.into()))
+        Self::new(name, filter, HookTarget::Queue(queue.into()))
     }
 
     /// Signs a program's templates with these keys. By default, the store keeps a key for each name.
@@ -141,7 +149,7 @@ impl Hook {
             {
                 "its filter names only ephemeral kinds, which are never stored".into()
             }
-            Target::Web(Err(reason)) => reason.clone(),
+            HookTarget::Web(Err(reason)) => reason.clone(),
             _ => match Name::new(&self.queue_name()) {
                 Ok(_) => return Ok(()),
                 Err(error) => error.to_string(),
@@ -154,10 +162,10 @@ impl Hook {
     }
 
     fn is_program(&self) -> bool {
-        matches!(self.target, Target::Program(_))
+        matches!(self.target, HookTarget::Program(_))
     }
 
-    /// The guard of the events that it gets with a filter.
+    /// Returns the guard that decides which events of rooms the hook gets with a filter.
     fn visibility(&self, node: &Arc<Node>, filter: &Filter) -> Visibility {
         node.visibility(self.keys.get().map(Keys::public).into_iter().collect())
             .for_new_events()
@@ -171,17 +179,18 @@ impl Hook {
     /// The name of the queue that gets its jobs.
     pub fn queue_name(&self) -> String {
         match &self.target {
-            Target::Queue(queue) => queue.clone(),
-            Target::Program(_) | Target::Web(_) => format!("hook.{}", self.name),
+            HookTarget::Queue(queue) => queue.clone(),
+            HookTarget::Program(_) | HookTarget::Web(_) => format!("hook.{}", self.name),
         }
     }
 
+    /// Opens the queue of its jobs.
     fn jobs(&self, node: &Node) -> esker_coord_api::Result<Queue> {
         let mut options = QueueOptions {
             max_attempts: self.attempts.into(),
             ..QueueOptions::default()
         };
-        if !matches!(self.target, Target::Queue(_)) {
+        if !matches!(self.target, HookTarget::Queue(_)) {
             options.visibility_timeout_s = CLAIM_SECS;
         }
         node.coordination.queue(&self.queue_name(), options)
@@ -222,7 +231,7 @@ impl std::fmt::Debug for Hook {
     }
 }
 
-/// One service that makes the jobs of all hooks, and one for each that delivers them.
+/// Returns one service that enqueues the jobs of all hooks, and one for each program and web hook that delivers them.
 pub(crate) fn services(
     handlers: &Arc<Handlers>,
     hooks: Vec<Hook>,
@@ -238,36 +247,44 @@ pub(crate) fn services(
             });
         }
     }
+
     let connected = |hook| Hook {
         connector: connector.clone(),
         ..hook
     };
     let hooks: Hooks = hooks.into_iter().map(connected).map(Arc::new).collect();
+
     let worker = |hook: &Arc<Hook>| {
-        let (own, described, handlers) = (Arc::clone(hook), Arc::clone(hook), Arc::clone(handlers));
+        let own = Arc::clone(hook);
+        let described = Arc::clone(hook);
+        let handlers = Arc::clone(handlers);
         let all = Arc::clone(&hooks);
         let service = Service::on_every_node(hook.service_name(), move |_| {
             work(Arc::clone(&own), Arc::clone(&all), Arc::clone(&handlers))
         });
         service.status(move || described.describe())
     };
+
     let workers = hooks
         .iter()
-        .filter(|hook| !matches!(hook.target, Target::Queue(_)))
+        .filter(|hook| !matches!(hook.target, HookTarget::Queue(_)))
         .map(worker);
     let follower = (!hooks.is_empty()).then(|| follower::service(Arc::clone(&hooks)));
     Ok(follower.into_iter().chain(workers).collect())
 }
 
+/// Delivers a hook's jobs, without end.
 async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<(), ServiceError> {
     tracing::info!("the hook `{}` {}", hook.name, hook.describe());
     let queue = hook.jobs(&handlers.node)?;
-    // A worker looks for jobs every few seconds, which adds up over many hooks that never have one.
+
+    // A worker polls every few seconds, which adds up over many hooks that never have a job. So it starts with the first job.
     let mut wakes = queue.listen().await?;
     while queue.next_ready_at().await?.is_none() {
         wakes.recv_timeout(FIRST_JOB_PAUSE).await?;
     }
     drop(wakes);
+
     let options = WorkOptions {
         concurrency: hook.concurrency,
         ..WorkOptions::default()
@@ -277,10 +294,12 @@ async fn work(hook: Arc<Hook>, all: Hooks, handlers: Arc<Handlers>) -> Result<()
     Ok(())
 }
 
-/// False if a moderator has deleted the event, or the hook may no longer read its room.
+/// Returns `false` if a moderator has deleted the event, or the hook may no longer read its room.
 async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, ServiceError> {
-    let (visibility, mut stored) = (hook.visibility(node, &hook.filter), event.json().clone());
-    // A job has the event without its audience.
+    let visibility = hook.visibility(node, &hook.filter);
+
+    // A job's payload lacks the audience that a reply in a room was stored with, so look it up again.
+    let mut stored = event.json().clone();
     if let Some(audiences) = node.store.audiences()
         && node.guards_events()
         && audience::is_reply(event)
@@ -288,10 +307,13 @@ async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, S
     {
         stored = event.with_audience(room, None, false).stored().clone();
     }
+
     if visibility.sees(Canonical::new(&stored)) {
         return Ok(true);
     }
-    // Nothing is seen while the rooms are behind, and a turn keeps further changes out.
+
+    // The guard also hides events while this node's rooms lag behind the store. Catch up inside a write turn, which keeps
+    // further changes out, and check again.
     let _turn = node.begin_short().await?;
     visibility
         .catch_up(node.store.log().end().await?.offset())
@@ -299,8 +321,10 @@ async fn may_see(hook: &Hook, node: &Arc<Node>, event: &Event) -> Result<bool, S
     Ok(visibility.sees(Canonical::new(&stored)))
 }
 
+/// Delivers one job, unless its event was hidden after the job was enqueued.
 async fn deliver(hook: &Hook, all: &[Arc<Hook>], handlers: &Handlers, job: &Attempt) -> Result<(), JobError> {
-    let (node, now) = (&handlers.node, handlers.node.clock.now());
+    let node = &handlers.node;
+    let now = node.clock.now();
     if let Ok(event) = Event::parse(job.payload.as_bytes()) {
         if node.settings().hides(&event).is_some() {
             return Err(JobError::fail(
@@ -313,9 +337,10 @@ async fn deliver(hook: &Hook, all: &[Arc<Hook>], handlers: &Handlers, job: &Atte
             ));
         }
     }
+
     match &hook.target {
-        Target::Program(command) => program::deliver(hook, all, command, handlers, job).await,
-        Target::Web(Ok(endpoint)) => endpoint.deliver(hook, job, now).await,
-        Target::Web(Err(_)) | Target::Queue(_) => unreachable!("such a hook has no worker"),
+        HookTarget::Program(command) => program::deliver(hook, all, command, handlers, job).await,
+        HookTarget::Web(Ok(endpoint)) => endpoint.deliver(hook, job, now).await,
+        HookTarget::Web(Err(_)) | HookTarget::Queue(_) => unreachable!("such a hook has no worker"),
     }
 }

@@ -29,7 +29,7 @@ pub use self::ports::Ports;
 pub(crate) use self::state::CertificateState;
 use self::{
     certificate::Certificate,
-    state::{Challenge, Entry},
+    state::{CertificateEntry, Challenge},
 };
 use crate::{
     finding::{Finding, Level},
@@ -81,7 +81,7 @@ pub struct Identity {
     url: Url,
     source: CertificateSource,
     current: ArcSwapOption<Certificate>,
-    /// The reason why the last attempt to get a new one has failed.
+    /// The reason why the last attempt to get a new certificate has failed.
     failure: Mutex<Option<Diagnosis>>,
     node: OnceLock<Arc<Node>>,
 }
@@ -95,7 +95,7 @@ struct Diagnosis {
 }
 
 impl Identity {
-    /// Reads the files, if it has any. The error says what is wrong with them.
+    /// Reads the certificate's files, if the source has any. The error says what is wrong with them.
     pub fn new(url: Url, source: CertificateSource) -> Result<Arc<Self>, String> {
         let identity = Self {
             url,
@@ -126,6 +126,7 @@ impl Identity {
                 }
             })
             .status(move || shown.check().found);
+
         let mut services = vec![follow];
         if let CertificateSource::Authority(authority) = self.source.clone() {
             let identity = Arc::clone(self);
@@ -145,12 +146,12 @@ impl Identity {
         }
     }
 
-    /// A store that cannot be written must not keep the relay from starting, so an error is only logged.
+    /// Asks the leader to retry a failed order. An error is only logged, because a read-only store must not keep the relay from starting.
     async fn request_retry(&self, node: &Node) {
         let CertificateSource::Authority(authority) = &self.source else {
             return;
         };
-        match Entry::request_retry(node, &self.key(authority)).await {
+        match CertificateEntry::request_retry(node, &self.key(authority)).await {
             Ok(None) => {}
             Ok(Some(0)) => tracing::info!("retrying the order of a certificate now"),
             Ok(Some(wait)) => tracing::info!(
@@ -161,13 +162,15 @@ impl Identity {
         }
     }
 
-    /// If the files are unusable, the present certificate stays.
+    /// Reads the files again. If they are unusable, the present certificate stays.
     async fn reload_files(self: &Arc<Self>) {
         let identity = Arc::clone(self);
         let failure = spawn_blocking(move || identity.read_files().err()).await;
         let failure = failure
             .unwrap_or_default()
             .map(|error| Diagnosis { error, remedy: None });
+
+        // Each failure is logged only once.
         let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
         if let Some(Diagnosis { error, .. }) = failure.filter(|failure| before.as_ref() != Some(failure)) {
             tracing::error!(
@@ -191,8 +194,9 @@ impl Identity {
                 format!("cannot read {}: {error}{remedy}", path.display())
             })
         };
+
         let pem = [read(certificate)?, b"\n".to_vec(), read(key)?].concat();
-        self.take(&String::from_utf8_lossy(&pem)).map_err(|why| {
+        self.install(&String::from_utf8_lossy(&pem)).map_err(|why| {
             format!(
                 "cannot use {} with {}: {why}",
                 certificate.display(),
@@ -202,12 +206,15 @@ impl Identity {
     }
 
     /// Serves this certificate from now on, unless clients would refuse it and accept the present one. Open connections are not affected.
-    fn take(&self, pem: &str) -> Result<(), String> {
-        let (current, host) = (self.current.load_full(), self.url.host());
+    fn install(&self, pem: &str) -> Result<(), String> {
+        let current = self.current.load_full();
+        let host = self.url.host();
         if current.as_ref().is_some_and(|current| current.pem == pem) {
             return Ok(());
         }
-        let (new, now) = (Certificate::parse(pem)?, self.now());
+
+        let new = Certificate::parse(pem)?;
+        let now = self.now();
         match new.fault(&host, now) {
             Some(fault) if current.is_some_and(|current| current.fault(&host, now).is_none()) => {
                 return Err(fault);
@@ -224,19 +231,21 @@ impl Identity {
         clock.unwrap_or_else(Clock::system).now()
     }
 
+    /// Takes the latest certificate from the files, or from the state that the leader has stored.
     async fn update(self: &Arc<Self>, node: &Node) -> Result<(), ServiceError> {
         let CertificateSource::Authority(authority) = &self.source else {
             self.reload_files().await;
             return Ok(());
         };
-        let entry = Entry::load(node, &self.key(authority)).await?;
-        let unusable = entry.pem.as_ref().and_then(|pem| self.take(pem).err());
+        let entry = CertificateEntry::load(node, &self.key(authority)).await?;
+        let unusable = entry.pem.as_ref().and_then(|pem| self.install(pem).err());
         let unusable = unusable.map(|error| Diagnosis { error, remedy: None });
         *self.failure.lock() = self.diagnose(&entry, authority).or(unusable);
         Ok(())
     }
 
-    fn diagnose(&self, entry: &Entry, authority: &Authority) -> Option<Diagnosis> {
+    /// Explains the last failed order, if there is one.
+    fn diagnose(&self, entry: &CertificateEntry, authority: &Authority) -> Option<Diagnosis> {
         let error = entry.error.as_ref()?;
         let now = self.now();
         let next = duration((entry.due_at() - now).max(0));
@@ -254,6 +263,7 @@ impl Identity {
         })
     }
 
+    /// Checks for a new certificate without end, more often as the present one nears its expiry.
     async fn follow(self: Arc<Self>, node: Arc<Node>) -> Result<(), ServiceError> {
         loop {
             let left = self
@@ -266,7 +276,7 @@ impl Identity {
         }
     }
 
-    /// The name of its state. A certificate from one authority is never served for another.
+    /// The key of its entry in the shared state. It names the authority, so one authority's certificate is never served for another.
     fn key(&self, authority: &Authority) -> String {
         format!("{} {}", authority.directory, self.url.host())
     }
@@ -276,7 +286,7 @@ impl Identity {
         let CertificateSource::Authority(authority) = &self.source else {
             return None;
         };
-        Entry::load(self.node.get()?, &self.key(authority))
+        CertificateEntry::load(self.node.get()?, &self.key(authority))
             .await
             .ok()?
             .challenge
@@ -284,16 +294,20 @@ impl Identity {
 
     /// Its line of the health report.
     pub fn check(&self) -> Finding {
-        let (current, failure) = (self.current.load_full(), self.failure.lock().clone());
-        let (host, now) = (self.url.host(), self.now());
+        let current = self.current.load_full();
+        let failure = self.failure.lock().clone();
+        let host = self.url.host();
+        let now = self.now();
+
         let (level, found) = match &current {
             None if failure.is_none() => (Level::Warning, "the first one is being ordered".to_owned()),
             None => (Level::Problem, "there is none".to_owned()),
             Some(current) => match current.fault(&host, now) {
                 Some(fault) => (Level::Problem, fault),
-                None => judge(current.not_before, current.not_after, now, failure.is_some()),
+                None => rate_expiry(current.not_before, current.not_after, now, failure.is_some()),
             },
         };
+
         let error = failure.as_ref().map_or_else(String::new, |failure| {
             format!("; the last attempt to get one failed: {}", failure.error)
         });
@@ -309,6 +323,7 @@ impl Identity {
             let specific = failure.and_then(|failure| failure.remedy);
             finding = finding.remedy(specific.as_deref().unwrap_or(general));
         }
+
         finding.gauge(
             "esker_certificate_expiry_timestamp_seconds",
             "The time at which the relay's certificate expires, or 0.",
@@ -317,8 +332,8 @@ impl Identity {
     }
 }
 
-/// A renewal is overdue in the last sixth of a certificate's life, but not earlier than two weeks before its end.
-fn judge(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
+/// Rates a valid certificate. Its renewal is overdue in the last sixth of its life, but not earlier than two weeks before its end.
+fn rate_expiry(not_before: i64, not_after: i64, now: i64, has_failed: bool) -> (Level, String) {
     let left = not_after - now;
     let is_overdue = left < ((not_after - not_before) / 6).min(14 * 86_400);
     let level = if is_overdue || has_failed {
@@ -350,7 +365,7 @@ mod tests {
                 std::fs::write(key, key_pair.serialize_pem()).unwrap();
             }
             CertificateSource::Authority(authority) => {
-                let mut entry = Entry::default();
+                let mut entry = CertificateEntry::default();
                 entry.pem = Some(pem + &key_pair.serialize_pem());
                 let name = format!("{} relay.test", authority.directory);
                 entry.save(node, &name).await.unwrap();
@@ -408,8 +423,9 @@ mod tests {
 
     #[test]
     fn relay_135_a_certificate_needs_attention_when_its_renewal_is_overdue() {
-        let level =
-            |days: i64, left: i64, has_failed| judge(0, days * 86_400, days * 86_400 - left, has_failed).0;
+        let level = |days: i64, left: i64, has_failed| {
+            rate_expiry(0, days * 86_400, days * 86_400 - left, has_failed).0
+        };
         assert_eq!(
             [86_400, 86_399, 0].map(|left| level(6, left, false)),
             [Level::Ok, Level::Warning, Level::Warning]

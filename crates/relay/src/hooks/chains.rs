@@ -1,17 +1,18 @@
 //! Counts the answers in a row, so that hooks cannot answer each other forever (RELAY-111).
 //!
-//! An event that no program has printed has depth 0, and an answer has one more than its question. A blob holds the depth until the
-//! follower makes the answer's jobs. From then on it is their priority, negated.
+//! An event that no program has printed has depth 0. An answer is one deeper than the event that it answers. A blob holds
+//! the depth until the follower enqueues the answer's jobs. From then on, it is the negated priority of those jobs.
 
 use esker_coord_api::{Attempt, NewJob};
 use esker_events_turn::{Turn, TurnError};
 use esker_nostr::EventId;
 
 pub(super) const BLOB: &str = "relay.hooks.depths";
-/// The most answers that are remembered. One that is removed before the follower reads it would stay forever.
+
+/// The most answers that are remembered. Without a limit, an answer that is removed before the follower reads it would stay forever.
 const REMEMBERED: usize = 10_000;
 
-/// The first bytes of an id, and then the depth.
+/// The first eight bytes of an id, and then the depth.
 type Entry = [u8; 12];
 
 pub(super) fn depth_of(job: &Attempt) -> u32 {

@@ -18,7 +18,7 @@ pub(super) struct FilterHistory(BTreeMap<String, Versions>);
 #[derive(Serialize, Deserialize)]
 struct Versions {
     present: String,
-    /// Each with the last offset to which it applied, the oldest first.
+    /// The earlier filters, oldest first, each with the last offset to which it applied.
     former: Vec<(i64, String)>,
 }
 
@@ -32,7 +32,7 @@ impl FilterHistory {
         Ok(turn.save_state(BLOB, Some(serde_json::to_vec(self)?)).await?)
     }
 
-    /// Notes the filter with which a hook starts at its position, while the log ends at `end`.
+    /// Records the filter with which a hook starts at `position`. If it has changed, the old one applies up to `end`, the log's end.
     pub(super) fn note(&mut self, hook: &Hook, position: i64, end: i64) {
         let filter = hook.filter.to_string();
         let versions = self.0.entry(hook.name.clone()).or_insert_with(|| Versions {
@@ -53,6 +53,7 @@ impl FilterHistory {
         Filter::parse(filter.as_bytes()).ok()
     }
 
+    /// Copies the history to another store, with that store's offsets.
     pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
         let Some(mut history) = transfer.source.blob::<Self>(BLOB).await? else {
             return Ok(());

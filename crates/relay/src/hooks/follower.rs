@@ -1,6 +1,12 @@
-//! Follows the change log, and commits the jobs of hooks together with their positions.
+//! Follows the change log, and enqueues a job for each event that a hook matches.
 //!
-//! Every node follows, so hooks do not pause while a leader is chosen. The saved positions decide who enqueues an event.
+//! Every node follows, so hooks do not pause while a leader is chosen.
+//!
+//! # Invariants
+//!
+//! - A hook's *position* is the offset up to which it has its jobs. Jobs and positions commit in one write turn.
+//! - An event gets a job only if it is beyond the saved position, so exactly one node enqueues it.
+//! - A hook gets no job for its own answers, nor for an event that returns from the quarantine.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -29,10 +35,12 @@ use crate::{
 };
 
 /// The name of the positions among the states of the event store.
-pub(super) const STATE: &str = "relay.hooks";
-/// The changes without a match after which the positions are saved. A restart reads them again.
-const UNSAVED: i64 = 20_000;
-/// The pause after changes without a match, in which a busy relay makes more of them.
+pub(super) const POSITIONS_BLOB: &str = "relay.hooks";
+
+/// The number of changes without a match after which the positions are saved. A restart reads the unsaved ones again.
+const UNSAVED_MAX: i64 = 20_000;
+
+/// The pause after changes without a match, so that a busy relay's next changes are skipped together.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The offset up to which each hook has its jobs, by name. Other nodes may have other hooks.
@@ -41,7 +49,7 @@ pub(super) struct Positions(pub(super) BTreeMap<String, i64>);
 
 impl Positions {
     async fn read(turn: &mut Turn<'_>) -> Result<Self, ServiceError> {
-        let Some(state) = turn.state(STATE).await? else {
+        let Some(state) = turn.state(POSITIONS_BLOB).await? else {
             return Ok(Self::default());
         };
         Ok(serde_json::from_slice(&state).unwrap_or_else(|error| {
@@ -51,12 +59,14 @@ impl Positions {
     }
 
     async fn commit(self, mut turn: Turn<'_>) -> Result<(), ServiceError> {
-        turn.save_state(STATE, Some(serde_json::to_vec(&self)?)).await?;
+        turn.save_state(POSITIONS_BLOB, Some(serde_json::to_vec(&self)?))
+            .await?;
         Ok(turn.commit().await?)
     }
 }
 
-/// The answers of a hook that its filter matches and that others have signed, until the follower has passed them.
+/// The answers that a hook has printed with another key's signature, and that its own filter matches. They are remembered
+/// until the follower has passed them, so that the hook gets no job for them.
 pub(super) struct OwnAnswers {
     name: String,
     pub(super) ids: Vec<EventId>,
@@ -64,7 +74,7 @@ pub(super) struct OwnAnswers {
 
 impl OwnAnswers {
     pub(super) fn blob_name(hook: &str) -> String {
-        format!("{STATE}.{hook}.answers")
+        format!("{POSITIONS_BLOB}.{hook}.answers")
     }
 
     pub(super) async fn read(turn: &mut Turn<'_>, hook: &Hook) -> Result<Self, esker_events_turn::TurnError> {
@@ -94,32 +104,41 @@ async fn start(node: &Node, hooks: &Hooks) -> Result<LogPosition, ServiceError> 
     for hook in hooks.iter() {
         hook.load_keys(node).await?;
     }
+
     let end = node.store.log().end().await?;
     let mut turn = node.begin_short().await?;
-    let (mut positions, mut first) = (Positions::read(&mut turn).await?, end.offset());
+    let mut positions = Positions::read(&mut turn).await?;
+    let mut first = end.offset();
     let mut filters = FilterHistory::read(&mut turn).await?;
     for hook in hooks.iter() {
         let position = *positions.0.entry(hook.name.clone()).or_insert(end.offset());
         filters.note(hook, position, end.offset());
         first = first.min(position);
     }
+
     filters.save(&mut turn).await?;
     positions.commit(turn).await?;
     Ok(LogPosition::new(end.epoch(), first).without_removals(end))
 }
 
+/// Reads the log from the saved positions on, without end.
 async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
     const LOST: &str = "the store has lost commits or was replaced; continuing from the saved positions";
-    let (mut matching, start) = (HookIndex::new(&node.store, &hooks), start(&node, &hooks).await?);
+
+    let mut matching = HookIndex::new(&node.store, &hooks);
+    let start = start(&node, &hooks).await?;
     let mut tail = LogTail::new(Arc::clone(&node.store), Some(start)).ignoring_removals();
-    // No event up to `seen` can have been moved before it was read.
-    let (mut saved, mut seen) = (start.offset(), start.offset());
+    let mut saved = start.offset();
+    // Each event up to this offset was read at its first place, before it could get an audience and move in the log.
+    let mut seen = start.offset();
+
     loop {
         let before = tail.position().unwrap_or(start);
         let skipped = matching.skip(before.offset());
         if matching.has_lost_commits() {
             return Err(LOST.into());
         }
+
         let matches = if let Some(offset) = skipped {
             tail.seek(Some(before.at(offset)));
             Matches::new()
@@ -129,11 +148,13 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
         } else {
             return Err(LOST.into());
         };
+
         let offset = tail.position().unwrap_or(start).offset();
         if skipped.is_some() || tail.is_at_end() {
             seen = offset;
         }
-        if !matches.is_empty() || offset - saved >= UNSAVED {
+
+        if !matches.is_empty() || offset - saved >= UNSAVED_MAX {
             enqueue(&node, &hooks, matches, offset).await?;
             saved = offset;
         } else if skipped.is_some() {
@@ -143,34 +164,34 @@ async fn follow(node: Arc<Node>, hooks: Hooks) -> Result<(), ServiceError> {
     }
 }
 
-/// True for an event that had an offset up to `seen` before it got its audience (STORE-A03).
+/// Returns `true` for an event that had an offset up to `seen` before it got its audience (STORE-A03). It is not new to the hooks.
 fn is_moved_from(change: &Change, seen: i64) -> bool {
     matches!(change, Change::Accepted(accepted) if accepted.event.former_offset().is_some_and(|former| former <= seen))
 }
 
-/// Commits the jobs that no other node has, and moves all hooks to this offset.
+/// Enqueues the jobs that no other node has enqueued, and moves all hooks to this offset.
 async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64) -> Result<(), ServiceError> {
     let mut turn = node.begin_short().await?;
     let mut positions = Positions::read(&mut turn).await?;
     let restored = Restored::read(node, &mut turn, offset).await?;
-    let (filters, mut depths) = (
-        FilterHistory::read(&mut turn).await?,
-        Depths::read(&mut turn).await?,
-    );
+    let filters = FilterHistory::read(&mut turn).await?;
+    let mut depths = Depths::read(&mut turn).await?;
     let ids: Vec<_> = matches.values().flatten().map(|(_, event)| event.id()).collect();
     let private_kinds = node.settings().fixed.private_kinds.clone();
-    // Their authors may have vanished since the log was read.
+
+    // The events' authors may have asked to vanish since the log was read.
     let owners = matches.values().flatten().map(|(_, event)| event.owner());
     let requests = turn
         .query([Filter::default().kinds([kind::VANISH]).authors(owners)])
         .await?;
     let vanished = node.vanished_by(requests.iter());
+
     for (number, mut events) in matches {
         let hook = &hooks[number];
-        let (own, done) = (
-            hook.keys.get().map(esker_nostr::Keys::public),
-            positions.0.get(&hook.name).copied(),
-        );
+
+        // Drop the events that have their jobs already, the hook's own, and those that are gone.
+        let own = hook.keys.get().map(esker_nostr::Keys::public);
+        let done = positions.0.get(&hook.name).copied();
         events.retain(|(offset, event)| {
             Some(*offset) > done
                 && Some(event.pubkey()) != own
@@ -185,6 +206,8 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
                 answers.save(&mut turn).await?;
             }
         }
+
+        // Drop the events that the hook may not see, or that its filter did not match when they arrived.
         let visibility = hook.visibility(node, &hook.filter);
         visibility.catch_up(offset).await?;
         let may_see = |filter: &Filter, visibility: &Visibility, event: &Event| {
@@ -201,6 +224,7 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
                     .at(hook, *offset)
                     .is_none_or(|former| was_wanted(former, event))
         });
+
         let job = |(_, event): &(i64, Arc<Event>)| {
             let job = NewJob::new(event.json().to_vec());
             if hook.is_program() {
@@ -212,6 +236,7 @@ async fn enqueue(node: &Arc<Node>, hooks: &Hooks, matches: Matches, offset: i64)
         let jobs: Vec<_> = events.iter().map(job).collect();
         hook.jobs(node)?.enqueue_batch_in(turn.effects(), jobs).await?;
     }
+
     for id in ids {
         depths.forget(id);
     }

@@ -1,4 +1,5 @@
-//! Finds the hooks of events. It also watches the commits go by, so that the change log is read only where a hook may match.
+//! Finds the hooks that match an event. It also observes each commit, so that the follower can skip the parts of the change
+//! log in which no hook matches.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,20 +13,22 @@ use parking_lot::Mutex;
 
 use super::Hook;
 
-/// The matches of each hook, with their offsets.
+/// The matching events with their offsets, by the index of their hook.
 pub(super) type Matches = BTreeMap<usize, Vec<(i64, Arc<Event>)>>;
 
 pub(super) struct HookIndex {
+    /// Finds the candidates among the hooks.
     index: FilterIndex<usize>,
+    /// Each hook's full condition, including its search.
     conditions: Vec<Matcher>,
-    heard: Arc<Mutex<CommitSummary>>,
+    summary: Arc<Mutex<CommitSummary>>,
     _observing: Observing,
 }
 
 /// A summary of the observed commits, which arrive in log order.
 #[derive(Default)]
 struct CommitSummary {
-    /// No hook matches a change after the first offset, up to the second.
+    /// No hook matches a change after the first of these offsets, up to the second.
     quiet: Option<(i64, i64)>,
     has_lost_commits: bool,
 }
@@ -40,12 +43,17 @@ fn index_of(hooks: &[Arc<Hook>]) -> FilterIndex<usize> {
 
 impl HookIndex {
     pub(super) fn new(store: &Arc<dyn EventStore>, hooks: &Arc<[Arc<Hook>]>) -> Self {
-        let heard = Arc::<Mutex<CommitSummary>>::default();
+        let summary = Arc::<Mutex<CommitSummary>>::default();
         let observer = {
-            let (index, heard, hooks) = (Mutex::new(index_of(hooks)), Arc::clone(&heard), Arc::clone(hooks));
+            let index = Mutex::new(index_of(hooks));
+            let summary = Arc::clone(&summary);
+            let hooks = Arc::clone(hooks);
             move |changes: &[Change]| {
-                let (mut heard, mut index) = (heard.lock(), index.lock());
-                heard.has_lost_commits |= changes.is_empty();
+                let mut summary = summary.lock();
+                let mut index = index.lock();
+
+                // A store reports lost commits with an empty list.
+                summary.has_lost_commits |= changes.is_empty();
                 for change in changes {
                     let Some(offset) = change.offset() else { continue };
                     let mut may_match = false;
@@ -55,27 +63,30 @@ impl HookIndex {
                             may_match |= hooks[number].filter.matches(event);
                         });
                     }
-                    let quiet = heard.quiet.filter(|_| !may_match);
-                    heard.quiet = Some((quiet.map_or(offset, |(after, _)| after), offset));
+
+                    // A possible match begins a new quiet range. Any other change extends the present one.
+                    let quiet = summary.quiet.filter(|_| !may_match);
+                    summary.quiet = Some((quiet.map_or(offset, |(after, _)| after), offset));
                 }
             }
         };
+
         let condition = |hook: &Arc<Hook>| Matcher::new([hook.filter.clone()].into(), true);
         Self {
             index: index_of(hooks),
             conditions: hooks.iter().map(condition).collect(),
-            heard,
+            summary,
             _observing: Observing::new(store, observer),
         }
     }
 
     pub(super) fn has_lost_commits(&self) -> bool {
-        self.heard.lock().has_lost_commits
+        self.summary.lock().has_lost_commits
     }
 
     /// The offset to which a reader may jump, if no hook matches on the way.
     pub(super) fn skip(&self, offset: i64) -> Option<i64> {
-        let (after, last) = self.heard.lock().quiet?;
+        let (after, last) = self.summary.lock().quiet?;
         (after..last).contains(&offset).then_some(last)
     }
 
@@ -85,7 +96,8 @@ impl HookIndex {
             let Change::Accepted(accepted) = change else {
                 continue;
             };
-            let (event, candidate) = (&accepted.event, Candidate::new(&accepted.event));
+            let event = &accepted.event;
+            let candidate = Candidate::new(event);
             self.index.for_each_candidate(&**event, |number| {
                 if self.conditions[number].matches(&candidate) {
                     let found = accepted.offset.map(|offset| (offset, Arc::clone(event)));

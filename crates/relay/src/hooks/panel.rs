@@ -3,7 +3,7 @@
 use esker_coord_api::{Controls, Inspection, QueueInspection};
 use maud::{Markup, html};
 
-use super::{Hook, Target};
+use super::{Hook, HookTarget};
 use crate::{
     finding::{Finding, Level},
     http::{
@@ -31,7 +31,7 @@ impl HookPanel {
         let summary = |hook: &Hook| HookSummary {
             name: hook.name.clone(),
             queue: hook.queue_name(),
-            service: (!matches!(hook.target, Target::Queue(_))).then(|| hook.service_name()),
+            service: (!matches!(hook.target, HookTarget::Queue(_))).then(|| hook.service_name()),
         };
         Self(hooks.iter().map(summary).collect())
     }
@@ -74,7 +74,7 @@ impl Panel for HookPanel {
     }
 }
 
-/// A hook whose worker runs is still in trouble if its deliveries fail.
+/// Shows one hook. Its badge also warns about failed deliveries, which a running worker does not report.
 fn hook_item(
     hook: &HookSummary,
     worker: Option<Status>,
@@ -90,6 +90,7 @@ fn hook_item(
         },
         |status| (status.health, status.text),
     );
+
     let badge = match queue {
         _ if is_paused => html! { span.badge.warn { "paused" } },
         _ if health != Health::Working => badge(health),
@@ -98,6 +99,7 @@ fn hook_item(
         Some(queue) if queue.oldest_ready_s > Some(60) => badge(Health::Lagging),
         _ => badge(health),
     };
+
     html! {
         (item(&hook.name, &badge, &text))
         @if let Some(queue) = queue {

@@ -24,8 +24,10 @@ use crate::{
 
 /// The most bytes that a program may print.
 const OUTPUT_BYTES: usize = 4 << 20;
-/// The seconds by which quick versions of an address may date it ahead. Further ones take the place of the last.
-const AHEAD: i64 = 30;
+
+/// The most seconds by which a replaceable answer is dated ahead, so that it replaces its previous version. Beyond that,
+/// the previous version is deleted instead.
+const AHEAD_MAX_SECS: i64 = 30;
 
 /// An event for the hook's own key.
 #[derive(Deserialize)]
@@ -40,12 +42,13 @@ struct Template {
 }
 
 /// A line of a program's output.
-struct Answer {
+struct PrintedEvent {
     event: Arc<Event>,
-    /// It is a template without a time, so it is meant as a new event.
+    /// True for a template without `created_at`, which is always meant as a new event.
     is_undated: bool,
 }
 
+/// Runs the program for one job, and stores its answers.
 pub(super) async fn deliver(
     hook: &Hook,
     all: &[Arc<Hook>],
@@ -59,6 +62,7 @@ pub(super) async fn deliver(
             chains::depth_of(job)
         )));
     }
+
     let Finished {
         status,
         stopped,
@@ -70,6 +74,7 @@ pub(super) async fn deliver(
         let limit = duration(hook.timeout.as_secs().cast_signed());
         return Err(JobError::retry(format!("the program took longer than {limit}")));
     }
+
     let error = || format!("the program ended with {status}: {errors}");
     match status.code() {
         _ if output.len() > OUTPUT_BYTES => {
@@ -81,8 +86,11 @@ pub(super) async fn deliver(
         Some(EXIT_FAIL) => return Err(JobError::fail(error())),
         _ => return Err(JobError::retry(error())),
     }
-    let (node, keys) = (&handlers.node, hook.keys.get().ok_or("the hook has no key")?);
-    let (limits, mut answers) = (node.settings().fixed.limits.clone(), Vec::new());
+
+    let node = &handlers.node;
+    let keys = hook.keys.get().ok_or("the hook has no key")?;
+    let limits = node.settings().fixed.limits.clone();
+    let mut answers = Vec::new();
     for line in output
         .split(|byte| *byte == b'\n')
         .map(<[u8]>::trim_ascii)
@@ -97,24 +105,28 @@ pub(super) async fn deliver(
             ))
         })?);
     }
+
     if answers.is_empty() {
         return Ok(());
     }
     store(hook, all, keys, handlers, job, answers).await
 }
 
-/// Signs each undated template again that would be taken for an earlier answer of the same second, or would lose to it.
-async fn distinct(
+/// Makes sure that each undated template is stored as a new event. Within one second, it could otherwise be a duplicate of an
+/// earlier answer, or lose against an earlier version of the same address.
+async fn make_distinct(
     turn: &mut Turn<'_>,
     keys: &Keys,
-    answers: Vec<Answer>,
+    answers: Vec<PrintedEvent>,
 ) -> Result<Vec<Arc<Event>>, TurnError> {
     let mut events: Vec<Arc<Event>> = Vec::new();
-    for Answer { event, is_undated } in answers {
+    for PrintedEvent { event, is_undated } in answers {
         if !is_undated {
             events.push(event);
             continue;
         }
+
+        // Find the rivals among the stored events and among this job's earlier answers.
         let has_versions = kind::is_replaceable(event.kind()) || kind::is_addressable(event.kind());
         let filter = if has_versions {
             let own = Filter::default().authors([keys.public()]).kinds([event.kind()]);
@@ -128,13 +140,16 @@ async fn distinct(
             filter.matches(*other)
                 && (!kind::is_addressable(event.kind()) || other.identifier() == event.identifier())
         });
-        let (mut at, mut tags) = (event.created_at(), event.tags().map(owned).collect::<Vec<_>>());
+
+        // A new version gets a later date, and a duplicate gets a nonce.
+        let mut at = event.created_at();
+        let mut tags: Vec<_> = event.tags().map(owned).collect();
         match rivals.map(|rival| (rival.created_at(), rival.id())).max() {
             None => {
                 events.push(event);
                 continue;
             }
-            Some((newest, _)) if has_versions && newest - at < AHEAD => at = newest + 1,
+            Some((newest, _)) if has_versions && newest - at < AHEAD_MAX_SECS => at = newest + 1,
             Some((newest, id)) if has_versions => {
                 turn.delete([id]).await?;
                 at = newest;
@@ -146,17 +161,21 @@ async fn distinct(
     Ok(events)
 }
 
+/// Commits the answers together with the end of the job. If the relay refuses one answer, none is stored.
 async fn store(
     hook: &Hook,
     all: &[Arc<Hook>],
     keys: &Keys,
     handlers: &Handlers,
     job: &Attempt,
-    answers: Vec<Answer>,
+    answers: Vec<PrintedEvent>,
 ) -> Result<(), JobError> {
     let mut turn = handlers.begin(None).await?;
-    let answers = distinct(&mut turn, keys, answers).await?;
-    let (mut returning, mut depths) = (Vec::new(), Depths::read(&mut turn).await?);
+    let answers = make_distinct(&mut turn, keys, answers).await?;
+
+    // The answers that the follower would otherwise give back to this hook.
+    let mut returning = Vec::new();
+    let mut depths = Depths::read(&mut turn).await?;
     for (answer, handled) in answers.iter().zip(handlers.insert(&mut turn, &answers).await?) {
         let reason = match handled {
             Handled::Inserted(Outcome::Stored) => {
@@ -180,6 +199,7 @@ async fn store(
             answer.kind()
         )));
     }
+
     if !returning.is_empty() {
         let mut own = OwnAnswers::read(&mut turn, hook).await?;
         own.ids.append(&mut returning);
@@ -190,7 +210,8 @@ async fn store(
     Ok(turn.commit().await?)
 }
 
-fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<Answer, String> {
+/// Parses a signed event or signs a template, and checks the relay's limits.
+fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<PrintedEvent, String> {
     let fields: serde_json::Value = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     let is_undated = fields["created_at"].is_null();
     let event = if fields.get("sig").is_some() {
@@ -205,14 +226,16 @@ fn parse(line: &[u8], keys: &Keys, limits: &Limits, now: i64) -> Result<Answer, 
         Event::parse(keys.sign(kind, created_at.unwrap_or(now), &tags, &content).json())
     };
     let event = event.map_err(|error| error.to_string())?;
+
     if event.json().len() > limits.event_bytes || event.tags().len() > limits.event_tags {
         return Err("it exceeds `limits.event_bytes` or `limits.event_tags`".into());
     }
     if event.created_at().saturating_sub(now) > limits.created_at_ahead_secs.into() {
         return Err("its `created_at` is too far in the future; it counts seconds".into());
     }
+
     let event = Arc::new(event);
-    Ok(Answer { event, is_undated })
+    Ok(PrintedEvent { event, is_undated })
 }
 
 async fn run(command: &str, job: &Attempt, timeout: Duration) -> io::Result<Finished<()>> {

@@ -1,7 +1,7 @@
-//! The events that come back from the quarantine. The change log shows them as new, but hooks have had them (RELAY-52).
+//! Keeps hooks from getting an event twice when it returns from the quarantine, where the change log shows it as new (RELAY-52).
 //!
-//! Each slice of them has a blob of its own, with the log's end before the slice and the prefixes of its ids. The follower reads a
-//! slice only while it is within it, so the work is linear.
+//! Events return in *slices*. Each slice is announced in a blob of its own, with the log's end before the slice and the
+//! prefixes of its ids. The follower reads a slice only while it is within it, so the work is linear.
 
 use std::{collections::HashSet, ops::Range};
 
@@ -14,9 +14,10 @@ use crate::{
     services::ServiceError,
 };
 
-/// A blob of the same form, whose offset is that of the last such event. A copy writes it.
+/// The blob in which a copy passes on the source's announcements. Its offset is that of the last announced event.
 pub(super) const CARRIED: &str = "relay.restored";
-/// The numbers of the first slice and of the next.
+
+/// The blob with the numbers of the first slice and of the next one.
 const SLICES: &str = "relay.restored.slices";
 
 type Prefix = [u8; 8];
@@ -52,17 +53,20 @@ async fn save_slices(turn: &mut Turn<'_>, slices: &Range<u64>) -> Result<(), Tur
     turn.save_state(SLICES, blob).await
 }
 
-/// Call this before events are restored, and with none after the last. It does nothing in a store that never had a hook.
+/// Announces a slice before its events are restored. An empty slice must follow the last one. It does nothing in a store that
+/// never had a hook.
 pub(super) async fn announce(node: &Node, ids: &[EventId]) -> Result<(), ServiceError> {
     let log = node.store.log();
-    if log.state_of(follower::STATE.to_owned()).await?.is_none() {
+    if log.state_of(follower::POSITIONS_BLOB.to_owned()).await?.is_none() {
         return Ok(());
     }
+
     let mut turn = node.begin_short().await?;
     let slices = slices(node).await?;
     if ids.is_empty() && slices.is_empty() {
         return Ok(());
     }
+
     let blob = join(log.end().await?.offset(), ids.iter().copied().map(prefix));
     turn.save_state(&name(slices.end), Some(blob)).await?;
     save_slices(&mut turn, &(slices.start..slices.end + 1)).await?;
@@ -80,6 +84,7 @@ pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
         let blob = transfer.source.store.log().state_of(name).await?;
         prefixes.extend(split(blob.as_ref()).unwrap_or_default().1);
     }
+
     let log = transfer.target.store.log();
     let end = log.end().await?.offset();
     let blob = (!prefixes.is_empty()).then(|| join(end, prefixes.into_iter()));
@@ -91,7 +96,7 @@ pub(super) async fn copy(transfer: &Transfer) -> Result<(), ServiceError> {
 pub(super) struct Restored(HashSet<Prefix>);
 
 impl Restored {
-    /// Reads those up to an offset, and forgets the slices that the turn moves the hooks past.
+    /// Reads the announcements up to an offset, and deletes the slices that the turn moves the hooks past.
     pub(super) async fn read(node: &Node, turn: &mut Turn<'_>, offset: i64) -> Result<Self, TurnError> {
         let mut restored = Self::default();
         if let Some((last, prefixes)) = split(turn.state(CARRIED).await?.as_ref()) {
@@ -100,6 +105,7 @@ impl Restored {
                 turn.save_state(CARRIED, None).await?;
             }
         }
+
         let slices = slices(node).await?;
         let mut first = slices.start;
         for slice in slices.clone() {
@@ -109,8 +115,10 @@ impl Restored {
                 break;
             }
             restored.0.extend(prefixes);
+            // The events of the latest slice may still be coming, so it stays unless it is the empty one at the end.
             first = slice + u64::from(prefixes.is_empty());
         }
+
         if first > slices.start {
             for slice in slices.start..first {
                 turn.save_state(&name(slice), None).await?;

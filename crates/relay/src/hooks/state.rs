@@ -38,7 +38,7 @@ impl HookState {
 fn owns(item: Item<'_>) -> bool {
     match item {
         Item::Queue(name) | Item::Secret(name) => name.starts_with(PREFIX),
-        Item::Blob(name) => name.starts_with(follower::STATE) || name.starts_with(restored::CARRIED),
+        Item::Blob(name) => name.starts_with(follower::POSITIONS_BLOB) || name.starts_with(restored::CARRIED),
         Item::Stream(_) | Item::Lock(_) => false,
     }
 }
@@ -55,7 +55,7 @@ impl Part for HookState {
     fn forget<'n>(&'n self, node: &'n Node, vanished: &'n Vanished) -> Work<'n> {
         Box::pin(async move {
             // A hook that has left the configuration may have left jobs.
-            let Positions(positions) = node.blob(follower::STATE).await?.unwrap_or_default();
+            let Positions(positions) = node.blob(follower::POSITIONS_BLOB).await?.unwrap_or_default();
             let former = positions.keys().map(|name| format!("{PREFIX}{name}"));
             for queue in former.chain(self.queues.iter().cloned()).collect::<BTreeSet<_>>() {
                 delete_jobs(node, &queue, vanished).await?;
@@ -75,7 +75,7 @@ pub(super) fn has_vanished(event: &Event, vanished: &Vanished) -> bool {
     event.kind() != esker_nostr::kind::VANISH && until.is_some_and(|until| event.created_at() <= *until)
 }
 
-/// Live jobs come first, since one may die meanwhile.
+/// Deletes a queue's jobs for the events of vanished authors. Live jobs come first, since one may die meanwhile.
 async fn delete_jobs(node: &Node, name: &str, vanished: &Vanished) -> Result<(), ServiceError> {
     let queue = node.coordination.inspected_queue(name)?;
     for phase in [None, Some(Phase::Dead)] {
@@ -107,9 +107,10 @@ impl Copier for HookCopier {
     /// The positions are read before the jobs. If the source still runs, an event may then get two jobs, but never none.
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
-            let Some(Positions(positions)) = transfer.source.blob(follower::STATE).await? else {
+            let Some(Positions(positions)) = transfer.source.blob(follower::POSITIONS_BLOB).await? else {
                 return Ok(());
             };
+
             transfer.copy_secrets(|name| owns(Item::Secret(name))).await?;
             transfer
                 .copy_objects(ObjectKind::Queue, |name| owns(Item::Queue(name)))
@@ -117,13 +118,22 @@ impl Copier for HookCopier {
             restored::copy(transfer).await?;
             FilterHistory::copy(transfer).await?;
             transfer.copy_blob(chains::BLOB).await?;
-            let mut moved: Positions = transfer.target.blob(follower::STATE).await?.unwrap_or_default();
+
+            // Offsets differ between stores, so the positions are translated.
+            let mut moved: Positions = transfer
+                .target
+                .blob(follower::POSITIONS_BLOB)
+                .await?
+                .unwrap_or_default();
             for (name, offset) in positions {
                 transfer.copy_blob(&OwnAnswers::blob_name(&name)).await?;
                 let position = moved.0.entry(name).or_default();
                 *position = transfer.translate(offset).await?.max(*position);
             }
-            Ok(transfer.target.save_blob(follower::STATE, &moved).await?)
+            Ok(transfer
+                .target
+                .save_blob(follower::POSITIONS_BLOB, &moved)
+                .await?)
         })
     }
 }

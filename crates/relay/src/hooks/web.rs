@@ -27,7 +27,7 @@ fn retry_after(headers: &HeaderMap, now: i64) -> Option<i64> {
 pub(super) struct Endpoint {
     url: Uri,
     secret: Vec<u8>,
-    /// The server has asked for no requests before then.
+    /// The end of a pause that the server has asked for.
     paused_until: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -45,6 +45,7 @@ impl Endpoint {
         if url.scheme_str() == Some("https") && !cfg!(feature = "tls") {
             return Err("this build has no TLS support; enable the feature `tls`".into());
         }
+
         let secret = secret
             .strip_prefix("whsec_")
             .and_then(|secret| STANDARD.decode(secret).ok());
@@ -57,6 +58,7 @@ impl Endpoint {
         })
     }
 
+    /// The value of the header `webhook-signature`.
     fn signature(&self, id: &str, time: i64, body: &[u8]) -> String {
         let mac = Hmac::<Sha256>::new_from_slice(&self.secret).expect("a key may have any length");
         let signature = mac
@@ -72,6 +74,7 @@ impl Endpoint {
         if let Some(left) = paused_until.and_then(|until| until.checked_duration_since(Instant::now())) {
             return Err(JobError::snooze(left.as_secs().cast_signed() + 1));
         }
+
         let answered = timeout(
             hook.timeout,
             self.post(&hook.connector, job.payload.as_bytes(), now),
@@ -81,6 +84,7 @@ impl Endpoint {
         let (status, pause) = answered.map_err(|_| {
             JobError::retry(format!("the server did not answer within {}", duration(seconds)))
         })??;
+
         let error = format!("the server answered {status}");
         match (status, pause) {
             _ if status.is_success() => Ok(()),
@@ -96,6 +100,7 @@ impl Endpoint {
         }
     }
 
+    /// Sends one request. Returns the status, and the seconds of `Retry-After`.
     async fn post(
         &self,
         connector: &Connector,
@@ -110,6 +115,7 @@ impl Endpoint {
             .header("webhook-timestamp", now)
             .header("webhook-signature", self.signature(&id, now, event))
             .body(event.to_vec())?;
+
         let host = self.url.host().unwrap_or_default();
         let connection = connector.connect(&self.url.to_string()).await;
         let connection = connection.map_err(|error| format!("cannot connect to {host}: {error}"))?;

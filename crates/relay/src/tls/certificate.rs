@@ -18,14 +18,16 @@ use crate::{services::ServiceError, text::duration};
 pub(super) const CHALLENGE_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// The seconds by which this machine's clock may be behind an authority's.
-const SKEW: i64 = 300;
+const CLOCK_SKEW: i64 = 300;
 
+/// A certificate chain with its key.
 pub(super) struct Certificate {
     /// The chain and the key.
     pub(super) pem: String,
     pub(super) leaf: CertificateDer<'static>,
     pub(super) not_before: i64,
     pub(super) not_after: i64,
+    /// The settings for handshakes with this certificate.
     pub(super) config: Arc<ServerConfig>,
 }
 
@@ -40,10 +42,12 @@ impl Certificate {
             .clone();
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
             .map_err(|_| "there is no private key in the PEM format, or it has a password")?;
+
         let (_, fields) =
             x509_parser::parse_x509_certificate(&leaf).map_err(|_| "the certificate is damaged")?;
         let [not_before, not_after] =
             [fields.validity().not_before, fields.validity().not_after].map(|time| time.timestamp());
+
         let key = CertifiedKey::from_der(chain, key, &default_provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 "the key does not belong to the first certificate".to_owned()
@@ -61,12 +65,12 @@ impl Certificate {
         })
     }
 
-    /// The reason why clients refuse it, whoever has signed it.
+    /// The reason why clients would refuse the certificate, whichever authority has signed it.
     pub(super) fn fault(&self, host: &str, now: i64) -> Option<String> {
         if !self.covers(host) {
             return Some(format!("it is not valid for {host}"));
         }
-        if self.not_before > now + SKEW {
+        if self.not_before > now + CLOCK_SKEW {
             return Some(format!("it becomes valid in {}", duration(self.not_before - now)));
         }
         (now > self.not_after).then(|| format!("it expired {} ago", duration(now - self.not_after)))
@@ -81,11 +85,13 @@ impl Certificate {
     }
 }
 
-/// The handshake that proves to an authority that this relay has a host.
+/// Returns the settings for the handshake that proves to an authority that this relay controls a host (TLS-ALPN-01).
 pub(super) fn for_challenge(host: &str, answer: &str) -> Result<Arc<ServerConfig>, ServiceError> {
-    let (key, mut parameters) = (KeyPair::generate()?, CertificateParams::new([host.to_owned()])?);
+    let key = KeyPair::generate()?;
+    let mut parameters = CertificateParams::new([host.to_owned()])?;
     parameters.custom_extensions = vec![CustomExtension::new_acme_identifier(&Sha256::digest(answer))];
     let certificate = parameters.self_signed(&key)?.der().clone();
+
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     // `from_der` would refuse the critical extension.
     let key = CertifiedKey::new(

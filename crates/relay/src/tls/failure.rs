@@ -10,9 +10,10 @@ use crate::text::excerpt;
 /// The most characters of a message, which may quote the authority.
 const MESSAGE_MAX: usize = 400;
 
+/// The cause of a failed order. The names of the variants are stored.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Cause {
+pub(super) enum FailureCause {
     AuthorityUnreachable,
     AuthorityHandshake,
     AuthorityUnavailable,
@@ -32,7 +33,7 @@ pub(super) enum Cause {
     Other,
 }
 
-impl Cause {
+impl FailureCause {
     /// Classifies a problem by its type (RFC 8555, section 6.7).
     fn of(problem: &Problem) -> Self {
         let subproblems = problem.subproblems.iter().map(|subproblem| &subproblem.r#type);
@@ -70,12 +71,14 @@ impl Cause {
         )
     }
 
+    /// The advice for the operator.
     pub(super) fn remedy(self, host: &str, has_http_port: bool) -> String {
         let ports = if has_http_port {
             "port 443 or 80"
         } else {
             "port 443"
         };
+
         match self {
             Self::AuthorityUnreachable => {
                 "check this machine's outgoing connections, `outbound.proxy` and `tls.acme_directory`".into()
@@ -116,8 +119,8 @@ impl Cause {
 /// A failed step of an order.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub(super) struct Failure {
-    pub(super) cause: Cause,
+pub(super) struct OrderFailure {
+    pub(super) cause: FailureCause,
     pub(super) message: String,
     /// The pause that the authority has asked for.
     pub(super) retry_after: Option<Duration>,
@@ -125,8 +128,8 @@ pub(super) struct Failure {
     pub(super) is_outcome_unknown: bool,
 }
 
-impl Failure {
-    pub(super) fn new(cause: Cause, message: impl AsRef<str>) -> Self {
+impl OrderFailure {
+    pub(super) fn new(cause: FailureCause, message: impl AsRef<str>) -> Self {
         Self {
             cause,
             message: excerpt(&message.as_ref().replace(char::is_control, " "), MESSAGE_MAX),
@@ -146,7 +149,7 @@ impl Failure {
         let urn = problem.r#type.as_deref().unwrap_or("an error");
         let name = urn.rsplit(':').next().unwrap_or(urn);
         Self::new(
-            Cause::of(problem),
+            FailureCause::of(problem),
             format!("the authority reports {name} ({})", parts.join("; ")),
         )
     }
@@ -154,38 +157,41 @@ impl Failure {
     /// A challenge has failed. Here, `unauthorized` concerns the answer and not the account.
     pub(super) fn of_challenge(problem: &Problem) -> Self {
         let mut failure = Self::of_request(problem);
-        if failure.cause == Cause::RejectedAccount {
-            failure.cause = Cause::WrongAnswer;
+        if failure.cause == FailureCause::RejectedAccount {
+            failure.cause = FailureCause::WrongAnswer;
         }
         failure
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for OrderFailure {
     fn from(error: Error) -> Self {
         match error {
             Error::Api(problem) => Self::of_request(&problem),
             Error::Timeout(next_poll) => Self {
                 retry_after: next_poll.map(|time| time.saturating_duration_since(Instant::now())),
-                ..Self::new(Cause::Other, "the authority has not finished the order yet")
+                ..Self::new(
+                    FailureCause::Other,
+                    "the authority has not finished the order yet",
+                )
             },
             Error::Json(error) => Self::new(
-                Cause::Other,
+                FailureCause::Other,
                 format!("the server in `tls.acme_directory` sent an answer that is not valid ACME: {error}"),
             ),
             Error::Other(error) => match error.downcast::<Self>() {
                 Ok(failure) => *failure,
-                Err(error) => Self::new(Cause::Other, error.to_string()),
+                Err(error) => Self::new(FailureCause::Other, error.to_string()),
             },
-            error => Self::new(Cause::Other, error.to_string()),
+            error => Self::new(FailureCause::Other, error.to_string()),
         }
     }
 }
 
-impl From<rcgen::Error> for Failure {
+impl From<rcgen::Error> for OrderFailure {
     fn from(error: rcgen::Error) -> Self {
         Self::new(
-            Cause::Other,
+            FailureCause::Other,
             format!("cannot create the signing request: {error}"),
         )
     }
@@ -195,7 +201,7 @@ impl From<rcgen::Error> for Failure {
 mod tests {
     use serde_json::json;
 
-    use super::{Cause, Failure, Problem};
+    use super::{FailureCause, OrderFailure, Problem};
 
     fn problem(name: &str) -> Problem {
         let urn = format!("urn:ietf:params:acme:error:{name}");
@@ -217,7 +223,7 @@ mod tests {
             ("externalAccountRequired", "external account"),
             ("somethingNew", "the error names"),
         ] {
-            let failure = Failure::of_request(&problem(name));
+            let failure = OrderFailure::of_request(&problem(name));
             assert_eq!(
                 failure.message,
                 format!("the authority reports {name} (two lines)")
@@ -228,8 +234,8 @@ mod tests {
             assert!(!failure.cause.remedy("relay.test", false).contains("80"));
         }
         assert_eq!(
-            Failure::of_challenge(&problem("unauthorized")).cause,
-            Cause::WrongAnswer
+            OrderFailure::of_challenge(&problem("unauthorized")).cause,
+            FailureCause::WrongAnswer
         );
     }
 
@@ -238,8 +244,8 @@ mod tests {
         let mut compound = problem("compound");
         let subproblems = json!([{ "type": "urn:ietf:params:acme:error:caa", "detail": "forbidden" }]);
         compound.subproblems = serde_json::from_value(subproblems).unwrap();
-        let failure = Failure::of_request(&compound);
-        assert_eq!(failure.cause, Cause::Caa);
+        let failure = OrderFailure::of_request(&compound);
+        assert_eq!(failure.cause, FailureCause::Caa);
         assert!(failure.message.contains("forbidden"));
     }
 }

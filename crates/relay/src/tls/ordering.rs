@@ -1,4 +1,7 @@
 //! The leader's attempts to get a certificate: when they begin, and how they retry (RELAY-132, 133, 189, 191).
+//!
+//! An *attempt* tries to get one certificate. It may place several *orders* at the authority, and resumes each after brief
+//! failures. `protocol.rs` has the steps of one order. All progress is stored, so a new leader continues where the last one stopped.
 
 mod protocol;
 mod transport;
@@ -10,21 +13,25 @@ use esker_external::internal::{HttpClient, RetryPolicy};
 use instant_acme::CertificateIdentifier;
 use tokio::time::{Instant, sleep};
 
-use self::protocol::Outcome;
+use self::protocol::OrderOutcome;
 use super::{
     Authority, Identity, RECHECK_SECS,
     certificate::Certificate,
-    failure::{Cause, Failure},
-    state::Entry,
+    failure::{FailureCause, OrderFailure},
+    state::CertificateEntry,
 };
 use crate::{node::Node, services::ServiceError, text::duration};
 
 /// An authority may sign the certificate before it answers the request.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The bounds of the time between two questions about the renewal.
+/// The shortest pause between two requests for the authority's renewal window (RFC 9773).
 const ASK_SOONEST: Duration = Duration::from_mins(1);
+
+/// The longest such pause.
 const ASK_LATEST: Duration = Duration::from_hours(6);
+
+/// The pause after such a request has met an outage.
 const ASK_AFTER_OUTAGE: Duration = Duration::from_mins(10);
 
 /// How often the leader looks for an operator's request to retry, after a failure.
@@ -34,13 +41,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Following that clock would end every pause as soon as the time is corrected.
 const CLOCK_GRACE: Duration = Duration::from_mins(10);
 
-struct Orders {
+/// The leader's state while it orders the certificates of one relay.
+struct OrderClient {
     node: Arc<Node>,
     identity: Arc<Identity>,
     authority: Authority,
     client: HttpClient,
+    /// The key of the entry.
     key: String,
-    entry: Entry,
+    /// The shared state, as it was last loaded or changed.
+    entry: CertificateEntry,
 }
 
 /// Keeps the certificate valid, without end.
@@ -53,18 +63,19 @@ pub(super) async fn run(
         stall_timeout: STALL_TIMEOUT,
         ..RetryPolicy::default()
     };
-    let mut orders = Orders {
+    let mut orders = OrderClient {
         key: identity.key(&authority),
         client: HttpClient::new(authority.connector.clone(), policy),
-        entry: Entry::default(),
+        entry: CertificateEntry::default(),
         node,
         identity,
         authority,
     };
     let started = Instant::now();
     let mut ask_at = started;
+
     loop {
-        orders.entry = Entry::load(&orders.node, &orders.key).await?;
+        orders.entry = CertificateEntry::load(&orders.node, &orders.key).await?;
         let present = orders
             .entry
             .pem
@@ -73,16 +84,19 @@ pub(super) async fn run(
         if present.is_none() {
             orders.entry.forget_certificate();
         }
+
         let now = orders.node.clock.now();
         let left = orders.entry.due_at() - now;
         if left <= 0 {
             Box::pin(orders.attempt(present.as_ref())).await?;
             ask_at = Instant::now();
         } else if orders.entry.is_ahead_of(now) && started.elapsed() < CLOCK_GRACE {
+            // Wait for the clock to be corrected.
             sleep(POLL_INTERVAL).await;
         } else if orders.entry.follow_clock(now) || orders.entry.note_interruption() {
             orders.save().await?;
         } else if orders.entry.is_ordering() {
+            // An attempt has failed. Poll, because an operator may ask for an early retry.
             sleep(POLL_INTERVAL).await;
         } else if let Some(present) = present.filter(|_| ask_at <= Instant::now()) {
             let pause = orders.ask_about_renewal(&present).await.unwrap_or_else(|error| {
@@ -100,7 +114,7 @@ pub(super) async fn run(
     }
 }
 
-impl Orders {
+impl OrderClient {
     /// Reads the clock, and keeps the entry's times in step with it.
     fn now(&mut self) -> i64 {
         let now = self.node.clock.now();
@@ -108,20 +122,24 @@ impl Orders {
         now
     }
 
-    async fn save(&mut self) -> Result<(), Failure> {
+    async fn save(&mut self) -> Result<(), OrderFailure> {
         let saved = self.entry.save(&self.node, &self.key).await;
-        saved.map_err(|error| Failure::new(Cause::Store, format!("cannot store the order: {error}")))
+        saved.map_err(|error| {
+            OrderFailure::new(FailureCause::Store, format!("cannot store the order: {error}"))
+        })
     }
 
     fn uses_http(&self) -> bool {
         self.authority.has_http_port && self.entry.prefers_http
     }
 
-    /// Returns the time after which the authority wants to be asked again.
-    async fn ask_about_renewal(&mut self, present: &Certificate) -> Result<Duration, Failure> {
-        let id =
-            CertificateIdentifier::try_from(&present.leaf).map_err(|why| Failure::new(Cause::Other, why))?;
+    /// Asks the authority when to renew, and stores the answer. Returns the time after which it wants to be asked again.
+    async fn ask_about_renewal(&mut self, present: &Certificate) -> Result<Duration, OrderFailure> {
+        let id = CertificateIdentifier::try_from(&present.leaf)
+            .map_err(|why| OrderFailure::new(FailureCause::Other, why))?;
         let (info, pause) = self.account().await?.renewal_info(&id).await?;
+
+        // Whatever the authority suggests, a tenth of the certificate's life must be left.
         let window = [info.suggested_window.start, info.suggested_window.end];
         let latest = present.not_after - (present.not_after - present.not_before) / 10;
         let [start, end] = window.map(|time| time.unix_timestamp().min(latest));
@@ -136,12 +154,13 @@ impl Orders {
         let now = self.now();
         self.entry.begin_attempt(now);
         self.save().await?;
+
         let ordered = self.order_with_fallback(present).await;
         let now = self.now();
         match ordered {
             Ok(new) => {
-                // With a wrong clock it may not look valid yet. It is stored even so, and `update` offers it again.
-                if let Err(error) = self.identity.take(&new.pem) {
+                // With a wrong clock, the certificate may not look valid yet. It is stored even so, and `update` offers it again.
+                if let Err(error) = self.identity.install(&new.pem) {
                     tracing::warn!(error, "cannot serve the new certificate yet; check the clock");
                 }
                 self.entry.succeed(new.pem, new.not_after - new.not_before, now);
@@ -155,6 +174,7 @@ impl Orders {
                 tracing::error!(%error, remedy, "cannot get a certificate; trying again in {next}");
             }
         }
+
         // A new certificate must not be lost to an outage.
         let mut backoff = Backoff::default();
         while let Err(error) = self.save().await {
@@ -166,21 +186,26 @@ impl Orders {
 
     /// Finishes the order of an earlier attempt, then tries TLS-ALPN-01, and then HTTP-01. Each needs an order of its own, because
     /// one failed challenge invalidates an order (RFC 8555, section 7.1.6).
-    async fn order_with_fallback(&mut self, present: Option<&Certificate>) -> Result<Certificate, Failure> {
+    async fn order_with_fallback(
+        &mut self,
+        present: Option<&Certificate>,
+    ) -> Result<Certificate, OrderFailure> {
         let mut earlier_errors = String::new();
         let mut failure = loop {
             let is_resumed = self.entry.order_url().is_some();
             let used_http = self.uses_http();
             let failure = match self.order_with_retries(present).await {
-                Ok(Outcome::Issued(certificate)) => return Ok(certificate),
-                Ok(Outcome::Closed(failure)) => failure,
+                Ok(OrderOutcome::Issued(certificate)) => return Ok(certificate),
+                Ok(OrderOutcome::Closed(failure)) => failure,
                 Err(failure) => break failure,
             };
+
             let has_fallback = !used_http && self.uses_http();
             let now = self.now();
             if !(is_resumed || has_fallback) || self.entry.within_limits_at() > now {
                 break failure;
             }
+
             tracing::warn!(error = %failure, "an order of a certificate has failed; placing another");
             if is_resumed {
                 self.entry.choose_first_challenge(now);
@@ -193,24 +218,32 @@ impl Orders {
     }
 
     /// Resumes one order after brief failures, which therefore never reach the health report.
-    async fn order_with_retries(&mut self, present: Option<&Certificate>) -> Result<Outcome, Failure> {
+    async fn order_with_retries(
+        &mut self,
+        present: Option<&Certificate>,
+    ) -> Result<OrderOutcome, OrderFailure> {
         let mut retries = self.client.retries();
         loop {
             let failure = match Box::pin(self.advance(present)).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(failure) => failure,
             };
+
             let now = self.now();
             if let Some(pause) = failure.retry_after {
                 self.entry.obey_retry_after(pause, now);
                 self.save().await?;
             }
-            let may_pass = match failure.cause {
-                Cause::RateLimited => failure.retry_after.is_some(),
+
+            let may_succeed_later = match failure.cause {
+                FailureCause::RateLimited => failure.retry_after.is_some(),
                 // The authority refuses a step that it has carried out already. The order's status shows that.
                 cause => cause.is_transient() || self.entry.order_url().is_some(),
             };
-            if !may_pass || self.entry.within_limits_at() > now || !retries.wait(failure.retry_after).await {
+            if !may_succeed_later
+                || self.entry.within_limits_at() > now
+                || !retries.wait(failure.retry_after).await
+            {
                 return Err(failure);
             }
             tracing::debug!(error = %failure, "resuming the order of a certificate");

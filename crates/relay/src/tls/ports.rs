@@ -31,21 +31,23 @@ use crate::{
     url::Url,
 };
 
-/// The memory that TLS adds to an idle connection, and the most that a handshake takes.
+/// The memory that TLS adds to an idle connection.
 const IDLE_MEMORY: usize = 8 << 10;
+
+/// The most memory that a handshake takes.
 const HANDSHAKE_MEMORY: usize = 80 << 10;
 
 /// The path under which an authority asks for the answer to a challenge (RFC 8555).
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
-/// The further ports of a server.
+/// A server's port for TLS, and its optional port for redirects and challenges.
 pub struct Ports {
     encrypted: TcpListener,
     plain: Option<TcpListener>,
     identities: Arc<Identities>,
 }
 
-/// Those of the server's relays. The first one is for all other names, and for none.
+/// The identities of the server's relays. The first one also serves clients that name an unknown host, or none.
 struct Identities(Vec<Arc<Identity>>);
 
 impl Ports {
@@ -65,26 +67,31 @@ impl Ports {
 
     /// Accepts connections, without end.
     pub(crate) async fn accept(&self, limit: &Arc<ConnectionLimit>, relay: &Arc<Relay>, hosts: &Arc<Hosts>) {
-        let (counters, nobody) = (&relay.node.counters, Proxies::default());
+        let counters = &relay.node.counters;
+        // These ports are never behind a proxy.
+        let no_proxies = Proxies::default();
+
         let encrypted = accept(
             &self.encrypted,
             Protocol::Tls,
             limit,
-            &nobody,
+            &no_proxies,
             counters,
             |stream, client, mut permit| {
-                let (identities, relay, hosts) =
-                    (Arc::clone(&self.identities), Arc::clone(relay), Arc::clone(hosts));
+                let identities = Arc::clone(&self.identities);
+                let relay = Arc::clone(relay);
+                let hosts = Arc::clone(hosts);
                 tokio::spawn(async move {
                     let mut memory = Charge::new(permit.account());
                     memory.set(HANDSHAKE_MEMORY);
-                    let shaken = tokio::select! {
-                        shaken = timeout(relay.limits.request_timeout(), Box::pin(identities.shake_hands(stream))) => shaken,
+                    let handshake = tokio::select! {
+                        handshake = timeout(relay.limits.request_timeout(), Box::pin(identities.handshake(stream))) => handshake,
                         () = relay.reached(Phase::Draining) => return,
                         () = permit.account().revoked() => return,
                     };
                     drop(memory);
-                    match shaken.unwrap_or_else(|late| Err(late.into())) {
+
+                    match handshake.unwrap_or_else(|late| Err(late.into())) {
                         Ok(Some(stream)) => {
                             permit.add_memory(IDLE_MEMORY);
                             http::serve(relay, hosts, Socket::Right(Box::new(stream)), client, permit).await;
@@ -97,6 +104,7 @@ impl Ports {
                 });
             },
         );
+
         let plain = async {
             let Some(listener) = &self.plain else {
                 return pending().await;
@@ -105,10 +113,11 @@ impl Ports {
                 listener,
                 Protocol::Http,
                 limit,
-                &nobody,
+                &no_proxies,
                 counters,
                 |stream, _, permit| {
-                    let (identities, relay) = (Arc::clone(&self.identities), Arc::clone(relay));
+                    let identities = Arc::clone(&self.identities);
+                    let relay = Arc::clone(relay);
                     tokio::spawn(async move {
                         tokio::select! {
                             () = identities.redirect(stream, relay.limits.request_timeout()) => {}
@@ -120,6 +129,7 @@ impl Ports {
             )
             .await;
         };
+
         tokio::join!(encrypted, plain);
     }
 }
@@ -130,11 +140,12 @@ impl Identities {
         self.0.iter().find(is_named).unwrap_or(&self.0[0])
     }
 
-    /// `None` after the answer to a challenge.
-    async fn shake_hands(&self, stream: TcpStream) -> Result<Option<TlsStream<TcpStream>>, ServiceError> {
+    /// Completes a TLS handshake. Returns `None` if it has only answered an authority's challenge.
+    async fn handshake(&self, stream: TcpStream) -> Result<Option<TlsStream<TcpStream>>, ServiceError> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let hello = begun.client_hello();
         let identity = self.of(hello.server_name());
+
         if hello
             .alpn()
             .is_some_and(|mut offered| offered.any(|name| name == CHALLENGE_PROTOCOL))
@@ -144,6 +155,7 @@ impl Identities {
             begun.into_stream(config).await?.shutdown().await?;
             return Ok(None);
         }
+
         let certificate = identity
             .current
             .load_full()
@@ -164,11 +176,13 @@ impl Identities {
         let _failed = timeout(time_limit, connection).await;
     }
 
+    /// Answers a challenge (HTTP-01), and redirects any other request to HTTPS.
     async fn answer(&self, request: Request<Incoming>) -> Response {
         let host = Url::of_request(request.headers()).map(|url| url.host());
-        let (identity, uri) = (self.of(host.as_deref()), request.uri().clone());
+        let identity = self.of(host.as_deref());
+        let uri = request.uri().clone();
         let Some(token) = uri.path().strip_prefix(CHALLENGE_PATH) else {
-            // Anything else would become a part of the host.
+            // A target that does not begin with a slash would become a part of the redirect's host.
             let path = uri
                 .path_and_query()
                 .map(hyper::http::uri::PathAndQuery::as_str)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// The size of a token bucket, and the seconds in which it regains one token.
 pub(super) struct RateLimit {
     /// The bucket's key in the store.
     name: &'static str,
@@ -33,9 +34,9 @@ impl RateLimit {
 
 /// The time at which each bucket is full again.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Usage(BTreeMap<String, i64>);
+pub(super) struct RateLimitUsage(BTreeMap<String, i64>);
 
-impl Usage {
+impl RateLimitUsage {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

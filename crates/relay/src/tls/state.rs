@@ -1,4 +1,11 @@
 //! What the nodes of a relay share about its certificate, and the time of the next order (RELAY-132, 133, 189 to 191).
+//!
+//! The next attempt is due once all of these have passed:
+//!
+//! - the time for the renewal;
+//! - any pause that the authority demands, or that follows a new certificate;
+//! - the wait for the authority's rate limits, which `rate_limits.rs` counts;
+//! - the back-off after a failure. This is the only one that an operator can skip.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,8 +13,10 @@ use esker_events_api::Error;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    failure::{Cause, Failure},
-    rate_limits::{ACCOUNTS, CONSECUTIVE_FAILURES, FAILED_VALIDATIONS, LOST_CERTIFICATES, ORDERS, Usage},
+    failure::{FailureCause, OrderFailure},
+    rate_limits::{
+        ACCOUNTS, CONSECUTIVE_FAILURES, FAILED_VALIDATIONS, LOST_CERTIFICATES, ORDERS, RateLimitUsage,
+    },
 };
 use crate::node::{Copier, Item, Node, Part, Restore, Transfer, Work};
 
@@ -17,10 +26,10 @@ const BLOB: &str = "relay.certificates";
 /// The random id of the latest request to retry. Any node writes it.
 const RETRY_BLOB: &str = "relay.certificates.retry";
 
-/// The seconds after each pair of failed validations.
+/// The back-off after each pair of failed validations, in seconds.
 const AFTER_VALIDATION: [i64; 5] = [120, 480, 1200, 2400, 3600];
 
-/// The seconds after each other failure, such as a network that is not up yet.
+/// The back-off after each other failure, such as a network that is not up yet, in seconds.
 const AFTER_FAILURE: [i64; 6] = [5, 15, 60, 300, 900, 3600];
 
 /// The tokens that an automatic attempt waits for. It uses two at most, which leaves the rest to the operator.
@@ -43,13 +52,14 @@ const LONGEST_WAIT: Duration = Duration::from_hours(8 * 24);
 const AFTER_SUCCESS: i64 = 2 * 86_400;
 
 /// The seconds by which the clocks of two nodes may differ.
-const SKEW: i64 = 600;
+const CLOCK_SKEW: i64 = 600;
 
-type Entries = BTreeMap<String, Entry>;
+type Entries = BTreeMap<String, CertificateEntry>;
 
+/// The stored state of one host's certificate at one authority.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Entry {
+pub(super) struct CertificateEntry {
     /// The credentials of the account.
     pub(super) account: Option<serde_json::Value>,
     /// The chain and the key.
@@ -57,13 +67,14 @@ pub(super) struct Entry {
     pub(super) challenge: Option<Challenge>,
     /// The reason why the last attempt has failed.
     pub(super) error: Option<String>,
-    pub(super) cause: Cause,
+    pub(super) cause: FailureCause,
     order: Option<OpenOrder>,
     /// True if HTTP-01 is the challenge of the open order, or of the next one.
     pub(super) prefers_http: bool,
-    pub(super) usage: Usage,
-    /// The failed validations and the attempts since the last success.
+    pub(super) usage: RateLimitUsage,
+    /// The failed validations since the last success.
     validations: usize,
+    /// The attempts since the last success.
     attempts: usize,
     /// The time at which the certificate should be replaced.
     renew_at: i64,
@@ -86,6 +97,7 @@ struct OpenOrder {
     progressed_at: i64,
 }
 
+/// An open challenge, which any node may be asked to answer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Challenge {
     pub(super) token: String,
@@ -93,11 +105,12 @@ pub(super) struct Challenge {
     pub(super) answer: String,
 }
 
-fn pause(pauses: &[i64], failures: usize) -> i64 {
+/// Returns the back-off after a number of failures. The last one repeats.
+fn back_off_seconds(pauses: &[i64], failures: usize) -> i64 {
     pauses[failures.min(pauses.len() - 1)]
 }
 
-impl Entry {
+impl CertificateEntry {
     /// Reads an entry, and applies a new request to retry. All nodes thus see its effect before the leader acts on it.
     pub(super) async fn load(node: &Node, key: &str) -> Result<Self, Error> {
         let mut entries: Entries = node.blob(BLOB).await?.unwrap_or_default();
@@ -192,7 +205,7 @@ impl Entry {
 
     /// True if the clock was set back after the entry was saved.
     pub(super) fn is_ahead_of(&self, now: i64) -> bool {
-        self.saved_at - now > SKEW
+        self.saved_at - now > CLOCK_SKEW
     }
 
     /// Moves its times back with a clock that was set back, and returns whether it did.
@@ -200,6 +213,7 @@ impl Entry {
         if !self.is_ahead_of(now) {
             return false;
         }
+
         let step = self.saved_at - now;
         self.saved_at = now;
         self.renew_at -= step;
@@ -229,7 +243,7 @@ impl Entry {
     }
 
     fn back_off(&mut self, now: i64) {
-        let seconds = pause(&AFTER_FAILURE, self.attempts.saturating_sub(1));
+        let seconds = back_off_seconds(&AFTER_FAILURE, self.attempts.saturating_sub(1));
         self.retry_at = if self.order.is_some() {
             now + seconds.min(RESUME_WITHIN)
         } else {
@@ -276,7 +290,7 @@ impl Entry {
         } else if challenge.is_some() {
             self.usage.spend(&FAILED_VALIDATIONS, 1, now);
             self.usage.spend(&CONSECUTIVE_FAILURES, 1, now);
-            self.retry_at = (now + pause(&AFTER_VALIDATION, self.validations / 2))
+            self.retry_at = (now + back_off_seconds(&AFTER_VALIDATION, self.validations / 2))
                 .max(
                     self.usage
                         .available_at(&FAILED_VALIDATIONS, AUTOMATIC_VALIDATION_TOKENS),
@@ -295,7 +309,7 @@ impl Entry {
         let is_interrupted = self.is_ordering() && self.error.is_none();
         if is_interrupted {
             self.error = Some("it was interrupted, for example by a restart".to_owned());
-            self.cause = Cause::Other;
+            self.cause = FailureCause::Other;
         }
         is_interrupted
     }
@@ -306,7 +320,7 @@ impl Entry {
     }
 
     /// Ends an attempt without a certificate.
-    pub(super) fn fail(&mut self, failure: &Failure, now: i64) {
+    pub(super) fn fail(&mut self, failure: &OrderFailure, now: i64) {
         let timeout = if self.order_key().is_some() && failure.cause.is_transient() {
             FINALIZED_ORDER_TIMEOUT
         } else {
@@ -318,7 +332,10 @@ impl Entry {
             .is_some_and(|order| now - order.progressed_at >= timeout);
         if is_stuck {
             // An authority can refuse to sign for these reasons without making the order invalid.
-            if matches!(failure.cause, Cause::Caa | Cause::Dns | Cause::RejectedName) {
+            if matches!(
+                failure.cause,
+                FailureCause::Caa | FailureCause::Dns | FailureCause::RejectedName
+            ) {
                 self.note_rejection();
             }
             self.close_order(now);
@@ -352,7 +369,8 @@ impl Entry {
 
     /// Drops a certificate that cannot be read.
     pub(super) fn forget_certificate(&mut self) {
-        (self.pem, self.renew_at) = (None, 0);
+        self.pem = None;
+        self.renew_at = 0;
     }
 }
 

@@ -10,10 +10,10 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
-use super::{Orders, transport::Transport};
+use super::{OrderClient, transport::Transport};
 use crate::tls::{
     certificate::Certificate,
-    failure::{Cause, Failure},
+    failure::{FailureCause, OrderFailure},
     rate_limits::{ACCOUNTS, ORDERS},
     state::Challenge,
 };
@@ -21,36 +21,42 @@ use crate::tls::{
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(100));
 
 /// The end of an order.
-pub(super) enum Outcome {
+pub(super) enum OrderOutcome {
     Issued(Certificate),
     /// The order is closed, and only a new one can succeed.
-    Closed(Failure),
+    Closed(OrderFailure),
 }
 
-impl Orders {
+impl OrderClient {
     /// Takes the stored order, or a new one, to its end. After an error, another call resumes it.
-    pub(super) async fn advance(&mut self, present: Option<&Certificate>) -> Result<Outcome, Failure> {
+    pub(super) async fn advance(
+        &mut self,
+        present: Option<&Certificate>,
+    ) -> Result<OrderOutcome, OrderFailure> {
         let account = self.account().await?;
         let opened = match self.entry.order_url() {
-            Some(url) => account.order(url).await.map_err(Failure::from),
+            Some(url) => account.order(url).await.map_err(OrderFailure::from),
             None => self.new_order(&account, present).await,
         };
         let mut order = match opened {
             Ok(order) => order,
-            Err(failure) if failure.cause == Cause::RejectedAccount => {
+            Err(failure) if failure.cause == FailureCause::RejectedAccount => {
                 self.entry.account = None;
                 return Ok(self.close(failure));
             }
             // One 404 is not enough to give up a certificate that may have been issued.
-            Err(failure) if failure.cause == Cause::NotFound && self.entry.order_key().is_none() => {
+            Err(failure) if failure.cause == FailureCause::NotFound && self.entry.order_key().is_none() => {
                 return Ok(self.close(failure));
             }
             Err(failure) => return Err(failure),
         };
+
         let completed = self.complete(&mut order).await;
         if order.state().status != OrderStatus::Invalid {
             return completed;
         }
+
+        // The authority has rejected the order.
         let mut failure = rejection(&mut order).await?;
         self.entry.note_rejection();
         if self.entry.challenge.is_some() {
@@ -59,18 +65,20 @@ impl Orders {
         Ok(self.close(failure))
     }
 
-    fn close(&mut self, failure: Failure) -> Outcome {
+    fn close(&mut self, failure: OrderFailure) -> OrderOutcome {
         let now = self.now();
         self.entry.close_order(now);
-        Outcome::Closed(failure)
+        OrderOutcome::Closed(failure)
     }
 
-    pub(super) async fn account(&mut self) -> Result<Account, Failure> {
+    /// Returns the stored account, or creates one.
+    pub(super) async fn account(&mut self) -> Result<Account, OrderFailure> {
         let builder = Account::builder_with_http(Box::new(Transport(self.client.clone())));
         let stored = self.entry.account.as_ref().map(serde_json::Value::to_string);
         if let Some(credentials) = stored.and_then(|json| serde_json::from_str(&json).ok()) {
             return Ok(builder.from_credentials(credentials).await?);
         }
+
         let contact = self
             .authority
             .email
@@ -81,30 +89,34 @@ impl Orders {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
+
         let now = self.now();
         self.entry.usage.spend(&ACCOUNTS, 1, now);
         self.save().await?;
         let created = builder.create(&new, self.authority.directory.clone(), None).await;
-        let (account, credentials) = created.map_err(Failure::from).inspect_err(|failure| {
+        let (account, credentials) = created.map_err(OrderFailure::from).inspect_err(|failure| {
             if !failure.is_outcome_unknown {
                 self.entry.usage.refund(&ACCOUNTS);
             }
         })?;
+
         self.entry.account = Some(serde_json::to_value(credentials).map_err(Error::Json)?);
         self.save().await?;
         Ok(account)
     }
 
+    /// Places an order, and stores its URL.
     async fn new_order(
         &mut self,
         account: &Account,
         present: Option<&Certificate>,
-    ) -> Result<Order, Failure> {
+    ) -> Result<Order, OrderFailure> {
         let now = self.now();
         self.entry.usage.spend(&ORDERS, 1, now);
         self.save().await?;
+
         let names = [Identifier::Dns(self.identity.url.host())];
-        // A renewal that names its predecessor counts against no limit. An authority may refuse that.
+        // A renewal that names its predecessor counts against no limit. If the authority refuses it, a plain order follows.
         let predecessor = present
             .filter(|_| self.entry.names_predecessor())
             .and_then(|present| CertificateIdentifier::try_from(&present.leaf).ok());
@@ -113,7 +125,7 @@ impl Orders {
                 account
                     .new_order(&NewOrder::new(&names).replaces(id))
                     .await
-                    .map_err(Failure::from),
+                    .map_err(OrderFailure::from),
             ),
             None => None,
         };
@@ -122,34 +134,42 @@ impl Orders {
             Some(Err(failure)) if failure.cause.is_transient() => return Err(failure),
             _ => account.new_order(&NewOrder::new(&names)).await?,
         };
+
         self.entry.open_order(order.url().to_owned(), now);
         self.save().await?;
         Ok(order)
     }
 
     /// Runs the remaining steps. It fails if the order is invalid.
-    async fn complete(&mut self, order: &mut Order) -> Result<Outcome, Failure> {
+    async fn complete(&mut self, order: &mut Order) -> Result<OrderOutcome, OrderFailure> {
         if order.state().status == OrderStatus::Pending {
             if !self.answer_challenge(order).await? {
                 let message = format!("the authority does not offer {}", self.challenge_type().1);
                 self.entry.prefers_http = !self.entry.prefers_http;
-                return Ok(self.close(Failure::new(Cause::Other, message)));
+                return Ok(self.close(OrderFailure::new(FailureCause::Other, message)));
             }
             order.poll_ready(&POLLING).await?;
         }
+
         if order.state().status == OrderStatus::Ready {
             let request = self.signing_request()?;
             self.save().await?;
             order.finalize_csr(&request).await?;
         }
+
         let chain = match order.certificate().await? {
             Some(chain) => chain,
             None => order.poll_certificate(&POLLING).await?,
         };
         let key = self.entry.order_key().unwrap_or_default();
         Certificate::parse(&format!("{chain}\n{key}"))
-            .map(Outcome::Issued)
-            .map_err(|why| Failure::new(Cause::Other, format!("the issued certificate is unusable: {why}")))
+            .map(OrderOutcome::Issued)
+            .map_err(|why| {
+                OrderFailure::new(
+                    FailureCause::Other,
+                    format!("the issued certificate is unusable: {why}"),
+                )
+            })
     }
 
     /// The challenge for the open order, and its name.
@@ -162,7 +182,7 @@ impl Orders {
     }
 
     /// Gives all nodes the answer, and asks the authority to check it. Returns false if the authority lacks this type of challenge.
-    async fn answer_challenge(&mut self, order: &mut Order) -> Result<bool, Failure> {
+    async fn answer_challenge(&mut self, order: &mut Order) -> Result<bool, OrderFailure> {
         let mut authorizations = order.authorizations();
         let Some(mut authorization) = authorizations.next().await.transpose()? else {
             return Ok(false);
@@ -173,6 +193,7 @@ impl Orders {
         let Some(mut challenge) = authorization.challenge(self.challenge_type().0) else {
             return Ok(false);
         };
+
         self.entry.challenge = Some(Challenge {
             token: challenge.token.clone(),
             answer: challenge.key_authorization().as_str().to_owned(),
@@ -184,7 +205,7 @@ impl Orders {
         Ok(true)
     }
 
-    /// An order keeps its first key, because an earlier request may still reach the authority.
+    /// Creates the certificate signing request. An order keeps its first key, because an earlier request may still reach the authority.
     fn signing_request(&mut self) -> Result<Vec<u8>, rcgen::Error> {
         if self.entry.order_key().is_none() {
             let now = self.now();
@@ -199,17 +220,17 @@ impl Orders {
 }
 
 /// Returns the reason why an order is invalid, or an error if the authority cannot be asked at the moment.
-async fn rejection(order: &mut Order) -> Result<Failure, Failure> {
+async fn rejection(order: &mut Order) -> Result<OrderFailure, OrderFailure> {
     let problem = match failed_challenge(order).await {
         Err(failure) if failure.cause.is_transient() => return Err(failure),
         found => found.ok().flatten(),
     };
     Ok(problem
-        .or_else(|| order.state().error.as_ref().map(Failure::of_request))
-        .unwrap_or_else(|| Failure::new(Cause::Other, "the order has expired or was refused")))
+        .or_else(|| order.state().error.as_ref().map(OrderFailure::of_request))
+        .unwrap_or_else(|| OrderFailure::new(FailureCause::Other, "the order has expired or was refused")))
 }
 
-async fn failed_challenge(order: &mut Order) -> Result<Option<Failure>, Failure> {
+async fn failed_challenge(order: &mut Order) -> Result<Option<OrderFailure>, OrderFailure> {
     let mut authorizations = order.authorizations();
     let Some(authorization) = authorizations.next().await.transpose()? else {
         return Ok(None);
@@ -218,5 +239,5 @@ async fn failed_challenge(order: &mut Order) -> Result<Option<Failure>, Failure>
         .challenges
         .iter()
         .find_map(|challenge| challenge.error.as_ref());
-    Ok(problem.map(Failure::of_challenge))
+    Ok(problem.map(OrderFailure::of_challenge))
 }

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use crate::{
     http::response::retry_after,
-    tls::failure::{Cause, Failure},
+    tls::failure::{FailureCause, OrderFailure},
 };
 
-/// Also ends a response that keeps arriving too slowly.
+/// The time limit of a whole request, so that a response which keeps arriving too slowly ends too.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 const RESPONSE_MAX_BYTES: usize = 1 << 20;
 
@@ -35,6 +35,7 @@ impl instant_acme::HttpClient for Transport {
             let Ok(body) = body.collect().await;
             let sending = client.fetch_once(Request::from_parts(head, body.to_bytes()), RESPONSE_MAX_BYTES);
             let sent = timeout(REQUEST_TIMEOUT, sending).await;
+
             let mut failure = match sent.unwrap_or(Err(HttpError::Stalled)) {
                 Ok(response) => match status_failure(&response) {
                     Some(failure) => failure,
@@ -48,37 +49,43 @@ impl instant_acme::HttpClient for Transport {
     }
 }
 
-fn network_failure(error: &HttpError) -> Failure {
+fn network_failure(error: &HttpError) -> OrderFailure {
     let cause = match error {
-        HttpError::Connect(ConnectError::Tls(_)) => Cause::AuthorityHandshake,
-        _ => Cause::AuthorityUnreachable,
+        HttpError::Connect(ConnectError::Tls(_)) => FailureCause::AuthorityHandshake,
+        _ => FailureCause::AuthorityUnreachable,
     };
-    Failure {
+    OrderFailure {
         is_outcome_unknown: !matches!(error, HttpError::Connect(_)),
-        ..Failure::new(cause, format!("cannot reach the authority: {error}"))
+        ..OrderFailure::new(cause, format!("cannot reach the authority: {error}"))
     }
 }
 
-/// Returns `None` for a success, and for a bad nonce, which instant-acme replaces. Its own errors lack the status and the headers.
-fn status_failure(response: &Response<Bytes>) -> Option<Failure> {
+/// Turns an error status into a failure, because instant-acme's own errors lack the status and the headers. Returns `None` for
+/// a success, and for a bad nonce, which instant-acme replaces itself.
+fn status_failure(response: &Response<Bytes>) -> Option<OrderFailure> {
     let status = response.status();
     if status.is_success() {
         return None;
     }
+
     let problem = serde_json::from_slice::<Problem>(response.body()).ok();
     let mut failure = match problem.filter(|problem| problem.r#type.is_some()) {
         Some(problem) if problem.r#type.as_deref() == Some("urn:ietf:params:acme:error:badNonce") => {
             return None;
         }
-        Some(problem) => Failure::of_request(&problem),
-        None => Failure::new(Cause::Other, format!("the authority answers {status}")),
+        Some(problem) => OrderFailure::of_request(&problem),
+        None => OrderFailure::new(FailureCause::Other, format!("the authority answers {status}")),
     };
+
     failure.cause = match status {
-        StatusCode::TOO_MANY_REQUESTS => Cause::RateLimited,
-        StatusCode::NOT_FOUND | StatusCode::GONE if failure.cause == Cause::Other => Cause::NotFound,
-        _ if is_transient(status) || status.is_server_error() => Cause::AuthorityUnavailable,
+        StatusCode::TOO_MANY_REQUESTS => FailureCause::RateLimited,
+        StatusCode::NOT_FOUND | StatusCode::GONE if failure.cause == FailureCause::Other => {
+            FailureCause::NotFound
+        }
+        _ if is_transient(status) || status.is_server_error() => FailureCause::AuthorityUnavailable,
         _ => failure.cause,
     };
+
     let now = authority_time(response.headers()).unwrap_or_else(|| Clock::system().now());
     let seconds = retry_after(response.headers(), now, i32::MAX.into());
     failure.retry_after = seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
@@ -104,12 +111,12 @@ mod tests {
             (
                 403,
                 r#"{"type":"urn:ietf:params:acme:error:rateLimited"}"#,
-                Some(Cause::RateLimited),
+                Some(FailureCause::RateLimited),
             ),
-            (403, "<html>", Some(Cause::Other)),
-            (404, "", Some(Cause::NotFound)),
-            (429, "", Some(Cause::RateLimited)),
-            (503, "{}", Some(Cause::AuthorityUnavailable)),
+            (403, "<html>", Some(FailureCause::Other)),
+            (404, "", Some(FailureCause::NotFound)),
+            (429, "", Some(FailureCause::RateLimited)),
+            (503, "{}", Some(FailureCause::AuthorityUnavailable)),
         ] {
             let response = Response::builder()
                 .status(StatusCode::from_u16(status).unwrap())

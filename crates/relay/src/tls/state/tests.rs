@@ -18,7 +18,7 @@ fn node() -> Arc<Node> {
 }
 
 /// Makes an attempt in which every validation fails, and returns for each whether it was HTTP-01.
-fn fail_validations(entry: &mut Entry, now: i64) -> Vec<bool> {
+fn fail_validations(entry: &mut CertificateEntry, now: i64) -> Vec<bool> {
     let mut challenges = Vec::new();
     entry.begin_attempt(now);
     while entry.within_limits_at() <= now && challenges.last() != Some(&true) {
@@ -30,17 +30,17 @@ fn fail_validations(entry: &mut Entry, now: i64) -> Vec<bool> {
         });
         entry.close_order(now);
     }
-    entry.fail(&Failure::new(Cause::Dns, "no record"), now);
+    entry.fail(&OrderFailure::new(FailureCause::Dns, "no record"), now);
     challenges
 }
 
-fn restart(entry: &mut Entry, now: i64) {
+fn restart(entry: &mut CertificateEntry, now: i64) {
     *entry = serde_json::from_str(&serde_json::to_string(entry).unwrap()).unwrap();
     entry.apply_retry_request(entry.retry_request + 1, now);
 }
 
-fn finalized_order() -> Entry {
-    let mut entry = Entry::default();
+fn finalized_order() -> CertificateEntry {
+    let mut entry = CertificateEntry::default();
     entry.begin_attempt(0);
     entry.open_order(String::new(), 0);
     entry.set_order_key(String::new(), 0);
@@ -49,7 +49,7 @@ fn finalized_order() -> Entry {
 
 #[test]
 fn relay_135_an_interrupted_attempt_is_reported_as_a_failure() {
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     assert!(!entry.note_interruption());
     entry.begin_attempt(0);
     assert!(entry.note_interruption() && entry.error.is_some());
@@ -60,7 +60,7 @@ fn relay_135_an_interrupted_attempt_is_reported_as_a_failure() {
 
 #[test]
 fn relay_133_a_certificate_is_renewed_after_two_thirds_or_when_the_authority_says() {
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     entry.succeed(String::new(), 90 * DAY, 0);
     assert!((57 * DAY..=60 * DAY).contains(&entry.due_at()));
     assert!(!entry.renew_within(57 * DAY, 60 * DAY) && !entry.renew_within(9, 8));
@@ -73,7 +73,7 @@ fn relay_133_a_certificate_is_renewed_after_two_thirds_or_when_the_authority_say
 
 #[test]
 fn relay_133_a_clock_that_is_set_back_delays_no_renewal() {
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     entry.succeed(String::new(), 90 * DAY, 1000 * DAY);
     entry.saved_at = 1000 * DAY;
     assert!(!entry.follow_clock(1000 * DAY - 600));
@@ -83,7 +83,7 @@ fn relay_133_a_clock_that_is_set_back_delays_no_renewal() {
 
 #[test]
 fn relay_189_automatic_attempts_always_leave_a_validation_to_the_operator() {
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     let mut times = Vec::new();
     while entry.due_at() < 365 * DAY {
         let now = entry.due_at();
@@ -99,21 +99,24 @@ fn relay_189_automatic_attempts_always_leave_a_validation_to_the_operator() {
 #[tokio::test]
 async fn relay_189_a_request_skips_one_back_off_but_not_retry_after() {
     let node = node();
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     fail_validations(&mut entry, NOW);
     entry.save(&node, "key").await.unwrap();
-    Entry::request_retry(&node, "key").await.unwrap();
+    CertificateEntry::request_retry(&node, "key").await.unwrap();
     // The leader's writes cannot overwrite another node's request.
     entry.save(&node, "key").await.unwrap();
-    entry = Entry::load(&node, "key").await.unwrap();
+    entry = CertificateEntry::load(&node, "key").await.unwrap();
     assert!(entry.due_at() <= NOW && entry.error.is_none());
 
     fail_validations(&mut entry, NOW);
     entry.obey_retry_after(Duration::from_secs(30), NOW);
     entry.save(&node, "key").await.unwrap();
-    assert_eq!(Entry::load(&node, "key").await.unwrap().due_at(), NOW + 1442);
-    Entry::request_retry(&node, "key").await.unwrap();
-    entry = Entry::load(&node, "key").await.unwrap();
+    assert_eq!(
+        CertificateEntry::load(&node, "key").await.unwrap().due_at(),
+        NOW + 1442
+    );
+    CertificateEntry::request_retry(&node, "key").await.unwrap();
+    entry = CertificateEntry::load(&node, "key").await.unwrap();
     assert_eq!(entry.due_at(), NOW + 31);
     assert!(entry.error.is_some());
 
@@ -124,7 +127,7 @@ async fn relay_189_a_request_skips_one_back_off_but_not_retry_after() {
 
 #[test]
 fn relay_190_a_year_of_restarts_stays_within_the_limits_on_failed_validations() {
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     let mut failures = Vec::new();
     let mut now = 0;
     while now < 365 * DAY {
@@ -159,7 +162,7 @@ fn relay_190_accounts_orders_and_lost_certificates_are_limited_but_resuming_is_n
         (ORDERS, 100, 121),
         (LOST_CERTIFICATES, 4, 122_401),
     ] {
-        let mut entry = Entry::default();
+        let mut entry = CertificateEntry::default();
         entry.usage.spend(&limit, capacity, NOW);
         entry.usage.refund(&limit);
         assert_eq!(entry.due_at(), NOW);
@@ -179,8 +182,8 @@ async fn relay_190_the_pause_and_the_failures_that_ed196c27_stored_still_count()
         "renew_at": 0, "not_before": NOW + 480, "saved_at": NOW,
     } });
     node.save_blob(BLOB, &stored).await.unwrap();
-    Entry::request_retry(&node, "key").await.unwrap();
-    let entry = Entry::load(&node, "key").await.unwrap();
+    CertificateEntry::request_retry(&node, "key").await.unwrap();
+    let entry = CertificateEntry::load(&node, "key").await.unwrap();
     assert!(entry.account.is_some() && entry.pem.is_some() && entry.error.is_some());
     assert_eq!(entry.due_at(), NOW + 480);
     assert_eq!(entry.usage.available_at(&FAILED_VALIDATIONS, 3), NOW);
@@ -199,14 +202,17 @@ async fn relay_190_a_leader_that_starts_in_the_past_waits_ten_minutes_before_it_
     let source = CertificateSource::Authority(authority.clone());
     let identity = Identity::new(Url::parse("wss://relay.test").unwrap(), source).unwrap();
     let key = identity.key(&authority);
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     entry.usage.spend(&FAILED_VALIDATIONS, 5, NOW);
     entry.save(&node, &key).await.unwrap();
     node.clock.set(1000);
     let leader = tokio::spawn(ordering::run(Arc::clone(&node), identity, authority));
     for (seconds, due_at) in [(598, NOW + 721), (4, 1721)] {
         sleep(Duration::from_secs(seconds)).await;
-        assert_eq!(Entry::load(&node, &key).await.unwrap().due_at(), due_at);
+        assert_eq!(
+            CertificateEntry::load(&node, &key).await.unwrap().due_at(),
+            due_at
+        );
     }
     leader.abort();
 }
@@ -214,14 +220,14 @@ async fn relay_190_a_leader_that_starts_in_the_past_waits_ten_minutes_before_it_
 #[test]
 fn relay_191_an_order_outlasts_a_day_of_outage_but_only_an_hour_of_refusals() {
     for (cause, now, is_kept) in [
-        (Cause::AuthorityUnavailable, DAY - 1, true),
-        (Cause::AuthorityUnavailable, DAY, false),
-        (Cause::NotFound, 3599, true),
-        (Cause::NotFound, 3600, false),
+        (FailureCause::AuthorityUnavailable, DAY - 1, true),
+        (FailureCause::AuthorityUnavailable, DAY, false),
+        (FailureCause::NotFound, 3599, true),
+        (FailureCause::NotFound, 3600, false),
     ] {
         let mut entry = finalized_order();
         entry.attempts = 9;
-        entry.fail(&Failure::new(cause, ""), now);
+        entry.fail(&OrderFailure::new(cause, ""), now);
         assert_eq!(entry.order_key().is_some(), is_kept);
         assert_eq!(entry.usage.is_empty(), is_kept);
         assert_eq!(entry.due_at() - now, if is_kept { 300 } else { 3600 });
@@ -237,15 +243,15 @@ fn relay_191_a_certificate_that_was_downloaded_late_is_renewed_in_time() {
 
 #[test]
 fn relay_191_neither_server_errors_nor_retry_after_keep_a_stuck_order_open() {
-    let still_processing = Failure {
+    let still_processing = OrderFailure {
         retry_after: Some(Duration::from_secs(3)),
-        ..Failure::new(Cause::Other, "")
+        ..OrderFailure::new(FailureCause::Other, "")
     };
-    let mut pending = Entry::default();
+    let mut pending = CertificateEntry::default();
     pending.open_order(String::new(), 0);
     for (mut entry, failure) in [
         (finalized_order(), still_processing),
-        (pending, Failure::new(Cause::AuthorityUnavailable, "")),
+        (pending, OrderFailure::new(FailureCause::AuthorityUnavailable, "")),
     ] {
         entry.fail(&failure, 3599);
         assert!(entry.order_url().is_some());
@@ -256,16 +262,16 @@ fn relay_191_neither_server_errors_nor_retry_after_keep_a_stuck_order_open() {
 
 #[test]
 fn relay_189_a_refused_signing_request_does_not_count_as_a_lost_certificate() {
-    for cause in [Cause::Caa, Cause::Dns, Cause::RejectedName] {
+    for cause in [FailureCause::Caa, FailureCause::Dns, FailureCause::RejectedName] {
         let mut entry = finalized_order();
-        entry.fail(&Failure::new(cause, ""), 3600);
+        entry.fail(&OrderFailure::new(cause, ""), 3600);
         assert!(entry.order_url().is_none() && entry.usage.is_empty());
     }
 }
 
 #[test]
 fn relay_133_every_second_attempt_to_renew_leaves_out_the_predecessor() {
-    let mut entry = Entry::default();
+    let mut entry = CertificateEntry::default();
     for expected in [true, false, true] {
         entry.begin_attempt(0);
         assert_eq!(entry.names_predecessor(), expected);
