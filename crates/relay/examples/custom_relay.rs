@@ -18,12 +18,14 @@ async fn main() -> Result<(), esker_relay::Error> {
         }
         Answer::ACCEPT
     });
+
     let no_searches = |request: ReadRequest<'_>| {
         if request.keys.is_empty() && request.filters.iter().any(|filter| filter.search.is_some()) {
             return ReadVerdict::Refuse("auth-required: sign in to search".into());
         }
         ReadVerdict::Accept
     };
+
     let chime = Service::on_leader("chime", async |node| {
         loop {
             let note = node.signer().await?.sign(1, &[vec!["t", "chime"]], "Bong.");
@@ -31,10 +33,12 @@ async fn main() -> Result<(), esker_relay::Error> {
             tokio::time::sleep(Duration::from_hours(1)).await;
         }
     });
+
     let size = async |State(node): State<Arc<Node>>| match node.store().stats().await {
         Ok(stats) => format!("{} events\n", stats.events),
         Err(error) => format!("{error}\n"),
     };
+
     let server = Server::builder()
         .rules(|rules| rules.info.name = "Short notes".into())
         .write_policy(short_notes)

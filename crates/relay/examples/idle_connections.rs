@@ -40,8 +40,10 @@ async fn measure(count: usize) -> Result<()> {
         ..Config::default()
     };
     let server = Server::bind(config, store)?;
-    let (address, counters) = (server.local_addr(), server.counters());
+    let address = server.local_addr();
+    let counters = server.counters();
     tokio::spawn(server.run(std::future::pending()));
+
     // The first connections also allocate what all connections share.
     run_client(address, 100, |_| Ok(())).await?;
     let before = resident_kib()?;
@@ -73,6 +75,7 @@ async fn run_client(
             .stdout(Stdio::piped())
             .spawn()
             .map_err(|error| error.to_string())?;
+
         let mut line = String::new();
         let ready = child.stdout.take().ok_or("the client has no output")?;
         BufReader::new(ready)
@@ -81,6 +84,7 @@ async fn run_client(
         if line.trim() != "ready" {
             return Err("the client failed; is `ulimit -n` high enough?".into());
         }
+
         let looked = resident_kib().and_then(look).map_err(|error| error.to_string());
         drop(child.stdin.take());
         child.wait().map_err(|error| error.to_string())?;
@@ -101,12 +105,14 @@ fn client(address: SocketAddr, count: usize) -> Result<()> {
              Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
              Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits\r\n\r\n"
         )?;
+
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             let mut byte = [0];
             socket.read_exact(&mut byte)?;
             head.push(byte[0]);
         }
+
         // A mask of zeros leaves the payload as it is.
         let message = format!("[\"REQ\",\"s\",{{\"authors\":[\"{number:064x}\"],\"kinds\":[1]}}]");
         let len = u8::try_from(message.len())?;
@@ -116,6 +122,7 @@ fn client(address: SocketAddr, count: usize) -> Result<()> {
         }
         frame.extend_from_slice(message.as_bytes());
         socket.write_all(&frame)?;
+
         let mut eose = [0; 14];
         socket.read_exact(&mut eose)?;
         if &eose[2..] != b"[\"EOSE\",\"s\"]" {
@@ -123,6 +130,7 @@ fn client(address: SocketAddr, count: usize) -> Result<()> {
         }
         connections.push(socket);
     }
+
     println!("ready");
     std::io::stdin().read_to_end(&mut Vec::new())?;
     Ok(())

@@ -206,8 +206,8 @@ pub struct Counters {
 #[derive(Debug, Default)]
 pub(crate) struct ByKind(Mutex<BTreeMap<u16, u64>>);
 
-/// The most kinds that are counted apart. Clients could otherwise make the list as long as they like.
-const KINDS: usize = 200;
+/// The most kinds that are counted separately. Clients could otherwise make the list as long as they like.
+const KINDS_MAX: usize = 200;
 
 // No panic leaves the counts half changed.
 impl RefUnwindSafe for ByKind {}
@@ -215,7 +215,7 @@ impl RefUnwindSafe for ByKind {}
 impl ByKind {
     pub(crate) fn increment(&self, kind: u16) {
         let mut counts = self.0.lock();
-        if counts.len() < KINDS || counts.contains_key(&kind) {
+        if counts.len() < KINDS_MAX || counts.contains_key(&kind) {
             *counts.entry(kind).or_default() += 1;
         }
     }
@@ -254,7 +254,7 @@ impl ByVerb {
         }
     }
 
-    /// Those that are not zero.
+    /// The counts that are not zero.
     pub(crate) fn get(&self) -> Vec<(&'static str, u64)> {
         let counts = VERBS
             .into_iter()

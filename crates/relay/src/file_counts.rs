@@ -1,14 +1,14 @@
 //! The result of copying a store's uploaded files (RELAY-147).
 
-/// The numbers of files in a folder that was given those of a store.
+/// The numbers of files in a folder, after a store's files were copied into it.
 #[derive(Debug, Default, Clone, Copy)]
 #[non_exhaustive]
 pub struct FileCounts {
-    /// Those that the folder has now.
+    /// The files that the folder has now.
     pub present: u64,
-    /// Those of the present files that it lacked before.
+    /// The present files that the folder lacked before.
     pub added: u64,
-    /// Those that no source has intact.
+    /// The files of which no source has an intact copy.
     pub missing: u64,
 }
 

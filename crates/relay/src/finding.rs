@@ -2,5 +2,5 @@
 
 pub use esker_support::finding::{Finding, Level};
 
-/// A check of the program that runs the relay. It may block.
+/// A health check of the program that runs the relay. It may block.
 pub(crate) type Probe = std::sync::Arc<dyn Fn() -> Finding + Send + Sync>;

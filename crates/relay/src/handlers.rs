@@ -85,6 +85,7 @@ pub enum Handled {
 pub(crate) struct Handlers {
     pub(crate) node: Arc<Node>,
     list: Vec<Arc<dyn Handler>>,
+    /// The number of built-in handlers.
     built_in: usize,
 }
 
@@ -101,11 +102,14 @@ impl Handlers {
         })
     }
 
-    /// Begins a turn for one handler, or for any. An application's handler gets the limits of an application's turn.
+    /// Begins a turn for one handler, or for any of them. If an application's handler may run, it gets the limits of an
+    /// application's turn (RELAY-214).
     pub(crate) async fn begin(&self, handler: Option<usize>) -> Result<Turn<'_>, TurnError> {
-        if handler.map_or(self.list.len() == self.built_in, |handler| {
-            handler < self.built_in
-        }) {
+        let is_built_in = match handler {
+            Some(handler) => handler < self.built_in,
+            None => self.list.len() == self.built_in,
+        };
+        if is_built_in {
             self.node.begin_short().await
         } else {
             self.node.begin().await

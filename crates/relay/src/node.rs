@@ -1,4 +1,7 @@
 //! One node of a relay: its stores, and the settings that it follows.
+//!
+//! Several processes can serve one relay from a shared store. Each is a *node*, and has an immutable snapshot of the
+//! settings. It builds the next snapshot aside and swaps it in whole, so a decision never sees half of a change.
 
 mod arrivals;
 mod changes;
@@ -41,7 +44,7 @@ pub use self::{
     extensions::{Item, Problem},
     restore::{Carried, Holder, LaterGrants},
 };
-use self::{changes::Reading, tokens::Tokens};
+use self::{changes::StreamPosition, tokens::UsedTokens};
 use crate::{
     counters::Counters,
     error::Error,
@@ -61,18 +64,19 @@ pub struct Node {
     pub(crate) extensions: Extensions,
     pub(crate) arrivals: Arc<Arrivals>,
     settings: ArcSwap<Settings>,
-    /// Locked while the next snapshot is built. Tells that it is there.
+    /// Locked while the next snapshot is built. It notifies its receivers once that snapshot is in place.
     swapped: Mutex<watch::Sender<()>>,
     /// Each change that an operator makes is an event of this stream, which every node reads from its beginning.
     pub(crate) stream: Stream,
     /// Locked while the stream is read.
-    reading: tokio::sync::Mutex<Reading>,
+    reading: tokio::sync::Mutex<StreamPosition>,
     /// Locked while events come back from the quarantine.
     restoring: tokio::sync::Mutex<()>,
     /// Locked while contact lists are read, so that an older result cannot replace a newer one.
     resolving: tokio::sync::Mutex<()>,
-    tokens: Mutex<Tokens>,
+    tokens: Mutex<UsedTokens>,
     signer: OnceCell<Signer>,
+    /// The last answer of [`is_full`](Self::is_full).
     was_full: AtomicBool,
 }
 
@@ -133,6 +137,7 @@ impl Node {
         esker_events_turn::internal::begin_short(&*self.store, &self.coordination).await
     }
 
+    /// Returns the relay's signer. The first call loads its key, or creates it.
     pub(crate) async fn own_signer(&self) -> Result<&Signer, esker_coord_api::Error> {
         let load = async || {
             let signer = Signer::load(&self.coordination, RELAY_KEY, self.clock.clone()).await?;
@@ -142,13 +147,13 @@ impl Node {
         self.signer.get_or_try_init(load).await
     }
 
-    /// Loads the whole state without a write.
+    /// Loads the whole state without writing to the store.
     pub(crate) async fn inspect(&self) -> Result<(), Error> {
         self.read_own_key().await?;
         self.refresh().await
     }
 
-    /// Loads the relay's public key. A store that has no key yet gets none.
+    /// Loads the relay's public key, but does not create one if the store has none.
     async fn read_own_key(&self) -> Result<(), esker_coord_api::Error> {
         if let Some(keys) = stored_keys(&self.coordination).await? {
             self.swap(|settings| settings.own_key.replace(keys.public()).is_none());
@@ -165,7 +170,7 @@ impl Node {
         Ok(())
     }
 
-    /// Reads a state of the event store that is JSON. One that cannot be parsed counts as missing.
+    /// Reads a named JSON value that the event store keeps beside its events. One that cannot be parsed counts as missing.
     pub(crate) async fn blob<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -198,7 +203,8 @@ impl Node {
         self.was_full.load(Relaxed)
     }
 
-    /// Puts events of the quarantine back into the store, and returns how many it took. Call it with none after the last.
+    /// Moves events from the quarantine back into the store, and returns how many the store took. After the last events, call
+    /// it once more with an empty list.
     pub(crate) async fn restore(&self, ids: Vec<EventId>) -> Result<u64, Error> {
         let _restoring = self.restoring.lock().await;
         self.announce(&ids).await?;
@@ -208,7 +214,8 @@ impl Node {
         }
     }
 
-    /// Tells the parts of events that are about to be stored, but are not new. Call it with none after the last.
+    /// Tells the parts of the state that these events are about to be stored again, and are not new. After the last events,
+    /// call it once more with an empty list.
     pub(crate) async fn announce(&self, ids: &[EventId]) -> Result<(), esker_events_api::Error> {
         for part in &self.extensions.parts {
             part.restoring(self, ids)
@@ -250,12 +257,12 @@ impl Node {
                 return settings;
             }
             drop(settings);
-            // An error is a sender that is gone, but `self` owns it.
+            // This cannot fail, because `self` owns the sender.
             let _ = swaps.changed().await;
         }
     }
 
-    /// Builds the next snapshot aside, and swaps it in if `build` says that it differs. Returns that answer.
+    /// Builds the next snapshot aside, and swaps it in if `build` returns `true` for a change. Returns what `build` returned.
     fn swap(&self, build: impl FnOnce(&mut Settings) -> bool) -> bool {
         let swapped = self.swapped.lock();
         let mut next = Settings::clone(&self.settings.load());
@@ -267,7 +274,7 @@ impl Node {
         differs
     }
 
-    /// The configuration after a change. The store and open connections depend on the URLs, so those stay.
+    /// Returns the configuration after an edit. The URLs stay, because the store and open connections depend on them.
     fn edited(settings: &Settings, edit: impl FnOnce(&mut Rules)) -> Rules {
         let mut rules = Rules::clone(&settings.rules);
         edit(&mut rules);
@@ -276,7 +283,7 @@ impl Node {
         rules
     }
 
-    /// Changes the configuration at once. The members of a new circle follow later.
+    /// Changes the configuration at once. A group with new contact lists gets their members later.
     pub(crate) fn reconfigure_now(&self, edit: impl FnOnce(&mut Rules)) {
         self.swap(|settings| {
             settings.configure(Self::edited(settings, edit));

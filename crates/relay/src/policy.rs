@@ -169,7 +169,7 @@ pub(crate) struct Policies {
 }
 
 /// The state of an event after all policies of a stage, or after those up to a lookup.
-pub(crate) enum Progress {
+pub(crate) enum PolicyProgress {
     Decided(Verdict),
     Pending(Lookup),
 }
@@ -219,7 +219,7 @@ impl Policies {
     }
 
     /// Asks the policies of a stage, up to the first refusal or lookup.
-    pub(crate) fn check(&self, stage: Stage, offered: &OfferedEvent<'_>) -> Progress {
+    pub(crate) fn check(&self, stage: Stage, offered: &OfferedEvent<'_>) -> PolicyProgress {
         self.check_from(stage, 0, offered)
     }
 
@@ -235,8 +235,8 @@ impl Policies {
 
         for stage in [Stage::BeforeSignature, Stage::AfterSignature] {
             let verdict = match self.check(stage, &offered) {
-                Progress::Decided(verdict) => verdict,
-                Progress::Pending(lookup) => self.finish(lookup, offered).await,
+                PolicyProgress::Decided(verdict) => verdict,
+                PolicyProgress::Pending(lookup) => self.finish(lookup, offered).await,
             };
             if verdict != Verdict::Accept {
                 return verdict;
@@ -253,13 +253,13 @@ impl Policies {
                 return verdict;
             }
             match self.check_from(lookup.stage, lookup.next, &offered) {
-                Progress::Decided(verdict) => return verdict,
-                Progress::Pending(next) => lookup = next,
+                PolicyProgress::Decided(verdict) => return verdict,
+                PolicyProgress::Pending(next) => lookup = next,
             }
         }
     }
 
-    fn check_from(&self, stage: Stage, first: usize, offered: &OfferedEvent<'_>) -> Progress {
+    fn check_from(&self, stage: Stage, first: usize, offered: &OfferedEvent<'_>) -> PolicyProgress {
         let policies = match stage {
             Stage::BeforeSignature => &self.before_signature,
             Stage::AfterSignature => &self.after_signature,
@@ -283,18 +283,18 @@ impl Policies {
                 Answer::Decided(Verdict::Accept) => continue,
                 Answer::Decided(refused) => match waiver(&self.node, offered.event, &refused) {
                     Some(verdict) => (verdict, true),
-                    None => return Progress::Decided(refused),
+                    None => return PolicyProgress::Decided(refused),
                 },
                 Answer::Pending(verdict) => (verdict, policy.reads_store()),
             };
-            return Progress::Pending(Lookup {
+            return PolicyProgress::Pending(Lookup {
                 verdict,
                 stage,
                 next: index + 1,
                 reads_store,
             });
         }
-        Progress::Decided(Verdict::Accept)
+        PolicyProgress::Decided(Verdict::Accept)
     }
 }
 

@@ -1,7 +1,8 @@
-//! Reading the tags of events.
+//! Reads the tags of events.
 
 use esker_nostr::{Event, Tag};
 
+/// A tag's elements as strings.
 pub(crate) fn owned(tag: Tag<'_>) -> Vec<String> {
     tag.elements().map(str::to_owned).collect()
 }

@@ -6,12 +6,12 @@ use esker_support::text::{cut, elide};
 /// The longest text that a client is sent, in characters: it may quote what the client wrote.
 const CHARACTERS_MAX: usize = 300;
 
-/// The beginning of a text, in whole characters.
+/// Cuts a text to the length that a client is sent, in whole characters.
 pub(crate) fn shorten(text: &str) -> &str {
     cut(text, CHARACTERS_MAX)
 }
 
-/// The first characters of a text.
+/// The first `most` characters of a text, with an ellipsis if it has more.
 pub(crate) fn excerpt(text: &str, most: usize) -> String {
     elide(text, most, most, 0)
 }

@@ -1,4 +1,4 @@
-//! The URLs by which clients mean a relay.
+//! The URLs by which clients name a relay.
 
 use std::{fmt, net::IpAddr};
 
@@ -29,6 +29,7 @@ impl Url {
             "https" => (false, true),
             _ => return None,
         };
+
         let rest = rest.split('?').next()?;
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         (!authority.is_empty() && !normal.contains(char::is_whitespace)).then(|| Self {
@@ -49,7 +50,7 @@ impl Url {
         Self::parse(&format!("http://{host}"))
     }
 
-    /// The same for the `Host` header of a request.
+    /// The root of the server that a request's `Host` header names.
     pub(crate) fn of_request(headers: &hyper::HeaderMap) -> Option<Self> {
         Self::of_host(headers.get(hyper::header::HOST)?.to_str().ok()?)
     }
@@ -173,6 +174,7 @@ impl OwnUrls {
         let Some(url) = Url::parse(named) else {
             return wrong();
         };
+
         let is_local = |host: Url| host.is_loopback() && url.is_loopback() && host.port() == url.port();
         let is_own = local_host.and_then(Url::of_host).is_some_and(is_local)
             || self.all().any(|own| own.has_server_of(&url));

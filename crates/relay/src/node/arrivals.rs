@@ -1,4 +1,5 @@
-//! The latest events in the order of their arrival, whatever date they claim (RELAY-62). All of it is in memory only.
+//! The *arrivals*: the latest events in the order in which they were stored, whatever date they claim (RELAY-62). The console
+//! uses them to show waves of spam. They are kept only in memory.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -8,23 +9,27 @@ use std::{
 use esker_nostr::{Event, EventFields, EventId, PublicKey, kind};
 use parking_lot::Mutex;
 
-/// The arrivals that a node remembers.
+/// The number of arrivals that a node remembers.
 pub(crate) const REMEMBERED: usize = 50_000;
 
-/// The bytes of an event's content that are compared, and the fewest letters that count as a text.
-const COMPARED: usize = 256;
+/// The bytes of an event's content that are compared.
+const COMPARED_BYTES: usize = 256;
+
+/// The fewest letters that count as a text.
 const LETTERS_MIN: usize = 12;
 
 /// A stored event.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
     pub(crate) offset: i64,
+    /// The time at which it was stored.
     pub(crate) at: i64,
     pub(crate) author: PublicKey,
     /// The [`fingerprint`] of its content.
     pub(crate) text: Option<u64>,
     /// False if only some readers see it.
     pub(crate) is_public: bool,
+    /// The [`prefix`] of its id.
     id: u64,
 }
 
@@ -44,13 +49,14 @@ impl Arrival {
     }
 }
 
+/// The first eight bytes of an id or a key, which are enough to tell arrivals apart.
 fn prefix(bytes: [u8; 32]) -> u64 {
     u64::from_le_bytes(bytes.as_chunks().0[0])
 }
 
 /// A number that is equal for texts that differ only in ASCII case, punctuation and words with digits, as the notes of a bot do.
 fn fingerprint(content: &str) -> Option<u64> {
-    let start = &content.as_bytes()[..content.len().min(COMPARED)];
+    let start = &content.as_bytes()[..content.len().min(COMPARED_BYTES)];
     let words = start.split(|byte| byte.is_ascii() && !byte.is_ascii_alphanumeric());
     let letters = words
         .filter(|word| !word.iter().any(u8::is_ascii_digit))
@@ -64,16 +70,17 @@ fn fingerprint(content: &str) -> Option<u64> {
 
 #[derive(Default)]
 pub(crate) struct Arrivals {
-    stored: Mutex<Stored>,
-    /// The addresses from which this node got events, by their ids.
+    stored: Mutex<ArrivalIndex>,
+    /// The IP addresses from which this node got events, each after the prefix of the event's id.
     senders: Mutex<VecDeque<(u64, IpAddr)>>,
     /// The authors who were looked up, with the time of their first event if the store had none before it.
     pub(crate) first_seen: Mutex<HashMap<PublicKey, Option<i64>>>,
 }
 
 #[derive(Default)]
-struct Stored {
+struct ArrivalIndex {
     by_offset: BTreeMap<i64, Arrival>,
+    /// The offset of each arrival, by the prefix of its id.
     offsets: HashMap<u64, i64>,
     /// The offsets of the public arrivals whose authors may not have been looked up, in the order in which they were added.
     unchecked: VecDeque<i64>,
@@ -88,6 +95,7 @@ impl Arrivals {
             }
             stored.unchecked.push_back(arrival.offset);
         }
+
         stored.offsets.insert(arrival.id, arrival.offset);
         stored.by_offset.entry(arrival.offset).or_insert(arrival);
         if stored.by_offset.len() > REMEMBERED
@@ -113,10 +121,13 @@ impl Arrivals {
         senders.push_back((prefix(id.0), address));
     }
 
-    /// The oldest arrival of each of up to `most` authors who were not looked up yet, chosen by their latest public arrivals. An arrival
-    /// names its author only once.
+    /// Picks up to `most` authors who were not looked up yet, those with the latest public arrivals first. Returns the oldest
+    /// arrival of each. An arrival can cause a look-up only once.
     pub(crate) fn take_unknown(&self, most: usize) -> Vec<Arrival> {
-        let (mut first_seen, mut stored) = (self.first_seen.lock(), self.stored.lock());
+        let mut first_seen = self.first_seen.lock();
+        let mut stored = self.stored.lock();
+
+        // Forget the authors whose arrivals are all forgotten.
         if first_seen.len() > REMEMBERED + REMEMBERED / 8 {
             let present: HashSet<_> = stored
                 .by_offset
@@ -125,6 +136,7 @@ impl Arrivals {
                 .collect();
             first_seen.retain(|key, _| present.contains(&prefix(key.0)));
         }
+
         let mut unknown = HashSet::new();
         while unknown.len() < most
             && let Some(offset) = stored.unchecked.pop_back()
@@ -132,12 +144,14 @@ impl Arrivals {
             let author = stored.by_offset.get(&offset).map(|arrival| arrival.author);
             unknown.extend(author.filter(|author| !first_seen.contains_key(author)));
         }
-        // Commits wait meanwhile, so most arrivals are ruled out without a hash.
+
+        // Commits wait for this lock, so a binary search rules out most arrivals without hashing their keys.
         let mut prefixes: Vec<_> = unknown.iter().map(|author| prefix(author.0)).collect();
         prefixes.sort_unstable();
         let is_oldest = |arrival: &&Arrival| {
             prefixes.binary_search(&prefix(arrival.author.0)).is_ok() && unknown.remove(&arrival.author)
         };
+
         stored
             .by_offset
             .values()
@@ -152,7 +166,7 @@ impl Arrivals {
         self.stored.lock().by_offset.values().rev().copied().collect()
     }
 
-    /// A function that tells an arrival's address, if this node got it from a client.
+    /// Returns a function that finds an arrival's IP address, if this node got the event from a client.
     pub(crate) fn senders(&self) -> impl Fn(&Arrival) -> Option<IpAddr> + use<> {
         let senders = self.senders.lock().clone();
         let senders: HashMap<_, _> = senders.into_iter().collect();
@@ -214,10 +228,8 @@ mod tests {
 
     #[test]
     fn relay_62_a_node_forgets_the_oldest_arrivals_and_removed_ones() {
-        let (arrivals, event) = (
-            Arrivals::default(),
-            Keys::from_seed(1).sign(1, 1, &[vec!["t", ""]], ""),
-        );
+        let arrivals = Arrivals::default();
+        let event = Keys::from_seed(1).sign(1, 1, &[vec!["t", ""]], "");
         let first = Arrival::new(&event, 0, 0, true);
         for offset in 1..=REMEMBERED as u64 + 5 {
             arrivals.add(Arrival {

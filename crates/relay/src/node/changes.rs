@@ -1,4 +1,9 @@
 //! Reads and writes the stream of the operators' changes (RELAY-10).
+//!
+//! A change is checked against the newest settings, and appended to the stream as a record. Every node reads the stream,
+//! and applies the records in order. The changes that one form or command makes are an *action*, and commit together.
+//!
+//! Operators know a record by its *number*. That is its offset, unless the record was copied from another store (`journal.rs`).
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -41,19 +46,21 @@ pub enum ChangeError {
     Turn(#[from] esker_events_turn::TurnError),
 }
 
-/// A node's place in the stream.
+/// A node's position in the stream of settings.
 #[derive(Default)]
-pub(super) struct Reading {
+pub(super) struct StreamPosition {
     cursor: JournalCursor,
-    /// The difference between numbers and offsets, from each offset on at which it changes.
+    /// Maps offsets to numbers. Each entry has an offset, and the difference to add from that offset on.
     shifts: Vec<(i64, i64)>,
+    /// True if a record without a checksum was read.
     has_unsealed: bool,
 }
 
-impl Reading {
+impl StreamPosition {
     fn note(&mut self, entry: &JournalEntry) {
         self.has_unsealed |= entry.condition == Condition::Unsealed;
-        // The stream may be read again.
+
+        // If the stream is read again from its start, the later entries are outdated.
         while self.shifts.pop_if(|(from, _)| *from >= entry.offset).is_some() {}
         let shift = entry.number - entry.offset;
         if self.shifts.last().map_or(0, |(_, shift)| *shift) != shift {
@@ -67,10 +74,11 @@ impl Node {
     pub(crate) async fn read_changes(&self) -> Result<(), Error> {
         let mut reading = self.reading.lock().await;
         let mut cursor = reading.cursor.clone();
-        let (mut next, mut has_started_over) = (None::<Stored>, false);
+        let mut next = None::<Stored>;
+        let mut has_started_over = false;
         loop {
             let Some(page) = cursor.next_page(&self.stream).await? else {
-                // Records that damage has put out of order are lost in every pass.
+                // The stream has lost the last record that was read, so start over. If that happens again, the stream is damaged.
                 if std::mem::replace(&mut has_started_over, true) {
                     return Err(Error::database(OUT_OF_ORDER, Outcome::Aborted));
                 }
@@ -85,11 +93,13 @@ impl Node {
             if page.is_empty() {
                 break;
             }
+
             for entry in page {
                 reading.note(&entry);
                 self.apply(&entry, &mut next);
             }
         }
+
         if let Some(mut next) = next {
             next.forget_old_actions(self.clock.now(), self.settings().undo_seconds());
             if let Some(number) = next.unreadable.first() {
@@ -103,28 +113,32 @@ impl Node {
                 true
             });
         }
+
         reading.cursor = cursor;
         Ok(())
     }
 
-    /// The offset that the stream has handed out last.
+    /// The stream's counter: the last offset that it has assigned.
     async fn newest_offset(&self) -> Result<Option<i64>, Error> {
         let Some(tables) = engine(&self.coordination).tables() else {
             return Ok(None);
         };
-        let (name, start) = (SETTINGS_STREAM.to_owned(), Table::Stream.cursor(None));
-        let rows = tables.read(Table::Stream, name, start).await?;
+        let start = Table::Stream.cursor(None);
+        let rows = tables
+            .read(Table::Stream, SETTINGS_STREAM.to_owned(), start)
+            .await?;
         Ok(rows.first().and_then(|row| row[0].integer()))
     }
 
-    /// The offset of the last record, if damage has put it beyond the stream's counter. Nobody would read the next records.
+    /// Returns the offset of the last record, if damage has put it beyond the stream's counter. New records would then get
+    /// lower offsets, and nobody would read them.
     async fn offset_beyond_counter(&self) -> Result<Option<i64>, Error> {
         let offset = self.reading.lock().await.cursor.offset;
         let newest = self.newest_offset().await?;
         Ok(newest.filter(|newest| *newest < offset).map(|_| offset))
     }
 
-    /// Lets new records follow the last one.
+    /// Advances the stream's counter to the last record, so that new records follow it.
     pub(crate) async fn repair_counter(&self) -> Result<(), Error> {
         if let Some(offset) = self.offset_beyond_counter().await?
             && let Some(tables) = engine(&self.coordination).tables()
@@ -137,11 +151,12 @@ impl Node {
         Ok(())
     }
 
-    /// Also closes the relay if the stream does not end where its counter says.
+    /// As [`read_changes`](Self::read_changes), but also closes the relay if the stream does not end where its counter says.
     pub(crate) async fn load_changes(&self) -> Result<(), Error> {
         let newest = self.newest_offset().await?;
         self.read_changes().await?;
         let JournalCursor { offset, number, .. } = self.reading.lock().await.cursor;
+
         if newest.is_some_and(|newest| journal::is_gap(offset, newest))
             || self.offset_beyond_counter().await?.is_some()
         {
@@ -166,6 +181,7 @@ impl Node {
                 "record {number} of the settings is damaged, but its second copy applies; run `esker check --repair`"
             );
         }
+
         let present = || Stored::clone(&self.settings().stored);
         match serde_json::from_str(&entry.json) {
             Ok(Record::Used { token }) => self.tokens.lock().add(token, number, entry.created_at),
@@ -182,7 +198,7 @@ impl Node {
         self.reading.lock().await.has_unsealed
     }
 
-    /// Returns the number of the record at an offset, or 0 for none, when that is in force on this node.
+    /// Reads the new records, and returns the number of the one at an offset, or 0 for `None`.
     pub(super) async fn number_of(&self, offset: Option<i64>) -> Result<i64, Error> {
         self.read_changes().await?;
         let reading = self.reading.lock().await;
@@ -215,7 +231,7 @@ impl Node {
         checked.remove(0).map_err(ChangeError::Invalid)
     }
 
-    /// The same for several changes, with the reason for each that cannot be made.
+    /// As [`check`](Self::check), for several changes. Each change that cannot be made has its reason.
     pub(crate) async fn check_each(
         &self,
         by: Operator,
@@ -226,17 +242,21 @@ impl Node {
                 "at most {TOGETHER} entries can be changed at once"
             )));
         }
+
         let changes: Vec<_> = changes.into_iter().map(Change::checked).collect();
+        // The right to change an event's entry may depend on the event.
         let id = |change: &Change| Target::of(change)?.event();
         let events = self
             .find_all(changes.iter().flatten().filter_map(id).collect())
             .await?;
+
         self.read_changes().await?;
         // Unlike a running relay, a command has not loaded the key that must not be banned (RELAY-54).
         if self.snapshot().own_key.is_none() {
             self.read_own_key().await?;
         }
         let settings = self.snapshot();
+
         let check = |mut change: Change| {
             if change.subject == Subject::Quarantine
                 && let Ok(number) = change.entry.parse()
@@ -277,6 +297,7 @@ impl Node {
             found.extend(events.map(|event| (event.id(), event)));
             ids.retain(|id| !found.contains_key(id));
         }
+
         if let Some(quarantine) = self.store.quarantine().filter(|_| !ids.is_empty()) {
             let held = quarantine
                 .find(Targets {
@@ -294,14 +315,15 @@ impl Node {
         self.change_with(by, change, |_, _| Vec::new()).await
     }
 
-    /// The same, with further records that follow from the checked change and its time.
+    /// As [`change`](Self::change), with further records that follow from the checked change and its time.
     pub(crate) async fn change_with(
         &self,
         by: Operator,
         change: Change,
         others: impl FnOnce(&Change, i64) -> Vec<Record>,
     ) -> Result<i64, ChangeError> {
-        let (change, at) = (self.check(by, change).await?, self.clock.now());
+        let change = self.check(by, change).await?;
+        let at = self.clock.now();
         let mut records = others(&change, at);
         records.insert(0, Record::Change { change, by, at });
         self.store_action(records).await
@@ -314,7 +336,8 @@ impl Node {
         changes: Vec<Change>,
         others: Vec<Record>,
     ) -> Result<i64, ChangeError> {
-        let (checked, at) = (self.check_each(by, changes).await?, self.clock.now());
+        let checked = self.check_each(by, changes).await?;
+        let at = self.clock.now();
         let records = checked
             .into_iter()
             .map(|change| change.map(|change| Record::Change { change, by, at }));
@@ -341,7 +364,7 @@ impl Node {
         Ok(self.publish(records).await?)
     }
 
-    /// Takes back that an entry is allowed, or that it is banned. `None` if it is not.
+    /// Removes an entry's allowance, or its ban if `allowed` is false. Returns the change's number, or `None` if there was none to remove.
     pub(crate) async fn lift(
         &self,
         by: Operator,
@@ -350,10 +373,12 @@ impl Node {
     ) -> Result<Option<i64>, ChangeError> {
         let change = entry.checked().map_err(ChangeError::Invalid)?;
         self.read_changes().await?;
+
         let settings = self.snapshot();
         if let Some(reason) = settings.listed_in_configuration(&change, allowed) {
             return Err(ChangeError::Invalid(reason));
         }
+
         match settings.stored.get(change.subject, &change.entry) {
             Some(value) if matches!(value, Value::Allowed(_)) == allowed => {
                 self.change(by, change).await.map(Some)
@@ -362,11 +387,14 @@ impl Node {
         }
     }
 
-    /// Brings back what was there before the changes at these numbers, by new ones.
+    /// Undoes the changes with these numbers, by new changes that restore the earlier values.
     pub(crate) async fn undo(&self, by: Operator, numbers: &[i64]) -> Result<i64, ChangeError> {
         self.read_changes().await?;
-        let (settings, at) = (self.snapshot(), self.clock.now());
-        let (mut changes, mut others) = (Vec::new(), Vec::new());
+        let settings = self.snapshot();
+        let at = self.clock.now();
+
+        let mut changes = Vec::new();
+        let mut others = Vec::new();
         for number in numbers {
             let made = settings
                 .stored
@@ -378,6 +406,7 @@ impl Node {
                     "change {number} removed a membership whose time is over; add the member again instead"
                 )));
             }
+
             let mut undoing = made.undoing().into_iter();
             changes.extend(undoing.next());
             others.extend(undoing.map(|change| Record::Change { change, by, at }));

@@ -7,7 +7,7 @@ use esker_events_turn::{Turn, TurnError};
 use super::{ChangeError, Node, SETTINGS_STREAM, SettingsDiff, journal};
 use crate::settings::{Record, Settings};
 
-/// The settings as a turn has left them so far.
+/// The settings inside a write turn, with the records that the turn has added so far.
 pub(crate) struct SettingsDraft<'n> {
     node: &'n Node,
     before: Arc<Settings>,
@@ -16,7 +16,7 @@ pub(crate) struct SettingsDraft<'n> {
 }
 
 impl<'n> SettingsDraft<'n> {
-    /// Begins with every change of every node. The turn keeps out further ones.
+    /// Starts from the newest settings. The turn keeps other nodes from changing them.
     pub(crate) async fn begin(node: &'n Node, _: &mut Turn<'_>) -> Result<Self, TurnError> {
         node.read_changes().await?;
         let before = node.snapshot();
@@ -65,7 +65,7 @@ impl<'n> SettingsDraft<'n> {
 impl Node {
     /// Decides about records in a write turn, and commits them with the lists. Returns the number of the first, or 0.
     ///
-    /// If the store has no space for the lists, the records commit alone. The lists follow when it has (RELAY-98).
+    /// If the store has no space for the lists, the records commit alone. The lists follow once there is space (RELAY-98).
     pub(crate) async fn change_in_turn(
         &self,
         decide: impl FnOnce(&Settings) -> Result<Vec<Record>, String>,
@@ -74,6 +74,7 @@ impl Node {
         let mut draft = SettingsDraft::begin(self, &mut turn).await?;
         let records = decide(&draft.after).map_err(ChangeError::Invalid)?;
         draft.add(records.clone());
+
         let offset = match draft.finish(&mut turn).await {
             Ok(offset) => offset,
             Err(error) => {
@@ -85,6 +86,7 @@ impl Node {
                 return Ok(self.publish(records).await?);
             }
         };
+
         turn.commit().await?;
         Ok(self.number_of(offset).await?)
     }

@@ -74,6 +74,7 @@ pub(crate) fn ends_membership(requested_at: i64, joined_at: i64, now: i64) -> bo
 
 pub(crate) type Work<'w, T = ()> = BoxFuture<'w, Result<T, Box<dyn std::error::Error + Send + Sync>>>;
 
+/// The default of a method that has nothing to do.
 fn nothing<T: Default + Send + 'static>() -> Work<'static, T> {
     Box::pin(async { Ok(T::default()) })
 }
@@ -91,11 +92,12 @@ pub(crate) trait Part: Any + Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// Finds the faults in its data, and repairs them if asked to.
     fn check<'n>(&'n self, _node: &'n Node, _repair: bool) -> Work<'n, Vec<Problem>> {
         nothing()
     }
 
-    /// Removes what it has about keys that have vanished. A second call does nothing.
+    /// Removes its data about keys that have vanished. A second call does nothing.
     fn forget<'n>(&'n self, _node: &'n Node, _vanished: &'n Vanished) -> Work<'n> {
         nothing()
     }
@@ -114,7 +116,7 @@ pub(crate) trait Part: Any + Send + Sync {
         nothing()
     }
 
-    /// True while it keeps something closed, because a record cannot be read.
+    /// True while it denies access to something, because a record cannot be read.
     fn is_damaged(&self, _node: &Node) -> bool {
         false
     }
@@ -144,7 +146,7 @@ pub(crate) trait Part: Any + Send + Sync {
         true
     }
 
-    /// True for one that more people could read here than in its source.
+    /// True for an event of a merge that more people could read here than in its source.
     fn exposes(&self, _source: &Node, _event: &Event) -> bool {
         false
     }
@@ -154,7 +156,7 @@ pub(crate) trait Part: Any + Send + Sync {
         &[]
     }
 
-    /// Runs before events come back from the quarantine or a backup, and with none after the last.
+    /// Runs before events come back from the quarantine or a backup, and with an empty list after the last ones.
     fn restoring<'n>(&'n self, _node: &'n Node, _ids: &'n [EventId]) -> Work<'n> {
         nothing()
     }
@@ -187,7 +189,7 @@ pub(crate) struct SettingsDiff<'s> {
 
 /// Invites, and the lists in which the relay publishes its members.
 pub(crate) trait Membership: Send + Sync {
-    /// Its share of the settings, before any record.
+    /// The state that it keeps in the settings, before any record is applied.
     fn annex(&self) -> Arc<dyn Annex>;
 
     /// True if a change of the settings may change a list.
@@ -244,6 +246,7 @@ impl Node {
         let Some(target) = Target::of(change).or(purged) else {
             return Ok(0);
         };
+
         let mut files = 0;
         for part in &self.extensions.parts {
             files += part.count_files(self, target).await?;
@@ -251,7 +254,7 @@ impl Node {
         Ok(files)
     }
 
-    /// The keys that have vanished from this relay through some requests.
+    /// The keys that these requests make vanish from this relay.
     pub(crate) fn vanished_by<'e>(&self, requests: impl Iterator<Item = &'e Event>) -> Vanished {
         let urls = self.settings().rules.info.all_urls();
         let mut vanished = Vanished::new();

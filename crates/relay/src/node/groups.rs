@@ -1,4 +1,6 @@
 //! Reads the contact lists that give groups their members (RELAY-27).
+//!
+//! A group's *circle* is everybody whom some keys follow, directly or within a number of steps.
 
 use std::sync::Arc;
 
@@ -9,11 +11,12 @@ use super::Node;
 use crate::settings::{Circle, Followed, Rules, Settings};
 
 /// The authors whose contact lists are read at once.
-const AT_ONCE: usize = 300;
+const AUTHORS_PER_QUERY: usize = 300;
 
-/// The contact lists that count.
+/// Which contact lists count.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Lists {
+    /// Those in the store.
     Stored,
     /// Also those in the quarantine, which an undo would bring back.
     Restorable,
@@ -41,9 +44,10 @@ impl Lists {
             if circle.of.is_empty() || resolved.iter().any(|(known, _)| *known == circle) {
                 continue;
             }
+
             let mut followed = Followed::new(&circle);
             for hops in 0..circle.steps {
-                for authors in followed.at(hops).chunks(AT_ONCE) {
+                for authors in followed.at(hops).chunks(AUTHORS_PER_QUERY) {
                     for list in self.of(store, authors).await? {
                         followed.add(&list, hops);
                     }
@@ -54,6 +58,7 @@ impl Lists {
         Ok(Resolved(resolved))
     }
 
+    /// Reads the contact lists of some authors.
     async fn of(self, store: &dyn EventStore, authors: &[PublicKey]) -> Result<Vec<Event>, Error> {
         let filters = Filters::from([Filter::default()
             .authors(authors.iter().copied())

@@ -20,13 +20,14 @@ fn hash(text: &[u8]) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }
 
-/// The key for a record's JSON.
+/// Builds the stream key for a record's JSON, which *seals* the record.
 pub(crate) fn seal(json: &str, number: Option<i64>) -> String {
     let number = number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let rest = format!("{} {number} {json}", hash(json.as_bytes()));
     format!("{} {rest}", hash(rest.as_bytes()))
 }
 
+/// A stream event with a sealed record.
 pub(crate) fn sealed(json: &str, number: Option<i64>) -> Result<NewEvent, Error> {
     NewEvent::with_key(&seal(json, number), json)
 }
@@ -36,6 +37,7 @@ pub(crate) fn new_events(records: &[Record]) -> Result<Vec<NewEvent>, Error> {
     records.iter().map(|record| sealed(&json(record), None)).collect()
 }
 
+/// The state in which a stored record was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Condition {
     Intact,
@@ -43,7 +45,7 @@ pub(crate) enum Condition {
     Unsealed,
     /// One of its two copies is damaged.
     Damaged,
-    /// Both are, or the record is missing.
+    /// Both copies are damaged, or the record is missing.
     Unreadable,
     /// It has no key, and does not look like a record at all.
     Foreign,
@@ -61,6 +63,7 @@ pub(crate) struct JournalEntry {
 }
 
 impl JournalEntry {
+    /// Reads a stream event. `previous` is the number of the record before it.
     fn new(event: &StreamEvent, previous: i64) -> Self {
         let payload = String::from_utf8_lossy(event.payload.as_bytes());
         let (condition, number, json) = match &event.key {
@@ -96,7 +99,8 @@ impl JournalEntry {
     }
 }
 
-/// Any two of the payload, its id and its copy that agree are right.
+/// Checks a record against its key, and returns its condition, its number and its JSON. If any two of the payload, its id and
+/// its copy agree, they are right.
 fn unseal<'t>(key: &'t str, payload: &'t str) -> (Condition, Option<i64>, &'t str) {
     let intact = key
         .split_once(' ')
@@ -127,12 +131,13 @@ fn condition_without_key(payload: &str) -> Condition {
     }
 }
 
-/// True if records are missing after one that was read, up to an offset. A jump skips far more offsets than damage can.
+/// Returns `true` if records are missing between an offset that was read and a later one. The jump after a fail-over or a
+/// restore skips far more offsets than damage can.
 pub(super) fn is_gap(read: i64, up_to: i64) -> bool {
     read > 0 && (1..1_000_000).contains(&(up_to - read))
 }
 
-/// A reader's place in the stream.
+/// A reader's position in the stream.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct JournalCursor {
     pub(crate) offset: i64,
@@ -142,8 +147,9 @@ pub(crate) struct JournalCursor {
 }
 
 impl JournalCursor {
-    /// Reads the next records, and none at the end. `None` if the stream no longer has the last one that was read.
+    /// Reads the next records, or an empty list at the end. Returns `None` if the stream no longer has the last record that was read.
     pub(crate) async fn next_page(&mut self, stream: &Stream) -> Result<Option<Vec<JournalEntry>>, Error> {
+        // The page begins with the last record that was read, to prove that the stream still has it.
         let mut events = stream.read_since((self.offset - 1).max(0), PAGE).await?;
         if self.offset > 0 {
             let is_known = |event: &StreamEvent| {
@@ -154,6 +160,7 @@ impl JournalCursor {
             }
             events.remove(0);
         }
+
         let mut entries = Vec::with_capacity(events.len());
         let mut before = self.offset;
         for event in &events {
@@ -165,6 +172,7 @@ impl JournalCursor {
             self.number = entry.number;
             entries.push(entry);
         }
+
         if let Some(last) = entries.last() {
             self.offset = last.offset;
             self.id = last.id();

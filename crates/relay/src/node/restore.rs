@@ -1,4 +1,6 @@
-//! The means with which the parts of the state carry decisions over into a restored store (RELAY-104).
+//! What the parts of the state need to carry decisions over into a restored store (RELAY-104).
+//!
+//! A backup lacks everything that happened after it. Some of that, such as a ban, must not be undone by a restore.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -16,8 +18,9 @@ use crate::settings::{Record, Target};
 pub(crate) struct Restore {
     /// The store that is being replaced, or the source of a merge. It is only read.
     pub(crate) previous: Arc<Node>,
+    /// The restored store, or the destination of a merge.
     pub(crate) node: Arc<Node>,
-    /// The records of its settings that the restored store lacks.
+    /// The records of the previous store's settings that the restored store lacks.
     pub(crate) later: Vec<Record>,
     /// The authors and events that these records have banned, and that are still banned there.
     pub(crate) later_bans: HashSet<Target>,
@@ -25,6 +28,7 @@ pub(crate) struct Restore {
     pub(crate) vanished: Vanished,
     /// True if later members and roles are carried over.
     pub(crate) takes_grants: bool,
+    /// The report so far.
     pub(crate) carried: Mutex<Carried>,
 }
 
@@ -99,10 +103,12 @@ impl Restore {
         self.carried.lock().grants.refused += 1;
     }
 
+    /// Counts things that were carried over.
     pub(crate) fn keep(&self, name: &'static str, count: usize) {
         add(&mut self.carried.lock().kept, name, count);
     }
 
+    /// Counts things that only the previous store has.
     pub(crate) fn lose(&self, name: &'static str, count: usize) {
         add(&mut self.carried.lock().lost, name, count);
     }

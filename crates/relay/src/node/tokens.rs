@@ -1,4 +1,6 @@
-//! Things that work once, on all nodes together (RELAY-40). The stream of settings decides who was first.
+//! Tokens that work only once on all nodes together, such as signed requests and sign-in links (RELAY-40).
+//!
+//! Each use is a record in the stream of settings, whose order decides who was first.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -8,24 +10,25 @@ use super::Node;
 use crate::settings::Record;
 
 /// The seconds for which a used token is remembered. That is longer than any token is valid.
-const REMEMBERED: i64 = 24 * 3600;
+const REMEMBERED_SECS: i64 = 24 * 3600;
 
 #[derive(Default)]
-pub(super) struct Tokens {
-    /// The number of the first use of each.
+pub(super) struct UsedTokens {
+    /// The number of the record of each token's first use.
     first_use: HashMap<String, i64>,
     /// The tokens with the times of their use, in order.
     by_time: VecDeque<(i64, String)>,
 }
 
-impl Tokens {
+impl UsedTokens {
     pub(super) fn add(&mut self, token: String, number: i64, at: i64) {
         while let Some((_, old)) = self
             .by_time
-            .pop_front_if(|(used_at, _)| *used_at < at - REMEMBERED)
+            .pop_front_if(|(used_at, _)| *used_at < at - REMEMBERED_SECS)
         {
             self.first_use.remove(&old);
         }
+
         if *self.first_use.entry(token.clone()).or_insert(number) == number {
             self.by_time.push_back((at, token));
         }
@@ -38,7 +41,7 @@ impl Node {
         self.tokens.lock().first_use.contains_key(token)
     }
 
-    /// Uses up a token. False if somebody was earlier.
+    /// Marks a token as used. Returns `false` if somebody has used it first.
     pub(crate) async fn use_token(&self, token: String) -> Result<bool, Error> {
         if self.has_used(&token) {
             return Ok(false);
@@ -50,11 +53,11 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::Tokens;
+    use super::UsedTokens;
 
     #[test]
     fn relay_40_a_token_is_remembered_with_its_first_use_for_a_day() {
-        let mut tokens = Tokens::default();
+        let mut tokens = UsedTokens::default();
         for (number, token, at) in [
             (1, "a", 100),
             (2, "b", 101),

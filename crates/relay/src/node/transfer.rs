@@ -1,4 +1,7 @@
-//! The means with which the parts of the state are copied into another store (RELAY-103).
+//! What the parts of the state need to copy themselves into another store (RELAY-103).
+//!
+//! An *object* is a queue, a stream or a schedule. A copy can be repeated, and must not overwrite what the destination has
+//! changed meanwhile. So the destination keeps a *baseline* for each object: its hashes in both stores after the last copy.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -59,14 +62,14 @@ fn tables(node: &Node) -> Result<&dyn Tables> {
 }
 
 /// Reads a table page by page.
-struct Pages<'n> {
+struct TablePager<'n> {
     node: &'n Node,
     table: Table,
     name: &'n str,
     after: Option<[Cell; 2]>,
 }
 
-impl<'n> Pages<'n> {
+impl<'n> TablePager<'n> {
     fn new(node: &'n Node, table: Table, name: &'n str) -> Self {
         let after = Some(table.cursor(None));
         Self {
@@ -97,7 +100,7 @@ async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Finger
     let mut exists = false;
     let mut has_data = false;
     for &table in kind.tables() {
-        let mut pages = Pages::new(node, table, name);
+        let mut pages = TablePager::new(node, table, name);
         while let Some(rows) = pages.next().await? {
             exists = true;
             has_data |= table != Table::Queue && rows[0] != [Cell::Integer(0)];
@@ -118,7 +121,7 @@ async fn fingerprint(node: &Node, kind: ObjectKind, name: &str) -> Result<Finger
 }
 
 async fn secrets(node: &Node) -> Result<Vec<Row>> {
-    let mut pages = Pages::new(node, Table::Secrets, "");
+    let mut pages = TablePager::new(node, Table::Secrets, "");
     let mut all = Vec::new();
     while let Some(rows) = pages.next().await? {
         all.extend(rows);
@@ -137,10 +140,10 @@ fn same_relay_key(source: &[Row], target: &[Row]) -> Option<bool> {
 }
 
 impl Transfer {
-    /// The blobs in which a destination remembers what was copied begin like this.
+    /// The prefix of the blobs in which a destination remembers what was copied.
     pub(crate) const BLOBS: &str = "copy.";
 
-    /// The secrets in which it remembers queues, streams and schedules begin like this. A job database has no blobs.
+    /// The prefix of the secrets in which a destination keeps its baselines. They are secrets because a job database has no blobs.
     pub(crate) const SECRETS: &str = "relay.copy.";
 
     /// Notes that something was not copied.
@@ -159,12 +162,14 @@ impl Transfer {
         let present = secrets(&self.target).await?;
         let mut wanted = secrets(&self.source).await?;
         wanted.retain(|row| test(name_of(row)) && !present.contains(row));
+
         for taken in wanted.extract_if(.., |row| present.iter().any(|other| other[0] == row[0])) {
             self.omit(format!(
                 "the secret `{}` was not copied because the destination store has another; to keep it, copy to a new store",
                 name_of(&taken)
             ));
         }
+
         if !wanted.is_empty() {
             tables(&self.target)?
                 .write(Table::Secrets, String::new(), wanted)
@@ -178,11 +183,13 @@ impl Transfer {
         Ok(self.target.store.log().save_state(name.to_owned(), blob).await?)
     }
 
-    /// The offset in the destination's log before which it has the same events as the source before this one.
+    /// Translates an offset of the source's log into the destination's. A reader that continues there gets the same later events.
     pub(crate) async fn translate(&self, offset: i64) -> Result<i64> {
         let log = self.source.store.log();
         let end = log.end().await?;
         let mut position = LogPosition::new(end.epoch(), offset).without_removals(end);
+
+        // Find the first later event that the copy has brought to the destination.
         while position.offset() < end.offset() {
             let LogPage::Changes {
                 changes,
@@ -194,6 +201,7 @@ impl Transfer {
                     "the source's change log no longer has a position that the relay has saved".into(),
                 );
             };
+
             let ids = changes.iter().filter_map(|change| match change {
                 Change::Accepted(accepted) => Some(accepted.event.id()),
                 Change::Removed(_) => None,
@@ -217,7 +225,7 @@ impl Transfer {
         Ok(tables(&self.source)?.names(kind).await?)
     }
 
-    /// Makes the objects equal whose names pass a test (CX-15).
+    /// Copies each object whose name passes a test, so that both stores have the same (CX-15).
     pub(crate) async fn copy_objects(&self, kind: ObjectKind, test: impl Fn(&str) -> bool) -> Result {
         let present = tables(&self.target)?.names(kind).await?;
         let mut names: BTreeSet<_> = self.objects(kind).await?.into_iter().chain(present).collect();
@@ -225,10 +233,12 @@ impl Transfer {
         if kind == ObjectKind::Queue && !names.is_empty() {
             self.copy_rows(Table::JobIds, "", |_| true).await?;
         }
+
         let rows = secrets(&self.target).await?;
         let baselines: HashMap<&str, &[u8]> = rows.iter().map(|row| (name_of(row), row[1].bytes())).collect();
         // The destination has the relay key of its first source.
         let is_first_source = same_relay_key(&secrets(&self.source).await?, &rows) == Some(true);
+
         for name in names {
             let baseline: Option<Baseline> =
                 match baselines.get(baseline_name(Self::SECRETS, kind, &name).as_str()) {
@@ -236,7 +246,7 @@ impl Transfer {
                     // Release 0.1.1 saved it in a blob.
                     None => self.target.blob(&baseline_name(Self::BLOBS, kind, &name)).await?,
                 };
-            // What another source has brought counts as the destination's own.
+            // An object that another source has brought counts as the destination's own.
             let baseline = baseline.filter(|known| {
                 known
                     .origin
@@ -254,7 +264,7 @@ impl Transfer {
 
     /// Adds the rows of a table whose first cell passes a test.
     pub(crate) async fn copy_rows(&self, table: Table, name: &str, test: impl Fn(&str) -> bool) -> Result {
-        let mut pages = Pages::new(&self.source, table, name);
+        let mut pages = TablePager::new(&self.source, table, name);
         while let Some(mut rows) = pages.next().await? {
             rows.retain(|row| test(name_of(row)));
             tables(&self.target)?.write(table, name.to_owned(), rows).await?;
@@ -262,7 +272,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// Replaces an object, unless the destination has changed it since the last run. Returns the reason if it stays behind.
+    /// Replaces an object, unless the destination has changed it since the last run. Returns the reason if it is not copied.
     async fn copy_object(
         &self,
         kind: ObjectKind,
@@ -276,6 +286,7 @@ impl Transfer {
         if is_known {
             return Ok(None);
         }
+
         let mut target = fingerprint(&self.target, kind, name).await?;
         if target != source {
             let is_untouched =
@@ -288,6 +299,8 @@ impl Transfer {
             if let Some(obstacle) = self.obstacle(kind, name).await? {
                 return Ok(Some(obstacle));
             }
+
+            // If the copy is interrupted, this baseline tells the next run that it may replace the object.
             let unfinished = Baseline {
                 origin: Some(self.origin),
                 source: None,
@@ -303,6 +316,7 @@ impl Transfer {
             }
             target = fingerprint(&self.target, kind, name).await?;
         }
+
         let baseline = Baseline {
             origin: Some(self.origin),
             source: Some(source.hash),
@@ -323,7 +337,7 @@ impl Transfer {
         let target = tables(&self.target)?;
         let numbered = [Table::Jobs, Table::DeadJobs, Table::DoneJobs, Table::Stream];
         for &table in kind.tables().iter().filter(|table| numbered.contains(table)) {
-            let mut pages = Pages::new(&self.source, table, name);
+            let mut pages = TablePager::new(&self.source, table, name);
             while let Some(rows) = pages.next().await? {
                 let numbers: Vec<i64> = rows.iter().filter_map(|row| row[0].integer()).collect();
                 if table == Table::Stream {

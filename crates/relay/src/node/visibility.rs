@@ -1,4 +1,7 @@
 //! The events that a reader sees, on every path out of the store (RELAY-58, 98).
+//!
+//! A [`Visibility`] is the guard of one reader. It hides the events of bans that are still in the store, and asks the
+//! [`VisibilityRule`] about the rest. The rooms implement that rule, so the core need not know them.
 
 use std::sync::Arc;
 
@@ -19,16 +22,16 @@ use crate::{
     settings::Settings,
 };
 
-/// Somebody who reads. Membership counts at the moment of each question.
+/// Somebody who reads. Membership is looked up anew for each event.
 #[derive(Clone)]
 pub(crate) struct Viewer {
     pub(crate) node: Arc<Node>,
     pub(crate) keys: SortedList<PublicKey>,
     /// The rooms that it reads like a member, whatever its keys.
     pub(crate) guest_of: SortedList<Box<str>>,
-    /// The relay hosts rooms, so events of other rooms are for nobody.
+    /// True if the relay hosts rooms. Nobody then sees the events of a room that it does not know.
     pub(crate) is_host: bool,
-    /// It moderates for the relay, so it sees the reports in the rooms that it reads.
+    /// True if the viewer moderates for the relay, and so sees the reports in the rooms that it reads.
     pub(crate) reads_reports: bool,
 }
 
@@ -45,7 +48,7 @@ pub(crate) trait VisibilityRule: Send + Sync {
 
     fn sees(&self, viewer: &Viewer, event: Canonical<'_>) -> bool;
 
-    /// The events among which are all that match a filter and that the viewer sees.
+    /// The ranges of the indexes that hold every event which matches a filter and which the viewer sees.
     fn reach(&self, viewer: &Viewer, filter: &Filter) -> Reach;
 
     /// True if it hides no event without an audience.
@@ -118,7 +121,7 @@ impl Node {
         self.extensions.visibility.is_active(&settings) || settings.stored.may_have_banned_events()
     }
 
-    /// Marks a reply that the store must hold if its parent is missing (RELAY-154).
+    /// Marks a reply that the store must hold back while its parent is missing, because the parent may be private (RELAY-154).
     pub(crate) fn mark_reply(&self, event: Arc<Event>) -> Arc<Event> {
         if held::names_room_kind(&event) && self.extensions.visibility.has_private_rooms() {
             held::mark(event)
@@ -145,6 +148,7 @@ impl Node {
         Arc::new(move |event: &Event| stranger.sees(Canonical::new(event.stored())))
     }
 
+    /// Returns the guard of a reader with these keys.
     pub(crate) fn visibility(self: &Arc<Self>, keys: SortedList<PublicKey>) -> Visibility {
         let settings = self.settings();
         Visibility {
@@ -183,7 +187,7 @@ impl Node {
         let guard = self.visibility(SortedList::default()).for_new_events();
         // With a reader, a reconciliation reads the events once, instead of asking for the store's sums in each step.
         (
-            Arc::new(Guarded::new(store, Arc::new(Outgoing(guard)))),
+            Arc::new(Guarded::new(store, Arc::new(OutgoingGuard(guard)))),
             without_records(filter),
         )
     }
@@ -194,7 +198,8 @@ impl Visibility {
         &*self.viewer.node.extensions.visibility
     }
 
-    /// The same guard without today's bans, for a reader that outlives them. The relay accepts no banned event.
+    /// The same guard without the present bans, for a reader that may outlive them. New events need no such check, because the
+    /// relay accepts no banned event.
     pub(crate) fn for_new_events(self) -> Self {
         Self { bans: None, ..self }
     }
@@ -207,7 +212,7 @@ impl Visibility {
         self
     }
 
-    /// The same reader in the console.
+    /// The same reader, who also sees reports, as in the console.
     pub(crate) fn with_reports(mut self) -> Self {
         self.viewer.reads_reports = true;
         self
@@ -254,10 +259,11 @@ impl Guard for Visibility {
     }
 }
 
-/// The guard of another relay. One that hosts rooms would take a fresh 9007 for a new room, without the flags that follow.
-struct Outgoing(Visibility);
+/// The guard for events that go to another relay. It also hides the event that creates a room (kind 9007). A relay that
+/// hosts rooms would create the room anew, without the flags that later events set.
+struct OutgoingGuard(Visibility);
 
-impl Guard for Outgoing {
+impl Guard for OutgoingGuard {
     fn catch_up(&self, offset: i64) -> BoxFuture<'_, Result<(), Error>> {
         self.0.catch_up(offset)
     }

@@ -11,7 +11,8 @@ use esker_events_memory::MemoryStore;
 use esker_nostr::{Event, Keys, kind};
 
 use super::{
-    Answer, MaxAge, NoWords, OfferedEvent, Policies, Policy, Progress, Rate, Stage, Verdict, rate::AuthorRate,
+    Answer, MaxAge, NoWords, OfferedEvent, Policies, Policy, PolicyProgress, Rate, Stage, Verdict,
+    rate::AuthorRate,
 };
 use crate::{
     client::Client,
@@ -68,9 +69,9 @@ fn relay_02_each_policy_refuses_with_its_reason() {
     let check = |kind, created_at, tags: &[Vec<&str>], size| {
         let event = Keys::from_seed(1).sign(kind, created_at, tags, "");
         match policies.check(Stage::BeforeSignature, &offered(&client, &event, size)) {
-            Progress::Decided(Verdict::Refuse { reason, .. }) => Some(reason),
-            Progress::Decided(Verdict::Accept) => None,
-            Progress::Pending(_) => panic!("the form needs no lookup"),
+            PolicyProgress::Decided(Verdict::Refuse { reason, .. }) => Some(reason),
+            PolicyProgress::Decided(Verdict::Accept) => None,
+            PolicyProgress::Pending(_) => panic!("the form needs no lookup"),
         }
     };
     let tag = vec!["t", "x"];
@@ -145,7 +146,7 @@ fn relay_02_policies_are_asked_in_order_until_one_refuses_also_after_lookups() {
     let event = Keys::from_seed(1).sign(1, NOW, &[] as &[Vec<&str>], "");
     let decide = |stage| {
         let offered = offered(&client, &event, 100);
-        let Progress::Pending(lookup) = policies.check(stage, &offered) else {
+        let PolicyProgress::Pending(lookup) = policies.check(stage, &offered) else {
             panic!("a lookup was due");
         };
         let finishing = std::pin::pin!(policies.finish(lookup, offered));
@@ -183,7 +184,7 @@ fn relay_02_a_policy_that_panics_refuses_the_event() {
     );
     let event = Keys::from_seed(1).sign(1, NOW, &[] as &[Vec<&str>], "");
     let progress = policies.check(Stage::BeforeSignature, &offered(&client, &event, 100));
-    let Progress::Decided(Verdict::Refuse { reason, message }) = progress else {
+    let PolicyProgress::Decided(Verdict::Refuse { reason, message }) = progress else {
         panic!("the event was not refused");
     };
     assert_eq!(reason, Refusal::Policy);
@@ -219,7 +220,7 @@ fn relay_02_policies_that_decide_at_once_allocate_nothing() {
         let allocations = allocation_counter::measure(|| {
             for stage in [Stage::BeforeSignature, Stage::AfterSignature] {
                 let progress = policies.check(stage, &offered(&client, &event, 300));
-                accepted += usize::from(matches!(progress, Progress::Decided(Verdict::Accept)));
+                accepted += usize::from(matches!(progress, PolicyProgress::Decided(Verdict::Accept)));
             }
         });
         (accepted, allocations.count_total)
@@ -239,9 +240,9 @@ fn refusal(url_is_known: bool, event: &Event) -> Option<(Refusal, String)> {
 fn refusal_of(client: &Arc<Client>, url_is_known: bool, event: &Event) -> Option<(Refusal, String)> {
     let policies = policies(&Limits::default(), url_is_known, Vec::new());
     match policies.check(Stage::BeforeSignature, &offered(client, event, 0)) {
-        Progress::Decided(Verdict::Refuse { reason, message }) => Some((reason, message.into_owned())),
-        Progress::Decided(Verdict::Accept) => None,
-        Progress::Pending(_) => panic!("the form needs no lookup"),
+        PolicyProgress::Decided(Verdict::Refuse { reason, message }) => Some((reason, message.into_owned())),
+        PolicyProgress::Decided(Verdict::Accept) => None,
+        PolicyProgress::Pending(_) => panic!("the form needs no lookup"),
     }
 }
 

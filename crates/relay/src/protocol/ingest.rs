@@ -46,7 +46,7 @@ use crate::{
     handlers::{Handled, Handlers},
     limits::Limits,
     node::Node,
-    policy::{Lookup, Policies, Progress, Stage, Verdict},
+    policy::{Lookup, Policies, PolicyProgress, Stage, Verdict},
     reason::Reason,
 };
 
@@ -368,8 +368,8 @@ impl Shared {
     fn run_policies(&self, stage: Stage, mut checked: Checked) -> Option<Checked> {
         let offered = checked.incoming.describe(&checked.event, checked.now);
         match self.policies.check(stage, &offered) {
-            Progress::Decided(Verdict::Accept) => {}
-            Progress::Decided(Verdict::Refuse { reason, message }) => {
+            PolicyProgress::Decided(Verdict::Accept) => {}
+            PolicyProgress::Decided(Verdict::Refuse { reason, message }) => {
                 refuse(
                     &self.node,
                     checked.incoming,
@@ -379,7 +379,7 @@ impl Shared {
                 );
                 return None;
             }
-            Progress::Pending(lookup) => checked.lookup = Some(lookup),
+            PolicyProgress::Pending(lookup) => checked.lookup = Some(lookup),
         }
         Some(checked)
     }

@@ -16,9 +16,9 @@ const ABANDONED: Duration = Duration::from_millis(10);
 /// A semaphore whose next permit goes to the client that has used the least of the store's time.
 ///
 /// The store itself is first come, first served. So only enough callers to keep its readers busy may enter.
-pub(crate) struct QueryPermits(Mutex<State>);
+pub(crate) struct QueryPermits(Mutex<PermitState>);
 
-struct State {
+struct PermitState {
     free_slots: usize,
     waiting: FairQueue<oneshot::Sender<Slot>>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct QueryPermit<'a> {
 
 impl QueryPermits {
     pub(crate) fn new(slots: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State {
+        Arc::new(Self(Mutex::new(PermitState {
             free_slots: slots,
             waiting: FairQueue::default(),
         })))

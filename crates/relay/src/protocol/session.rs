@@ -57,7 +57,7 @@ pub(crate) struct Session {
     client: Arc<Client>,
     outbound: Arc<Outbound>,
     publisher: Arc<Publisher>,
-    state: Mutex<State>,
+    state: Mutex<SessionState>,
     /// A permit for each byte of filters that the dispatcher has yet to take.
     registering: Arc<Semaphore>,
     /// The connection's share of the store's readers.
@@ -69,9 +69,9 @@ pub(crate) struct Session {
 }
 
 #[derive(Default)]
-struct State {
+struct SessionState {
     open: HashMap<Box<str>, OpenSubscription>,
-    reconciliations: HashMap<Box<str>, reconciliation::Open>,
+    reconciliations: HashMap<Box<str>, reconciliation::OpenReconciliation>,
     /// The number of reconciliations so far.
     reconciliations_begun: u64,
     reads: VecDeque<PendingRead>,
@@ -571,7 +571,7 @@ impl Session {
         self.relay.node.counters.subscriptions_open.decrement();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, SessionState> {
         self.state.lock()
     }
 }
@@ -583,7 +583,7 @@ impl Drop for Session {
     }
 }
 
-impl State {
+impl SessionState {
     /// Drops the rest of a subscription's query.
     fn drop_query(&mut self, ended: &Arc<Subscription>) {
         self.reads.retain(|read| {

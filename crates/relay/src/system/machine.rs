@@ -8,7 +8,7 @@ pub(crate) fn memory() -> Option<u64> {
     memory_by(|path| fs::read_to_string(path).ok()).filter(|_| super::IS_LINUX)
 }
 
-/// The same, with a function that reads the system's files.
+/// As [`memory`], with a function that reads the system's files.
 fn memory_by(read: impl Fn(&str) -> Option<String>) -> Option<u64> {
     let total = read("/proc/meminfo")?
         .lines()
@@ -20,6 +20,7 @@ fn memory_by(read: impl Fn(&str) -> Option<String>) -> Option<u64> {
                 .ok()
         })
         .map(|kib: u64| kib << 10)?;
+
     let groups = read("/proc/self/cgroup").unwrap_or_default();
     let limits = groups.lines().flat_map(|line| limits(line, &read));
     Some(limits.fold(total, u64::min))
@@ -35,6 +36,7 @@ fn limits(group: &str, read: impl Fn(&str) -> Option<String>) -> Vec<u64> {
         }
         _ => return Vec::new(),
     };
+
     let mut limits = Vec::new();
     let mut path = fields.next().map(|path| path.trim_end_matches('/'));
     while let Some(group) = path {

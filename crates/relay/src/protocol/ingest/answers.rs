@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The answer to one event.
-pub(super) struct Answer {
+pub(super) struct PendingOk {
     pub(super) frame: Frame,
     /// The event's id, if the outgoing buffer keeps the event back until this answer.
     pub(super) announced: Option<EventId>,
@@ -16,24 +16,24 @@ pub(super) struct Answer {
 
 /// The answers that wait for those to earlier events.
 #[derive(Default)]
-pub(super) struct Answers(Mutex<State>);
+pub(super) struct Answers(Mutex<AnswerQueue>);
 
 #[derive(Default)]
-struct State {
+struct AnswerQueue {
     /// The number of the event that is answered next.
     next: u64,
-    waiting: BTreeMap<u64, (Answer, Charge)>,
+    waiting: BTreeMap<u64, (PendingOk, Charge)>,
     /// The tasks in [`Answers::reach`], by the number of their event.
     waiters: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl Answers {
     /// Sends an answer once all earlier events have theirs. Returns how many answers this call has sent.
-    pub(super) fn add(&self, number: u64, answer: Answer, outbound: &Outbound) -> usize {
+    pub(super) fn add(&self, number: u64, answer: PendingOk, outbound: &Outbound) -> usize {
         let mut state = self.0.lock();
         if number != state.next {
             let mut memory = Charge::new(outbound.account());
-            memory.set(size_of::<Answer>() + answer.frame.len());
+            memory.set(size_of::<PendingOk>() + answer.frame.len());
             state.waiting.insert(number, (answer, memory));
             return 0;
         }

@@ -11,7 +11,7 @@ use esker_nostr::{Event, EventId, RelayMessage, event};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    answers::{Answer, Answers},
+    answers::{Answers, PendingOk},
     order::Order,
 };
 use crate::{
@@ -217,7 +217,7 @@ impl IncomingEvent {
             self.unanswered_count().fetch_sub(1, Ordering::SeqCst);
         }
 
-        let answer = Answer {
+        let answer = PendingOk {
             frame: reply::frame(message),
             announced: self.submitted_id,
         };

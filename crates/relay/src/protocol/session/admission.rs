@@ -5,7 +5,7 @@ use std::{mem::take, panic::AssertUnwindSafe};
 use esker_nostr::Filter;
 use futures_util::FutureExt as _;
 
-use super::{Session, State, filters};
+use super::{Session, SessionState, filters};
 use crate::{
     policy::{ReadRequest, ReadVerdict},
     reason::Reason,
@@ -21,7 +21,7 @@ pub(super) struct Admitted {
     pub(super) is_for_signer: bool,
 }
 
-impl State {
+impl SessionState {
     fn revocations_of(&self, is_for_signer: bool) -> u32 {
         if is_for_signer {
             self.signer_revocations

@@ -20,7 +20,7 @@ const OTHER_EPOCH: &str =
 
 /// The position in the change log at which a client starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Start {
+struct StartPosition {
     /// The client gets the events with a greater offset.
     since: i64,
     /// The epoch that `since` belongs to, if the client names it.
@@ -35,7 +35,7 @@ pub(super) struct ChangesRead {
     /// Resolves when the subscription is in force, if reading has to wait for that.
     ready: Option<oneshot::Receiver<()>>,
     matcher: Matcher,
-    start: Start,
+    start: StartPosition,
     /// The reader of the change log. It has no position before the first page.
     tail: LogTail,
     /// The memory of the tail.
@@ -43,19 +43,19 @@ pub(super) struct ChangesRead {
 }
 
 /// The matching events in one page of the change log, with their offsets.
-struct Page {
+struct ChangesPage {
     events: Vec<(i64, Bytes)>,
     /// The offset of the log's end, if this page reached it.
     end: Option<i64>,
 }
 
 /// The reason why a CHANGES ends.
-enum Refusal {
+enum ChangesError {
     OtherEpoch,
     Failed(Error),
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for ChangesError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
@@ -137,10 +137,10 @@ impl Session {
                     return;
                 }
                 match refusal {
-                    Refusal::OtherEpoch => {
+                    ChangesError::OtherEpoch => {
                         self.refuse_changes(subscription.id(), &Reason::invalid(OTHER_EPOCH));
                     }
-                    Refusal::Failed(error) => {
+                    ChangesError::Failed(error) => {
                         self.note_failure(&error);
                         self.send_changes_error(subscription.id(), &Reason::failure(&error));
                     }
@@ -181,12 +181,16 @@ impl ChangesRead {
         &self.subscription
     }
 
-    async fn next_page(&mut self, store: &dyn EventStore, visibility: &Visibility) -> Result<Page, Refusal> {
+    async fn next_page(
+        &mut self,
+        store: &dyn EventStore,
+        visibility: &Visibility,
+    ) -> Result<ChangesPage, ChangesError> {
         if self.tail.position().is_none() {
             let end = store.log().end().await?;
-            let Start { since, epoch, .. } = self.start;
+            let StartPosition { since, epoch, .. } = self.start;
             if since > end.offset() || epoch.is_some_and(|epoch| epoch != end.epoch()) {
-                return Err(Refusal::OtherEpoch);
+                return Err(ChangesError::OtherEpoch);
             }
             // If a fail-over has lost this offset, all events stored after it have greater offsets (STORE-L05).
             self.tail
@@ -196,7 +200,7 @@ impl ChangesRead {
         let changes = match self.tail.read().await? {
             Tailed::Changes(changes) => changes,
             Tailed::WentBack => Vec::new(),
-            _ => return Err(Refusal::OtherEpoch),
+            _ => return Err(ChangesError::OtherEpoch),
         };
         self.memory.set(self.tail.memory());
 
@@ -213,7 +217,7 @@ impl ChangesRead {
             }
             _ => None,
         });
-        Ok(Page {
+        Ok(ChangesPage {
             events: events.collect(),
             end: self
                 .tail
@@ -226,7 +230,7 @@ impl ChangesRead {
 
 /// Reads the object of a CHANGES: a filter without `limit`, plus `epoch` and `live`. `since` is an offset, but
 /// `until` is still a time.
-fn parse(query: &[u8]) -> Result<(Filter, Start), Reason> {
+fn parse(query: &[u8]) -> Result<(Filter, StartPosition), Reason> {
     let mut fields: Map<String, Value> = serde_json::from_slice(query).map_err(Reason::invalid)?;
     let since = fields.remove("since").unwrap_or_else(|| 0.into());
     let epoch = fields.remove("epoch");
@@ -235,7 +239,7 @@ fn parse(query: &[u8]) -> Result<(Filter, Start), Reason> {
         return Err(Reason::invalid("`limit` is not supported in CHANGES"));
     }
 
-    let start = Start {
+    let start = StartPosition {
         since: since
             .as_i64()
             .filter(|since| *since >= 0)
@@ -265,7 +269,7 @@ mod tests {
     fn relay_15_a_malformed_question_is_refused_with_a_reason() {
         let (filter, start) = parse(br#"{"since":7,"kinds":[1],"live":true,"epoch":"00ff"}"#).unwrap();
         assert_eq!(filter, Filter::parse(br#"{"kinds":[1]}"#).unwrap());
-        let expected = Start {
+        let expected = StartPosition {
             since: 7,
             epoch: Some(255),
             is_live: true,

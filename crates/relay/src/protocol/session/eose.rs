@@ -16,16 +16,16 @@ use esker_live::Subscription;
 use esker_nostr::{Filter, message::Completeness};
 use tokio::time::Instant;
 
-use super::{Session, State, admission::Admitted, filters, queries::PendingRead};
+use super::{Session, SessionState, admission::Admitted, filters, queries::PendingRead};
 use crate::settings::{has, may_gain_by_auth};
 
 /// The private events that an anonymous client's subscription has yet to get.
 pub(super) struct PrivatePart {
-    stage: Stage,
+    stage: PrivateStage,
     public: PublicPart,
 }
 
-enum Stage {
+enum PrivateStage {
     /// The client has not authenticated. These are the subscription's filters.
     Anonymous(Filters),
     /// The read policies are checking the filters with the client's key.
@@ -62,7 +62,7 @@ impl Session {
             && !self.client.has_key()
             && self.relay.node.settings().rules.auth_wait_ms > 0;
         may_gain.then(|| PrivatePart {
-            stage: Stage::Anonymous(Arc::clone(filters)),
+            stage: PrivateStage::Anonymous(Arc::clone(filters)),
             public: PublicPart::Reading,
         })
     }
@@ -71,7 +71,7 @@ impl Session {
     pub(super) fn end_stored(&self, subscription: &Arc<Subscription>, query: &Selection) {
         let completeness = query.completeness();
         let mut state = self.lock();
-        let State { open, auth_wait, .. } = &mut *state;
+        let SessionState { open, auth_wait, .. } = &mut *state;
         let part = open
             .get_mut(subscription.id())
             .filter(|open| Arc::ptr_eq(&open.subscription, subscription))
@@ -82,7 +82,7 @@ impl Session {
         };
 
         match (&part.stage, part.public) {
-            (Stage::Anonymous(_), _) => {
+            (PrivateStage::Anonymous(_), _) => {
                 self.client.send_challenge(&self.outbound);
                 if self.waits_for_auth(auth_wait) {
                     part.public = PublicPart::EoseWithheld(completeness);
@@ -91,17 +91,17 @@ impl Session {
                     self.send_eose(subscription, true, completeness);
                 }
             }
-            (Stage::Admitting | Stage::Admitted(_), _) => {
+            (PrivateStage::Admitting | PrivateStage::Admitted(_), _) => {
                 part.public = PublicPart::EoseWithheld(completeness);
                 self.read_private_part(&mut state, subscription.id());
             }
-            (&Stage::Reading { needs_key }, PublicPart::EoseWithheld(public)) => {
+            (&PrivateStage::Reading { needs_key }, PublicPart::EoseWithheld(public)) => {
                 // The two parts stop at different times, so no single `until` continues both.
                 let is_finished = [public, completeness] == [Some(Completeness::Finish); 2];
                 let completeness = is_finished.then_some(Completeness::Finish);
                 self.answer_with_eose(subscription, needs_key, completeness);
             }
-            (Stage::Reading { .. }, _) => subscription.stored_done_without_eose(),
+            (PrivateStage::Reading { .. }, _) => subscription.stored_done_without_eose(),
         }
     }
 
@@ -147,7 +147,7 @@ impl Session {
     }
 
     /// Sends each withheld `EOSE` if the wait for an `AUTH` has run out. Otherwise returns the end of the wait, if there is one.
-    pub(super) fn check_auth_wait(&self, state: &mut State) -> Option<Instant> {
+    pub(super) fn check_auth_wait(&self, state: &mut SessionState) -> Option<Instant> {
         let AuthWait::Until(end) = state.auth_wait else {
             return None;
         };
@@ -158,7 +158,7 @@ impl Session {
         state.auth_wait = AuthWait::Over;
         for open in state.open.values_mut() {
             if let Some(part) = &mut open.private_part
-                && let (Stage::Anonymous(_), PublicPart::EoseWithheld(completeness)) =
+                && let (PrivateStage::Anonymous(_), PublicPart::EoseWithheld(completeness)) =
                     (&part.stage, part.public)
             {
                 part.public = PublicPart::EoseSent;
@@ -174,10 +174,10 @@ impl Session {
         let mut anonymous = Vec::new();
         for open in self.lock().open.values_mut() {
             if let Some(part) = &mut open.private_part
-                && let Stage::Anonymous(filters) = &part.stage
+                && let PrivateStage::Anonymous(filters) = &part.stage
             {
                 anonymous.push((Arc::clone(&open.subscription), Arc::clone(filters)));
-                part.stage = Stage::Admitting;
+                part.stage = PrivateStage::Admitting;
             }
         }
 
@@ -199,24 +199,24 @@ impl Session {
             let mut state = self.lock();
             let open = state.open.get_mut(subscription.id());
             if let Some(part) = open.and_then(|open| open.private_part.as_mut()) {
-                part.stage = Stage::Admitted(filters.into());
+                part.stage = PrivateStage::Admitted(filters.into());
                 self.read_private_part(&mut state, subscription.id());
             }
         }
     }
 
     /// Hands a subscription to its successor, once its filters are admitted and its public events are sent.
-    fn read_private_part(&self, state: &mut State, id: &str) {
+    fn read_private_part(&self, state: &mut SessionState, id: &str) {
         let part = state.open.get_mut(id).and_then(|open| open.private_part.as_mut());
         let Some(part) = part.filter(|part| !matches!(part.public, PublicPart::Reading)) else {
             return;
         };
-        let Stage::Admitted(filters) = &part.stage else {
+        let PrivateStage::Admitted(filters) = &part.stage else {
             return;
         };
         let filters = Arc::clone(filters);
         let part = PrivatePart {
-            stage: Stage::Reading {
+            stage: PrivateStage::Reading {
                 needs_key: self.needs_key(&filters),
             },
             public: part.public,

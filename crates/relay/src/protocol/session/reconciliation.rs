@@ -20,7 +20,7 @@ const ANSWER_MAX: usize = 500_000;
 const ROOM_EVENTS_MAX: usize = 2_000;
 
 /// A connection's entry for an open reconciliation.
-pub(super) struct Open {
+pub(super) struct OpenReconciliation {
     /// Distinguishes the reconciliation from earlier and later ones with the same id.
     number: u64,
     /// The number of events that the reconciliation has found so far.
@@ -66,7 +66,7 @@ enum Events {
 }
 
 /// The reason why a reconciliation ends.
-enum Refusal {
+enum ReconciliationError {
     /// The client has closed or replaced the reconciliation.
     Closed,
     /// The connection's reconciliations together cover more events than this limit.
@@ -74,7 +74,7 @@ enum Refusal {
     Failed(Error),
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for ReconciliationError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
@@ -138,7 +138,7 @@ impl Session {
 
             state.reconciliations_begun += 1;
             reconciliation.number = state.reconciliations_begun;
-            let open = Open {
+            let open = OpenReconciliation {
                 number: reconciliation.number,
                 events: 0,
                 waiting: None,
@@ -197,13 +197,16 @@ impl Session {
                     self.send(&RelayMessage::NegMsg(&id, &message));
                 }
             }
-            Err(Refusal::Closed) => {}
+            Err(ReconciliationError::Closed) => {}
             Err(refusal) => self.end_reconciliation(&reconciliation, &refusal),
         }
     }
 
     /// Does one step of work under one query permit. Returns `None` if the answer needs further steps.
-    async fn next_answer(&self, reconciliation: &mut Reconciliation) -> Result<Option<Vec<u8>>, Refusal> {
+    async fn next_answer(
+        &self,
+        reconciliation: &mut Reconciliation,
+    ) -> Result<Option<Vec<u8>>, ReconciliationError> {
         let max = ANSWER_MAX.min(self.page_limits().bytes / 2).max(MESSAGE_MIN);
         let permit = self.relay.query_permits.acquire(&self.query_share).await;
 
@@ -249,16 +252,20 @@ impl Session {
     }
 
     /// Records how many events a reconciliation covers. Fails if the connection's total exceeds its limit.
-    fn update_event_count(&self, reconciliation: &Reconciliation, events: usize) -> Result<(), Refusal> {
+    fn update_event_count(
+        &self,
+        reconciliation: &Reconciliation,
+        events: usize,
+    ) -> Result<(), ReconciliationError> {
         let mut state = self.lock();
         let open = state.reconciliations.get_mut(&reconciliation.id);
         let open = open.filter(|open| open.number == reconciliation.number);
-        open.ok_or(Refusal::Closed)?.events = events;
+        open.ok_or(ReconciliationError::Closed)?.events = events;
 
         let total: usize = state.reconciliations.values().map(|open| open.events).sum();
         let max = self.relay.limits.reconciliation_events;
         if total > max {
-            return Err(Refusal::TooLarge(max));
+            return Err(ReconciliationError::TooLarge(max));
         }
         Ok(())
     }
@@ -276,7 +283,7 @@ impl Session {
         }
     }
 
-    fn end_reconciliation(&self, reconciliation: &Reconciliation, refusal: &Refusal) {
+    fn end_reconciliation(&self, reconciliation: &Reconciliation, refusal: &ReconciliationError) {
         let id = &reconciliation.id;
         {
             let mut state = self.lock();
@@ -291,8 +298,8 @@ impl Session {
         }
 
         match refusal {
-            Refusal::Closed => {}
-            Refusal::TooLarge(max) => {
+            ReconciliationError::Closed => {}
+            ReconciliationError::TooLarge(max) => {
                 let reason = Reason::blocked(format!(
                     "a reconciliation with this filter may cover at most {max} events; split it \
                      with since and until"
@@ -300,10 +307,10 @@ impl Session {
                 self.relay.node.counters.messages_refused.increment();
                 self.send(&RelayMessage::NegErr(id, reason.message(), Some(*max)));
             }
-            Refusal::Failed(Error::Negentropy(error)) => {
+            ReconciliationError::Failed(Error::Negentropy(error)) => {
                 self.refuse_reconciliation(id, &Reason::invalid(error));
             }
-            Refusal::Failed(error) => {
+            ReconciliationError::Failed(error) => {
                 self.note_failure(error);
                 self.send_neg_err(id, &Reason::failure(error));
             }

@@ -23,14 +23,14 @@ pub(super) enum Engine {
     Postgres,
 }
 
-pub(super) struct Running {
+pub(super) struct RunningNode {
     pub(super) relay: TestRelay,
     pub(super) node: Arc<Node>,
     pub(super) reloader: Reloader,
 }
 
 pub(super) struct Nodes {
-    pub(super) all: Vec<Running>,
+    pub(super) all: Vec<RunningNode>,
     /// The time of the relays. The stores keep the real one.
     pub(super) clock: Clock,
     pub(super) folder: TempDir,
@@ -64,7 +64,7 @@ impl Nodes {
         nodes
     }
 
-    async fn start_node(&self, early_events: &[Arc<Event>]) -> Running {
+    async fn start_node(&self, early_events: &[Arc<Event>]) -> RunningNode {
         let (events, coordination) = match (&self.memory, &self.database) {
             (Some(shared), _) => shared.clone(),
             (_, Some(database)) => open(&database.url()).await,
@@ -87,7 +87,7 @@ impl Nodes {
         let relay = TestRelay::run(server, events);
         // It has loaded its settings when it answers.
         relay.connect().await;
-        Running {
+        RunningNode {
             relay,
             node,
             reloader,
@@ -95,7 +95,7 @@ impl Nodes {
     }
 
     pub(super) async fn stop(&mut self, index: usize) {
-        let Running { relay, node, .. } = &mut self.all[index];
+        let RunningNode { relay, node, .. } = &mut self.all[index];
         relay.stop();
         (&mut relay.running).await.unwrap();
         if self.memory.is_none() {

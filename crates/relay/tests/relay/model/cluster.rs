@@ -33,13 +33,13 @@ pub(super) enum Engine<'d> {
     Postgres(&'d Database),
 }
 
-enum Place {
+enum StoreLocation {
     Memory(Arc<dyn EventStore>, Store),
     File(TempDir),
     Url(String),
 }
 
-impl Place {
+impl StoreLocation {
     fn file() -> Self {
         Self::File(tempfile::tempdir().unwrap())
     }
@@ -65,19 +65,19 @@ impl Place {
     }
 }
 
-pub(super) struct Running {
+pub(super) struct RunningNode {
     pub(super) relay: TestRelay,
     pub(super) node: Arc<Node>,
     reloader: Reloader,
 }
 
 pub(super) struct Cluster {
-    pub(super) nodes: Vec<Running>,
+    pub(super) nodes: Vec<RunningNode>,
     /// The time of the relays. Locks keep the real one.
     pub(super) clock: Clock,
-    place: Place,
+    place: StoreLocation,
     /// The destination of the copies so far.
-    copy: Option<Place>,
+    copy: Option<StoreLocation>,
     database: Option<String>,
     searches: bool,
 }
@@ -122,10 +122,10 @@ impl Cluster {
         let (place, database) = match engine {
             Engine::Memory => {
                 let coordination = Store::new(MemoryEngine::open(Options::default()));
-                (Place::Memory(Arc::new(memory()), coordination), None)
+                (StoreLocation::Memory(Arc::new(memory()), coordination), None)
             }
-            Engine::Sqlite(database) => (Place::file(), Some(database.url())),
-            Engine::Postgres(database) => (Place::schema(&database.url()), Some(database.url())),
+            Engine::Sqlite(database) => (StoreLocation::file(), Some(database.url())),
+            Engine::Postgres(database) => (StoreLocation::schema(&database.url()), Some(database.url())),
         };
         let searches = searches && !matches!(engine, Engine::Memory);
         let mut cluster = Self {
@@ -163,8 +163,8 @@ impl Cluster {
             self.stop_node(1).await;
         }
         let target = self.copy.take().unwrap_or_else(|| match self.place {
-            Place::File(_) => Place::schema(&database),
-            _ => Place::file(),
+            StoreLocation::File(_) => StoreLocation::schema(&database),
+            _ => StoreLocation::file(),
         });
         let stores = [self.place.open().await, target.open().await];
         let [from, to] = stores.clone();
@@ -194,7 +194,7 @@ impl Cluster {
         }
     }
 
-    async fn start_node(&self, file: &File) -> Running {
+    async fn start_node(&self, file: &File) -> RunningNode {
         let ((events, coordination), configured) = (self.open().await, rules(file));
         let mut config = Config {
             clock: self.clock.clone(),
@@ -207,7 +207,7 @@ impl Cluster {
             .rules(|rules| *rules = configured);
         let server = builder.build(Arc::clone(&events)).unwrap();
         let (node, reloader) = (Arc::clone(server.node()), server.reloader());
-        Running {
+        RunningNode {
             relay: TestRelay::run(server, events),
             node,
             reloader,
@@ -215,10 +215,10 @@ impl Cluster {
     }
 
     pub(super) async fn stop_node(&mut self, index: usize) {
-        let Running { relay, node, .. } = &mut self.nodes[index];
+        let RunningNode { relay, node, .. } = &mut self.nodes[index];
         relay.stop();
         (&mut relay.running).await.unwrap();
-        if !matches!(self.place, Place::Memory(..)) {
+        if !matches!(self.place, StoreLocation::Memory(..)) {
             node.store().close().await;
             node.coordination().close().await;
         }
