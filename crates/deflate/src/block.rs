@@ -2,14 +2,18 @@
 //!
 //! An event is short, and half of it is hexadecimal. Deflate's fixed codes save nothing on that, and building codes for each event
 //! would take longer than the rest. So a short message gets the best of a few prepared tables.
+//!
+//! A *repeat* is what RFC 1951 calls a length and distance pair, and a *literal* is a byte that is written as it is.
 
 use std::{ops::RangeInclusive, sync::LazyLock};
 
 /// The longest repeat.
 pub(crate) const REPEAT_MAX: usize = 258;
 
-/// The bytes, the end of the block, and the lengths of repeats.
+/// The number of symbols: the bytes, the end of the block, and the lengths of repeats.
 const SYMBOLS: usize = 286;
+
+/// The symbol that ends a block.
 const END: usize = 256;
 
 /// The longest code, so that four fit into one write.
@@ -52,6 +56,7 @@ pub(crate) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out
     if tokens.iter().map(|token| token.literals + 1).sum::<usize>() < own_table_from {
         return prepared.best(message, tokens).write(message, tokens, out);
     }
+
     let mut counts = [0; SYMBOLS];
     for (literals, token) in pieces(message, tokens) {
         for &byte in literals {
@@ -59,6 +64,7 @@ pub(crate) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out
         }
         counts[token.symbol().0] += 1;
     }
+
     let own = Table::new(&counts);
     let best = prepared
         .tables
@@ -68,6 +74,7 @@ pub(crate) fn write(message: &[u8], tokens: &[Token], own_table_from: usize, out
     best.unwrap_or(&own).write(message, tokens, out);
 }
 
+/// Splits a message into the literals of each token.
 fn pieces<'m>(mut message: &'m [u8], tokens: &'m [Token]) -> impl Iterator<Item = (&'m [u8], Token)> {
     tokens.iter().map(move |&token| {
         let (literals, rest) = message.split_at(token.literals);
@@ -114,6 +121,7 @@ impl Code {
         }
     }
 
+    /// Appends another code.
     fn then(self, next: Self) -> Self {
         Self {
             bits: self.bits | next.bits << self.length,
@@ -122,15 +130,16 @@ impl Code {
     }
 }
 
-struct Writer<'o> {
-    /// It has eight bytes more than will be written.
+/// Writes codes bit by bit.
+struct BitWriter<'o> {
+    /// The output, which must be eight bytes longer than what will be written.
     out: &'o mut [u8],
     written: usize,
-    /// Less than a byte.
+    /// The bits that do not fill a byte yet.
     rest: Code,
 }
 
-impl Writer<'_> {
+impl BitWriter<'_> {
     /// Writes at most 56 bits.
     fn put(&mut self, code: Code) {
         let Code { bits, length } = self.rest.then(code);
@@ -144,7 +153,7 @@ impl Writer<'_> {
     }
 }
 
-/// The codes of a block, and the header that tells them.
+/// The codes of a block, and the header that describes them.
 struct Table {
     codes: [Code; SYMBOLS],
     header: Vec<u8>,
@@ -152,39 +161,44 @@ struct Table {
 }
 
 impl Table {
+    /// Builds the codes for the symbols' weights, and the block's header.
     fn new(weights: &[u32; SYMBOLS]) -> Self {
         let lengths = code_lengths(weights, CODE_MAX);
-        let told = lengths
+        let listed = lengths
             .iter()
             .rposition(|length| *length > 0)
             .map_or(0, |last| last + 1);
-        let runs = runs(&[&lengths[..told], &DISTANCE_LENGTHS].concat());
+        let runs = runs(&[&lengths[..listed], &DISTANCE_LENGTHS].concat());
+
+        // The header lists the lengths of the codes, as runs that have Huffman codes of their own.
         let mut counts = [0; HEADER_ORDER.len()];
         for (symbol, _) in &runs {
             counts[*symbol] += 1;
         }
         let own = codes(&code_lengths(&counts, 7));
-        let own_told = HEADER_ORDER
+        let own_listed = HEADER_ORDER
             .iter()
             .rposition(|symbol| counts[*symbol] > 0)
             .map_or(4, |last| last + 1);
 
         let mut header = [0; 2 * SYMBOLS];
         // The block is not the last, and has codes of its own.
-        let mut writer = Writer {
+        let mut writer = BitWriter {
             out: &mut header,
             written: 0,
             rest: Code::new(0b100, 3),
         };
-        writer.put(Code::new(told - 257, 5));
+
+        writer.put(Code::new(listed - 257, 5));
         writer.put(Code::new(DISTANCE_LENGTHS.len() - 1, 5));
-        writer.put(Code::new(own_told - 4, 4));
-        for symbol in &HEADER_ORDER[..own_told] {
+        writer.put(Code::new(own_listed - 4, 4));
+        for symbol in &HEADER_ORDER[..own_listed] {
             writer.put(Code::new(own[*symbol].length as usize, 3));
         }
         for (symbol, extra) in runs {
             writer.put(own[symbol].then(extra));
         }
+
         Self {
             codes: codes(&lengths),
             header_rest: writer.rest,
@@ -212,20 +226,23 @@ impl Table {
         size
     }
 
+    /// Appends a block with this table's codes.
     fn write(&self, message: &[u8], tokens: &[Token], out: &mut Vec<u8>) {
         let distances = &PREPARED.distances;
         out.extend_from_slice(&self.header);
         let written = out.len();
+
         // A literal takes at most two bytes, and a repeat five.
         out.resize(
             written + tokens.iter().map(|token| 2 * token.literals + 5).sum::<usize>() + 16,
             0,
         );
-        let mut writer = Writer {
+        let mut writer = BitWriter {
             out,
             written,
             rest: self.header_rest,
         };
+
         let of_all = |bytes: &[u8]| {
             bytes
                 .iter()
@@ -245,6 +262,7 @@ impl Table {
             }
             writer.put(code);
         }
+
         // The flush is an empty stored block: three bits, and zeros up to a whole byte.
         writer.put(Code::new(0, 3 + 7));
         let end = writer.written;
@@ -252,23 +270,25 @@ impl Table {
     }
 }
 
-struct Prepared {
+/// The prepared tables, one for each of [`MIXES`].
+struct PreparedTables {
     tables: [Table; MIXES.len()],
     /// The cost of each symbol in each table, so that one pass finds the size in all.
     costs: [[u16; MIXES.len()]; SYMBOLS],
     distances: [Code; DISTANCE_LENGTHS.len()],
 }
 
-static PREPARED: LazyLock<Prepared> = LazyLock::new(|| {
+static PREPARED: LazyLock<PreparedTables> = LazyLock::new(|| {
     let tables = MIXES.map(|mix| Table::new(&weights(mix)));
-    Prepared {
+    PreparedTables {
         costs: std::array::from_fn(|symbol| tables.each_ref().map(|table| table.cost(symbol))),
         tables,
         distances: codes(&DISTANCE_LENGTHS),
     }
 });
 
-impl Prepared {
+impl PreparedTables {
+    /// Returns the table that makes a message shortest.
     fn best(&self, message: &[u8], tokens: &[Token]) -> &Table {
         let mut sizes = self
             .tables
@@ -290,9 +310,10 @@ impl Prepared {
     }
 }
 
-/// Neighbours have the same weight, which keeps the header short.
+/// Expands a row of [`MIXES`] into a weight for each symbol. Neighbours have the same weight, which keeps the header short.
 fn weights([hex, lower, upper, beyond]: [u32; 4]) -> [u32; SYMBOLS] {
-    let (mut weights, text) = ([0; SYMBOLS], lower.max(40));
+    let mut weights = [0; SYMBOLS];
+    let text = lower.max(40);
     let mut set = |symbols: RangeInclusive<usize>, weight: u32| weights[symbols].fill(weight);
     set(0x00..=0x7F, u32::from(beyond > 15));
     set(0x20..=0x7E, 6);
@@ -321,8 +342,9 @@ fn code_lengths<const N: usize>(weights: &[u32; N], max: u8) -> [u8; N] {
         leaves.push((0, usize::from(only == 0)));
     }
     leaves.sort_unstable();
+
     let mut lengths = [0; N];
-    // Raising the least weights makes the tree flatter.
+    // Raising the smallest weights makes the tree flatter. Raise them until no code is too long.
     for least in (0..u32::BITS).map(|power| 1 << power) {
         let depths = depths(
             leaves
@@ -344,18 +366,22 @@ fn code_lengths<const N: usize>(weights: &[u32; N], max: u8) -> [u8; N] {
 fn depths(mut weights: Vec<u64>) -> Vec<u8> {
     let leaves = weights.len();
     let mut parents = vec![0; 2 * leaves - 1];
+
     // Inner nodes arise in ascending order too, so the lightest node is the first free one of either kind.
-    let (mut leaf, mut inner) = (0, leaves);
+    let mut leaf = 0;
+    let mut inner = leaves;
     for parent in leaves..parents.len() {
         let mut sum = 0;
         for _ in 0..2 {
             let is_leaf = leaf < leaves && (inner == parent || weights[leaf] <= weights[inner]);
             let child = if is_leaf { &mut leaf } else { &mut inner };
-            (parents[*child], sum) = (parent, sum + weights[*child]);
+            parents[*child] = parent;
+            sum += weights[*child];
             *child += 1;
         }
         weights.push(sum);
     }
+
     let mut depths = vec![0; parents.len()];
     for node in (0..parents.len() - 1).rev() {
         depths[node] = depths[parents[node]] + 1;
@@ -369,10 +395,13 @@ fn codes<const N: usize>(lengths: &[u8; N]) -> [Code; N] {
     for &length in lengths.iter().filter(|length| **length > 0) {
         next[usize::from(length)] += 1;
     }
+
+    // Turn the number of codes of each length into the first code of that length.
     let mut first = 0;
     for count in &mut next[1..] {
         (*count, first) = (first, (first + *count) << 1);
     }
+
     lengths.map(|length| match length {
         0 => Code::NONE,
         length => {
@@ -383,20 +412,21 @@ fn codes<const N: usize>(lengths: &[u8; N]) -> [Code; N] {
     })
 }
 
-/// The lengths of codes as the header tells them: each symbol with its extra bits.
+/// Encodes the lengths of codes as runs, for the header. Returns each symbol with its extra bits.
 fn runs(lengths: &[u8]) -> Vec<(usize, Code)> {
     let mut runs = Vec::with_capacity(128);
     for run in lengths.chunk_by(|one, next| one == next) {
-        let (length, mut told) = (usize::from(run[0]), 0);
-        while told < run.len() {
-            let (count, symbol, extra) = match run.len() - told {
+        let length = usize::from(run[0]);
+        let mut listed = 0;
+        while listed < run.len() {
+            let (count, symbol, extra) = match run.len() - listed {
                 left @ 11.. if length == 0 => (left.min(138), 18, Code::new(left.min(138) - 11, 7)),
                 left @ 3.. if length == 0 => (left, 17, Code::new(left - 3, 3)),
-                left @ 3.. if told > 0 => (left.min(6), 16, Code::new(left.min(6) - 3, 2)),
+                left @ 3.. if listed > 0 => (left.min(6), 16, Code::new(left.min(6) - 3, 2)),
                 _ => (1, length, Code::NONE),
             };
             runs.push((symbol, extra));
-            told += count;
+            listed += count;
         }
     }
     runs

@@ -1,4 +1,9 @@
-//! Finds what a message repeats: of itself, and of the messages that its client got before.
+//! Finds the repeats in a message (LZ77): text that occurs earlier in it, or in the messages that its client got before.
+//!
+//! A hash table remembers the last two positions of each five bytes. To save time, a fast search only probes it at the
+//! beginnings of words, and a thorough one anywhere outside hexadecimal digits.
+//!
+//! A private message never repeats an earlier one, except for the fixed parts of an event, which no stranger can choose.
 
 use std::{collections::VecDeque, hint::select_unpredictable, ops::Range};
 
@@ -10,13 +15,14 @@ pub const WINDOW_MAX: usize = 1 << 15;
 /// The shortest repeat that is looked for. A shorter one would cost as much as its hexadecimal digits.
 const REPEAT_MIN: usize = 5;
 
+/// The size of the hash table.
 const SLOTS: usize = 1 << 13;
 
-/// The bytes in which the places for a look are listed at once.
+/// The bytes whose positions to probe are listed at once.
 const STRETCH: usize = 256;
 
-/// The literals from which a message is worth a table of its own.
-const LONG: usize = 2048;
+/// The number of literals from which a message is worth a table of its own.
+const OWN_TABLE_FROM: usize = 2048;
 
 /// The text between the fields of an event's canonical JSON.
 const BEFORE_ID: &[u8] = b"{\"id\":\"";
@@ -48,14 +54,14 @@ impl Manner {
     }
 }
 
-/// The end of what one client has inflated.
+/// The compression state of one connection: the end of what its client has inflated.
 pub struct Context {
     history: Vec<u8>,
-    /// The number of bytes before `history`, modulo 2^32. Places count from there, so what is forgotten needs no clearing.
+    /// The number of bytes before `history`, modulo 2^32. Positions count from there, so forgetting needs no clearing of the table.
     forgotten: u32,
-    /// For each hash of [`REPEAT_MIN`] bytes, the last two places that had it.
-    places: Box<[[u32; 2]; SLOTS]>,
-    /// The fixed parts of the private events in `history`, each with its place and its length.
+    /// For each hash of [`REPEAT_MIN`] bytes, the last two positions that had it.
+    positions: Box<[[u32; 2]; SLOTS]>,
+    /// The fixed parts of the private events in `history`, each with its position and its length.
     parts: VecDeque<(u32, usize)>,
     tokens: Vec<Token>,
     /// The end of the last token in `history`.
@@ -67,7 +73,7 @@ impl Default for Context {
         Self {
             history: Vec::new(),
             forgotten: 0,
-            places: vec![[0; 2]; SLOTS].try_into().expect("the length is right"),
+            positions: vec![[0; 2]; SLOTS].try_into().expect("the length is right"),
             parts: VecDeque::new(),
             tokens: Vec::new(),
             parsed: 0,
@@ -89,9 +95,11 @@ impl Context {
         }
         let end = self.history.len();
         self.parsed = start;
+
         match Layout::of(parts[1], start + parts[0].len()) {
             Some(event) if manner.is_private => {
-                let (key, time) = (event.author + BEFORE_AUTHOR.len(), event.time + BEFORE_TIME.len());
+                let key = event.author + BEFORE_AUTHOR.len();
+                let time = event.time + BEFORE_TIME.len();
                 self.repeat_whole(start..event.id, manner);
                 // A stranger cannot choose the author's key either.
                 if !self.repeat_whole(event.author..time, manner) {
@@ -105,9 +113,11 @@ impl Context {
             None => self.find_repeats(start..end, start, manner),
         }
         self.push(end, 0, 0);
-        let own_table_from = if manner.is_thorough { 0 } else { LONG };
+
+        let own_table_from = if manner.is_thorough { 0 } else { OWN_TABLE_FROM };
         block::write(&self.history[start..], &self.tokens, own_table_from, out);
         self.tokens.clear();
+
         if end > 2 * WINDOW_MAX {
             self.keep_last(WINDOW_MAX);
             self.history.shrink_to(3 * WINDOW_MAX);
@@ -115,20 +125,24 @@ impl Context {
         }
     }
 
+    /// Forgets all but the last bytes of the history.
     fn keep_last(&mut self, bytes: usize) {
         let dropped = self.history.len() - bytes;
-        self.forgotten = self.place(dropped);
+        self.forgotten = self.position(dropped);
         self.history.drain(..dropped);
-        let (forgotten, kept) = (self.forgotten, self.history.len());
+
+        let forgotten = self.forgotten;
+        let kept = self.history.len();
         self.parts
-            .retain(|(place, _)| (place.wrapping_sub(forgotten) as usize) < kept);
+            .retain(|(position, _)| (position.wrapping_sub(forgotten) as usize) < kept);
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "places wrap around")]
-    fn place(&self, index: usize) -> u32 {
+    #[expect(clippy::cast_possible_truncation, reason = "positions wrap around")]
+    fn position(&self, index: usize) -> u32 {
         self.forgotten.wrapping_add(index as u32)
     }
 
+    /// Adds a token with the literals up to `at`, and a repeat there.
     fn push(&mut self, at: usize, length: usize, distance: usize) {
         self.tokens.push(Token {
             literals: at - self.parsed,
@@ -140,17 +154,19 @@ impl Context {
 
     /// Repeats a fixed part of an event, if an earlier event has the same one.
     fn repeat_whole(&mut self, part: Range<usize>, manner: Manner) -> bool {
-        let (here, text) = (self.place(part.start), &self.history[part.clone()]);
+        let here = self.position(part.start);
+        let text = &self.history[part.clone()];
         let distances = self
             .parts
             .iter()
             .rev()
             .filter(|(_, length)| *length == text.len());
         let found = distances
-            .map(|(place, _)| here.wrapping_sub(*place) as usize)
+            .map(|(position, _)| here.wrapping_sub(*position) as usize)
             .take_while(|distance| *distance <= manner.window)
             .find(|distance| self.history[part.start - distance..].starts_with(text))
             .filter(|_| text.len() <= REPEAT_MAX);
+
         self.parts.push_back((here, part.len()));
         if let Some(distance) = found {
             self.push(part.start, part.len(), distance);
@@ -162,50 +178,57 @@ impl Context {
     fn find_repeats(&mut self, range: Range<usize>, earliest: usize, manner: Manner) {
         let history = std::mem::take(&mut self.history);
         let text = &history[..range.end];
-        // A look reads eight bytes.
+        // A probe reads eight bytes.
         let end = range.end.saturating_sub(7);
+
         let mut starts = [0; STRETCH];
         for first in (range.start..end).step_by(STRETCH) {
             let stretch = &text[first..=end.min(first + STRETCH)];
             let count = if manner.is_thorough {
-                list(stretch, &mut starts, |one, next| !(IS_HEX[one] & IS_HEX[next]))
+                list_matching_pairs(stretch, &mut starts, |one, next| !(IS_HEX[one] & IS_HEX[next]))
             } else {
-                list(stretch, &mut starts, |one, _| ENDS_WORD[one])
+                list_matching_pairs(stretch, &mut starts, |one, _| ENDS_WORD[one])
             };
             for at in starts[..count]
                 .iter()
                 .map(|start| first + 1 + usize::from(*start))
             {
                 if at < end {
-                    self.look(text, at, [earliest, range.start], manner.window);
+                    self.probe(text, at, [earliest, range.start], manner.window);
                 }
             }
         }
         self.history = history;
     }
 
-    /// Notes a place, and takes a repeat that it is in. That begins at `first` or later, and what it repeats at `earliest`.
+    /// Enters a position into the hash table, and adds a token if it is inside a repeat. The repeat begins at `first` or later,
+    /// and its earlier copy at `earliest` or later.
     #[inline]
-    fn look(&mut self, text: &[u8], mut at: usize, [earliest, first]: [usize; 2], window: usize) {
-        let (here, word) = (self.place(at), word_at(text, at));
-        let slot = &mut self.places[slot_of(word)];
+    fn probe(&mut self, text: &[u8], mut at: usize, [earliest, first]: [usize; 2], window: usize) {
+        let here = self.position(at);
+        let word = word_at(text, at);
+        let slot = &mut self.positions[slot_of(word)];
         let before = *slot;
         *slot = [here, before[0]];
         if at < self.parsed {
             return;
         }
-        // Branches here could not be predicted, and would take most of the time.
+
+        // Compare eight bytes with both candidates. Branches here could not be predicted, and would take most of the time.
         let reach = window.min(at - earliest);
-        let [near, far] = before.map(|place| {
-            let back = here.wrapping_sub(place) as usize;
+        let [near, far] = before.map(|position| {
+            let back = here.wrapping_sub(position) as usize;
             let back = select_unpredictable(back <= reach, back, 0);
             let common = (word ^ word_at(text, at - back)).trailing_zeros() as usize / 8;
             (select_unpredictable(back > 0, common, 0), back)
         });
         let (mut length, mut distance) = select_unpredictable(far.0 > near.0, far, near);
+
         if length < REPEAT_MIN {
             return;
         }
+
+        // Extend the repeat forwards, and then backwards.
         if length == 8 {
             length = 0;
             for (_, back) in [near, far].into_iter().filter(|(common, _)| *common == 8) {
@@ -216,13 +239,14 @@ impl Context {
         }
         let least = self.parsed.max(first).max(earliest + distance);
         while at > least && length < REPEAT_MAX && text[at - 1] == text[at - 1 - distance] {
-            (at, length) = (at - 1, length + 1);
+            at -= 1;
+            length += 1;
         }
         self.push(at, length, distance);
     }
 }
 
-/// The places of an event's fixed parts.
+/// The positions of an event's fixed parts in the history.
 struct Layout {
     /// The start of the id's digits.
     id: usize,
@@ -270,7 +294,11 @@ fn slot_of(word: u64) -> usize {
 
 /// Lists the pairs of neighbouring bytes that pass a test, without a branch, and returns their number.
 #[expect(clippy::cast_possible_truncation, reason = "a stretch has 256 pairs")]
-fn list(stretch: &[u8], found: &mut [u8; STRETCH], test: impl Fn(usize, usize) -> bool) -> usize {
+fn list_matching_pairs(
+    stretch: &[u8],
+    found: &mut [u8; STRETCH],
+    test: impl Fn(usize, usize) -> bool,
+) -> usize {
     let mut count = 0;
     for (index, (&one, &next)) in stretch.iter().zip(&stretch[1..]).enumerate() {
         found[count % STRETCH] = index as u8;
@@ -281,7 +309,8 @@ fn list(stretch: &[u8], found: &mut [u8; STRETCH], test: impl Fn(usize, usize) -
 
 /// The bytes after which a repeat is looked for: all but letters, digits, and the first of a longer character.
 const ENDS_WORD: [bool; 256] = {
-    let (mut table, mut byte) = ([false; 256], 0_u8);
+    let mut table = [false; 256];
+    let mut byte = 0_u8;
     while byte < 0xC0 {
         table[byte as usize] = !byte.is_ascii_alphanumeric();
         byte += 1;
@@ -291,7 +320,8 @@ const ENDS_WORD: [bool; 256] = {
 
 /// A thorough search looks everywhere but between two of these.
 const IS_HEX: [bool; 256] = {
-    let (mut table, mut byte) = ([false; 256], 0_u8);
+    let mut table = [false; 256];
+    let mut byte = 0_u8;
     while byte < 0x80 {
         table[byte as usize] = byte.is_ascii_hexdigit();
         byte += 1;

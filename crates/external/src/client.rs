@@ -81,6 +81,7 @@ impl HttpClient {
         let length = request.body().remaining();
         let mut sent = request.body_mut().on_sent();
         let mut pending = self.pool.request(request);
+
         // The transport limits the time for connecting and writing. The wait for the response begins after that.
         let (response, is_sent) = tokio::select! {
             response = &mut pending => (response, sent.try_recv().is_ok()),
@@ -89,6 +90,7 @@ impl HttpClient {
                 (response.map_err(|_| HttpError::Stalled)?, signal.is_ok())
             }
         };
+
         let response = response.map_err(|error| HttpError::from_cause(&error))?;
         if response.status().is_success() && length > 0 && !is_sent {
             return Err(HttpError::Broken(

@@ -66,6 +66,7 @@ impl Connector {
                     && proxy.host() != Some("")
                     && !proxy.to_string().contains('@')
             });
+
         if !is_valid {
             return Err(
                 "expected `socks5://HOST:PORT` or `http://HOST:PORT`, optionally with a login whose \
@@ -99,6 +100,7 @@ impl Connector {
         let local = stream
             .local_addr()
             .map_err(|error| ConnectError::Unreachable(error.to_string()))?;
+
         let stream: Box<dyn Stream> = match &destination.tls_name {
             None => Box::new(stream),
             #[cfg(feature = "tls")]
@@ -120,13 +122,14 @@ impl Connector {
         self.proxy.as_ref()?.intercept(&destination.address)
     }
 
+    /// Opens a TCP connection, through the proxy if the destination needs it.
     async fn open(&self, destination: &Destination) -> Result<TcpStream, String> {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         let address = destination.address.clone();
         let Some(proxy) = self.proxy_for(destination) else {
-            // It is tried anyway, because a transparent proxy can resolve such a name.
+            // An onion address is tried anyway, because a transparent proxy can resolve it.
             let is_onion = address.host().and_then(|host| host.rsplit('.').next()) == Some("onion");
             let hint = if is_onion {
                 "; an onion address needs Tor's SOCKS port in `outbound.proxy`"
@@ -135,6 +138,7 @@ impl Connector {
             };
             return call(tcp, address).await.map_err(|why| why + hint);
         };
+
         let through = proxy.uri().clone();
         let opened = if through.scheme_str() == Some("http") {
             let mut tunnel = Tunnel::new(through, tcp);
@@ -191,6 +195,7 @@ impl Destination {
             Some("https" | "wss") => return Err("this build has no TLS support; enable the feature `tls`"),
             _ => return Err("the scheme of its URL is not supported"),
         };
+
         let authority = url.authority().ok_or(MALFORMED)?;
         let host = authority.host();
         let host_and_port = authority.as_str().rsplit('@').next().unwrap_or_default();
@@ -202,6 +207,7 @@ impl Destination {
             None if has_tls => 443,
             None => 80,
         };
+
         Ok(Self {
             address: format!("http://{host}:{port}").parse().map_err(|_| MALFORMED)?,
             tls_name: has_tls.then(|| host.trim_matches(['[', ']']).to_owned()),

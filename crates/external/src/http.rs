@@ -15,7 +15,7 @@ use crate::{connector::Connection, early_response::EarlyResponseStream};
 
 pub(crate) const AGENT: &str = concat!("esker/", env!("CARGO_PKG_VERSION"));
 
-type Failure = Box<dyn Error + Send + Sync>;
+type SendError = Box<dyn Error + Send + Sync>;
 
 /// Sends a request whose URL is absolute and has no login. Follows no redirect.
 ///
@@ -24,7 +24,7 @@ pub async fn send(
     connection: Connection,
     request: Request<Vec<u8>>,
     body_limit: Option<usize>,
-) -> Result<Response<Bytes>, Failure> {
+) -> Result<Response<Bytes>, SendError> {
     let request = addressed(request.map(|body| Full::new(Bytes::from(body))))?;
     let (mut sender, driver) = handshake(TokioIo::new(EarlyResponseStream(connection.stream))).await?;
     let mut response = pin!(async {
@@ -35,6 +35,7 @@ pub async fn send(
         };
         Ok(Response::from_parts(head, body))
     });
+
     tokio::select! {
         response = &mut response => response,
         _ = driver => response.await,
@@ -42,7 +43,7 @@ pub async fn send(
 }
 
 /// Moves the host from the URL into its header.
-fn addressed<B>(request: Request<B>) -> Result<Request<B>, Failure> {
+fn addressed<B>(request: Request<B>) -> Result<Request<B>, SendError> {
     let (mut head, body) = request.into_parts();
     let host = head.uri.authority().ok_or("the URL has no host")?;
     head.headers.insert(HOST, host.as_str().parse()?);

@@ -49,7 +49,7 @@ pub struct Program {
     tree: Option<Arc<ProcessTree>>,
 }
 
-/// What [`Program::finish`] does with those of the program's streams that are piped.
+/// What [`Program::finish`] does with the program's piped streams.
 #[derive(Default)]
 pub struct Exchange<'a> {
     /// Its standard input, which it need not read.
@@ -149,6 +149,7 @@ impl Program {
         let feeding = feed(self.child.stdin.take(), exchange.input);
         let reading = read(self.child.stdout.take(), exchange.output_limit, &mut output);
         let tailing = tail(self.child.stderr.take(), exchange.echo_errors, &mut errors);
+
         let (status, stopped) = {
             let mut pipes = pin!(async { tokio::join!(reading, tailing, feeding).0 });
             let mut exit = pin!(async {
@@ -170,6 +171,7 @@ impl Program {
                 }
             }
         };
+
         let mark = if errors.len() == ERROR_BYTES { "…" } else { "" };
         let errors = String::from_utf8_lossy(&errors);
         // The cut may have split a character.
@@ -196,6 +198,7 @@ impl Drop for Program {
     }
 }
 
+/// Writes the input, and closes the pipe.
 async fn feed(pipe: Option<ChildStdin>, input: &[u8]) {
     if let Some(mut pipe) = pipe {
         let _unread = pipe.write_all(input).await;
@@ -210,6 +213,7 @@ async fn read(pipe: Option<ChildStdout>, limit: u64, output: &mut Vec<u8>) -> io
     Ok(())
 }
 
+/// Reads standard error, and keeps its last [`ERROR_BYTES`].
 async fn tail(pipe: Option<ChildStderr>, echo: bool, tail: &mut Vec<u8>) {
     let Some(mut pipe) = pipe else { return };
     let mut chunk = vec![0; 8192];

@@ -16,6 +16,7 @@ static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
     for error in system.errors {
         tracing::warn!(%error, "cannot load some of the system's certificate authorities");
     }
+
     let mut roots: RootCertStore = webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect();
     roots.add_parsable_certificates(system.certs);
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))

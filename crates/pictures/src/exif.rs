@@ -31,12 +31,14 @@ pub(crate) fn orientation_only(block: &[u8]) -> Option<Vec<u8>> {
     (reduced.len() <= block.len()).then_some(reduced)
 }
 
+/// Finds the orientation in the first directory of a TIFF block.
 fn read_orientation(block: &[u8]) -> Option<u8> {
     let is_big_endian = match block.get(..4)? {
         b"MM\0*" => true,
         b"II*\0" => false,
         _ => return None,
     };
+
     let number = |mut bytes: &[u8]| {
         let width = bytes.len();
         let value = if is_big_endian {
@@ -46,6 +48,7 @@ fn read_orientation(block: &[u8]) -> Option<u8> {
         };
         u32::try_from(value).ok()
     };
+
     let directory = block.get(number(block.get(4..8)?)? as usize..)?;
     let (count, entries) = directory.split_at_checked(2)?;
     let (entries, _) = entries.as_chunks::<ENTRY_BYTES>();
@@ -53,6 +56,7 @@ fn read_orientation(block: &[u8]) -> Option<u8> {
         .iter()
         .take(number(count)? as usize)
         .find(|entry| number(&entry[..2]) == Some(ORIENTATION_TAG))?;
+
     let value = match number(&entry[2..4])? {
         TYPE_SHORT => &entry[8..10],
         TYPE_LONG => &entry[8..],

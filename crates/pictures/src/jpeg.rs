@@ -22,6 +22,7 @@ pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> 
     let mut has_frame = false;
     let mut has_scan = false;
     output.put_slice(&[0xff, SOI]);
+
     loop {
         // Decoders skip stray bytes between segments too.
         take_until_marker(&mut rest)?;
@@ -31,6 +32,7 @@ pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> 
             SOI | EOI => return Err(Error::Malformed),
             _ => {}
         }
+
         let contents = take_contents(&mut rest).ok_or(Error::Malformed)?;
         match marker {
             SOF0..=SOF3 | SOF9..=SOF11 => {

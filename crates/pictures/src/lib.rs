@@ -67,6 +67,7 @@ pub fn strip_metadata(picture: &Bytes) -> Result<Cleaned, Error> {
     if picture.len() > MAX_BYTES {
         return Err(Error::TooLarge);
     }
+
     let (media_type, strip) = detect_format(picture).ok_or(Error::Unsupported)?;
     let mut bytes = Vec::with_capacity(picture.len());
     strip(picture, &mut bytes)?;

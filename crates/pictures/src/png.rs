@@ -33,10 +33,12 @@ pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> 
     let mut has_header = false;
     let mut has_pixels = false;
     output.extend_from_slice(SIGNATURE);
+
     loop {
         let start = picture.len() - rest.len();
         let chunk = PngChunk::from_bytes(&mut rest).map_err(|_| Error::Malformed)?;
         let kind = chunk.kind();
+        // Copy the chunk if it is allowed.
         match allowed_size(kind) {
             Some(size) if chunk.contents().len() > size => return Err(Error::Malformed),
             Some(_) => output.extend_from_slice(&picture[start..start + chunk.len()]),
@@ -44,6 +46,7 @@ pub(crate) fn strip(picture: &Bytes, output: &mut Vec<u8>) -> Result<(), Error> 
             None if kind[0].is_ascii_uppercase() => return Err(Error::Unsupported),
             None => {}
         }
+
         match &kind {
             b"IHDR" => has_header = true,
             b"IDAT" => has_pixels = true,

@@ -33,6 +33,7 @@ fn copy_picture(mut picture: &[u8], output: &mut Vec<u8>) -> Option<()> {
     let (_, file) = take_chunk(&mut picture)?;
     let mut rest = file.strip_prefix(b"WEBP")?;
     output.put_slice(HEADER);
+
     let (kind, contents) = take_chunk(&mut rest)?;
     match kind {
         // In the simple format, this chunk is the whole picture.
