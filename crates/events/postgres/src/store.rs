@@ -6,7 +6,8 @@ use std::{
 };
 
 use esker_db_postgres::{
-    Batcher, Database, Error as DatabaseError, Options as DatabaseOptions, internal::check_standbys,
+    Batcher, Database, Error as DatabaseError, Options as DatabaseOptions,
+    internal::{check_standbys, patience},
 };
 use esker_events_api::{
     BoxFuture, ChangeLog, Check, Cursor, Detail, Error, EventStore, Filters, Indexes, Observer, Options,
@@ -137,20 +138,33 @@ impl PostgresStore {
         }
 
         let round = executor.next(&mut Source::pool(&self.writer, left), wanted).await;
-        self.within_budget(round, *left, &executor.progress.filters)
+        self.within_budget(round, *left, &executor.progress.filters).await
     }
 
     /// The result of a query's statements, unless they have used up its time.
-    fn within_budget<T>(
+    async fn within_budget<T>(
         &self,
         result: Result<T, DatabaseError>,
         left: Duration,
         filters: &Filters,
     ) -> Result<T, Error> {
         match result {
-            Ok(_) | Err(DatabaseError::Timeout { .. }) if left.is_zero() => Err(self.over_budget(filters)),
+            Ok(_) if left.is_zero() => Err(self.over_budget(filters)),
+            Err(DatabaseError::Timeout { .. }) if left.is_zero() => Err(self.explain_timeout(filters).await),
             other => other.map_err(error),
         }
+    }
+
+    /// Returns the error for a statement that has timed out. The query is to blame only if the server still answers
+    /// another statement.
+    fn explain_timeout<'q>(&'q self, filters: &'q Filters) -> BoxFuture<'q, Error> {
+        Box::pin(async move {
+            match timeout(patience(self.database()), self.database().read("SELECT 1", &[])).await {
+                Ok(Ok(_)) => self.over_budget(filters),
+                Ok(Err(cause)) => error(cause),
+                Err(_) => Error::Engine("Postgres does not answer".into()),
+            }
+        })
     }
 
     fn over_budget(&self, filters: &Filters) -> Error {
@@ -178,7 +192,7 @@ impl PostgresStore {
         detail: Detail,
     ) -> Result<Outline, Error> {
         let mut left = self.writer.options.query_budget.saturating_sub(query.spent);
-        self.within_budget(Ok(()), left, &query.filters)?;
+        self.within_budget(Ok(()), left, &query.filters).await?;
 
         let mut executor = self.executor(Progress::of(&query)?, Reaches::clone(&reach));
         let mut outline = Outline::new(&query.filters, detail);
@@ -187,7 +201,7 @@ impl PostgresStore {
             .outline(&mut Source::pool(&self.writer, &mut left), &mut outline, most)
             .await;
 
-        let Some(more) = self.within_budget(more, left, &query.filters)? else {
+        let Some(more) = self.within_budget(more, left, &query.filters).await? else {
             let spent = self.writer.options.query_budget.saturating_sub(left);
             return Ok(outline.with(self.read_page(Query { spent, ..query }, reach).await?));
         };
@@ -268,7 +282,7 @@ impl PostgresStore {
         if let Some(filter) = Progress::plain(&filters) {
             let budget = self.writer.options.query_budget;
             match figures::count(self.database(), (filter, with_rooms), self.expired_by(), budget).await {
-                Err(DatabaseError::Timeout { .. }) => return Err(self.over_budget(&filters)),
+                Err(DatabaseError::Timeout { .. }) => return Err(self.explain_timeout(&filters).await),
                 Ok(None) => {}
                 other => return other.map(Option::unwrap_or_default).map_err(error),
             }
@@ -281,7 +295,7 @@ impl PostgresStore {
             Reaches::clone(&reach),
         );
         let counted = executor.count(&mut Source::pool(&self.writer, &mut left)).await;
-        if let Some(counted) = self.within_budget(counted, left, &filters)? {
+        if let Some(counted) = self.within_budget(counted, left, &filters).await? {
             return Ok(counted);
         }
 

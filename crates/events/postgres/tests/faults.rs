@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use esker_events_api::{EventStore, Options, Outcome};
+use esker_events_api::{Error, EventStore, Options, Outcome};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::world::{Log, Seen};
 use esker_nostr::{Event, EventFields, Filter, Keys};
@@ -336,6 +336,47 @@ async fn db_66_a_look_for_duplicates_that_is_only_slow_succeeds() {
     );
     other.batch_execute("ROLLBACK").await.unwrap();
     assert_eq!(looking.await.unwrap().unwrap(), [false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_k05_a_count_that_times_out_is_over_its_budget_only_if_the_server_answers() {
+    let database = Database::new();
+    let open_at = async |url: &str| {
+        let options = Options {
+            query_budget: Duration::from_millis(50),
+            ..Options::default()
+        };
+        PostgresStore::open(url, options, DatabaseOptions::default())
+            .await
+            .unwrap()
+    };
+
+    // The first count comes from the sums, and the second from a scan.
+    for filter in [
+        Filter::default().kinds([1]),
+        Filter::default().authors([Keys::from_seed(1).public()]),
+    ] {
+        let wire = Wire::to(&database.url());
+        let store = open_at(&format!("{}?silence_timeout=100ms", wire.url())).await;
+        wire.stall();
+        let counted = store.count([filter.clone()].into()).await;
+        assert!(matches!(counted, Err(Error::Engine(_))), "{filter}: {counted:?}");
+        drop(wire);
+
+        let store = open_at(&database.url()).await;
+        let other = database.client().await;
+        other
+            .batch_execute("BEGIN; LOCK esker.events, esker.event_kinds")
+            .await
+            .unwrap();
+        let counted = store.count([filter.clone()].into()).await;
+        assert!(
+            matches!(counted, Err(Error::OverBudget { .. })),
+            "{filter}: {counted:?}"
+        );
+        other.batch_execute("ROLLBACK").await.unwrap();
+    }
 }
 
 #[tokio::test]
