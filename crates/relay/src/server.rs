@@ -262,6 +262,7 @@ async fn load(site: &Site) {
         tracing::warn!(%error, "cannot load the relay's settings; clients have to wait");
         sleep(START_PAUSE).await;
     }
+    http::pages::load_epoch(site).await;
 }
 
 /// Closes the connections that hold the most memory whenever all together exceed the budget, without end.

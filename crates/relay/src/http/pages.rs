@@ -20,6 +20,9 @@ use crate::protocol::Phase;
 /// The media type that asks for the NIP-11 document.
 const NOSTR_JSON: &str = "application/nostr+json";
 
+/// The longest time for which the store may delay the document.
+const EPOCH_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// Answers a request for the NIP-11 document, and the preflight that a browser sends before it. Passes on every other
 /// request.
 pub(super) async fn document(site: &Site, request: Request, next: Next) -> Response {
@@ -29,7 +32,7 @@ pub(super) async fn document(site: &Site, request: Request, next: Next) -> Respo
             if let Some(response) = refuse_wrong_path(&site.node, request.uri()) {
                 return response;
             }
-            let epoch = site.epoch.get(|known| epoch(site, known.flatten())).await;
+            let epoch = site.epoch.get(|known| refresh_epoch(site, known.flatten())).await;
             let mut response = with_type(
                 site.node.settings().document(epoch).to_string().into(),
                 NOSTR_JSON,
@@ -41,11 +44,22 @@ pub(super) async fn document(site: &Site, request: Request, next: Next) -> Respo
     }
 }
 
-/// A restore changes the epoch. A slow database must not delay the document.
-async fn epoch(site: &Site, known: Option<u64>) -> Option<u64> {
-    let time_limit = known.map_or(Duration::MAX, |_| Duration::from_millis(200));
-    let end = timeout(time_limit, site.node.store.log().end()).await;
-    end.ok().and_then(Result::ok).map(|end| end.epoch()).or(known)
+/// Reads the epoch of the change log before the first client is served, so that the document has it during an outage too.
+pub(crate) async fn load_epoch(site: &Site) {
+    site.epoch.get(|_| read_epoch(site)).await;
+}
+
+/// Reads the epoch again, because a restore changes it. If the store is slow, the known epoch stays.
+async fn refresh_epoch(site: &Site, known: Option<u64>) -> Option<u64> {
+    timeout(EPOCH_TIMEOUT, read_epoch(site))
+        .await
+        .ok()
+        .flatten()
+        .or(known)
+}
+
+async fn read_epoch(site: &Site) -> Option<u64> {
+    Some(site.node.store.log().end().await.ok()?.epoch())
 }
 
 /// `/`: the page for people.

@@ -12,7 +12,7 @@ use esker_testing::{postgres::Database, wire::Wire};
 use serde_json::json;
 
 use crate::{
-    administration::call_as,
+    administration::{call_as, send},
     community::nodes::{database_with_tables, open},
     support::{Raw, TestRelay, config, note, sign, until},
 };
@@ -74,6 +74,25 @@ async fn relay_211_a_relay_that_is_cut_off_closes_its_subscribers() {
         assert!(
             metrics.contains("\nesker_clients_disconnected_store_total 1\n"),
             "{metrics}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_09_the_first_request_for_the_document_does_not_need_the_database() {
+    let database = database_with_tables();
+    for fault in [Wire::cut, Wire::stall] {
+        let (relay, wire) = start(&database, Server::builder(), NEVER).await;
+        let epoch = relay.store.log().end().await.unwrap().epoch();
+        // A client is served only once the relay has started.
+        relay.connect().await;
+
+        fault(&wire);
+        let (_, document) = send(&relay, "GET / HTTP/1.1\r\nAccept: application/nostr+json", "").await;
+        assert!(
+            document.contains(&format!(r#""epoch":"{epoch:016x}""#)),
+            "{document}"
         );
     }
 }
