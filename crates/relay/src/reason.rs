@@ -165,7 +165,10 @@ mod tests {
             assert_eq!(Reason::failure(&*error), Reason::error(STORE_FAILED), "{error:?}");
         }
 
-        let shown: [HandlerError; 3] = [
+        let shown: [HandlerError; 6] = [
+            StoreError::Closed.into(),
+            StoreError::Engine("the disk is full".into()).into(),
+            TurnError::from(StoreError::DiskFull).into(),
             "out of paper".into(),
             StoreError::DiskFull.into(),
             TurnError::Broken.into(),
@@ -175,7 +178,14 @@ mod tests {
         }
 
         let reply = |cause: &str| Reason::of_outcome(&Outcome::Failed(cause.to_owned()));
-        assert_eq!(reply("db1:5432 is down"), (false, Reason::error(STORE_FAILED)));
+        for cause in [
+            "db1:5432 is down",
+            "the disk of db1 has failed",
+            "the pool of db1 is full",
+            "db1: the store is closed",
+        ] {
+            assert_eq!(reply(cause), (false, Reason::error(STORE_FAILED)), "{cause}");
+        }
         for cause in ["the disk or the database file is full", "the store is closed"] {
             assert_eq!(reply(cause), (false, Reason::error(cause)));
         }

@@ -274,3 +274,21 @@ async fn enforce_memory_budget(memory: &Budget) {
         sleep(MEMORY_PAUSE).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn relay_211_a_server_checks_its_store_every_five_seconds() {
+        let config = Config {
+            listen: ([127, 0, 0, 1], 0).into(),
+            ..Config::default()
+        };
+        let server = Server::bind(config, Arc::new(MemoryStore::open(Options::default()))).unwrap();
+        assert_eq!(server.store_check_interval, Duration::from_secs(5));
+    }
+}

@@ -170,6 +170,19 @@ async fn relay_217_nostr_sdk_works_with_each_recipe_as_the_manual_says() {
 }
 
 #[test]
+fn relay_217_the_manual_has_a_row_for_the_tested_version_of_each_javascript_library() {
+    let manifest: Value = serde_json::from_str(&read("clients/package.json")).unwrap();
+    let manual = read("../../../docs/relay/clients.md");
+    for (library, package) in JAVASCRIPT {
+        let version = manifest["dependencies"][package].as_str().unwrap();
+        assert!(
+            manual.contains(&format!("\n| {library} {version} |")),
+            "{library} {version}"
+        );
+    }
+}
+
+#[test]
 #[ignore = ".ci/full clients runs it"]
 fn relay_217_the_javascript_libraries_work_with_each_recipe_as_the_manual_says() {
     let recipes = PURPOSES.map(Recipe::start);

@@ -4,6 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use esker_db_postgres::internal::patience;
 use esker_events_api::{Error, EventStore, Options, Outcome};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::world::{Log, Seen};
@@ -403,4 +404,19 @@ async fn store_l09_only_a_process_that_has_seen_lost_events_warns() {
     assert_eq!(store.insert(event(1, 4, &[])).await, Outcome::Stored);
     store.close().await;
     assert_eq!(counts(), [2, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_210_a_trial_commit_has_three_seconds_or_the_silence_timeout_if_that_is_shorter() {
+    let database = Database::new();
+    for (parameters, millis) in [
+        ("", 3_000),
+        ("?silence_timeout=2s", 2_000),
+        ("?silence_timeout=4s", 3_000),
+    ] {
+        let url = database.url() + parameters;
+        let store = PostgresStore::open(&url, Options::default(), DatabaseOptions::default());
+        assert_eq!(patience(store.await.unwrap().database()).as_millis(), millis);
+    }
 }

@@ -201,3 +201,18 @@ impl From<esker_events_api::Error> for FileRefusal {
         TurnError::from(error).into()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_events_api::Error;
+
+    use super::FileRefusal;
+    use crate::reason::STORE_FAILED;
+
+    #[test]
+    fn relay_212_a_request_about_a_file_learns_only_that_the_store_has_failed_or_is_full() {
+        let failed = FileRefusal::from(Error::Engine("db1:5432 is down".into()));
+        assert_eq!(failed.text, STORE_FAILED);
+        assert_eq!(FileRefusal::from(Error::DiskFull), FileRefusal::NO_SPACE);
+    }
+}

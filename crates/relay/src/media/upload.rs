@@ -279,3 +279,68 @@ impl Media {
         Ok(((status, answer).into_response(), file.name == new.name))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_nostr::Keys;
+
+    use super::{File, correct_type, types::UNKNOWN};
+
+    /// A file's type, whether it is shown, and whether it counts as encrypted.
+    type Description = (&'static str, bool, bool);
+
+    const PLAIN: Description = (UNKNOWN, false, false);
+    const TEXT: Description = ("text/plain", false, false);
+    const PAGE: Description = ("text/html", false, false);
+    const PNG: Description = ("image/png", true, false);
+    const JPEG: Description = ("image/jpeg", true, false);
+    const CIPHERTEXT: Description = (UNKNOWN, false, true);
+    const ENCRYPTED_JPEG: Description = ("image/jpeg", false, true);
+
+    fn file((media_type, is_inline, is_encrypted): Description, owners: &[u64]) -> File {
+        let owner = |seed: &u64| (Keys::from_seed(*seed).public().to_string(), 0);
+        File {
+            name: String::new(),
+            size: 1,
+            media_type: media_type.to_owned(),
+            is_inline,
+            is_encrypted,
+            is_tracked: true,
+            owners: owners.iter().map(owner).collect(),
+        }
+    }
+
+    #[test]
+    fn relay_208_a_repeated_upload_corrects_the_type_in_two_cases() {
+        for (stored, owners, uploader, upload, expected) in [
+            // Anybody can turn an attachment into a picture, and nobody can change that type.
+            (TEXT, &[1][..], 2, PNG, PNG),
+            (PLAIN, &[1, 2], 1, PNG, PNG),
+            (PNG, &[1], 1, JPEG, PNG),
+            (PNG, &[1], 1, TEXT, PNG),
+            // Any other type needs the sole owner, and a file that has none.
+            (PLAIN, &[1], 1, PAGE, PAGE),
+            (CIPHERTEXT, &[1], 1, ENCRYPTED_JPEG, ENCRYPTED_JPEG),
+            (TEXT, &[1], 1, PAGE, TEXT),
+            (PLAIN, &[1], 2, PAGE, PLAIN),
+            (PLAIN, &[1, 2], 1, PAGE, PLAIN),
+            (PLAIN, &[1, 2], 2, PAGE, PLAIN),
+            // Neither applies if the file would begin or cease to count as encrypted.
+            (CIPHERTEXT, &[1], 1, PNG, CIPHERTEXT),
+            (CIPHERTEXT, &[1], 1, PAGE, CIPHERTEXT),
+            (PLAIN, &[1], 1, ENCRYPTED_JPEG, PLAIN),
+        ] {
+            let mut corrected = file(stored, owners);
+            correct_type(
+                &mut corrected,
+                &file(upload, &[]),
+                Keys::from_seed(uploader).public(),
+            );
+            assert_eq!(
+                corrected,
+                file(expected, owners),
+                "{stored:?} as {upload:?} by {uploader}"
+            );
+        }
+    }
+}

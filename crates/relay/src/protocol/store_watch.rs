@@ -56,9 +56,15 @@ async fn unreachable<F: Future<Output = bool>>(interval: Duration, check: impl F
 
 #[cfg(test)]
 mod tests {
-    use std::{cell::Cell, future::pending};
+    use std::{cell::Cell, future::pending, sync::Arc};
+
+    use esker_events_api::{EventStore as _, Options};
+    use esker_events_memory::MemoryStore;
+    use esker_live::Budget;
+    use tokio::time::timeout;
 
     use super::*;
+    use crate::{handlers::Handlers, node::Node, policy::Policies, settings::tests::settings};
 
     /// Returns the number of checks until the store counts as unreachable. `None` is a check that hangs.
     async fn checks_until_unreachable(answer: impl Fn(usize) -> Option<bool>) -> usize {
@@ -85,6 +91,33 @@ mod tests {
             let is_back_at = |back| move |check| if check == back { Some(true) } else { outage };
             assert_eq!(checks_until_unreachable(is_back_at(12)).await, 24);
             assert_eq!(checks_until_unreachable(is_back_at(13)).await, 12);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relay_211_all_connections_are_cut_off_a_minute_after_the_first_failed_check() {
+        let store = Arc::new(MemoryStore::open(Options::default()));
+        let node = Node::in_memory(Arc::clone(&store) as _, settings(|_| {}));
+        let handlers = Handlers::new(&node, Vec::new(), Vec::new());
+        let policies = Arc::new(Policies::new(&node, Vec::new()));
+        let relay = Relay::start(&handlers, policies, Vec::new(), Budget::new(1 << 30)).unwrap();
+
+        let connections = async {
+            let healthy = timeout(Duration::from_secs(101), relay.cut_off.notified());
+            assert!(healthy.await.is_err());
+
+            // The next check is at 105 s. Clients that connect after the first cut are cut off too.
+            store.close().await;
+            for seconds in [64, 65] {
+                let began = Instant::now();
+                let both = async { tokio::join!(relay.cut_off.notified(), relay.cut_off.notified()) };
+                timeout(Duration::from_hours(1), both).await.unwrap();
+                assert_eq!(began.elapsed().as_secs(), seconds);
+            }
+        };
+        tokio::select! {
+            () = connections => {}
+            never = run(&relay, INTERVAL) => match never {},
         }
     }
 }

@@ -144,4 +144,15 @@ mod tests {
             assert_eq!((leads.get(), node.is_leading()), (expected, expected));
         }
     }
+
+    #[tokio::test]
+    async fn relay_213_a_node_leads_only_while_it_does_the_leaders_work() {
+        let node = Leadership::new(Store::new(MemoryEngine::open(Options::default())), None);
+        assert!(node.once(async { node.is_leading() }).await.unwrap());
+        assert!(!node.is_leading());
+
+        // The work is dropped in this way when the lock is lost.
+        assert!(node.once(pending::<()>()).now_or_never().is_none());
+        assert!(!node.is_leading());
+    }
 }

@@ -31,7 +31,17 @@ async fn relay_207_public_requests_get_no_challenge() {
         (json!(["REQ", "s", { "authors": [key(1)] }]), "EOSE"),
         (json!(["REQ", "s", { "kinds": [1, 7], "#p": [key(1)] }]), "EOSE"),
         (json!(["COUNT", "s", {}]), "COUNT"),
+        (json!(["COUNT", "s", { "kinds": [1], "#p": [key(1)] }]), "COUNT"),
+        (
+            json!(["COUNT", "s", { "authors": [key(1)], "#e": [key(1)] }]),
+            "COUNT",
+        ),
         (json!(["CHANGES", "s", {}]), "CHANGES"),
+        (
+            json!(["CHANGES", "s", { "kinds": [1], "#p": [key(1)] }]),
+            "CHANGES",
+        ),
+        (json!(["REQ", "s", { "ids": 1 }]), "CLOSED"),
         (json!(["NEG-OPEN", "s", { "kinds": [1] }, EMPTY_SET]), "NEG-MSG"),
         (publish(&note(1, 0, "")), "OK"),
     ] {
@@ -49,7 +59,18 @@ async fn relay_207_a_request_that_needs_a_key_gets_one_challenge_before_its_answ
         (json!(["REQ", "s", { "kinds": [1059] }]), "CLOSED"),
         (json!(["REQ", "s", { "kinds": [1, 1059] }]), "EOSE"),
         (json!(["REQ", "s", inbox]), "EOSE"),
+        (
+            json!(["REQ", "s", { "kinds": [1] }, inbox, { "kinds": [7] }]),
+            "EOSE",
+        ),
         (json!(["COUNT", "s", inbox]), "COUNT"),
+        (json!(["COUNT", "s", { "kinds": [1, 4] }]), "COUNT"),
+        (
+            json!(["COUNT", "s", { "kinds": [1] }, inbox, { "kinds": [7] }]),
+            "COUNT",
+        ),
+        (json!(["CHANGES", "s", { "kinds": [1, 1059] }]), "CHANGES"),
+        (json!(["NEG-OPEN", "s", {}, EMPTY_SET]), "NEG-MSG"),
         (json!(["CHANGES", "s", inbox]), "CHANGES"),
         (json!(["NEG-OPEN", "s", inbox, EMPTY_SET]), "NEG-MSG"),
         (
@@ -62,6 +83,45 @@ async fn relay_207_a_request_that_needs_a_key_gets_one_challenge_before_its_answ
         assert_eq!(client.ask(request.to_string()).await[0], "AUTH", "{request}");
         assert_eq!(client.hear().await[0], answer, "{request}");
     }
+}
+
+#[tokio::test]
+async fn relay_207_only_a_refusal_or_an_eose_repeats_the_challenge() {
+    let relay = on_demand();
+    let inbox = json!({ "#p": [key(1)] });
+    let wraps = json!({ "kinds": [1059] });
+    for (request, answer, repeats) in [
+        (json!(["REQ", "s", inbox]), "EOSE", true),
+        (json!(["REQ", "s", wraps]), "CLOSED", true),
+        (json!(["COUNT", "s", wraps]), "CLOSED", true),
+        (json!(["CHANGES", "s", wraps]), "CHANGES", true),
+        (json!(["NEG-OPEN", "s", wraps, EMPTY_SET]), "NEG-ERR", true),
+        (publish(&sign(1, 1, &[vec!["-"]], "")), "OK", true),
+        (json!(["COUNT", "s", inbox]), "COUNT", false),
+        (json!(["CHANGES", "s", inbox]), "CHANGES", false),
+        (json!(["NEG-OPEN", "s", {}, EMPTY_SET]), "NEG-MSG", false),
+    ] {
+        let mut client = relay.connect_at_once().await;
+        let challenge = client.ask(request.to_string()).await;
+        assert_eq!(challenge[0], "AUTH", "{request}");
+        assert_eq!(client.hear().await[0], answer, "{request}");
+
+        client.send(&request).await;
+        if repeats {
+            assert_eq!(client.hear().await, challenge, "{request}");
+        }
+        assert_eq!(client.hear().await[0], answer, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn relay_207_a_relay_with_rooms_challenges_each_client_at_once() {
+    let relay = TestRelay::with_rules(|rules| {
+        rules.auth_on_demand = true;
+        rules.has_rooms = true;
+    });
+    let mut client = relay.connect_at_once().await;
+    assert_eq!(client.ask(r#"["REQ","s",{"ids":[]}]"#).await[0], "AUTH");
 }
 
 #[tokio::test]

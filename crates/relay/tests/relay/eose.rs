@@ -175,8 +175,11 @@ async fn relay_215_without_hints_every_eose_is_plain_and_a_challenge_still_comes
             assert_eq!((events.len(), &eose), (count, &plain), "{filter}");
         }
 
-        let (events, challenge) = page(&mut client, r#"{"kinds":[1,1059]}"#).await;
-        assert_eq!((events.len(), &challenge[0]), (4, &json!("AUTH")));
-        assert_eq!(client.hear().await, plain);
+        // The second request comes after the connection's wait, and after its first challenge.
+        for _ in 0..2 {
+            let (events, challenge) = page(&mut client, r#"{"kinds":[1,1059]}"#).await;
+            assert_eq!((events.len(), &challenge[0]), (4, &json!("AUTH")));
+            assert_eq!(client.hear().await, plain);
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! Several relays behind one port.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use esker_events_api::EventStore as _;
 use esker_nostr::{EventFields as _, Filter};
-use esker_relay::{Config, Error, Info, Server};
+use esker_relay::{Config, Error, Info, Server, internal::with_store_check_interval};
 
 use crate::support::{TestRelay, config, memory, note, until};
 
@@ -49,4 +50,21 @@ async fn relay_33_each_client_gets_the_relay_of_the_host_that_it_names() {
         assert_eq!(u16::from(client.closed().await.code), 1001);
     }
     until(async || relay.running.is_finished()).await;
+}
+
+#[tokio::test]
+async fn relay_211_a_relay_without_its_store_closes_only_its_own_connections() {
+    let stores = [Arc::new(memory()), Arc::new(memory())];
+    let mut server = Server::bind(with_url("wss://one.example"), stores[0].clone()).unwrap();
+    server
+        .add(with_url("wss://two.example"), stores[1].clone())
+        .unwrap();
+    with_store_check_interval(&mut server, Duration::from_millis(5));
+    let relay = TestRelay::run(server, stores[0].clone());
+    let mut one = relay.connect_to("ws://one.example/").await.unwrap();
+    let mut two = relay.connect_to("ws://two.example/").await.unwrap();
+
+    stores[1].close().await;
+    assert_eq!(u16::from(two.closed().await.code), 1013);
+    one.lives().await;
 }

@@ -3,18 +3,19 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_db_api::BoxFuture;
-use esker_nostr::{Event, EventFields as _};
+use esker_nostr::{Event, EventFields as _, Filter, Keys};
 use esker_relay::{
-    Builder, Config, Handled, Handler, HandlerError, Incoming, Node, Server, Turn,
+    Builder, Config, Handled, Handler, HandlerError, Hook, Incoming, Node, Server, Turn,
     internal::with_store_check_interval,
 };
-use esker_testing::{postgres::Database, wire::Wire};
+use esker_testing::{log::Log, postgres::Database, wire::Wire};
 use serde_json::json;
 
 use crate::{
-    administration::{call_as, send},
+    administration::{OPERATOR, authorization, call_as, send},
+    authentication::with_keys,
     community::nodes::{database_with_tables, open},
-    support::{Raw, TestRelay, config, note, sign, until},
+    support::{Raw, TestRelay, config, id, note, sign, until},
 };
 
 /// Starts a relay behind a wire. The wire's URL has two hosts, so that errors name them.
@@ -60,6 +61,7 @@ async fn relay_211_a_relay_that_is_cut_off_closes_its_subscribers() {
         let (relay, wire) = start(&database, Server::builder(), Duration::from_millis(100)).await;
         let mut client = relay.connect().await;
         assert!(client.req("live", r#"{"kinds":[1]}"#).await.is_empty());
+        let mut without_subscription = relay.connect().await;
 
         fault(&wire);
         let close = client.closed().await;
@@ -67,12 +69,13 @@ async fn relay_211_a_relay_that_is_cut_off_closes_its_subscribers() {
             (u16::from(close.code), &*close.reason),
             (1013, "the relay cannot reach its store")
         );
+        assert_eq!(u16::from(without_subscription.closed().await.code), 1013);
 
         wire.cut();
         wire.mend();
         let metrics = get(&relay, "/metrics").await;
         assert!(
-            metrics.contains("\nesker_clients_disconnected_store_total 1\n"),
+            metrics.contains("\nesker_clients_disconnected_store_total 2\n"),
             "{metrics}"
         );
     }
@@ -136,11 +139,104 @@ async fn relay_212_strangers_do_not_learn_the_databases_hosts() {
         );
     }
 
-    let sign_in = get(&relay, "/admin/session?token=x").await;
-    assert!(
-        sign_in.contains("names the cause") && !sign_in.contains("Postgres"),
-        "{sign_in}"
+    let signature = authorization(7, &format!("http://{}/admin/session", relay.address), "POST", "");
+    for request in [
+        "GET /admin/session?token=x HTTP/1.1".to_owned(),
+        "GET /admin HTTP/1.1\r\nCookie: esker_session=x".to_owned(),
+        format!("POST /admin/session HTTP/1.1\r\n{signature}"),
+    ] {
+        let (_, sign_in) = send(&relay, &request, "").await;
+        assert!(
+            sign_in.contains("names the cause") && !sign_in.contains("Postgres"),
+            "{request}: {sign_in}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_212_the_checks_of_rooms_invites_and_deletions_hide_the_databases_errors() {
+    let database = database_with_tables();
+    let builder = Server::builder().rules(|rules| {
+        rules.has_rooms = true;
+        rules.lists.only_allowed = true;
+        rules.operators.push(Keys::from_seed(OPERATOR).public());
+    });
+    let (relay, wire) = start(&database, builder, NEVER).await;
+    let mut stranger = relay.connect().await;
+    let mut operator = with_keys(&relay, &[OPERATOR]).await;
+    let in_room = |kind, tag: &[&str]| sign(OPERATOR, kind, &[vec!["h", "room"], tag.to_vec()], "");
+    assert!(operator.publish(&in_room(9007, &["name", "Room"])).await.0);
+    wire.cut();
+
+    let hidden = "error: the relay's store has failed; try again later";
+    let missing = id(&note(1, 0, "missing"));
+    assert_eq!(
+        stranger.publish(&sign(1, 5, &[vec!["e", &missing]], "")).await.1,
+        hidden
     );
+    for event in [
+        in_room(9, &["previous", &missing[..8]]),
+        sign(OPERATOR, 7, &[vec!["e", &missing]], "+"),
+    ] {
+        assert_eq!(operator.publish(&event).await.1, hidden, "{}", event.kind());
+    }
+
+    let closed = json!(["CLOSED", "s", hidden]);
+    assert_eq!(stranger.ask(r##"["REQ","s",{"#h":["unknown"]}]"##).await, closed);
+    assert_eq!(operator.ask(r#"["REQ","s",{"kinds":[28935]}]"#).await, closed);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn relay_212_operators_and_the_log_get_the_databases_error() {
+    let database = database_with_tables();
+    let wire = Wire::to(&database.url());
+    // The settings are in memory, so the operator is still known during the outage.
+    let config = Config {
+        operators: vec![Keys::from_seed(OPERATOR).public()],
+        ..config()
+    };
+    let (log, _collecting) = Log::of_thread();
+    let relay = TestRelay::with_config(config, open(wire.url()).await.0);
+    let mut client = relay.connect().await;
+    let signature = authorization(
+        OPERATOR,
+        &format!("http://{}/admin/session", relay.address),
+        "POST",
+        "",
+    );
+    let (head, _) = send(
+        &relay,
+        &format!("POST /admin/session HTTP/1.1\r\n{signature}"),
+        "",
+    )
+    .await;
+    let cookie = head
+        .split([' ', ';'])
+        .find(|word| word.starts_with("esker_session="))
+        .unwrap();
+    wire.cut();
+
+    let (_, answer) = call_as(OPERATOR, &relay, "listeventsneedingmoderation", json!([])).await;
+    assert!(answer["error"].as_str().unwrap().contains("Postgres"), "{answer}");
+    let (_, page) = send(
+        &relay,
+        &format!("GET /admin/reports HTTP/1.1\r\nCookie: {cookie}"),
+        "",
+    )
+    .await;
+    assert!(page.contains("Postgres"), "{page}");
+
+    assert_eq!(client.ask(r#"["REQ","s",{}]"#).await[0], "CLOSED");
+    let text = log.text();
+    for message in ["a query failed", "an admin page failed"] {
+        assert!(
+            text.lines()
+                .any(|line| line.contains(message) && line.contains("Postgres")),
+            "{message}: {text}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,6 +299,34 @@ impl Handler for Tickets {
     }
 }
 
+/// Counts the turns that have got the long limit since the last call. A transaction's first limit is part of its `BEGIN`,
+/// and a longer one follows as a request of its own.
+fn take_long_turns(wire: &Wire) -> usize {
+    let sent = wire.take_round_trips().concat();
+    let requests = sent.split('\0').filter(|request| !request.contains("BEGIN"));
+    requests
+        .filter(|request| request.contains("idle_in_transaction_session_timeout = 30000"))
+        .count()
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn relay_214_the_answers_of_a_hook_have_the_long_limit_only_beside_an_applications_handler() {
+    for (builder, expected) in [(Server::builder(), 0), (Server::builder().handler(Tickets), 1)] {
+        let database = database_with_tables();
+        let hook = Hook::program("answer", Filter::default().kinds([1]), r#"echo '{"kind":7}'"#);
+        let (relay, wire) = start(&database, builder.hook(hook), NEVER).await;
+        let mut client = relay.connect().await;
+        assert!(client.req("answers", r#"{"kinds":[7]}"#).await.is_empty());
+        take_long_turns(&wire);
+
+        relay.store(&[note(1, 0, "question")]).await;
+        assert_eq!(client.hear().await[0], "EVENT");
+        assert_eq!(take_long_turns(&wire), expected);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn relay_214_only_the_turns_of_an_application_have_the_long_limit() {
@@ -222,14 +346,7 @@ async fn relay_214_only_the_turns_of_an_application_have_the_long_limit() {
     let relay = TestRelay::run(server, events);
     let mut client = relay.connect().await;
 
-    // A transaction's first limit is part of its `BEGIN`, and a longer one follows as a request of its own.
-    let lengthened = || {
-        let sent = wire.take_round_trips().concat();
-        let requests = sent.split('\0').filter(|request| !request.contains("BEGIN"));
-        requests
-            .filter(|request| request.contains("idle_in_transaction_session_timeout = 30000"))
-            .count()
-    };
+    let lengthened = || take_long_turns(&wire);
     lengthened();
 
     assert_eq!(

@@ -103,3 +103,18 @@ fn relay_34_no_module_imports_one_of_a_later_layer() {
         }
     }
 }
+
+#[test]
+fn relay_214_only_handlers_begin_a_turn_with_the_long_limit() {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for module in LAYERS {
+        let code = code(&source.join(module));
+        let long_turns = code.matches(".begin()").count() + code.matches("Turn::begin(").count();
+        // `node` defines `Node::begin`, and `handlers` calls it for an application's handler.
+        assert_eq!(
+            long_turns,
+            usize::from(matches!(module, "node" | "handlers")),
+            "{module}"
+        );
+    }
+}

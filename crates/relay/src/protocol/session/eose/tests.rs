@@ -13,7 +13,10 @@ use esker_nostr::{Keys, kind};
 use esker_testing::{poll_while, random::Random, thorough::scaled};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use serde_json::{Value, json};
-use tokio::{task::yield_now, time::Instant};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep},
+};
 
 use super::{AuthWait, Session};
 use crate::{
@@ -263,6 +266,37 @@ async fn relay_216_a_connection_waits_once_and_for_the_configured_time() {
                 json!(["EOSE", id, ["auth"]]).to_string().as_bytes()
             );
             assert_eq!(began.elapsed().as_secs(), wait.as_secs(), "{id}");
+        }
+    };
+    tokio::select! {
+        () = client => {}
+        never = session.answer_queries() => match never {},
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_216_the_wait_begins_with_the_first_challenge_and_ends_for_all_requests_at_once() {
+    let session = connect(&Arc::new(MemoryStore::open(Options::default())));
+    let wait = std::time::Duration::from_millis(u32::MAX.into());
+    let began = Instant::now();
+
+    let client = async {
+        for id in ["first", "second"] {
+            sleep(wait / 2).await;
+            session
+                .handle(json!(["REQ", id, { "kinds": [1, 1059] }]).to_string().as_bytes())
+                .await;
+        }
+
+        let mut frames = Vec::new();
+        while frames.len() < 4 {
+            session.outbound.next(&mut frames, usize::MAX).await.unwrap();
+            if frames
+                .iter()
+                .any(|frame| frame.parts()[0].starts_with(b"[\"EOSE"))
+            {
+                assert_eq!(began.elapsed().as_secs(), (wait / 2 + wait).as_secs());
+            }
         }
     };
     tokio::select! {
