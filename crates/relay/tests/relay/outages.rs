@@ -23,7 +23,8 @@ async fn start(database: &Database, builder: Builder, check_interval: Duration) 
     let wire = Wire::to(&database.url());
     let (user, rest) = wire.url().rsplit_once('@').unwrap();
     let (host, _) = rest.split_once('/').unwrap();
-    let (events, coordination) = open(&format!("{user}@{host},{rest}")).await;
+    // An attempt to connect through a stalled wire outlasts any request.
+    let (events, coordination) = open(&format!("{user}@{host},{rest}?connect_timeout=60")).await;
     let config = Config {
         coordination: Some(coordination),
         ..config()
@@ -92,6 +93,8 @@ async fn relay_09_the_first_request_for_the_document_does_not_need_the_database(
         relay.connect().await;
 
         fault(&wire);
+        // The relay asks the store again only after a second.
+        tokio::time::sleep(Duration::from_secs(1)).await;
         let (_, document) = send(&relay, "GET / HTTP/1.1\r\nAccept: application/nostr+json", "").await;
         assert!(
             document.contains(&format!(r#""epoch":"{epoch:016x}""#)),
@@ -167,8 +170,10 @@ async fn relay_212_the_checks_of_rooms_invites_and_deletions_hide_the_databases_
     let mut operator = with_keys(&relay, &[OPERATOR]).await;
     let in_room = |kind, tag: &[&str]| sign(OPERATOR, kind, &[vec!["h", "room"], tag.to_vec()], "");
     assert!(operator.publish(&in_room(9007, &["name", "Room"])).await.0);
-    wire.cut();
 
+    // This makes queries fail, but the check for duplicates, which comes before these policies, still works.
+    let hide_log = "ALTER TABLE esker.event_log RENAME TO hidden";
+    database.client().await.batch_execute(hide_log).await.unwrap();
     let hidden = "error: the relay's store has failed; try again later";
     let missing = id(&note(1, 0, "missing"));
     assert_eq!(
@@ -182,6 +187,7 @@ async fn relay_212_the_checks_of_rooms_invites_and_deletions_hide_the_databases_
         assert_eq!(operator.publish(&event).await.1, hidden, "{}", event.kind());
     }
 
+    wire.cut();
     let closed = json!(["CLOSED", "s", hidden]);
     assert_eq!(stranger.ask(r##"["REQ","s",{"#h":["unknown"]}]"##).await, closed);
     assert_eq!(operator.ask(r#"["REQ","s",{"kinds":[28935]}]"#).await, closed);
