@@ -16,7 +16,7 @@ use super::{
     site::{Peer, Site},
 };
 use crate::{
-    net::transport::event_stream::{EventStream, Settings},
+    net::transport::event_stream::{EventStream, EventStreamOptions},
     protocol::{Relay, connection},
     reason::Reason,
 };
@@ -57,7 +57,7 @@ async fn begin(
 ) -> Result<Response, Reason> {
     let changes_request = changes_request(query, last_record)?;
     let end = relay.node.store.log().end().await;
-    let settings = Settings {
+    let settings = EventStreamOptions {
         epoch: end.map_err(|error| Reason::failure(&error))?.epoch(),
         is_live: changes_request["live"] == true,
         stall: relay.limits.stall_timeout(),

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     net::socket::Socket,
     net::transport::websocket::{
-        self, Deflating, Settings,
+        self, Deflating, WebSocketOptions,
         handshake::{Handshake, HandshakeError},
     },
     protocol::connection,
@@ -62,7 +62,7 @@ async fn serve(site: Arc<Site>, peer: Peer, upgrade: OnUpgrade, deflate: Option<
     };
 
     let relay = Arc::clone(&site.relay);
-    let settings = Settings {
+    let settings = WebSocketOptions {
         message_max: relay.limits.message_bytes,
         deflate,
         stall: relay.limits.stall_timeout(),

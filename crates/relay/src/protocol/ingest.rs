@@ -5,7 +5,7 @@
 //!    verifies the signatures, and runs the policies that trust the author's key. Signatures come late
 //!    because they cost forty times as much as the other checks.
 //! 3. An event whose policy needs an asynchronous lookup leaves its chunk, and waits in a task of its own.
-//! 4. [`Shared::submit`] passes every accepted event to the store, either directly or through the
+//! 4. [`IngestState::submit`] passes every accepted event to the store, either directly or through the
 //!    [`handler_queue`]. The thread goes on without waiting for the commit.
 //! 5. After the commit, [`answer_batch`] sends the `OK`s.
 //!
@@ -65,15 +65,15 @@ const WEIGHT_MIN: usize = 1 << 10;
 
 /// The intake and its threads. They end when it is closed or dropped.
 pub(crate) struct Ingest {
-    shared: Arc<Shared>,
+    shared: Arc<IngestState>,
     /// A permit for each byte of events that are not answered yet.
     intake: Arc<Semaphore>,
     intake_max: u32,
 }
 
 /// The state that the verifying threads and the tasks of delayed events share.
-struct Shared {
-    queue: Mutex<Queue>,
+struct IngestState {
+    queue: Mutex<IntakeQueue>,
     /// Notified when a thread may be able to take a chunk, or has to end.
     ready: Condvar,
     /// The chunks that have not been given to the store.
@@ -86,7 +86,7 @@ struct Shared {
 }
 
 #[derive(Default)]
-struct Queue {
+struct IntakeQueue {
     events: FairQueue<IncomingEvent>,
     /// The number of chunks that were taken.
     chunks: u64,
@@ -104,13 +104,13 @@ struct Chunk {
 
 /// The place of a chunk in the order of all chunks. Later ones go to the store when this is dropped.
 struct ChunkTicket {
-    shared: Arc<Shared>,
+    shared: Arc<IngestState>,
     number: u64,
 }
 
 /// Events that count as in flight until this is dropped.
 struct InFlight {
-    shared: Arc<Shared>,
+    shared: Arc<IngestState>,
     events: usize,
 }
 
@@ -138,7 +138,7 @@ impl Ingest {
         handlers: &Arc<Handlers>,
     ) -> Result<Self, Error> {
         let threads = limits.verify_threads();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(IngestState {
             queue: Mutex::default(),
             ready: Condvar::new(),
             chunks: Order::default(),
@@ -193,7 +193,7 @@ fn weight(incoming: &IncomingEvent) -> usize {
     incoming.raw().len().max(WEIGHT_MIN)
 }
 
-impl Shared {
+impl IngestState {
     /// Queues an event for the threads. A closed queue drops the event, which answers it with an error.
     fn enqueue(&self, incoming: IncomingEvent) {
         let publisher = Arc::clone(incoming.publisher());

@@ -33,7 +33,7 @@ const EVENT_PREFIX: &str = "[\"CHANGES\",\"changes\",\"EVENT\",";
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// The settings of a stream.
-pub(crate) struct Settings {
+pub(crate) struct EventStreamOptions {
     /// The epoch of the store's offsets.
     pub(crate) epoch: u64,
     /// Whether live events follow the stored ones.
@@ -53,7 +53,7 @@ pub(crate) struct EventStream {
 
 impl EventStream {
     /// Creates the stream for a CHANGES message whose object is `query`.
-    pub(crate) fn new(query: &Value, settings: Settings, account: &Arc<Account>) -> Self {
+    pub(crate) fn new(query: &Value, settings: EventStreamOptions, account: &Arc<Account>) -> Self {
         let (chunks, chunk_receiver) = mpsc::channel(1);
         let (begun_sender, begun) = oneshot::channel();
         let (open, gone) = oneshot::channel();
@@ -113,7 +113,7 @@ pub(crate) struct StreamSink {
     chunks: Option<mpsc::Sender<Bytes>>,
     begun_sender: Option<oneshot::Sender<Result<(), Reason>>>,
     pings: Arc<Notify>,
-    settings: Settings,
+    settings: EventStreamOptions,
     /// The charge for the chunks in flight.
     memory: Charge,
     budget: YieldBudget,

@@ -51,7 +51,7 @@ impl From<Violation> for SourceError {
 }
 
 /// The settings of one WebSocket.
-pub(crate) struct Settings {
+pub(crate) struct WebSocketOptions {
     /// The longest message in bytes, on the wire and inflated.
     pub(crate) message_max: usize,
     /// Set if the client offered permessage-deflate.
@@ -65,7 +65,11 @@ pub(crate) struct Settings {
 }
 
 /// Splits an upgraded connection into its two directions. `already` was read with the upgrade request.
-pub(crate) fn split(stream: Socket, already: Bytes, settings: Settings) -> (WebSocketSource, WebSocketSink) {
+pub(crate) fn split(
+    stream: Socket,
+    already: Bytes,
+    settings: WebSocketOptions,
+) -> (WebSocketSource, WebSocketSink) {
     let (read, write) = socket::split(stream);
     let source = WebSocketSource {
         stream: read,

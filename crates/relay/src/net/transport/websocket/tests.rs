@@ -14,7 +14,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{DeflatePool, Deflating, Settings, WebSocketSink, WebSocketSource, deflate::Agreement, split};
+use super::{
+    DeflatePool, Deflating, WebSocketOptions, WebSocketSink, WebSocketSource, deflate::Agreement, split,
+};
 use crate::net::{
     transport::{Incoming, Sink, Source},
     yield_budget::YIELD_AFTER,
@@ -29,7 +31,7 @@ async fn connection(already: Vec<u8>) -> (WebSocketSource, WebSocketSink, TcpStr
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
-    let settings = Settings {
+    let settings = WebSocketOptions {
         message_max: 1 << 20,
         deflate: Some(Deflating::new(
             Arc::default(),
