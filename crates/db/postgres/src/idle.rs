@@ -57,6 +57,14 @@ impl PoolLoad {
         self.connect_micros.store(micros(time), Relaxed);
     }
 
+    fn record_use(&self, time: Duration) {
+        let used = micros(time);
+        let earlier = self.busy_micros.fetch_add(used, Relaxed);
+        if earlier + used >= micros(IDLE_BELOW) {
+            self.is_idle.store(false, Relaxed);
+        }
+    }
+
     /// Waits briefly for a kept connection if the pool is idle. If none becomes free, the pool may grow.
     pub(crate) async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         if !self.is_idle.load(Relaxed) {
@@ -92,11 +100,7 @@ impl UseGuard {
 
 impl Drop for UseGuard {
     fn drop(&mut self) {
-        let used = micros(self.began.elapsed());
-        let earlier = self.load.busy_micros.fetch_add(used, Relaxed);
-        if earlier + used >= micros(IDLE_BELOW) {
-            self.load.is_idle.store(false, Relaxed);
-        }
+        self.load.record_use(self.began.elapsed());
     }
 }
 
@@ -108,18 +112,106 @@ pub(crate) async fn shrink(pool: Pool) {
         let is_idle = load.busy_micros.swap(0, Relaxed) < micros(IDLE_BELOW);
         load.is_idle.store(is_idle, Relaxed);
 
-        // One free connection stays, since long transactions may hold all others.
         let status = pool.status();
-        let surplus = status.size.saturating_sub(KEPT_CONNECTIONS);
-        let mut spare = surplus.min(status.available.saturating_sub(1));
+        let mut spare = spare_connections(status.size, status.available);
         drop(pool.retain(|_, metrics| {
-            let is_closed = spare > 0 && (is_idle || metrics.last_used() >= UNUSED_TIMEOUT);
+            let is_closed = spare > 0 && is_unneeded(is_idle, metrics.last_used());
             spare -= usize::from(is_closed);
             !is_closed
         }));
     }
 }
 
+/// The most connections that may be closed. One free connection stays, since long transactions may hold all others.
+fn spare_connections(open: usize, free: usize) -> usize {
+    open.saturating_sub(KEPT_CONNECTIONS).min(free.saturating_sub(1))
+}
+
+/// Returns `true` if a spare connection should be closed.
+fn is_unneeded(is_pool_idle: bool, unused_for: Duration) -> bool {
+    is_pool_idle || unused_for >= UNUSED_TIMEOUT
+}
+
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Options, pool::Manager, target::Target};
+
+    const fn ms(milliseconds: u64) -> Duration {
+        Duration::from_millis(milliseconds)
+    }
+
+    /// The load of a pool that never connects, but is checked like any other.
+    fn checked_load() -> Arc<PoolLoad> {
+        let mut options = Options::default();
+        let url = "postgres://me@localhost/app?sslmode=disable";
+        let target = Target::parse(url, &mut options, &|_| None).unwrap();
+        let pool = Pool::builder(Manager::new(target, false, &options))
+            .build()
+            .unwrap();
+        tokio::spawn(shrink(pool.clone()));
+        Arc::clone(&pool.manager().load)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn db_34_a_pool_is_idle_after_five_seconds_with_less_than_half_a_second_of_use() {
+        let load = checked_load();
+        let is_idle = || load.is_idle.load(Relaxed);
+
+        load.record_use(ms(499));
+        sleep(ms(4999)).await;
+        assert!(!is_idle());
+        sleep(ms(2)).await;
+        assert!(is_idle());
+
+        // The uses add up, and end the idleness before the next check.
+        load.record_use(ms(499));
+        assert!(is_idle());
+        load.record_use(ms(1));
+        assert!(!is_idle());
+
+        for expected in [false, true] {
+            sleep(ms(5000)).await;
+            assert_eq!(is_idle(), expected);
+        }
+
+        let mut long_use = UseGuard::new(Arc::clone(&load), None);
+        long_use.began -= ms(500);
+        drop(long_use);
+        assert!(!is_idle());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn db_34_a_third_call_waits_as_long_as_a_new_connection_takes_and_then_lets_the_pool_grow() {
+        for (connect_ms, wait_ms) in [(1, 10), (40, 40), (900, 250)] {
+            let load = PoolLoad::new();
+            assert!(load.acquire_permit().await.is_none(), "a busy pool has no queue");
+
+            load.is_idle.store(true, Relaxed);
+            load.record_connect(ms(connect_ms));
+            let _kept = [
+                load.acquire_permit().await.unwrap(),
+                load.acquire_permit().await.unwrap(),
+            ];
+
+            let began = tokio::time::Instant::now();
+            assert!(load.acquire_permit().await.is_none());
+            assert_eq!(began.elapsed(), ms(wait_ms));
+            assert!(!load.is_idle.load(Relaxed));
+        }
+    }
+
+    #[test]
+    fn db_34_a_pool_keeps_two_connections_and_a_busy_one_those_of_the_last_ten_seconds() {
+        for (open, free, spare) in [(2, 2, 0), (6, 6, 4), (6, 3, 2), (6, 1, 0), (6, 0, 0)] {
+            assert_eq!(spare_connections(open, free), spare, "{open} {free}");
+        }
+        assert!(is_unneeded(true, ms(0)));
+        assert!(!is_unneeded(false, ms(9999)));
+        assert!(is_unneeded(false, ms(10_000)));
+    }
 }

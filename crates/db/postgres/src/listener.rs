@@ -258,7 +258,7 @@ impl ListenerTask {
             session.client.batch_execute(timeouts::STAY_OPEN).await?;
             Ok(connections
                 .silence()
-                .apply(&session.client, SettingScope::ListeningSession)
+                .apply(&session.client, SettingScope::Session)
                 .await?)
         };
         connections.in_time(set_timeouts).await?;

@@ -110,3 +110,54 @@ impl Liveness {
         answer.is_ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_testing::{postgres, wire::Wire};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs PostgreSQL"]
+    async fn db_38_a_connection_that_was_unused_for_half_a_second_has_two_seconds_to_answer() {
+        let database = postgres::Database::new();
+        let wire = Wire::to(&database.url());
+        let client = postgres::connect(wire.url()).await.unwrap();
+        let liveness = Liveness::default();
+        let unused_for = |milliseconds| Checkout {
+            time: SystemTime::now() - Duration::from_millis(milliseconds),
+            ..liveness.checkout()
+        };
+
+        // From here on no ping is answered, so a connection passes only without one.
+        wire.stall();
+        tokio::time::pause();
+        assert!(
+            liveness.is_alive(&client, unused_for(60_000)).await,
+            "pings are off"
+        );
+        liveness.is_enabled.store(true, Relaxed);
+        assert!(liveness.is_alive(&client, unused_for(300)).await);
+
+        let other_connection = liveness.checkout();
+        let began = Instant::now();
+        assert!(!liveness.is_alive(&client, unused_for(500)).await);
+        assert!((2000..=2001).contains(&began.elapsed().as_millis()));
+
+        // The other connections are discarded without a ping of their own, but new ones are not.
+        let other_connection = Checkout {
+            time: SystemTime::now(),
+            ..other_connection
+        };
+        assert!(!liveness.is_alive(&client, other_connection).await);
+        assert!(liveness.is_alive(&client, liveness.checkout()).await);
+
+        // A clock that was set back says nothing about the time since the last use.
+        let before_clock_change = Checkout {
+            time: SystemTime::now() + Duration::from_hours(1),
+            ..liveness.checkout()
+        };
+        assert!(!liveness.is_alive(&client, before_clock_change).await);
+    }
+}

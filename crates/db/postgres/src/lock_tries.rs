@@ -174,4 +174,45 @@ mod tests {
         }
         assert!(!LockTries::new(Duration::ZERO).retry(SHORT_WAIT, Vec::new()));
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn db_49_a_pause_takes_four_times_as_long_as_its_try_but_at_most_five_seconds() {
+        let mut tries = LockTries::new(Duration::from_secs(40));
+        assert_eq!(tries.prelude(), None);
+        assert_eq!(tries.set_limit(), "SET LOCAL lock_timeout = 100");
+
+        for (took_ms, seconds) in [(250, "1"), (1200, "4.8"), (1300, "5")] {
+            tries.retry(Duration::from_millis(took_ms), holders_named("a"));
+            let prelude = tries.prelude().unwrap();
+            assert!(
+                prelude.starts_with(&format!("SELECT pg_sleep({seconds}); ")),
+                "{prelude}"
+            );
+        }
+
+        for (holders, limit_ms) in [("b", 150), ("b", 100)] {
+            tries.retry(SHORT_WAIT, holders_named(holders));
+            assert_eq!(tries.set_limit(), format!("SET LOCAL lock_timeout = {limit_ms}"));
+        }
+    }
+
+    #[test]
+    fn db_49_one_warning_names_only_the_transactions_that_outlast_a_pause() {
+        let (log, _collecting) = esker_testing::log::Log::of_thread();
+        let mut tries = LockTries::new(Duration::from_secs(40));
+        for (holders, warnings) in [("ab", 0), ("cde", 0), ("def", 1), ("de", 1)] {
+            tries.retry(SHORT_WAIT, holders_named(holders));
+            assert_eq!(log.text().matches("WARN").count(), warnings, "{holders}");
+        }
+        assert!(log.text().ends_with("waits for d, e\n"), "{}", log.text());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn db_50_the_tries_end_at_a_fixed_time_after_the_first_failure() {
+        let mut tries = LockTries::new(Duration::from_secs(40));
+        for (seconds_since_last, has_time) in [(100, true), (39, true), (1, false)] {
+            tokio::time::advance(Duration::from_secs(seconds_since_last)).await;
+            assert_eq!(tries.retry(SHORT_WAIT, holders_named("a")), has_time);
+        }
+    }
 }

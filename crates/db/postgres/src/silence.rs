@@ -192,3 +192,36 @@ async fn ping(state: Arc<Mutex<PingState>>, limits: SilenceLimits) {
 fn lock(state: &Mutex<PingState>) -> MutexGuard<'_, PingState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limits(silence: u64, idle_transaction: u64, operation_timeout: u64) -> SilenceLimits {
+        let options = Options {
+            idle_transaction: Duration::from_secs(idle_transaction),
+            operation_timeout: Duration::from_secs(operation_timeout),
+            ..Options::default()
+        };
+        SilenceLimits::new(Duration::from_secs(silence), &options)
+    }
+
+    #[test]
+    fn db_39_short_transactions_get_the_shorter_limit_and_upgrades_the_longer() {
+        assert_eq!(limits(5, 30, 40).short.as_secs(), 5);
+        assert_eq!(limits(5, 2, 40).short.as_secs(), 2);
+        assert_eq!(limits(5, 30, 40).other.as_secs(), 40);
+        assert_eq!(limits(5, 50, 40).other.as_secs(), 50);
+    }
+
+    #[test]
+    fn db_40_a_held_transaction_never_has_less_time_to_read_an_answer() {
+        for (idle_transaction, unread_ms) in [(14, 15_000), (16, 16_000)] {
+            let statements = limits(5, idle_transaction, 40).for_held(true);
+            assert!(
+                statements.ends_with(&format!("{UNREAD} = {unread_ms}")),
+                "{statements}"
+            );
+        }
+    }
+}

@@ -35,3 +35,25 @@ pub(crate) fn take_check(server: &str, interval: Duration) -> bool {
 fn silent() -> MutexGuard<'static, BTreeMap<String, Instant>> {
     SILENT.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn db_43_a_silent_server_is_checked_once_in_each_interval() {
+        let server = "checked once";
+        let interval = Duration::from_mins(1);
+        assert!(!take_check(server, Duration::ZERO), "it is not silent");
+
+        record(server, true);
+        assert!(!take_check(server, interval));
+        *silent().get_mut(server).unwrap() -= interval;
+        assert!(take_check(server, interval));
+        assert!(!take_check(server, interval));
+
+        assert!(is_silent(server));
+        record(server, false);
+        assert!(!is_silent(server));
+    }
+}

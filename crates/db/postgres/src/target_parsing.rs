@@ -409,4 +409,65 @@ mod tests {
         let error = Target::parse("postgres://db/app", &mut Options::default(), &variable).unwrap_err();
         assert!(error.to_string().contains("PGSSLMODE"), "{error}");
     }
+
+    #[test]
+    fn db_35_a_password_from_any_other_source_overrides_the_password_file() {
+        let [passwords, services] = ["*:*:*:*:of_file", "[mine]\npassword=of_service"].map(|text| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, text).unwrap();
+            file
+        });
+
+        for (login, variable, expected) in [
+            ("me", ("", ""), "of_file"),
+            ("me:of_url", ("", ""), "of_url"),
+            ("me", ("PGSERVICE", "mine"), "of_service"),
+            ("me", ("PGPASSWORD", "of_variable"), "of_variable"),
+        ] {
+            let environment = |name: &str| match name {
+                "PGPASSFILE" => Some(passwords.path().display().to_string()),
+                "PGSERVICEFILE" => Some(services.path().display().to_string()),
+                _ => (name == variable.0).then(|| variable.1.to_owned()),
+            };
+            let url = format!("postgres://{login}@db/app");
+            let target = Target::parse(&url, &mut Options::default(), &environment).unwrap();
+            let config = target.servers[0].current_config();
+            assert_eq!(config.get_password(), Some(expected.as_bytes()));
+        }
+    }
+
+    #[test]
+    fn db_43_several_hosts_always_have_a_limit_for_their_login() {
+        for (url, limits_login) in [
+            ("postgres://one/app", false),
+            ("postgres://one/app?connect_timeout=9", true),
+            ("postgres://one,two/app", true),
+        ] {
+            let target = Target::parse(url, &mut Options::default(), &|_| None).unwrap();
+            assert_eq!(target.limits_login, limits_login, "{url}");
+        }
+    }
+
+    #[test]
+    fn db_43_a_silent_server_comes_last_even_if_another_has_its_name() {
+        let url = "postgres://shared,shared,shared/app?hostaddr=127.0.0.1,127.0.0.2,127.0.0.3\
+            &target_session_attrs=prefer-standby";
+        let target = Target::parse(url, &mut Options::default(), &|_| None).unwrap();
+        crate::silent_servers::record(&target.servers[0].key, true);
+
+        let describe =
+            |(role, server): (Role, &Server)| format!("{role:?} {}", server.config.get_hostaddrs()[0]);
+        let attempts: Vec<_> = target.attempts().into_iter().map(describe).collect();
+        assert_eq!(
+            attempts,
+            [
+                "Standby 127.0.0.2",
+                "Standby 127.0.0.3",
+                "Any 127.0.0.2",
+                "Any 127.0.0.3",
+                "Standby 127.0.0.1",
+                "Any 127.0.0.1"
+            ]
+        );
+    }
 }

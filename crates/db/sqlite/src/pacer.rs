@@ -88,6 +88,13 @@ impl Pacer {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use esker_db_api::{
+        BoxFuture,
+        internal::{SimulatedTime, simulate},
+    };
+
     use super::*;
 
     const fn ms(milliseconds: u64) -> Duration {
@@ -128,5 +135,69 @@ mod tests {
         assert_eq!(pause_at(7400, 2, ms(150)), None);
         assert_eq!(pause_at(7400, 99, ms(1)), None);
         assert_eq!(pause_at(7400, 10_000, Duration::from_micros(999)), None);
+    }
+
+    #[test]
+    fn db_53_the_waits_of_two_periods_add_up() {
+        for (earlier, pause) in [(ms(49), None), (ms(50), Some(ms(100)))] {
+            let mut pacer = Pacer::default();
+            assert_eq!(pacer.pause_after(earlier, ms(6900)), None);
+            assert_eq!(pacer.pause_after(ms(25), ms(7300)), None);
+            assert_eq!(pacer.pause_after(ms(25), ms(7400)), pause);
+        }
+        assert_eq!(pause_at(7400, 100, ms(1)), Some(ms(100)));
+    }
+
+    /// A clock that shows these times in turn.
+    struct ListedTimes(Mutex<std::vec::IntoIter<u64>>);
+
+    impl SimulatedTime for ListedTimes {
+        fn now(&self) -> Instant {
+            Instant::now()
+        }
+
+        fn since_epoch(&self) -> Duration {
+            ms(self.0.lock().unwrap().next().expect("too many pauses"))
+        }
+
+        fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
+            unreachable!("the pacer blocks its thread")
+        }
+    }
+
+    /// Begins a competing writer's transaction while the clock shows these times. Returns when it has freed the lock.
+    fn releases_during_begin(times_ms: Vec<u64>) -> Vec<Instant> {
+        let releases = Arc::new(Mutex::new(Vec::new()));
+        let mut conn = Connection::open_in_memory().unwrap();
+        let of_hook = Arc::clone(&releases);
+        conn.rollback_hook(Some(move || of_hook.lock().unwrap().push(Instant::now())))
+            .unwrap();
+
+        let mut pacer = Pacer::default();
+        for _ in 0..3 {
+            pacer.pause_after(ms(40), ms(7300));
+        }
+
+        simulate(Some(Box::leak(Box::new(ListedTimes(Mutex::new(
+            times_ms.into_iter(),
+        ))))));
+        pacer.begin(&conn).unwrap();
+        simulate(None);
+
+        // The transaction must be open. Dropping it open would call the hook after rusqlite has freed that.
+        conn.execute_batch("COMMIT").unwrap();
+        releases.lock().unwrap().clone()
+    }
+
+    #[test]
+    fn db_53_the_lock_is_free_during_the_pause() {
+        let releases = releases_during_begin(vec![7450, 7500]);
+        assert_eq!(releases.len(), 1);
+        assert!(releases[0].elapsed() >= ms(50));
+    }
+
+    #[test]
+    fn db_53_no_transaction_waits_for_more_than_ten_pauses() {
+        assert_eq!(releases_during_begin(vec![7499; 20]).len(), 10);
     }
 }

@@ -120,7 +120,8 @@ mod processes {
         db.checkpoint_late();
         insert(16_000_000).await;
         insert(930_000).await;
-        let (size, file) = (|file: &Path| file.metadata().unwrap().len(), path.clone());
+        let size = |file: &Path| file.metadata().unwrap().len();
+        let file = path.clone();
         let hold_until_copied = db.write(move |_| {
             let began = Instant::now();
             while size(&file) < 16_930_000 {

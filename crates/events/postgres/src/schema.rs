@@ -162,8 +162,10 @@ mod tests {
     async fn db_52_no_vacuum_truncates_a_table_whose_rows_change() {
         let server = postgres::Database::new();
         let store = open(&server).await;
-        let others = "SELECT relname::text FROM pg_class WHERE relnamespace = 'esker'::regnamespace \
-            AND relkind = 'r' AND ('vacuum_truncate=off' = ANY (reloptions)) IS NOT TRUE ORDER BY 1";
+        let others = "SELECT c.relname::text FROM pg_class c LEFT JOIN pg_class t ON t.oid = c.reltoastrelid \
+            WHERE c.relnamespace = 'esker'::regnamespace AND c.relkind = 'r' \
+            AND ('vacuum_truncate=off' = ANY (c.reloptions) \
+            AND (t.oid IS NULL OR 'vacuum_truncate=off' = ANY (t.reloptions))) IS NOT TRUE ORDER BY 1";
         let rows = store.database().read(others, &[]).await.unwrap();
         let others: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
         assert_eq!(
@@ -218,15 +220,13 @@ mod tests {
                 assert_eq!(store.count(filters).await.unwrap(), count as u64);
             }
         }
-        let rights = "SELECT ARRAY (SELECT has_table_privilege('public', 'esker.event_lists', r) FROM unnest(ARRAY['SELECT', 'INSERT']) r)";
-        assert_eq!(
-            client
-                .query_one(rights, &[])
-                .await
-                .unwrap()
-                .get::<_, Vec<bool>>(0),
-            [true, false]
-        );
+
+        // DB-59
+        let rights = "SELECT ARRAY (SELECT has_table_privilege('public', $1::text, r) FROM unnest(ARRAY['SELECT', 'INSERT']) r)";
+        for table in ["esker.event_lists", "esker.damaged_events"] {
+            let found: Vec<bool> = client.query_one(rights, &[&table]).await.unwrap().get(0);
+            assert_eq!(found, [true, false], "{table}");
+        }
         store.close().await;
     }
 }

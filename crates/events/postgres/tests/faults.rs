@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use esker_db_postgres::internal::patience;
-use esker_events_api::{Error, EventStore, Options, Outcome};
+use esker_events_api::{Error, EventStore, Options, Outcome, quarantine::Destination};
 use esker_events_postgres::{DatabaseOptions, PostgresStore};
 use esker_events_suite::world::{Log, Seen};
 use esker_nostr::{Event, EventFields, Filter, Keys};
@@ -37,7 +37,9 @@ async fn store_w08_an_event_that_the_database_refuses_does_not_affect_the_others
     let refuse = "ALTER TABLE esker.event_tags ADD CHECK (kind <> 7)";
     client.batch_execute(refuse).await.unwrap();
     let tag = || vec!["t".to_owned(), "x".to_owned()];
-    let (note, refused, other) = (event(1, 1, &[tag()]), event(7, 2, &[tag()]), event(1, 3, &[]));
+    let note = event(1, 1, &[tag()]);
+    let refused = event(7, 2, &[tag()]);
+    let other = event(1, 3, &[]);
     let delete = event(5, 4, &[vec!["e".to_owned(), note.id().to_string()]]);
     let batch = [&note, &refused, &note, &other, &delete].map(Arc::clone);
     let outcomes = store.insert_batch(batch.to_vec()).await;
@@ -143,14 +145,20 @@ async fn store_w16_a_new_event_takes_three_round_trips_and_holds_the_lock_over_o
     let store = open_behind(&wire, &database, "1h").await;
     let is_wake = |trip: &String| trip.contains("pg_notify") || trip.contains(store.database().origin());
 
-    for kind in [1, 0] {
+    // The last two are just below the limits of 32 events and 64 KiB.
+    for (kind, count, bytes) in [(1, 1, 0), (0, 1, 0), (7, 31, 0), (6, 1, 65_000)] {
         // The first events prepare the statements.
         let mut fewest: Option<Vec<String>> = None;
-        for at in 1..=12 {
-            let event = event(kind, at, &[]);
+        for round in 1..=12_i64 {
+            let sign =
+                |at: i64| Keys::from_seed(1).sign::<&str>(kind, 100 * round + at, &[], &"x".repeat(bytes));
+            let events: Vec<_> = (0..count).map(sign).map(Arc::new).collect();
+            let ids = events.iter().map(|event| event.id()).collect();
+
             wire.take_round_trips();
-            assert_eq!(store.contains(vec![event.id()]).await.unwrap(), [false]);
-            assert_eq!(store.insert(event).await, Outcome::Stored);
+            assert!(!store.contains(ids).await.unwrap().contains(&true));
+            let outcomes = store.insert_batch(events).await;
+            assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Stored));
 
             let mut trips = wire.take_round_trips();
             trips.retain(|trip| !is_wake(trip));
@@ -165,7 +173,7 @@ async fn store_w16_a_new_event_takes_three_round_trips_and_holds_the_lock_over_o
         assert_eq!(
             marks,
             [(false, false), (true, false), (false, true)],
-            "{fewest:#?}"
+            "kind {kind}: {fewest:#?}"
         );
     }
 }
@@ -231,10 +239,80 @@ async fn store_w17_a_writer_whose_upload_is_too_slow_repeats_it_and_succeeds() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn store_w17_a_slow_move_into_or_out_of_the_quarantine_is_repeated_once_with_longer_limits() {
+    // This ends each short transaction as the server ends a slow one, and others while the table `stuck` has a row.
+    const END_SLOW_WRITES: &str = "
+        CREATE SEQUENCE repeats;
+        CREATE TABLE stuck ();
+        CREATE FUNCTION end_slow_write() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF current_setting('idle_in_transaction_session_timeout') <> '300ms' THEN
+                PERFORM nextval('repeats');
+                IF NOT EXISTS (SELECT FROM stuck) THEN RETURN NULL; END IF;
+            END IF;
+            PERFORM pg_sleep(0.3);
+            PERFORM pg_terminate_backend(pg_backend_pid());
+            RETURN NULL;
+        END $$;
+        CREATE TRIGGER slow BEFORE INSERT OR DELETE ON esker.event_quarantine EXECUTE FUNCTION end_slow_write()";
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = open_behind(&wire, &database, "300ms").await;
+    let quarantine = store.quarantine().unwrap();
+    let note = event(1, 1, &[]);
+    store.insert(Arc::clone(&note)).await;
+    let client = database.client().await;
+    client.batch_execute(END_SLOW_WRITES).await.unwrap();
+
+    assert_eq!(quarantine.hold(1, vec![note.id()]).await.unwrap(), 1);
+    assert_eq!(
+        quarantine
+            .release(vec![note.id()], Destination::Store)
+            .await
+            .unwrap(),
+        1
+    );
+
+    client
+        .batch_execute("INSERT INTO stuck DEFAULT VALUES")
+        .await
+        .unwrap();
+    assert!(quarantine.hold(1, vec![note.id()]).await.is_err());
+    assert_eq!(store.contains(vec![note.id()]).await.unwrap(), [true]);
+
+    let repeats = client.query_one("SELECT last_value FROM repeats", &[]).await;
+    assert_eq!(repeats.unwrap().get::<_, i64>(0), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_w18_a_store_stays_writable_while_it_is_idle_or_waits_for_the_caller_of_a_turn() {
+    const LONGER_THAN_LIMIT: Duration = Duration::from_millis(350);
+    let database = Database::new();
+    let wire = Wire::to(&database.url());
+    let store = open_behind(&wire, &database, "300ms").await;
+
+    sleep(LONGER_THAN_LIMIT).await;
+    store.check_writable().await.unwrap();
+
+    let (mut turn, mut transaction) = store.begin_turn().await.unwrap();
+    turn.hold_longer(Some(&mut *transaction));
+    sleep(LONGER_THAN_LIMIT).await;
+    store.check_writable().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn store_w18_a_store_is_not_writable_while_its_write_waits_on_a_silent_connection() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
     let store = Arc::new(open_behind(&wire, &database, "300ms").await);
+
+    // The mark of another handle's turn says nothing about this one.
+    let other = database.client().await;
+    other
+        .batch_execute("SELECT pg_advisory_lock_shared(7)")
+        .await
+        .unwrap();
 
     // Only the connection of this upload freezes.
     wire.interrupt_uploads(100_000, UploadFault::Freeze);
@@ -257,7 +335,8 @@ async fn store_w18_a_store_stays_writable_while_its_write_waits_for_another_writ
     let database = Database::new();
     let wire = Wire::to(&database.url());
     let store = Arc::new(open_behind(&wire, &database, "300ms").await);
-    let (other, watcher) = (database.client().await, database.client().await);
+    let other = database.client().await;
+    let watcher = database.client().await;
     let has_waited = "SELECT FROM pg_stat_activity WHERE datname = current_database() \
         AND wait_event_type = 'Lock' AND xact_start < now() - interval '400ms'";
 
@@ -285,7 +364,8 @@ async fn db_66_a_store_replaces_connections_that_have_gone_silent() {
     store.insert(Arc::clone(&note)).await;
 
     let silence_several_connections = async || {
-        let (first, second) = (store.database().begin().await, store.database().begin().await);
+        let first = store.database().begin().await;
+        let second = store.database().begin().await;
         for transaction in [first, second] {
             transaction.unwrap().rollback().await.unwrap();
         }
@@ -303,6 +383,9 @@ async fn db_66_a_store_replaces_connections_that_have_gone_silent() {
     }
     silence_several_connections().await;
     assert_eq!(store.query(by_id).await.unwrap(), [note.json().clone()]);
+
+    silence_several_connections().await;
+    assert_eq!(store.log().end().await.unwrap().offset(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -325,7 +408,8 @@ async fn db_66_a_look_for_duplicates_that_is_only_slow_succeeds() {
     let database = Database::new();
     let wire = Wire::to(&database.url());
     let store = open_behind(&wire, &database, "100ms").await;
-    let (other, watcher) = (database.client().await, database.client().await);
+    let other = database.client().await;
+    let watcher = database.client().await;
     let has_waited = "SELECT FROM pg_stat_activity WHERE datname = current_database() \
         AND wait_event_type = 'Lock' AND query_start < now() - interval '400ms'";
 
@@ -418,5 +502,41 @@ async fn relay_210_a_trial_commit_has_three_seconds_or_the_silence_timeout_if_th
         let url = database.url() + parameters;
         let store = PostgresStore::open(&url, Options::default(), DatabaseOptions::default());
         assert_eq!(patience(store.await.unwrap().database()).as_millis(), millis);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn store_l09_a_process_that_only_reads_warns_once_too() {
+    let lose = "DELETE FROM esker.events; UPDATE esker.event_log SET last_offset = 0";
+    let options = || DatabaseOptions {
+        safety_interval: NEVER,
+        ..DatabaseOptions::default()
+    };
+
+    // The loss is found when the process follows the log, or through the position of one of its readers.
+    for has_position in [false, true] {
+        let database = Database::new();
+        let (log, _collecting) = esker_testing::log::Log::of_thread();
+        let warnings = || {
+            log.text()
+                .lines()
+                .filter(|line| line.contains("WARN") && line.contains("are lost"))
+                .count()
+        };
+        let store = PostgresStore::open(&database.url(), Options::default(), options())
+            .await
+            .unwrap();
+        store.insert(event(1, 1, &[])).await;
+        let seen = store.log().end().await.unwrap();
+        database.client().await.batch_execute(lose).await.unwrap();
+
+        if has_position {
+            store.log().resume_after(seen).await.unwrap();
+            assert_eq!(warnings(), 1);
+        }
+        // Closing follows the log to its end.
+        store.close().await;
+        assert_eq!(warnings(), 1, "{}", log.text());
     }
 }

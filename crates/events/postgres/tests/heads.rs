@@ -72,7 +72,8 @@ fn shapes(notes: &[Arc<Event>]) -> [Filters; 9] {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn store_f17_a_repeated_query_reads_no_event_and_no_index() {
-    let (database, notes) = (Database::new(), notes());
+    let database = Database::new();
+    let notes = notes();
     let store = relay(&database, MEMORY).await;
     store.insert_batch(notes.clone()).await;
     let mut answers = Vec::new();
@@ -112,7 +113,8 @@ async fn store_f17_beside_rooms_a_repeated_query_searches_no_lists() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL; slow"]
 async fn store_f17_a_query_shows_each_write_of_another_relay_at_once() {
-    let (database, notes) = (Database::new(), notes());
+    let database = Database::new();
+    let notes = notes();
     let writer = relay(&database, 0).await;
     let readers = [relay(&database, MEMORY).await, relay(&database, 40_000).await];
     let compare = async || {
@@ -216,7 +218,8 @@ async fn store_f17_a_relay_forgets_its_heads_after_a_crash_recovery() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn store_c03_a_count_reads_only_the_events_of_an_older_version() {
-    let (database, mut events) = (Database::new(), notes());
+    let database = Database::new();
+    let mut events = notes();
     events.extend((0..30).map(|author| event(author, 3, author.cast_signed())));
     let store = relay(&database, 0).await;
     store.insert_batch(events).await;
@@ -250,7 +253,8 @@ async fn store_c03_a_count_reads_only_the_events_of_an_older_version() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn store_c03_the_ids_of_an_author_come_from_the_index() {
-    let (database, notes) = (Database::new(), notes());
+    let database = Database::new();
+    let notes = notes();
     let store = relay(&database, 0).await;
     store.insert_batch(notes.clone()).await;
     let spoil = "UPDATE esker.events SET id_rest = NULL WHERE time % 4 = 0; UPDATE esker.events SET json = 'x' WHERE id_rest IS NOT NULL";
@@ -294,7 +298,8 @@ async fn store_f08_long_texts_among_short_ones_keep_their_places() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn store_f19_a_first_query_for_ids_or_profiles_takes_one_statement() {
-    let (database, notes) = (Database::new(), notes());
+    let database = Database::new();
+    let notes = notes();
     let profiles: Vec<_> = (0..30).map(|author| event(author, 0, 1)).collect();
     let writer = relay(&database, 0).await;
     writer.insert_batch([&notes[..60], &profiles].concat()).await;
@@ -347,5 +352,43 @@ async fn store_f19_the_filters_of_a_query_share_one_limit_for_those_texts() {
         assert_eq!(found.unwrap().len(), count);
         let sent = wire.take_round_trips().concat();
         assert_eq!(sent.contains("WHERE seq = ANY"), needs_second, "{count}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn store_f19_a_long_text_a_since_a_low_limit_or_a_regular_kind_takes_a_second_statement() {
+    let database = Database::new();
+    let of_length = |bytes: usize| {
+        let sign = |content: &str| Keys::from_seed(9).sign::<&str>(1, 1, &[], content);
+        Arc::new(sign(&"x".repeat(bytes - sign("").json().len())))
+    };
+    let [longest, too_long] = [128 << 10, (128 << 10) + 1].map(of_length);
+    let mut events = vec![Arc::clone(&longest), Arc::clone(&too_long)];
+    events.extend([event(0, 0, 5), event(1, 0, 5), event(0, 3, 5), event(0, 1, 5)]);
+    relay(&database, 0).await.insert_batch(events).await;
+
+    for (filter, count, needs_second) in [
+        (Filter::default().ids([longest.id()]), 1, false),
+        (Filter::default().ids([too_long.id()]), 1, true),
+        (of_authors(2, 0).since(0), 2, false),
+        (of_authors(2, 0).since(1), 2, true),
+        (of_authors(2, 0).limit(2), 2, false),
+        (of_authors(2, 0).limit(1), 1, true),
+        (of_authors(2, 0).kinds([0, 3]), 3, false),
+        (of_authors(2, 0).kinds([0, 1]), 3, true),
+    ] {
+        let wire = Wire::to(&database.url());
+        let reader = PostgresStore::open(wire.url(), Options::default(), DatabaseOptions::default());
+        let reader = reader.await.unwrap();
+        wire.take_round_trips();
+
+        let found = reader.query([filter.clone()].into()).await.unwrap();
+        let sent = wire.take_round_trips().concat();
+        assert_eq!(
+            (found.len(), sent.contains("WHERE seq = ANY")),
+            (count, needs_second),
+            "{filter}"
+        );
     }
 }

@@ -52,7 +52,8 @@ async fn store_w11_a_transaction_pooler_may_stand_before_the_database() {
 
 async fn two_relays_hear_of_each_other(url: &str) {
     const EACH: i64 = 150;
-    let (one, two) = (relay(url).await, relay(url).await);
+    let one = relay(url).await;
+    let two = relay(url).await;
     let write = |store: Arc<dyn EventStore>, author| async move {
         for at in 0..EACH {
             assert_eq!(store.insert(event(author, 1, at, &[])).await, Outcome::Stored);
@@ -102,7 +103,8 @@ async fn store_w01_relays_that_race_leave_one_version() {
 #[ignore = "needs PostgreSQL"]
 async fn store_d04_a_deletion_and_its_event_race_and_the_event_loses() {
     let database = Database::new();
-    let (one, two) = (relay(&database.url()).await.0, relay(&database.url()).await.0);
+    let one = relay(&database.url()).await.0;
+    let two = relay(&database.url()).await.0;
     for at in 0..races() {
         let note = event(1, 1, at, &[]);
         let deletion = event(1, 5, at, &[["e", &note.id().to_string()]]);
@@ -120,7 +122,8 @@ async fn store_d04_a_deletion_and_its_event_race_and_the_event_loses() {
 #[ignore = "needs PostgreSQL"]
 async fn store_d07_a_request_to_vanish_and_an_event_race_and_the_event_loses() {
     let database = Database::new();
-    let (one, two) = (relay(&database.url()).await.0, relay(&database.url()).await.0);
+    let one = relay(&database.url()).await.0;
+    let two = relay(&database.url()).await.0;
     for author in 1..=races().unsigned_abs() {
         let vanish = event(author, 62, 100, &[["relay", "ALL_RELAYS"]]);
         tokio::join!(one.insert(vanish.clone()), two.insert(event(author, 1, 99, &[])));

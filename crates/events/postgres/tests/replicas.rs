@@ -51,7 +51,8 @@ impl Notes {
 
     /// Asserts that a relay finds them all, and returns whether a replica has helped.
     async fn are_found(&self, relay: &PostgresStore) -> bool {
-        let (before, notes) = (relay.replica_reads(), Filter::default().kinds([1]));
+        let before = relay.replica_reads();
+        let notes = Filter::default().kinds([1]);
         let expected: Vec<_> = self.stored.iter().map(|note| note.json().clone()).collect();
         let topics = notes
             .clone()
@@ -71,7 +72,8 @@ impl Notes {
 #[ignore = "needs PostgreSQL; slow"]
 async fn store_k11_a_replica_is_used_only_while_it_has_every_commit() {
     let primary = Server::start();
-    let (mut notes, standby) = (Notes::new(&primary.admin()).await, primary.standby());
+    let mut notes = Notes::new(&primary.admin()).await;
+    let standby = primary.standby();
     for cached_bytes in [0, 64 << 20] {
         let relay = open(&primary.admin(), cached_bytes).await;
         relay.add_replica(standby.admin());
@@ -109,7 +111,8 @@ async fn store_k11_a_replica_is_used_only_while_it_has_every_commit() {
 #[ignore = "needs PostgreSQL"]
 async fn store_k11_a_replica_that_lacks_a_repair_is_not_used() {
     let primary = Server::start();
-    let (mut notes, standby) = (Notes::new(&primary.admin()).await, primary.standby());
+    let mut notes = Notes::new(&primary.admin()).await;
+    let standby = primary.standby();
     let relay = open(&primary.admin(), 64 << 20).await;
     relay.add_replica(standby.admin());
     notes.add().await;
@@ -131,7 +134,8 @@ async fn store_k11_a_replica_that_lacks_a_repair_is_not_used() {
 async fn store_k11_a_replica_with_the_commits_that_a_fail_over_lost_is_not_used() {
     let primary = Server::start();
     let mut notes = Notes::new(&primary.admin()).await;
-    let (promoted, ahead) = (primary.standby(), primary.standby());
+    let promoted = primary.standby();
+    let ahead = primary.standby();
     let url = Server::url_of_primary(&[&primary, &promoted]);
     let relay = open(&url, 0).await;
     relay.add_replica(ahead.admin());
@@ -149,12 +153,12 @@ async fn store_k11_a_replica_with_the_commits_that_a_fail_over_lost_is_not_used(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn store_k11_the_server_of_another_store_is_never_used() {
-    let (primary, other) = (Server::start(), Server::start());
-    let (mut notes, mut others) = (
-        Notes::new(&primary.admin()).await,
-        Notes::new(&other.admin()).await,
-    );
-    let (standby, relay) = (primary.standby(), open(&primary.admin(), 0).await);
+    let primary = Server::start();
+    let other = Server::start();
+    let mut notes = Notes::new(&primary.admin()).await;
+    let mut others = Notes::new(&other.admin()).await;
+    let standby = primary.standby();
+    let relay = open(&primary.admin(), 0).await;
     others.topic = 100;
     for _ in 0..5 {
         others.add().await;

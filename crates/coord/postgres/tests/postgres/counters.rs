@@ -162,3 +162,52 @@ async fn db_33_lagging_counters_are_found_and_repaired() {
     }
     assert_eq!(number(&client, ENQUEUE).await, 1003);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_33_a_job_id_counts_as_used_in_each_table_that_outlives_its_job() {
+    const COLUMNS: &str = "queue, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, created_at, payload";
+    const VALUES: &str = "'q', 0, 0, 0, 1, 1, 1, 0, ''";
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let client = database.client().await;
+
+    for (id, row) in (1..).zip([
+        &format!("dead_jobs (id, died_at, {COLUMNS}) VALUES (ID, 0, {VALUES})"),
+        &format!("done_jobs (id, done_at, {COLUMNS}) VALUES (ID, 0, {VALUES})"),
+        "job_steps (job_id, name, created_at) VALUES (ID, 'step', 0)",
+        "job_children (child_id, job_id, name) VALUES (ID, 0, 'child')",
+        "job_reports (job_id, progress) VALUES (ID, '')",
+        "stream_events (job_id, stream, event_offset, created_at, payload) VALUES (ID, 's', 0, 0, '')",
+    ]) {
+        run(
+            &client,
+            &format!("INSERT INTO esker.{}", row.replace("ID", &id.to_string())),
+        )
+        .await;
+        let found = check_counters(&store, false).await.unwrap();
+        let used: Vec<i64> = found.iter().map(|counter| counter.used).collect();
+        assert_eq!(used, [id, id], "{row}");
+    }
+
+    check_counters(&store, true).await.unwrap();
+    assert_eq!(number(&client, ENQUEUE).await, 7);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_33_a_repair_moves_each_lagging_stream_to_its_own_offset() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let client = database.client().await;
+    let publish = "SELECT esker.publish_event(name, 'x') FROM unnest(ARRAY['a', 'b', 'b', 'b']) name";
+    run(
+        &client,
+        &format!("{publish}; UPDATE esker.streams SET last_offset = 0"),
+    )
+    .await;
+
+    assert_eq!(check_counters(&store, true).await.unwrap().len(), 2);
+    assert_eq!(number(&client, "SELECT esker.publish_event('a', 'x')").await, 2);
+    assert_eq!(number(&client, "SELECT esker.publish_event('b', 'x')").await, 4);
+}

@@ -190,3 +190,35 @@ async fn db_59_roles_get_their_rights_on_the_tables_that_an_upgrade_adds() {
     let tables: Vec<String> = tables.iter().map(|row| row.get(0)).collect();
     assert_eq!(tables, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_59_a_new_table_takes_a_named_roles_rights_from_its_related_table() {
+    let database = Database::new();
+    let client = database.client().await;
+    client.batch_execute(include_str!("version_3.sql")).await.unwrap();
+    // Every server has this role.
+    let grant = "GRANT SELECT, UPDATE ON esker.jobs TO pg_monitor; GRANT INSERT ON esker.consumers TO pg_monitor; \
+        GRANT DELETE ON esker.locks TO pg_monitor";
+    client.batch_execute(grant).await.unwrap();
+
+    open(&database).await.close().await;
+
+    let rights = "SELECT concat_ws(' ', VARIADIC ARRAY(SELECT r FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) r \
+        WHERE has_table_privilege('pg_monitor', 'esker.' || $1, r)))";
+    for (tables, expected) in [
+        (
+            "done_jobs queue_activity cancelled_claims job_reports workers job_id_marks idempotency_keys",
+            "SELECT UPDATE",
+        ),
+        // A role that may write jobs may lock their keys.
+        ("locked_keys", "SELECT INSERT DELETE"),
+        ("consumer_failures deleted_streams", "INSERT"),
+        ("lock_waiters", "DELETE"),
+    ] {
+        for table in tables.split(' ') {
+            let found: String = client.query_one(rights, &[&table]).await.unwrap().get(0);
+            assert_eq!(found, expected, "{table}");
+        }
+    }
+}

@@ -166,10 +166,8 @@ async fn cw_01_channels_without_listeners_are_forgotten() {
 #[ignore = "needs PostgreSQL"]
 async fn cw_05_a_transaction_wakes_other_processes_with_its_commit_and_never_without() {
     let database = postgres::Database::new();
-    let (one, other) = (
-        open(&database, only_wakes()).await,
-        open(&database, only_wakes()).await,
-    );
+    let one = open(&database, only_wakes()).await;
+    let other = open(&database, only_wakes()).await;
     let mut wakes = other.listen(channel("notes")).await.unwrap();
     let mut end = other.listen(channel("end")).await.unwrap();
     for commits in [false, true] {

@@ -1,4 +1,4 @@
-//! Upgrades beside transactions that have locked the tables (DB-49, DB-50).
+//! Locks on whole tables: those that an upgrade waits for (DB-49, DB-50), and those that a vacuum avoids (DB-52).
 
 use std::time::Duration;
 
@@ -113,4 +113,42 @@ async fn db_50_an_upgrade_that_gives_up_names_the_process_to_end() {
     Database::open(&database.url(), Options::default(), &[NEXT])
         .await
         .unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn db_50_the_error_names_each_process_that_has_locked_the_stores_tables_and_no_other() {
+    let database = postgres::Database::new();
+    let _dump = begin_dump(&database).await;
+    let report = database.client().await;
+    let bystander = database.client().await;
+    let read = "SET application_name = report; BEGIN; SELECT FROM esker.notes";
+    report.batch_execute(read).await.unwrap();
+    bystander.batch_execute("CREATE TABLE orders ()").await.unwrap();
+    let lock = "SET application_name = bystander; BEGIN; LOCK TABLE orders";
+    bystander.batch_execute(lock).await.unwrap();
+
+    let options = Options {
+        operation_timeout: Duration::from_secs(1),
+        ..Options::default()
+    };
+    let refused = Database::open(&database.url(), options, &[NEXT]).await;
+    let text = refused.err().unwrap().to_string();
+    let named = ["(pg_dump, ", "(report, ", "(bystander, "].map(|name| text.contains(name));
+    assert_eq!(named, [true, true, false], "{text}");
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn db_52_the_handles_own_vacuum_truncates_no_table() {
+    let database = postgres::Database::new();
+    let handle = open(&database, Options::default()).await;
+    let client = database.client().await;
+    // Any vacuum can remove rows that were rolled back, whatever other tests are doing.
+    let undone = "BEGIN; INSERT INTO esker.notes SELECT generate_series(1, 1000); ROLLBACK";
+    client.batch_execute(undone).await.unwrap();
+
+    handle.note_dead_rows("notes", 1_000_000);
+    poll_while!(handle.stats().vacuums == 0, tokio::task::yield_now().await);
+    assert!(count(&client, "SELECT pg_relation_size('esker.notes')").await > 0);
 }

@@ -6,6 +6,7 @@
 )]
 
 mod faults;
+mod grants;
 mod held;
 mod hosted;
 mod listening;

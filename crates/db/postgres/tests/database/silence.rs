@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use esker_db_postgres::{
     Channel, Database, HeldTransaction, Options, Outcome, Parameter,
-    internal::{TransactionMode, begin_with_queries, hold_longer},
+    internal::{
+        TransactionMode, begin_short_waiting, begin_with_queries, hold_longer, patience, was_too_slow,
+    },
     tokio_postgres::{Client, Row, types::Type},
 };
 use esker_testing::{
@@ -21,6 +23,8 @@ use crate::support::{NOTES, notes, only_wakes};
 const MOMENT: Duration = Duration::from_millis(10);
 
 const LOCK: &str = "SELECT pg_advisory_xact_lock(1)";
+
+const LOSE_CONNECTION: &str = "SELECT pg_terminate_backend(pg_backend_pid())";
 
 /// Takes the lock, and answers with more than the sockets' buffers hold.
 const LOCK_AND_FLOOD: &str =
@@ -137,6 +141,37 @@ async fn db_39_a_forgotten_short_transaction_ends_although_its_process_lives() {
     assert!(error.to_string().contains("longer than 300ms"), "{error}");
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn db_39_each_use_of_a_short_transaction_renews_its_pings() {
+    const PING: &str = "S\0\0\0\x04";
+    let database = postgres::Database::new();
+    let wire = Wire::to(&database.url());
+    let options = Options {
+        listener_url: Some(database.url()),
+        idle_transaction: Duration::from_secs(105),
+        heartbeat: Duration::from_hours(1),
+        ..only_wakes()
+    };
+    let url = format!("{}?silence_timeout=50s", wire.url());
+    let handle = Database::open(&url, options, &[NOTES]).await.unwrap();
+    poll_while!(!handle.stats().indexes_ready, sleep(MOMENT).await);
+    let mut transaction = handle.begin_short().await.unwrap();
+
+    for _ in 0..2 {
+        transaction.query("SELECT", &[]).await.unwrap();
+        wire.take_round_trips();
+        tokio::time::pause();
+        sleep(Duration::from_secs(203)).await;
+        tokio::time::resume();
+
+        // A ping comes every 10 s. After about 60 s, the server's 50 s cover the rest of `idle_transaction`.
+        transaction.client().unwrap().batch_execute("").await.unwrap();
+        let pings = wire.take_round_trips().concat().matches(PING).count();
+        assert!((6..=7).contains(&pings), "{pings}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[cfg(target_os = "linux")]
 #[ignore = "needs PostgreSQL, PgBouncer"]
@@ -150,6 +185,10 @@ async fn db_39_only_short_transactions_have_the_short_limits() {
     for url in [database.url(), pooler.url()] {
         let handle = Database::open(&url, options.clone(), &[NOTES]).await.unwrap();
         assert_eq!(limits_of(handle.begin_short().await.unwrap()).await, "5s 15000");
+        assert_eq!(
+            limits_of(begin_short_waiting(&handle).await.unwrap()).await,
+            "5s 15000"
+        );
         assert_eq!(limits_of(handle.begin().await.unwrap()).await, "30s 30000");
         assert_eq!(limits_of(handle.snapshot().await.unwrap()).await, "30s 30000");
 
@@ -249,6 +288,54 @@ async fn db_42_the_server_frees_the_locks_of_a_process_that_freezes_in_the_middl
         answer = transaction.query("SELECT length($1)", &parameters) => panic!("{answer:?}"),
         freed = timeout(MAX_WAIT, client.batch_execute(LOCK)) => freed.unwrap().unwrap(),
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg(target_os = "linux")]
+#[ignore = "needs PostgreSQL"]
+async fn db_41_a_limit_for_unread_answers_that_is_kept_also_holds_in_an_applications_transaction() {
+    let database = postgres::Database::new();
+    let alter = format!("ALTER DATABASE {} SET tcp_user_timeout = 14000", database.name());
+    database.client().await.batch_execute(&alter).await.unwrap();
+
+    for (options, expected) in [
+        ("", "30s 14000"),
+        ("?options=-c%20tcp_user_timeout%3D99000", "30s 99000"),
+    ] {
+        let url = database.url() + options;
+        let handle = Database::open(&url, Options::default(), &[]).await.unwrap();
+        assert_eq!(limits_of(handle.begin().await.unwrap()).await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn db_42_the_first_and_the_last_statement_of_a_transaction_are_covered_too() {
+    const LENGTH: &str = "SELECT length($1)";
+    let long = "x".repeat(1_000_000);
+    let parameters: [Parameter<'_>; 1] = [(&long, Type::TEXT)];
+
+    let freeze_in = async |is_first: bool| {
+        let database = postgres::Database::new();
+        let wire = Wire::to(&database.url());
+        let handle = open(wire.url(), "1s").await;
+        wire.interrupt_uploads(200_000, UploadFault::Freeze);
+
+        if is_first {
+            let queries = [(LOCK, &[][..]), (LENGTH, &parameters)];
+            let begin = begin_with_queries(&handle, TransactionMode::Short, "", &queries);
+            return lock_is_freed_after_freezing(&database, &wire, begin).await;
+        }
+
+        let client = database.client().await;
+        let mut transaction = handle.begin_short().await.unwrap();
+        transaction.query(LOCK, &[]).await.unwrap();
+        tokio::select! {
+            answer = transaction.commit_with(LENGTH, &parameters) => panic!("{answer:?}"),
+            freed = timeout(MAX_WAIT, client.batch_execute(LOCK)) => freed.unwrap().unwrap(),
+        }
+    };
+    tokio::join!(freeze_in(true), freeze_in(false));
 }
 
 /// The URL of a database, with the wire as its first host.
@@ -352,4 +439,61 @@ async fn db_44_a_transaction_begins_on_another_connection_if_its_own_was_dead() 
     wire.cut();
     wire.mend();
     handle.begin().await.unwrap().commit().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn db_44_a_transaction_is_begun_only_once_more_and_only_after_a_lost_connection() {
+    let database = postgres::Database::new();
+    let handle = open(&database.url(), "1m").await;
+    let client = database.client().await;
+    client.batch_execute("CREATE SEQUENCE attempts").await.unwrap();
+
+    for (failure, expected) in [(LOSE_CONNECTION, 2), ("SELECT n / 0", 1)] {
+        client
+            .batch_execute("ALTER SEQUENCE attempts RESTART")
+            .await
+            .unwrap();
+        // A third attempt would succeed.
+        let settings = format!("{failure} FROM nextval('attempts') n WHERE n < 3");
+        assert!(handle.begin_with(&settings).await.is_err());
+
+        let attempts = client.query_one("SELECT last_value FROM attempts", &[]).await;
+        assert_eq!(attempts.unwrap().get::<_, i64>(0), expected, "{failure}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn db_66_the_time_for_an_answer_is_three_seconds_or_a_shorter_silence_timeout() {
+    let database = postgres::Database::new();
+    for (silence_timeout, expected_ms) in [("2900ms", 2900), ("3100ms", 3000)] {
+        let handle = open(&database.url(), silence_timeout).await;
+        assert_eq!(patience(&handle).as_millis(), expected_ms);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn store_w17_only_a_slow_transaction_that_was_certainly_rolled_back_may_be_repeated() {
+    let database = postgres::Database::new();
+    let handle = open(&database.url(), "1m").await;
+    let limit = Duration::from_mins(1);
+
+    let mut transaction = handle.begin_short().await.unwrap();
+    let lost = transaction.query(LOSE_CONNECTION, &[]).await.unwrap_err();
+    let ended = transaction.query("SELECT", &[]).await.unwrap_err();
+    for error in [lost, ended] {
+        assert!(was_too_slow(&handle, &error, limit), "{error}");
+        assert!(
+            !was_too_slow(&handle, &error, limit.saturating_sub(MOMENT)),
+            "{error}"
+        );
+    }
+
+    let perhaps_committed = handle.write(LOSE_CONNECTION, &[]).await.unwrap_err();
+    let refused = handle.write("SELECT 1 / 0", &[]).await.unwrap_err();
+    for error in [perhaps_committed, refused] {
+        assert!(!was_too_slow(&handle, &error, limit), "{error}");
+    }
 }

@@ -21,11 +21,14 @@ async fn cx_02_sslmode_checks_the_server_as_libpq_does() {
     let server = Server::start_with_tls(&certificate.pem(), &key.serialize_pem());
     let database = postgres::Database::on(&server.admin());
     let folder = tempfile::tempdir().unwrap();
-    let (known, unknown) = (folder.path().join("known.pem"), folder.path().join("unknown.pem"));
+    let known = folder.path().join("known.pem");
+    let unknown = folder.path().join("unknown.pem");
     fs::write(&known, authority.pem()).unwrap();
     fs::write(&unknown, Authority::generate().pem()).unwrap();
-    let (known, unknown) = (known.display(), unknown.display());
-    let (by_number, by_name) = (database.url(), database.url().replace("127.0.0.1", "localhost"));
+    let known = known.display();
+    let unknown = unknown.display();
+    let by_number = database.url();
+    let by_name = database.url().replace("127.0.0.1", "localhost");
 
     for (url, parameters, accepted) in [
         (&by_number, "sslmode=prefer".to_owned(), true),

@@ -165,7 +165,7 @@ mod inotify {
                 match events.next() {
                     // Events were lost, so anything may have changed.
                     Ok(event) if event.events().contains(ReadFlags::QUEUE_OVERFLOW) => {
-                        change = FileChange::File
+                        change = FileChange::File;
                     }
                     Ok(event) if event.wd() != self.log => change = FileChange::File,
                     Ok(_) if change == FileChange::None => change = FileChange::Log,

@@ -132,6 +132,14 @@ async fn db_62_a_copy_without_the_log_is_refused_unless_its_loss_is_accepted() {
     again.close().await;
     assert_eq!(notes(&path), [2, 3]);
     assert_intact(&path);
+
+    // The copy counts as restored, so its counters have jumped.
+    let has_jumped = |path: &Path| -> bool {
+        let conn = Connection::open(path).unwrap();
+        conn.query_one("SELECT jumped_to > 0 FROM esker_history", [], |row| row.get(0))
+            .unwrap()
+    };
+    assert!(has_jumped(&path) && !has_jumped(&fx.path()));
 }
 
 #[tokio::test]

@@ -26,9 +26,9 @@ impl<F: Fn() + Send + Sync + 'static> Wake for OnWake<F> {
 }
 
 /// A write's result, the thread that has answered it, and the flushes between its start and that answer.
-type Answer = (Result<(), Error>, String, u64);
+type WatchedWrite = (Result<(), Error>, String, u64);
 
-fn write_and_watch(fx: &Fixture, work: impl FnOnce(&mut Savepoint<'_>) + Send + 'static) -> Answer {
+fn write_and_watch(fx: &Fixture, work: impl FnOnce(&mut Savepoint<'_>) + Send + 'static) -> WatchedWrite {
     let before = fx.db.stats().flushes;
     let (report, reported) = mpsc::channel();
     let db = fx.db.clone();

@@ -12,15 +12,21 @@ use esker_db_sqlite::{
     internal::with_suffix,
     rusqlite::{Connection, MAIN_DB},
 };
+use esker_testing::poll_while;
 
 use crate::support::{Fixture, NOTES, notes, write_note};
 
-/// A store with one note, which is only in the log.
-async fn busy() -> Fixture {
-    let fx = Fixture::with(Options {
+/// Options with which an idle handle runs no checkpoint.
+fn never_idle() -> Options {
+    Options {
         idle_checkpoint: Duration::from_hours(1),
         ..Options::default()
-    });
+    }
+}
+
+/// A store with one note, which is only in the log.
+async fn busy() -> Fixture {
+    let fx = Fixture::with(never_idle());
     write_note(&fx.db, 1).await.unwrap();
     fx
 }
@@ -45,6 +51,20 @@ fn crashed(fx: &Fixture) -> PathBuf {
     copy_path(fx)
 }
 
+fn stamp_of(conn: &Connection) -> String {
+    let read = "SELECT component FROM esker_schema WHERE component GLOB 'log stamp *'";
+    conn.query_one(read, [], |row| row.get(0)).unwrap()
+}
+
+fn is_marked(fx: &Fixture) -> bool {
+    fs::metadata(fx.path()).unwrap().len() % 4096 == 513
+}
+
+/// Waits for the checkpoint that follows the last write, if one is due.
+async fn write_nothing(db: &Database) {
+    db.write(|_| Ok::<_, Error>(())).await.unwrap();
+}
+
 async fn opens(path: &Path) -> bool {
     match Database::open(path, Options::default(), &[NOTES]) {
         Err(Error::ForeignLog(_)) => false,
@@ -57,7 +77,8 @@ async fn opens(path: &Path) -> bool {
 
 #[tokio::test]
 async fn db_60_the_log_of_another_store_is_refused() {
-    let (fx, other) = (busy().await, busy().await);
+    let fx = busy().await;
+    let other = busy().await;
     let copy = crashed(&fx);
     copy_log(&other.path(), &copy);
     assert!(!opens(&copy).await);
@@ -198,10 +219,7 @@ async fn db_61_a_power_cut_may_keep_the_mark_and_take_its_commit() {
 async fn db_63_only_the_first_commit_to_a_log_and_its_checkpoint_write_a_stamp() {
     let fx = busy().await;
     let app = Connection::open(fx.path()).unwrap();
-    let stamp = || -> String {
-        let read = "SELECT component FROM esker_schema WHERE component GLOB 'log stamp *'";
-        app.query_one(read, [], |row| row.get(0)).unwrap()
-    };
+    let stamp = || stamp_of(&app);
 
     let first = stamp();
     for n in 2..6 {
@@ -231,4 +249,109 @@ async fn db_31_the_stamp_before_a_checkpoint_causes_no_flush_for_a_write_that_ch
         assert_eq!(fx.db.stats().flushes, flushes);
     }
     assert!(fx.db.stats().checkpoints > 0);
+}
+
+#[tokio::test]
+async fn db_60_a_log_whose_damage_hides_commits_of_the_file_is_refused() {
+    const FRAME_BYTES: usize = 24 + 4096;
+    let fx = busy().await;
+    write_note(&fx.db, 2).await.unwrap();
+
+    // The app keeps the log after the handle's last checkpoint.
+    let app = Connection::open(fx.path()).unwrap();
+    stamp_of(&app);
+    fx.db.close().await;
+    let frames: u32 = app
+        .query_one("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(1))
+        .unwrap();
+    let last_frame = 32 + (frames as usize - 1) * FRAME_BYTES;
+    assert!(opens(&crashed(&fx)).await);
+
+    // The damage is in the frame's salt, in its checksum, or in its page.
+    for offset in [8, 16, 20, 24 + 100] {
+        let copy = crashed(&fx);
+        let log = with_suffix(&copy, "-wal");
+        let mut bytes = fs::read(&log).unwrap();
+        bytes[last_frame + offset] ^= 1;
+        fs::write(&log, bytes).unwrap();
+        assert!(!opens(&copy).await, "{offset}");
+    }
+}
+
+#[tokio::test]
+async fn db_63_each_handle_stamps_its_first_commit_that_changes_something() {
+    let fx = Fixture::with(never_idle());
+    let other = Database::open(&fx.path(), never_idle(), &[NOTES]).unwrap();
+    let app = Connection::open(fx.path()).unwrap();
+    let mut stamp = stamp_of(&app);
+
+    write_nothing(&fx.db).await;
+    assert!(stamp_of(&app) == stamp && !is_marked(&fx));
+
+    for (n, db, is_stamped) in [
+        (1, &fx.db, true),
+        (2, &other, true),
+        (3, &fx.db, false),
+        (4, &other, false),
+    ] {
+        write_note(db, n).await.unwrap();
+        let before = std::mem::replace(&mut stamp, stamp_of(&app));
+        assert_eq!(stamp != before, is_stamped, "{n}");
+        assert!(is_marked(&fx));
+    }
+}
+
+#[tokio::test]
+async fn db_63_a_stamp_precedes_the_checkpoint_of_a_full_log() {
+    let fx = Fixture::with(Options {
+        wal_limit: 16 * 4096,
+        ..never_idle()
+    });
+    let app = Connection::open(fx.path()).unwrap();
+    write_note(&fx.db, 1).await.unwrap();
+    let first = stamp_of(&app);
+
+    let fill = "INSERT INTO note VALUES (2, zeroblob(100000))";
+    fx.db
+        .write(move |tx| Ok::<_, Error>(tx.connection().execute_batch(fill)?))
+        .await
+        .unwrap();
+    write_nothing(&fx.db).await;
+    assert_eq!(fx.db.stats().checkpoints, 1);
+    assert_ne!(stamp_of(&app), first);
+}
+
+#[tokio::test]
+async fn db_63_a_stamp_precedes_the_checkpoint_of_a_log_that_an_app_has_filled() {
+    let fx = busy().await;
+    fx.db.close().await;
+    let app = Connection::open(fx.path()).unwrap();
+    app.execute_batch("INSERT INTO note VALUES (2, zeroblob(200000))")
+        .unwrap();
+    let before = stamp_of(&app);
+
+    let options = Options {
+        wal_limit: 16 * 4096,
+        ..never_idle()
+    };
+    let db = Database::open(&fx.path(), options, &[NOTES]).unwrap();
+    poll_while!(db.stats().checkpoints == 0);
+    assert_ne!(stamp_of(&app), before);
+}
+
+#[tokio::test]
+async fn db_63_the_commits_of_an_app_are_stamped_and_copied_so_that_the_file_can_be_marked() {
+    let fx = Fixture::with(never_idle());
+    let app = Connection::open(fx.path()).unwrap();
+    app.execute_batch("INSERT INTO note (n) VALUES (1)").unwrap();
+    let before = stamp_of(&app);
+    assert!(!is_marked(&fx));
+
+    write_note(&fx.db, 2).await.unwrap();
+    assert!(is_marked(&fx));
+
+    let file_alone = copy_path(&fx);
+    copy_file(&fx.path(), &file_alone);
+    assert_eq!(notes(&file_alone), [1]);
+    assert_ne!(stamp_of(&Connection::open(&file_alone).unwrap()), before);
 }

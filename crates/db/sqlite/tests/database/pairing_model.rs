@@ -171,9 +171,11 @@ impl World {
 
     /// Reads the files. The handle's writer does that if there is one, so it runs no checkpoint meanwhile.
     fn files(&self) -> Files {
-        let (file, [_, log, _]) = (self.file.clone(), store_files(&self.path));
+        let file = self.file.clone();
+        let [_, log, _] = store_files(&self.path);
         let read = move || {
-            let (mut file, mut database) = (file.lock().unwrap(), Vec::new());
+            let mut file = file.lock().unwrap();
+            let mut database = Vec::new();
             file.rewind().unwrap();
             file.read_to_end(&mut database).unwrap();
             let log = fs::read(log).unwrap_or_default();
@@ -303,7 +305,8 @@ impl World {
 
     /// Lets all programs end, and puts back the files as they were.
     fn crash(&mut self, before: &Files) {
-        (self.reader, self.app) = (None, None);
+        self.reader = None;
+        self.app = None;
         let mut left = before.clone();
         if self.random.once_in(2) {
             self.stop();
@@ -317,7 +320,8 @@ impl World {
 
     /// Copies random pages from the checkpointed file. After a power cut, any of them may have reached the disk.
     fn copy_some_pages(&mut self, left: &mut Files) {
-        let (checkpointed, before) = (self.files(), left.database.clone());
+        let checkpointed = self.files();
+        let before = left.database.clone();
         for (index, page) in checkpointed.pages().chunks(PAGE).enumerate() {
             let place = index * PAGE..(index + 1) * PAGE;
             if self.random.once_in(2) && before.get(place.clone()) != Some(page) {
@@ -352,7 +356,7 @@ fn open(path: &Path, read_only: bool) -> Result<String, Error> {
 
 /// Counts the cases that a single history may lack.
 #[derive(Default, Debug)]
-struct Counts {
+struct CaseCounts {
     earlier_logs_refused: AtomicUsize,
     later_logs_refused: AtomicUsize,
     other_logs_applied: AtomicUsize,
@@ -361,14 +365,14 @@ struct Counts {
 }
 
 /// Opens the files of a history's moments in another place.
-struct Trial<'t> {
+struct PairingTrial<'t> {
     path: PathBuf,
     versions: &'t [String],
-    counts: &'t Counts,
+    counts: &'t CaseCounts,
     random: Random,
 }
 
-impl Trial<'_> {
+impl PairingTrial<'_> {
     fn version(&self, opened: Result<String, Error>) -> usize {
         let content = opened.unwrap();
         let version = self.versions.iter().position(|version| *version == content);
@@ -455,9 +459,9 @@ impl Trial<'_> {
 }
 
 /// Prints where a history has failed.
-struct Context(String);
+struct FailureContext(String);
 
-impl Drop for Context {
+impl Drop for FailureContext {
     fn drop(&mut self) {
         if thread::panicking() {
             eprintln!("{}", self.0);
@@ -465,9 +469,9 @@ impl Drop for Context {
     }
 }
 
-fn run(folder: &Path, seed: u64, counts: &Counts) {
+fn run(folder: &Path, seed: u64, counts: &CaseCounts) {
     let mut world = World::new(folder.join("notes.db"), seed);
-    let mut history = Context(format!("seed {seed}:"));
+    let mut history = FailureContext(format!("seed {seed}:"));
     let mut moments: Vec<Moment> = Vec::new();
     for index in 0..STEPS {
         let step = world.choose(seed % 2 == 1);
@@ -477,14 +481,14 @@ fn run(folder: &Path, seed: u64, counts: &Counts) {
     }
     world.stop();
 
-    let mut trial = Trial {
+    let mut trial = PairingTrial {
         path: folder.join("copy.db"),
         versions: &world.versions,
         counts,
         random: Random::new(!seed),
     };
     for (index, moment) in moments.iter().enumerate() {
-        let _context = Context(format!("the file after step {index}"));
+        let _context = FailureContext(format!("the file after step {index}"));
         trial.with_own_log(moment);
         if trial.random.once_in(3) {
             trial.without_log(moment);
@@ -499,7 +503,7 @@ fn run(folder: &Path, seed: u64, counts: &Counts) {
         let others: Vec<usize> = near.filter(is_telling).collect();
         if !others.is_empty() && !moment.is_torn {
             let other = trial.random.pick(&others);
-            let _context = Context(format!("the log after step {other}"));
+            let _context = FailureContext(format!("the log after step {other}"));
             trial.with_other_log(moment, &moments[other]);
         }
     }
@@ -508,7 +512,8 @@ fn run(folder: &Path, seed: u64, counts: &Counts) {
 #[test]
 fn db_60_to_63_the_file_of_any_moment_opens_only_with_a_log_that_continues_it() {
     let ordinary = sample(0..40);
-    let (chosen, counts) = (seeds(ordinary.clone()), Counts::default());
+    let chosen = seeds(ordinary.clone());
+    let counts = CaseCounts::default();
     let pending = Mutex::new(chosen.clone());
     let next = || pending.lock().unwrap().next();
 

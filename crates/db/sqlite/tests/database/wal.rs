@@ -63,7 +63,8 @@ async fn foundation_busy_readers_do_not_make_the_log_grow() {
     let stop = Arc::new(AtomicBool::new(false));
     let readers: Vec<_> = (0..4)
         .map(|_| {
-            let (db, stop) = (fx.db.clone(), stop.clone());
+            let db = fx.db.clone();
+            let stop = stop.clone();
             tokio::spawn(async move {
                 while !stop.load(Relaxed) {
                     db.read(MINUTE, |snapshot| {

@@ -116,7 +116,8 @@ async fn cx_08_after_commit_hooks_do_not_wait_for_the_flush() {
 async fn foundation_writes_that_change_nothing_write_nothing() {
     let fx = Fixture::new();
     write_note(&fx.db, 1).await.unwrap();
-    let (pages, bytes) = (fx.db.stats().wal_pages, fx.wal_bytes());
+    let pages = fx.db.stats().wal_pages;
+    let bytes = fx.wal_bytes();
     for _ in 0..10 {
         fx.db.write(|_| Ok::<_, Error>(())).await.unwrap();
     }
@@ -518,5 +519,29 @@ async fn db_31_only_a_commit_that_writes_is_flushed() {
             .write(move |tx| Ok::<_, Error>(tx.connection().execute_batch(sql)?));
         write.await.unwrap();
         assert_eq!(fx.db.stats().flushes, flushes, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn db_31_a_write_that_changes_nothing_is_flushed_if_it_is_the_first_or_follows_another_connection() {
+    let fx = Fixture::new();
+    let app = esker_db_sqlite::rusqlite::Connection::open(fx.path()).unwrap();
+    let flushes_after_reading = async || {
+        fx.db.write(|_| Ok::<_, Error>(())).await.unwrap();
+        fx.db.stats().flushes
+    };
+
+    assert_eq!(flushes_after_reading().await, 1);
+    assert_eq!(flushes_after_reading().await, 1);
+
+    app.execute("INSERT INTO note (n) VALUES (1)", []).unwrap();
+    assert_eq!(flushes_after_reading().await, 2);
+    assert_eq!(flushes_after_reading().await, 2);
+
+    // A held transaction follows the same rule.
+    app.execute("INSERT INTO note (n) VALUES (2)", []).unwrap();
+    for _ in 0..2 {
+        fx.db.begin().await.unwrap().commit().await.unwrap();
+        assert_eq!(fx.db.stats().flushes, 3);
     }
 }
