@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use esker_coord_api::{
     ConsumerFailure, Error, JobError, Result, Store, Worker,
-    internal::{ConsumerQuery, ConsumerStatus, Trim, prepare_trim},
+    internal::{ConsumerQuery, ConsumerStatus, StoredFailure, Trim, prepare_trim},
 };
 use tokio::{sync::Barrier, task::JoinSet};
 
@@ -72,10 +72,10 @@ pub async fn cs_12_an_offset_advances_only_from_the_stored_one(world: World) {
             "{from}"
         );
     }
-    assert!(matches!(
-        advance(store, 3, 3).await,
-        Err(Error::InvalidOption { .. })
-    ));
+    for not_forward in [2, 3] {
+        let refused = advance(store, 3, not_forward).await;
+        assert!(matches!(refused, Err(Error::InvalidOption { .. })));
+    }
     assert!(matches!(
         advance(store, 3, 10).await,
         Err(Error::OffsetBeyondNewest { .. })
@@ -148,6 +148,30 @@ pub async fn cs_15_a_failure_is_stored_for_as_long_as_its_consumer_stays(world: 
     assert_eq!(failure().await, None);
 }
 
+pub async fn cs_15_each_consumer_has_its_own_last_failure(world: World) {
+    let consumers = [("s", "a"), ("s", "b"), ("t", "a")];
+    let failure_at = |saved_offset: i64| {
+        let json = saved_offset.to_string();
+        Some(StoredFailure { saved_offset, json })
+    };
+    let store_failure = async |(stream, consumer), failure| {
+        let engine = world.inner();
+        let storing = engine.set_consumer_failure(name(stream), local(consumer), failure);
+        storing.await.unwrap();
+    };
+    for (stream, consumer) in consumers {
+        world.stream(stream).save_offset(consumer, 0).await.unwrap();
+        store_failure((stream, consumer), failure_at(1)).await;
+    }
+
+    store_failure(("t", "a"), failure_at(2)).await;
+    store_failure(("s", "a"), None).await;
+    for ((stream, consumer), failure) in consumers.into_iter().zip([None, failure_at(1), failure_at(2)]) {
+        let stored = world.inner().consumer(name(stream), local(consumer)).await;
+        assert_eq!(stored.unwrap().unwrap().failure, failure);
+    }
+}
+
 pub async fn cs_16_only_the_next_event_can_be_skipped(world: World) {
     publish(&world, "s", 6).await;
     let events = world.stream("s");
@@ -164,6 +188,7 @@ pub async fn cs_16_only_the_next_event_can_be_skipped(world: World) {
 
     events.trim_to(5).await.unwrap();
     assert!(!events.skip("c", 4).await.unwrap());
+    assert_eq!(events.get_offset("c").await.unwrap(), 3);
     assert!(events.skip("c", 6).await.unwrap());
     assert!(!events.skip("c", 7).await.unwrap());
 }
@@ -185,6 +210,10 @@ pub async fn cs_26_a_rewind_needs_a_known_consumer_and_the_first_event(world: Wo
     }
     let left = statuses(&world, ConsumerQuery::Slowest, 9).await;
     assert_eq!((left.len(), left[0].offset), (1, 3));
+
+    let never_published = world.stream("empty");
+    never_published.save_offset("c", 0).await.unwrap();
+    assert_eq!(never_published.rewind("c").await.unwrap(), 0);
 }
 
 pub async fn cs_17_a_trim_keeps_what_any_consumer_has_not_saved(world: World) {
@@ -262,6 +291,23 @@ pub async fn cs_18_a_consumer_is_deleted_unless_a_worker_runs_it(world: World) {
     assert_eq!(statuses(&world, ConsumerQuery::Failing, 1).await, []);
 }
 
+pub async fn cs_18_a_released_lock_allows_a_deletion_which_spares_other_streams(world: World) {
+    for stream in ["s", "t"] {
+        publish(&world, stream, 3).await;
+        fail_at(&world, stream, 3).await;
+    }
+    let engine = world.inner();
+    let failing = statuses(&world, ConsumerQuery::Failing, 9).await;
+    for status in &failing {
+        let lock = status.lock_name();
+        engine.try_lock(lock, local("worker"), 10).await.unwrap();
+    }
+
+    assert!(engine.release_lock(failing[0].lock_name(), 1).await.unwrap());
+    assert!(world.stream("s").delete_consumer("c").await.unwrap());
+    assert_eq!(statuses(&world, ConsumerQuery::Slowest, 9).await, failing[1..]);
+}
+
 pub async fn cs_19_a_deleted_stream_is_gone_and_its_offsets_are_not_used_again(world: World) {
     for stream in ["s", "t"] {
         publish(&world, stream, 3).await;
@@ -285,6 +331,7 @@ pub async fn cs_19_a_deleted_stream_is_gone_and_its_offsets_are_not_used_again(w
     assert_eq!(listed(&world).await, ["s", "t"]);
     assert_eq!(statuses(&world, ConsumerQuery::Failing, 9).await.len(), 1);
     events.delete_consumer("c").await.unwrap();
+    assert_eq!(listed(&world).await, ["t"]);
 
     let world = world.reopen().await;
     assert_eq!(world.stream("s").newest_offset().await.unwrap(), 3);
@@ -296,19 +343,25 @@ pub async fn cs_19_a_deleted_stream_is_gone_and_its_offsets_are_not_used_again(w
     assert_eq!(world.stream("u").publish("first").await.unwrap(), 1);
     world.stream("u").trim_to(1).await.unwrap();
     assert_eq!(listed(&world).await, ["s", "t", "u"]);
+
+    world.stream("s").trim_to(4).await.unwrap();
+    assert_eq!(listed(&world).await, ["t", "u"]);
 }
 
 pub async fn cs_19_events_that_arrive_during_a_deletion_go_with_the_consumers(world: World) {
     publish(&world, "s", 2).await;
     let events = world.stream("s");
+    events.save_offset("c", 1).await.unwrap();
 
     let mut deletion = prepare_trim(&events, Trim::WholeStream).await.unwrap();
     assert!(deletion.next_slice().await.unwrap());
+    assert_eq!(events.get_offset("c").await.unwrap(), 1);
     let late = events.publish("late").await.unwrap();
     events.save_offset("c", late).await.unwrap();
 
     assert_eq!(deletion.finish().await.unwrap(), 3);
     assert_eq!(events.read_from_consumer("c", 9).await.unwrap(), []);
+    assert_eq!(events.get_offset("c").await.unwrap(), 0);
 }
 
 pub async fn ci_22_the_pages_of_streams_add_up_to_the_inspection(world: World) {

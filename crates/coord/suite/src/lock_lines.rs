@@ -27,23 +27,27 @@ fn owner(waiter: i64) -> LocalName {
 
 /// A reply without its times.
 #[derive(Debug, PartialEq, Eq)]
-enum Reply {
+enum ReplySummary {
     Fence(i64),
     HeldWithAhead(u32),
     FreeWithAhead(u32),
 }
 
-use Reply::{Fence, FreeWithAhead, HeldWithAhead};
+use ReplySummary::{Fence, FreeWithAhead, HeldWithAhead};
 
-async fn overtake(world: &World, waiter: i64, overtakes_after: Option<i64>) -> Reply {
-    let request = LockRequest {
+fn request(waiter: i64, overtakes_after: Option<i64>) -> LockRequest {
+    LockRequest {
         name: name(),
         owner: owner(waiter),
         ttl: TTL,
         waiter,
         is_first: false,
         overtakes_after,
-    };
+    }
+}
+
+async fn overtake(world: &World, waiter: i64, overtakes_after: Option<i64>) -> ReplySummary {
+    let request = request(waiter, overtakes_after);
     match world.inner().request_lock(request).await.unwrap() {
         LockReply::Held { fence, .. } => Fence(fence),
         LockReply::HeldByOther { ahead, .. } => HeldWithAhead(ahead),
@@ -51,7 +55,7 @@ async fn overtake(world: &World, waiter: i64, overtakes_after: Option<i64>) -> R
     }
 }
 
-async fn ask(world: &World, waiter: i64) -> Reply {
+async fn ask(world: &World, waiter: i64) -> ReplySummary {
     overtake(world, waiter, None).await
 }
 
@@ -103,6 +107,56 @@ pub async fn cl_05_a_free_lock_is_reserved_for_the_first_waiter_but_not_against_
         release(&world, fence).await;
     }
     assert_eq!(ask(&world, 1).await, Fence(6));
+}
+
+pub async fn cl_05_an_expired_lock_is_reserved_for_the_first_waiter(world: World) {
+    line_up(&world, &[]).await;
+    world.advance(TTL - 1).await;
+    for (waiter, ahead) in [(1, 0), (2, 1), (3, 2)] {
+        assert_eq!(ask(&world, waiter).await, HeldWithAhead(ahead));
+    }
+
+    world.advance(1).await;
+    assert_eq!(ask(&world, 3).await, FreeWithAhead(2));
+    let mut wakes = listen(&world).await;
+    cancel(&world, 1).await;
+    assert!(is_woken(&mut wakes));
+    assert_eq!(ask(&world, 2).await, Fence(2));
+}
+
+pub async fn cl_05_each_lock_has_its_own_line(world: World) {
+    let other = world.store().try_lock("other", "holder", TTL).await.unwrap();
+    let ahead_in_other_line = async |waiter| {
+        let request = LockRequest {
+            name: Name::new("other").unwrap(),
+            ..request(waiter, None)
+        };
+        match world.inner().request_lock(request).await.unwrap() {
+            LockReply::HeldByOther { ahead, .. } | LockReply::Reserved { ahead, .. } => Some(ahead),
+            LockReply::Held { .. } => None,
+        }
+    };
+    for (waiter, ahead) in [(1, 0), (2, 1), (3, 2)] {
+        assert_eq!(ahead_in_other_line(waiter).await, Some(ahead));
+    }
+
+    // The same waiters overtake, acquire and give up in the line of `l`.
+    assert!(line_up(&world, &[1, 2]).await.release().await.unwrap());
+    assert_eq!(overtake(&world, 2, Some(1)).await, Fence(2));
+    cancel(&world, 1).await;
+    assert_eq!(ahead_in_other_line(3).await, Some(2));
+
+    assert!(other.unwrap().release().await.unwrap());
+    assert_eq!(ahead_in_other_line(1).await, None);
+    cancel(&world, 1).await;
+    assert_eq!(world.store().inspect().await.unwrap().locks.len(), 2);
+}
+
+pub async fn cl_05_a_holder_that_asks_again_overtakes_nobody(world: World) {
+    assert_eq!(ask(&world, 1).await, Fence(1));
+    assert_eq!(ask(&world, 2).await, HeldWithAhead(0));
+    assert_eq!(ask(&world, 1).await, Fence(1));
+    assert_eq!(ask(&world, 3).await, HeldWithAhead(1));
 }
 
 pub async fn cl_05_a_release_wakes_the_line(world: World) {
@@ -160,6 +214,15 @@ pub async fn cl_06_overtaken_waiters_are_absent_until_they_ask_again(world: Worl
     release(&world, 2).await;
     assert_eq!(overtake(&world, 5, Some(1)).await, FreeWithAhead(1));
     assert_eq!(ask(&world, 2).await, Fence(3));
+}
+
+pub async fn cl_06_a_waiter_keeps_its_place_for_half_a_minute_after_any_request(world: World) {
+    line_up(&world, &[1]).await;
+    for pause in [29, 1, 30, 30, 29] {
+        world.advance(pause).await;
+        assert_eq!(ask(&world, 2).await, HeldWithAhead(1));
+        assert_eq!(ask(&world, 1).await, HeldWithAhead(0));
+    }
 }
 
 pub async fn cl_07_a_cancelled_request_leaves_the_line_and_frees_only_its_own_lock(world: World) {

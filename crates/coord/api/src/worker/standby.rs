@@ -294,3 +294,38 @@ impl Drop for Standby {
         self.hand_over_all();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the longest of many waits, in milliseconds and rounded up.
+    fn longest_wait_ms(deferral: Deferral, running: usize, round_trip: Duration) -> u128 {
+        let waits = (0..2000).map(|_| draw_wait(deferral, running, round_trip));
+        waits.max().unwrap().as_micros().div_ceil(1000)
+    }
+
+    #[test]
+    fn cw_11_the_longest_standby_depends_on_the_load_and_on_the_duration_of_polls() {
+        let fast = Duration::from_millis(1);
+        let slow = Duration::from_secs(9);
+        for (running, round_trip, limit_ms) in [
+            (0, fast, 110),
+            (0, slow, 500),
+            (10_000, fast, 310),
+            (10_000, slow, 1300),
+        ] {
+            let longest = longest_wait_ms(Deferral::Standby, running, round_trip);
+            assert!(
+                (limit_ms * 98 / 100..=limit_ms).contains(&longest),
+                "{longest} of {limit_ms} ms"
+            );
+        }
+    }
+
+    #[test]
+    fn cw_12_a_busy_worker_yields_for_3_to_10_ms() {
+        assert_eq!(draw_wait(Deferral::Yield, 2, Duration::ZERO).as_millis(), 3);
+        assert_eq!(longest_wait_ms(Deferral::Yield, 10_000, Duration::ZERO), 10);
+    }
+}

@@ -155,10 +155,23 @@ fn cs_13_a_batch_has_100_events_by_default_and_reports_a_trim() {
 }
 
 #[test]
+fn cs_13_a_batch_ends_with_the_event_that_brings_it_to_4_mib() {
+    run(async {
+        let (world, stream) = with_events(&[]).await;
+        stream.publish_batch(vec![vec![0; 2 << 20]; 3]).await.unwrap();
+        assert_eq!(
+            Replica::start(&world.store).await.after(0).await,
+            ["[1, 2]", "[3]"]
+        );
+    });
+}
+
+#[test]
 fn cs_13_a_new_consumer_begins_at_the_oldest_event_and_misses_the_others_only_after_a_seek() {
     run(async {
         let (world, stream) = with_events(&["a", "a", "slow"]).await;
         stream.trim_to(2).await.unwrap();
+        stream.save_offset("another", 1).await.unwrap();
         let replica = Replica::start(&world.store).await;
         assert_eq!(stream.get_offset("c").await.unwrap(), 2);
         assert_eq!(replica.after(2).await, ["[3]"]);
@@ -205,6 +218,17 @@ fn cs_13_a_consumer_follows_a_seek_while_it_is_idle_busy_or_backing_off() {
 }
 
 #[test]
+fn cs_13_a_seek_past_the_running_batch_is_followed_and_is_no_failure() {
+    run(async {
+        let (world, stream) = with_events(&["slow"]).await;
+        let replica = Replica::start(&world.store).await;
+        stream.publish_batch(["a", "a"]).await.unwrap();
+        stream.seek("c", 2).await.unwrap();
+        assert_eq!(replica.after(2).await, ["[1]", "[3]"]);
+    });
+}
+
+#[test]
 fn cs_13_a_wrong_setup_fails_before_any_batch() {
     run(async {
         let (world, _) = with_events(&["a"]).await;
@@ -222,6 +246,7 @@ fn cs_13_a_wrong_setup_fails_before_any_batch() {
                 with(usual).consumer("s", "line\nbreak", handle),
                 "control characters",
             ),
+            (with(usual).consumer("s", "__alkstore_c", handle), "reserved"),
             (with(usual).consumer(" ", "c", handle), "blank"),
             (with(usual).outbox("", async |_| Ok(())), "outbox"),
         ] {
@@ -295,12 +320,29 @@ fn cs_14_a_replica_that_is_cut_off_gives_up_its_batch_and_another_follows_after_
 }
 
 #[test]
+fn cs_14_the_option_ttl_sets_the_time_to_a_takeover() {
+    run(async {
+        let (world, _) = with_events(&["hangs"]).await;
+        let (cut_off, script) = world.another();
+        let options = ConsumerOptions::default().ttl(Duration::from_secs(5));
+        let _first = Replica::start_with(&cut_off, options).await;
+        let second = Replica::start(&world.store).await;
+        script.fail_all(Fault::Aborted);
+
+        world.clock.advance(4);
+        assert!(second.after(1).await.is_empty());
+        world.clock.advance(1);
+        assert_eq!(second.after(0).await, ["[1]"]);
+    });
+}
+
+#[test]
 fn cs_14_consumers_whose_names_read_alike_have_locks_of_their_own() {
     run(async {
         let world = World::new();
         let log = Log::default();
         let mut worker = Worker::with_state(&world.store, log.clone());
-        for (stream, name) in [("b@c", "a"), ("c", "a@b"), ("c", "a%40b")] {
+        for (stream, name) in [("b@c", "a"), ("c", "a"), ("c", "a@b"), ("c", "a%40b")] {
             worker = worker.consumer(stream, name, handle);
         }
         for stream in ["b@c", "c"] {
@@ -308,7 +350,7 @@ fn cs_14_consumers_whose_names_read_alike_have_locks_of_their_own() {
         }
 
         worker.run_until(sleep(MOMENT)).await.unwrap();
-        assert_eq!(log.take(), ["[1]"; 3]);
+        assert_eq!(log.take(), ["[1]"; 4]);
     });
 }
 
@@ -391,6 +433,54 @@ fn cs_15_an_error_can_name_its_delay_and_a_snooze_is_no_failure() {
 }
 
 #[test]
+fn cs_15_a_replica_that_takes_over_continues_the_narrowing() {
+    run(async {
+        let (world, _) = with_events(&["a", "a", "fails"]).await;
+        let first = Replica::start(&world.store).await;
+        let second = Replica::start(&world.another().0).await;
+        assert_eq!(first.after(0).await, ["[1, 2, 3]", "1-3 attempt 1: on purpose"]);
+
+        assert_eq!(first.stop().await, 0, "a stop ends the back-off");
+        assert_eq!(
+            second.after(0).await,
+            ["[1]", "[2]", "[3]", "3-3 attempt 1: on purpose"]
+        );
+    });
+}
+
+#[test]
+fn cs_15_a_seek_backwards_ends_the_narrowing_and_the_count() {
+    run(async {
+        let (world, stream) = with_events(&["a", "fails", "a"]).await;
+        stream.save_offset("c", 1).await.unwrap();
+        let replica = Replica::start(&world.store).await;
+        assert_eq!(replica.after(0).await, ["[2, 3]", "2-3 attempt 1: on purpose"]);
+
+        stream.seek("c", 0).await.unwrap();
+        assert_eq!(replica.after(0).await, ["[1, 2, 3]", "1-3 attempt 1: on purpose"]);
+    });
+}
+
+#[test]
+fn cs_15_each_failure_reaches_the_log_and_every_hook_once() {
+    run(async {
+        let (process_log, _collecting) = esker_testing::log::Log::of_thread();
+        let (world, _) = with_events(&["fails"]).await;
+        let log = Log::default();
+        let second_hook = log.clone();
+        let worker =
+            worker(&world.store, &log, ConsumerOptions::default()).on_consumer_error(move |failure| {
+                second_hook.add(format!("{} of {}", failure.consumer, failure.stream));
+                async {}
+            });
+
+        worker.run_until(sleep(MOMENT)).await.unwrap();
+        assert_eq!(log.take(), ["[1]", "1-1 attempt 1: on purpose", "c of s"]);
+        assert_eq!(process_log.text().matches("a consumer has failed").count(), 1);
+    });
+}
+
+#[test]
 fn cs_15_an_error_after_the_save_is_reported_and_repeats_nothing() {
     run(async {
         let (world, stream) = with_events(&["a", "fails late"]).await;
@@ -435,6 +525,19 @@ fn cs_15_a_batch_that_loses_its_lock_is_narrowed_too() {
             lines,
             ["[1, 2]", "1-2 attempt 1: the batch was interrupted", "[1]", "[2]"]
         );
+    });
+}
+
+#[test]
+fn cs_15_a_batch_that_loses_its_lock_is_no_failure_if_the_consumer_has_moved() {
+    run(async {
+        let (world, stream) = with_events(&["hangs"]).await;
+        world.script.fail("renew_lock", [Fault::Unanswered]);
+        let replica = Replica::start(&world.store).await;
+
+        stream.publish("a").await.unwrap();
+        stream.seek("c", 1).await.unwrap();
+        assert_eq!(replica.after(15).await, ["[1]", "[2]"]);
     });
 }
 

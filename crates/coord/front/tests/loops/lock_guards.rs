@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord::{CancellationToken, Error, LockGuard, Name, Store};
+use esker_coord::{CancellationToken, Error, Lock, LockGuard, Name, Store};
 use esker_coord_api::internal::GuardRequest;
 use esker_coord_simulation::Fault;
 use futures_util::FutureExt as _;
@@ -45,6 +45,19 @@ async fn frozen_waiter(store: &Store) -> GuardRequest {
     request
 }
 
+/// Starts a waiter for a plain lock: `wait_for_lock` if it has an owner, and otherwise `acquire_lock`.
+async fn wait_without_guard(store: &Store, owner: Option<&'static str>) -> JoinHandle<Result<Lock, Error>> {
+    let store = store.clone();
+    let waiter = spawn_local(async move {
+        match owner {
+            Some(owner) => store.wait_for_lock("l", owner, 31).await,
+            None => store.acquire_lock("l", TTL).await,
+        }
+    });
+    run_ready_tasks().await;
+    waiter
+}
+
 async fn is_held(world: &World) -> bool {
     !world.another().0.inspect().await.unwrap().locks.is_empty()
 }
@@ -65,9 +78,13 @@ fn cl_05_waiters_get_the_lock_in_order_without_polling() {
                     order.lock().unwrap().push(number);
                     sleep(Duration::from_millis(3)).await;
                 };
-                if number % 2 == 0 {
+                if number % 3 == 0 {
                     let _guard = hold(&store).await;
                     work.await;
+                } else if number % 3 == 1 {
+                    let lock = store.wait_for_lock("l", &number.to_string(), 31).await.unwrap();
+                    work.await;
+                    assert!(lock.release().await.unwrap());
                 } else {
                     let lock = store.acquire_lock("l", TTL).await.unwrap();
                     work.await;
@@ -125,6 +142,71 @@ fn cl_05_a_wait_fails_at_its_first_request_but_outlasts_later_failures() {
 }
 
 #[test]
+fn cl_05_the_first_waiter_polls_twice_a_second_and_the_others_once() {
+    run(async {
+        let world = World::new();
+        let _holder = hold(&world.store).await;
+        let mut scripts = Vec::new();
+        for _ in 0..3 {
+            let (store, script) = world.another();
+            wait(&store).await;
+            scripts.push(script);
+        }
+
+        // Each waiter asks once before it listens for wakes, and once after.
+        sleep(10 * SECOND + SECOND / 10).await;
+        let polls = scripts.iter().map(|script| script.calls("request_lock") - 2);
+        assert_eq!(polls.collect::<Vec<_>>(), [20, 10, 10]);
+    });
+}
+
+#[test]
+fn cl_05_a_release_before_the_waiter_listens_is_not_missed() {
+    run(async {
+        let world = World::new();
+        let first = hold(&world.store).await;
+        let answer = CancellationToken::new();
+        world.script.fail("request_lock", [Fault::Halted(answer.clone())]);
+        let second = wait(&world.store).await;
+
+        first.release().await.unwrap();
+        answer.cancel();
+        run_ready_tasks().await;
+        assert!(second.is_finished());
+    });
+}
+
+#[test]
+fn cl_05_the_calls_that_do_not_wait_ignore_the_line() {
+    run(async {
+        let world = World::new();
+        let first = hold(&world.store).await;
+        let _its_turn = frozen_waiter(&world.store).await;
+        first.release().await.unwrap();
+
+        let guard = world.store.try_hold_lock("l", TTL).await.unwrap();
+        guard.unwrap().release().await.unwrap();
+        assert!(world.store.try_acquire_lock("l", TTL).await.unwrap().is_some());
+    });
+}
+
+#[test]
+fn cl_05_a_wait_without_a_guard_returns_a_later_error_and_leaves_the_line() {
+    for owner in [None, Some("me")] {
+        run(async {
+            let world = World::new();
+            let first = hold(&world.store).await;
+            let waiter = wait_without_guard(&world.store, owner).await;
+            world.script.fail("request_lock", [Fault::Aborted]);
+            assert!(matches!(waiter.await.unwrap(), Err(Error::Database { .. })));
+
+            first.release().await.unwrap();
+            assert!(hold(&world.store).now_or_never().is_some(), "CL-07");
+        });
+    }
+}
+
+#[test]
 fn cl_05_a_wait_ends_with_its_store() {
     run(async {
         let world = World::new();
@@ -171,6 +253,48 @@ fn cl_06_frozen_waiters_delay_the_others_by_one_second_in_all_and_keep_their_pla
         drop(holder);
         assert_eq!(thawed.await.unwrap().unwrap().fence(), 11);
         assert_eq!(last.await.unwrap().fence(), 12);
+    });
+}
+
+#[test]
+fn cl_06_any_number_of_frozen_waiters_is_overtaken_within_a_second() {
+    for count in [1, 150] {
+        run(async {
+            let world = World::new();
+            let first = hold(&world.store).await;
+            let mut frozen = Vec::new();
+            for _ in 0..count {
+                frozen.push(frozen_waiter(&world.store).await);
+            }
+            let living = wait(&world.store).await;
+
+            drop(first);
+            sleep(SECOND / 2).await;
+            assert!(!living.is_finished(), "{count}");
+            sleep(SECOND / 2).await;
+            assert!(living.is_finished(), "{count}");
+        });
+    }
+}
+
+#[test]
+fn cl_06_each_release_reserves_the_lock_anew() {
+    run(async {
+        let world = World::new();
+        let mut holder = hold(&world.store).await;
+        let slow = [
+            frozen_waiter(&world.store).await,
+            frozen_waiter(&world.store).await,
+        ];
+        let last = wait(&world.store).await;
+
+        for mut waiter in slow {
+            drop(holder);
+            sleep(SECOND / 2).await;
+            holder = waiter.take_or_join().await.unwrap().expect("its turn");
+            sleep(2 * SECOND).await;
+        }
+        assert!(!last.is_finished());
     });
 }
 
@@ -228,6 +352,34 @@ fn cl_07_a_lock_that_a_failed_or_dropped_request_has_taken_is_freed() {
                 assert_eq!(next.map(|lock| lock.fence()), Some(2), "fault {number}");
             }
         }
+    });
+}
+
+#[test]
+fn cl_07_a_lock_that_a_failed_request_takes_within_a_minute_is_freed() {
+    run_within(100 * SECOND, async {
+        let world = World::new();
+        world.script.fail("request_lock", [Fault::Late(SECOND * 119 / 2)]);
+        world.store.acquire_lock("l", TTL).await.unwrap_err();
+
+        sleep(61 * SECOND).await;
+        let next = world.store.try_hold_lock("l", TTL).await.unwrap();
+        assert_eq!(next.unwrap().fence(), 2);
+    });
+}
+
+#[test]
+fn cl_07_a_dropped_request_whose_answer_arrives_at_once_frees_its_lock() {
+    run(async {
+        let world = World::new();
+        let answer = CancellationToken::new();
+        world.script.fail("request_lock", [Fault::Halted(answer.clone())]);
+        assert!(hold(&world.store).now_or_never().is_none());
+        assert!(is_held(&world).await);
+
+        answer.cancel();
+        run_ready_tasks().await;
+        assert!(!is_held(&world).await);
     });
 }
 
@@ -317,6 +469,13 @@ fn cl_08_after_a_suspension_a_guard_knows_of_its_loss_before_any_timer() {
         assert!(lost.as_mut().now_or_never().is_none() && guard.is_held());
         block_thread(SECOND);
         assert!(lost.now_or_never().is_some() && !guard.is_held());
+
+        // `is_held` and `release` each notice the loss without the help of `lost`.
+        let asked = world.store.hold_lock("asked", TTL).await.unwrap();
+        let released = world.store.hold_lock("released", TTL).await.unwrap();
+        block_thread(30 * SECOND);
+        assert!(!asked.is_held());
+        released.release().await.unwrap_err();
     });
 }
 
@@ -333,6 +492,26 @@ fn cl_08_a_guard_begins_with_a_whole_ttl_after_a_late_answer() {
         answered.cancel();
         assert!(waiter.await.unwrap().is_held());
     });
+}
+
+#[test]
+fn cl_08_an_acquisition_that_takes_a_third_of_the_ttl_renews_the_lock_before_it_returns() {
+    // In the last case, the renewal finds the lock expired, so the waiter takes it again.
+    for (seconds, store_seconds, renewals, fence) in [(9, 9, 0, 1), (10, 10, 1, 1), (10, 31, 1, 2)] {
+        run(async {
+            let world = World::new();
+            let answer = CancellationToken::new();
+            world.script.fail("request_lock", [Fault::Halted(answer.clone())]);
+            let mut waiter = pin!(hold(&world.store));
+            assert!(waiter.as_mut().now_or_never().is_none());
+
+            sleep(seconds * SECOND).await;
+            world.clock.advance(store_seconds);
+            answer.cancel();
+            assert_eq!(waiter.await.fence(), fence);
+            assert_eq!(world.script.calls("renew_lock"), renewals, "{seconds} s");
+        });
+    }
 }
 
 #[test]
@@ -373,6 +552,41 @@ fn cl_09_a_release_is_retried_in_the_background_and_closing_waits_for_it() {
             world.store.close().await;
             assert!(!is_held(&world).await);
         }
+    });
+}
+
+#[test]
+fn cl_09_a_release_and_an_attempt_wait_for_a_second_and_closing_waits_for_five() {
+    run(async {
+        let world = World::new();
+        let store = &world.store;
+        let guard = hold(store).await;
+        world.script.fail(RELEASE, vec![Fault::Unanswered; 10]);
+
+        let began = Instant::now();
+        guard.release().await.unwrap();
+        assert_eq!(began.elapsed(), SECOND);
+        assert!(store.try_hold_lock("l", TTL).await.unwrap().is_none());
+        assert_eq!(began.elapsed(), 2 * SECOND);
+
+        let _other = store.try_hold_lock("other", TTL).await.unwrap().unwrap();
+        store.close().await;
+        assert_eq!(began.elapsed(), 7 * SECOND);
+    });
+}
+
+#[test]
+fn cl_09_closing_waits_for_the_release_of_every_lock() {
+    run(async {
+        let world = World::new();
+        let faults = [Fault::Aborted, Fault::Unanswered, Fault::Aborted];
+        world.script.fail(RELEASE, faults);
+        for name in ["a", "b", "c"] {
+            drop(world.store.hold_lock(name, TTL).await.unwrap());
+        }
+
+        world.store.close().await;
+        assert!(!is_held(&world).await);
     });
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use esker_coord::{CancellationToken, Error, Lock, Outcome};
 use esker_coord_simulation::Fault;
+use futures_util::FutureExt as _;
 
 use crate::world::{World, run, run_ready_tasks};
 
@@ -120,6 +121,7 @@ fn cl_04_two_calls_in_one_process_never_share_a_lock() {
         assert!(second.unwrap().fence() > first.fence());
         assert!(!first.release().await.unwrap());
         assert!(try_acquire(&world).await.is_none());
+        assert!(world.store.acquire_lock("l", MINUTE).now_or_never().is_none());
     });
 }
 
@@ -135,10 +137,17 @@ fn cl_04_a_ttl_is_rounded_up_and_zero_is_refused() {
             assert!(try_acquire(&world).await.is_none(), "{ttl:?}");
             world.clock.advance(1);
             assert!(try_acquire(&world).await.is_some(), "{ttl:?}");
+
+            let world = World::new();
+            world.store.try_acquire_lock("l", ttl).await.unwrap();
+            let locks = world.store.inspect().await.unwrap().locks;
+            assert_eq!(locks[0].expires_in_s, seconds);
         }
 
         let world = World::new();
         let refused = world.store.try_acquire_lock("l", Duration::ZERO).await;
+        assert!(matches!(refused, Err(Error::InvalidOption { option: "ttl", .. })));
+        let refused = world.store.acquire_lock("l", Duration::ZERO).await;
         assert!(matches!(refused, Err(Error::InvalidOption { option: "ttl", .. })));
 
         world.store.acquire_lock("l", Duration::MAX).await.unwrap();

@@ -12,6 +12,7 @@ mod lost_claims;
 mod own_engine;
 mod result_waits;
 mod scheduling;
+mod standby;
 mod stepping;
 mod stopping;
 mod storage;

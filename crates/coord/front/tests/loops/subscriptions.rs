@@ -164,9 +164,52 @@ fn cs_21_trimmed_events_reach_no_later_subscription_and_no_consumer_that_was_mov
 }
 
 #[test]
+fn cs_21_a_read_that_began_before_a_trim_serves_no_later_subscription() {
+    run(async {
+        let world = World::new();
+        let stream = world.store.stream("s").unwrap();
+        stream.publish_batch(["a", "b"]).await.unwrap();
+        let answer = CancellationToken::new();
+        world.script.fail("read", [Fault::Halted(answer.clone())]);
+        let mut early = stream.subscribe_after(0).await.unwrap();
+        let mut early = pin!(next(&mut early));
+        assert!(poll!(&mut early).is_pending());
+
+        stream.trim_to(1).await.unwrap();
+        let mut late = stream.subscribe_after(0).await.unwrap();
+        answer.cancel();
+        assert_eq!([next(&mut late).await, early.await], [2, 1]);
+    });
+}
+
+#[test]
+fn cs_21_a_reader_at_the_end_hides_no_event_from_one_that_is_behind() {
+    run(async {
+        let world = World::new();
+        let stream = world.store.stream("s").unwrap();
+        stream.publish("event").await.unwrap();
+        let mut behind = stream.subscribe_after(0).await.unwrap();
+        let mut at_end = stream.subscribe_after(1).await.unwrap();
+
+        assert_eq!(next(&mut at_end).now_or_never(), None);
+        assert_eq!(next(&mut behind).now_or_never(), Some(1));
+    });
+}
+
+#[test]
 fn cs_22_a_slow_reader_finds_at_most_1024_events_or_4_mib_kept_for_it() {
     run(async {
-        for (events, bytes, extra_reads) in [(1024, 1, 0), (1025, 1, 2), (4, 1 << 20, 0), (5, 1 << 20, 2)] {
+        for (events, bytes, extra_reads) in [
+            (1024, 1, 0),
+            (1025, 1, 2),
+            (4, 1 << 20, 0),
+            (5, 1 << 20, 2),
+            // These are 257 events on two pages, with just under and just over 4 MiB.
+            (257, 16_320, 0),
+            (257, 16_321, 2),
+            // One page is kept whatever its size.
+            (2, 3 << 20, 0),
+        ] {
             let world = World::new();
             let stream = world.store.stream("s").unwrap();
             let payloads = vec![Payload::new(vec![0; bytes]); events];

@@ -17,12 +17,9 @@ use esker_coord::{
 use esker_coord_memory::{MemoryEngine, Options};
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use tokio::{sync::Notify, task::yield_now};
+use tokio::{sync::Notify, task::yield_now, time::sleep};
 
-use crate::{
-    worker::Log,
-    world::{job_when, run},
-};
+use crate::{time::run_within, worker::Log, world::run};
 
 const DAY: i64 = 86_400;
 
@@ -273,12 +270,61 @@ fn cp_15_the_redrive_of_a_failed_refund_does_not_ship_the_order() {
     });
 }
 
-/// Its step crashes the worker while `render` is broken, and snoozes while `queue` is.
+#[test]
+fn cp_15_a_redrive_does_not_cover_an_old_error_that_came_after_the_fatal_one() {
+    run(async {
+        let shop = Shop::with_broken(&["ship", "mail"]).await;
+        let worker = shop.worker().workflow(async |Order, job| {
+            let shipped = try_once(&job, "ship").await;
+            let mailed = try_once(&job, "mail").await;
+            try_once(&job, "clean up").await?;
+            Ok(shipped.and(mailed)?)
+        });
+        assert!(shop.finish(&worker).await.unwrap().contains("ship"));
+
+        shop.repair_and_redrive().await;
+        assert!(shop.finish(&worker).await.unwrap().contains("mail"));
+        assert_eq!(shop.calls.take(), ["ship"]);
+    });
+}
+
+#[test]
+fn cp_15_a_redrive_retries_every_unhandled_failure_if_the_handler_returns_its_own_error() {
+    const PARCELS: [&str; 3] = ["a", "b", "c"];
+    for is_permanent in [true, false] {
+        run(async {
+            let shop = Shop::with_broken(&PARCELS).await;
+            let worker = shop.worker().workflow(move |Order, job| async move {
+                let shipped = join_all(PARCELS.map(|parcel| try_once(&job, parcel))).await;
+                match (shipped.iter().all(Result::is_ok), is_permanent) {
+                    (true, _) => Ok(()),
+                    (false, true) => Err(JobError::fail("incomplete")),
+                    (false, false) => Err(JobError::retry("incomplete")),
+                }
+            });
+            assert_eq!(shop.finish(&worker).await.unwrap(), "incomplete");
+
+            shop.repair_and_redrive().await;
+            assert_eq!(shop.finish(&worker).await, None);
+            assert_eq!(shop.calls.take(), PARCELS);
+        });
+    }
+}
+
+/// Its step crashes the worker while `render` is broken. It snoozes, times out or hangs once if that word is among
+/// the broken services.
 async fn render(_: Order, job: Context) -> Result<(), JobError> {
     let shop = job.state();
     let rendered = job.step_with("render", StepOptions::new().fail_on_crash(), async || {
-        if shop.broken.lock().unwrap().remove("queue") {
+        if shop.broken.lock().unwrap().remove("snoozes") {
             return Err(JobError::snooze(60));
+        }
+        if shop.broken.lock().unwrap().remove("times out") {
+            job.set_timeout(Duration::ZERO);
+            pending::<()>().await;
+        }
+        if shop.broken.lock().unwrap().remove("hangs") {
+            pending::<()>().await;
         }
         if shop.call("render").await.is_err() {
             shop.crash.notify_one();
@@ -318,24 +364,44 @@ fn cp_16_a_step_fails_after_a_crash_alone_and_either_redrive_runs_it_again() {
     }
 }
 
+/// A shop whose order has crashed twice, and was then interrupted while it ran alone.
+async fn interrupted_alone(interruption: &'static str) -> Arc<Shop> {
+    let shop = Shop::with_broken(&["render"]).await;
+    let worker = || shop.worker().workflow(render);
+    shop.run_to_crash(worker()).await;
+    shop.run_to_crash(worker()).await;
+
+    shop.broken.lock().unwrap().insert(interruption);
+    worker().run_until(sleep(Duration::from_secs(1))).await.unwrap();
+    assert!(!shop.broken.lock().unwrap().contains(interruption));
+    shop.clock.advance(DAY);
+    shop
+}
+
 #[test]
 fn cp_16_a_step_that_is_interrupted_alone_and_crashes_among_others_does_not_fail() {
+    // A step that hangs is interrupted by the stop of its worker.
+    for interruption in ["snoozes", "times out", "hangs"] {
+        run_within(Duration::from_mins(2), async {
+            let shop = interrupted_alone(interruption).await;
+            let worker = || shop.worker().workflow(render);
+            shop.run_to_crash(worker()).await;
+
+            shop.broken.lock().unwrap().clear();
+            assert_eq!(shop.finish(&worker()).await, None, "{interruption}");
+            assert_eq!(shop.calls.take(), ["render"; 4]);
+        });
+    }
+}
+
+#[test]
+fn cp_16_a_step_that_has_survived_one_run_alone_fails_if_it_crashes_in_the_next() {
     run(async {
-        let shop = Shop::with_broken(&["render"]).await;
+        let shop = interrupted_alone("snoozes").await;
         let worker = || shop.worker().workflow(render);
-        shop.run_to_crash(worker()).await;
-        shop.run_to_crash(worker()).await;
-
-        shop.broken.lock().unwrap().insert("queue");
-        let has_snoozed = async {
-            job_when(&shop.queue, shop.order, |job| job.unwrap().worker.is_none()).await;
-        };
-        worker().run_until(has_snoozed).await.unwrap();
-        shop.clock.advance(DAY);
-        shop.run_to_crash(worker()).await;
-
-        shop.broken.lock().unwrap().clear();
-        assert_eq!(shop.finish(&worker()).await, None);
-        assert_eq!(shop.calls.take(), ["render"; 4]);
+        for _ in 0..3 {
+            shop.run_to_crash(worker()).await;
+        }
+        assert!(shop.finish(&worker()).await.unwrap().contains("outcome unknown"));
     });
 }

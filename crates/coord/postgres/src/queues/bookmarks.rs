@@ -45,6 +45,18 @@ pub(crate) struct Bookmarks {
 }
 
 impl Bookmarks {
+    fn new(reconnects: u64) -> Self {
+        Self {
+            by_queue: Mutex::default(),
+            created: Instant::now(),
+            reconnects,
+        }
+    }
+
+    fn are_outdated(&self, reconnects: u64, now: Instant) -> bool {
+        self.reconnects != reconnects || now - self.created > LIFETIME
+    }
+
     pub(crate) fn get(&self, queues: &[&str]) -> Vec<Option<String>> {
         let by_queue = lock(&self.by_queue);
         queues.iter().map(|queue| by_queue.get(*queue).cloned()).collect()
@@ -89,14 +101,10 @@ impl SnapshotWatch {
         let reconnects = database.stats().reconnects;
         state
             .bookmarks
-            .take_if(|kept| kept.reconnects != reconnects || kept.created.elapsed() > LIFETIME);
-        let bookmarks = state.bookmarks.get_or_insert_with(|| {
-            Arc::new(Bookmarks {
-                by_queue: Mutex::default(),
-                created: Instant::now(),
-                reconnects,
-            })
-        });
+            .take_if(|kept| kept.are_outdated(reconnects, Instant::now()));
+        let bookmarks = state
+            .bookmarks
+            .get_or_insert_with(|| Arc::new(Bookmarks::new(reconnects)));
         Some(Arc::clone(bookmarks))
     }
 
@@ -136,7 +144,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use super::SnapshotWatch;
+    use super::*;
+
+    #[test]
+    fn cq_24_bookmarks_are_made_anew_after_five_minutes() {
+        let bookmarks = Bookmarks::new(0);
+        let after = |seconds| bookmarks.created + Duration::from_secs(seconds);
+        assert!(!bookmarks.are_outdated(0, after(299)));
+        assert!(bookmarks.are_outdated(0, after(301)));
+    }
 
     #[test]
     fn cq_21_an_idle_worker_checks_in_its_polls_and_a_busy_one_in_its_claims() {

@@ -34,6 +34,24 @@ async fn cl_10_an_uncontended_guard_takes_two_statements() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn cl_11_a_waiter_writes_its_entry_twice_a_minute() {
+    let database = Database::with_tables();
+    let clock = Clock::manual(1000);
+    let store = database.open_with(crate::contract::options(&clock)).await;
+    let client = database.client().await;
+    let _holder = store.hold_lock("l", TTL).await.unwrap();
+    let mut waiter = join_line(&store, "l").await;
+
+    for (seconds, expires_at) in [(29, 1060), (1, 1090)] {
+        clock.advance(seconds);
+        assert!(waiter.take_or_join().await.unwrap().is_none());
+        let entry = client.query_one("SELECT expires_at FROM esker.lock_waiters", &[]);
+        assert_eq!(entry.await.unwrap().get::<_, i64>(0), expires_at);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cl_11_new_entries_replace_expired_ones_of_any_lock() {
     let (database, clock) = (Database::new(), Clock::manual(1_700_000_000));
     let options = Options {

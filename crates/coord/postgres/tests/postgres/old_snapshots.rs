@@ -3,9 +3,9 @@
 use std::cell::Cell;
 
 use esker_coord_api::{
-    Attempt, CancellationToken, Clock, JobHandle, Name, NewJob, Queue, QueueOptions, SettingsChange, Start,
-    Store, WorkOptions,
-    internal::{QueueEngine as _, QueuePoll},
+    Attempt, CancellationToken, Clock, JobHandle, LocalName, Name, NewJob, Queue, QueueOptions,
+    SettingsChange, Start, Store, WorkOptions,
+    internal::{Admission, ClaimRequest, Exchange, QueueEngine as _, QueuePoll},
 };
 use esker_testing::{poll_while, postgres::Server};
 use tokio_postgres::Client;
@@ -178,6 +178,153 @@ async fn cq_21_past_deadlines_expiries_and_settled_keys_are_not_reread() {
         assert_eq!(scene.next_time().await, None);
     }
     scene.assert_few_reads(600).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_21_a_bookmark_holds_100_priorities_and_lists_100_ready_and_20_delayed_jobs() {
+    let scene = Scene::new().await;
+    let advance =
+        |queue: &str, mark: &str| format!("esker.advance_bookmark({NOW}, '{queue}', {mark}, false)");
+
+    for (name, start, listed) in [("ready", 0, 100), ("delayed", 10, 20)] {
+        let keep = format!("CREATE TABLE {name} AS SELECT {} AS mark", advance(name, "NULL"));
+        scene.execute(&keep).await;
+        let queue = scene.store.queue(name, QueueOptions::default()).unwrap();
+        let jobs = vec![NewJob::new("x").start(Start::After(start)); 110];
+        queue.enqueue_batch(jobs).await.unwrap();
+
+        let front = format!(
+            "SELECT cardinality(({}).front)::bigint FROM {name}",
+            advance(name, "mark")
+        );
+        assert_eq!(scene.number(&front).await, listed, "CQ-26");
+    }
+
+    let has_bookmark = format!("SELECT count(({}).origin)", advance("q", "NULL"));
+    for (priorities, bookmarks) in [(1..=100, 1), (0..=0, 0)] {
+        let jobs = priorities.map(|priority| NewJob::new("x").priority(priority));
+        scene.queue.enqueue_batch(jobs).await.unwrap();
+        assert_eq!(scene.number(&has_bookmark).await, bookmarks);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_22_each_queue_has_its_own_bookmark_and_a_claim_keeps_to_its_lowest_priority() {
+    let scene = Scene::new().await;
+    let mut ids = Vec::new();
+    for (name, priorities) in [("a", [5, 4, 3, 2]), ("b", [9, 8, 7, 6])] {
+        let queue = scene.store.queue(name, QueueOptions::default()).unwrap();
+        let jobs = priorities.map(|priority| NewJob::new("x").priority(priority));
+        ids.push(queue.enqueue_batch(jobs).await.unwrap());
+    }
+    let names = ["a", "b"].map(|name| Name::new(name).unwrap());
+
+    for (round, lowest) in [[5, 9], [4, 8], [3, 7]].into_iter().enumerate() {
+        let requests = names.iter().zip(lowest).map(|(name, min_priority)| ClaimRequest {
+            queue: name.clone(),
+            count: 9,
+            min_priority,
+            admission: Admission::All,
+        });
+        let exchange = Exchange {
+            acks: Vec::new(),
+            claims: requests.collect(),
+            worker: LocalName::new("w").unwrap(),
+            token: lowest[0],
+        };
+        let reply = engine(&scene.store).exchange(exchange).await.unwrap();
+        let claimed = reply.claims.iter().flat_map(|claim| &claim.jobs);
+        let claimed: Vec<_> = claimed.map(|claimed| claimed.job.id).collect();
+        assert_eq!(claimed, [ids[0][round], ids[1][round]]);
+
+        let polls = engine(&scene.store).poll_queues(names.to_vec()).await.unwrap();
+        let next = lowest.map(|claimed| QueuePoll::Ready {
+            priority: claimed - 1,
+            now: NOW,
+        });
+        assert_eq!(polls, next);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_23_a_poll_finds_the_earliest_start_and_the_most_urgent_due_job_of_all_priorities() {
+    let scene = Scene::new().await;
+    let jobs = [(9, 30), (5, 10), (3, 10), (1, 20)]
+        .map(|(priority, delay)| NewJob::new("x").priority(priority).start(Start::After(delay)));
+    let ids = scene.queue.enqueue_batch(jobs).await.unwrap();
+    assert_eq!(scene.next_time().await, Some(NOW + 10));
+
+    scene.clock.advance(10);
+    assert!(matches!(scene.poll().await, QueuePoll::Ready { priority: 5, .. }));
+    assert_eq!(scene.claim_ids(9).await, ids[1..3]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_23_a_new_limit_counts_the_running_jobs_whether_or_not_it_is_their_last_attempt() {
+    let scene = Scene::new().await;
+    let jobs = [1, 3, 1, 3, 3].map(|attempts| NewJob::new("x").max_attempts(attempts));
+    let ids = scene.queue.enqueue_batch(jobs).await.unwrap();
+    assert_eq!(scene.claim_ids(2).await, ids[..2]);
+
+    let limit = SettingsChange::new().concurrency(3);
+    scene.queue.configure(limit).await.unwrap();
+    assert_eq!(scene.claim_ids(9).await, [ids[2]]);
+    assert!(scene.claim_ids(9).await.is_empty());
+
+    assert!(scene.queue.cancel(ids[0]).await.unwrap());
+    assert_eq!(scene.claim_ids(9).await, [ids[3]]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_23_after_the_deadline_of_an_ended_job_a_poll_finds_the_next_deadline() {
+    for attempts in [1, 3] {
+        let scene = Scene::new().await;
+        let jobs = vec![NewJob::new("x").max_attempts(attempts); 2];
+        scene.queue.enqueue_batch(jobs).await.unwrap();
+        let ended = scene.claim().await;
+        scene.clock.advance(10);
+        scene.claim().await;
+        assert!(ended.ack().await.unwrap());
+
+        for seconds in [291, 9] {
+            scene.clock.advance(seconds);
+            assert_eq!(scene.next_time().await, Some(NOW + 311));
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_23_after_one_expiry_a_poll_finds_the_next_also_among_jobs_that_wait_for_a_key() {
+    let scene = Scene::new().await;
+    let queue = &scene.queue;
+    let keyed = [
+        NewJob::new("x").serial("key", 1),
+        NewJob::new("x").tenant("ann", 1),
+    ];
+    queue.enqueue_batch(keyed.clone()).await.unwrap();
+    assert_eq!(scene.claim_ids(9).await.len(), 2);
+
+    let delayed = NewJob::new("x").start(Start::After(100));
+    let expiring = [delayed.clone()].into_iter().chain(keyed).chain([delayed]);
+    for (job, seconds) in expiring.zip([5, 10, 15, 20]) {
+        queue.enqueue(job.expires_after(seconds)).await.unwrap();
+    }
+
+    for expired in 0..4 {
+        assert!(scene.claim_ids(9).await.is_empty());
+        assert_eq!(
+            scene.number("SELECT count(*) FROM esker.dead_jobs").await,
+            expired
+        );
+        assert_eq!(scene.next_time().await, Some(NOW + 5 * (expired + 1)));
+        scene.clock.advance(5);
+    }
 }
 
 #[tokio::test]
@@ -358,6 +505,14 @@ async fn cq_24_a_bookmark_from_another_server_or_from_lost_commits_is_ignored() 
     for (change, found) in [
         ("mark = mark", 0),
         ("mark.origin = 'other'", 1),
+        (
+            "mark.origin = replace((mark).origin, '/' || 'esker.jobs'::regclass::oid, '/1')",
+            1,
+        ),
+        (
+            "mark.origin = replace((mark).origin, extract(epoch FROM pg_postmaster_start_time())::text, '1')",
+            1,
+        ),
         ("mark.next_writer = '9000000000000'", 1),
     ] {
         scene.execute(&format!("BEGIN; UPDATE kept SET {change}")).await;
@@ -374,7 +529,7 @@ async fn cq_25_a_new_store_uses_bookmarks_at_once_if_a_snapshot_keeps_many_dead_
     let scene = Scene::new().await;
     let dead = "SELECT pg_stat_get_dead_tuples('esker.jobs'::regclass)";
 
-    for (finished, all, is_found) in [(900, 900, true), (100, 1000, false)] {
+    for (finished, all, is_found) in [(999, 999, true), (1, 1000, false)] {
         // Sessions report their statistics when they end.
         let finish = format!(
             "SELECT esker.enqueue_jobs('q', array_fill('x'::text, '{{{finished}}}')); \

@@ -272,3 +272,101 @@ async fn cs_01_a_failed_publish_does_not_fail_others_in_its_batch() {
         waited.await.unwrap().unwrap();
     }
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cs_12_the_sql_function_advances_an_offset_only_from_the_stored_one() {
+    let database = Database::with_tables();
+    let stream = database.open().await.stream("s").unwrap();
+    stream.publish_batch(["x"; 9]).await.unwrap();
+    let client = database.client().await;
+
+    for (from, to, is_saved) in [
+        (1, 3, false),
+        (0, 3, true),
+        (2, 5, false),
+        (4, 5, false),
+        (3, 3, false),
+    ] {
+        let advance = format!("SELECT esker.advance_offset('s', 'c', {from}, {to})");
+        assert_eq!(
+            client.batch_execute(&advance).await.is_ok(),
+            is_saved,
+            "{advance}"
+        );
+    }
+    assert_eq!(stream.get_offset("c").await.unwrap(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cs_12_an_advance_fails_if_a_plain_save_commits_after_its_read() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let stream = store.stream("s").unwrap();
+    stream.publish_batch(["x"; 9]).await.unwrap();
+    stream.save_offset("c", 1).await.unwrap();
+    let saver = database.client().await;
+    let advancer = database.client().await;
+
+    let commit_once_awaited = async || {
+        let waiting = "SELECT FROM pg_locks WHERE NOT granted AND transactionid = pg_current_xact_id()::xid";
+        poll_while!(saver.query(waiting, &[]).await.unwrap().is_empty());
+        saver.batch_execute("COMMIT").await.unwrap();
+    };
+    let begin_save = async |offset: i64| {
+        let save = format!("BEGIN; UPDATE esker.consumers SET saved_offset = {offset}");
+        saver.batch_execute(&save).await.unwrap();
+    };
+
+    begin_save(2).await;
+    let mut transaction = store.begin().await.unwrap();
+    let (advanced, ()) = tokio::join!(transaction.advance_offset("s", "c", 1, 9), commit_once_awaited());
+    assert!(matches!(advanced, Err(Error::OffsetMoved { found: 2, .. })));
+    transaction.rollback().await.unwrap();
+
+    begin_save(3).await;
+    let advancing = advancer.batch_execute("SELECT esker.advance_offset('s', 'c', 2, 9)");
+    let (advanced, ()) = tokio::join!(advancing, commit_once_awaited());
+    advanced.unwrap_err();
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cs_24_each_sql_function_publishes_all_events_of_a_batch_or_none() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let client = database.client().await;
+
+    for function in ["publish_events", "publish_events_at_commit"] {
+        for payload_type in ["text", "bytea"] {
+            let name = format!("{function} {payload_type}");
+            let publish = async |payloads: &str, keys: &str| {
+                let call =
+                    format!("SELECT esker.{function}('{name}', '{payloads}'::{payload_type}[], {keys})");
+                client.batch_execute(&call).await
+            };
+
+            publish("{}", "NULL").await.unwrap();
+            publish("{a,NULL}", "NULL").await.unwrap_err();
+            publish("{a,b}", "'{k}'").await.unwrap_err();
+            publish("{a,b}", r#"'{k,""}'"#).await.unwrap_err();
+            let stored = client
+                .query("SELECT FROM esker.streams WHERE name = $1", &[&name])
+                .await;
+            assert!(stored.unwrap().is_empty(), "{name}");
+
+            publish("{a}", "NULL").await.unwrap();
+            publish("{b,c}", "'{NULL,k}'").await.unwrap();
+            let events = store.stream(&name).unwrap().read_since(0, 9).await.unwrap();
+            let found = events
+                .iter()
+                .map(|event| (event.offset, event.payload.as_bytes()[0], event.key.as_deref()));
+            assert_eq!(
+                found.collect::<Vec<_>>(),
+                [(1, b'a', None), (2, b'b', None), (3, b'c', Some("k"))],
+                "{name}"
+            );
+        }
+    }
+}

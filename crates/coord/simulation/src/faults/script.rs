@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use esker_coord_api::{CancellationToken, Outcome, Store};
+use esker_coord_api::{CancellationToken, Channel, Outcome, Store};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -32,20 +32,23 @@ pub enum Fault {
 /// Calls have the names of the engine's methods. A special case has the name of its internal call, so a claim
 /// is an `exchange`.
 #[derive(Clone, Default)]
-pub struct Script(Arc<Shared>);
+pub struct Script(Arc<ScriptState>);
 
 #[derive(Default)]
-struct Shared {
+struct ScriptState {
     faults: Mutex<BTreeMap<&'static str, VecDeque<Option<Fault>>>>,
     /// The fault of all calls that have none of their own.
     outage: Mutex<Option<Fault>>,
     calls: watch::Sender<BTreeMap<&'static str, u64>>,
+    safety_interval: Mutex<Option<Duration>>,
+    /// The channels that the store has woken for other processes.
+    wakes_for_others: Mutex<Vec<Channel>>,
 }
 
 impl Script {
     /// Returns a store whose calls follow this script.
     pub fn wrap(&self, store: Store) -> Store {
-        FaultyEngine::around(store, Arc::<Shared>::clone(&self.0))
+        FaultyEngine::around(store, Arc::<ScriptState>::clone(&self.0))
     }
 
     /// Orders a fault for each of the next calls with this name.
@@ -67,6 +70,16 @@ impl Script {
         self.0.faults.lock().entry(call).or_default().extend(faults);
     }
 
+    /// Makes the workers that start from now on share their wakes, as on PostgreSQL (CW-10).
+    pub fn share_wakes(&self, safety_interval: Duration) {
+        *self.0.safety_interval.lock() = Some(safety_interval);
+    }
+
+    /// Returns the channels that workers have woken for other processes since the last call. No listener gets those wakes.
+    pub fn take_wakes_for_others(&self) -> Vec<Channel> {
+        std::mem::take(&mut self.0.wakes_for_others.lock())
+    }
+
     /// Returns the number of calls with this name.
     pub fn calls(&self, call: &'static str) -> u64 {
         self.0.calls.borrow().get(call).copied().unwrap_or(0)
@@ -80,7 +93,7 @@ impl Script {
     }
 }
 
-impl Faults for Shared {
+impl Faults for ScriptState {
     fn plan(&self, call: &'static str) -> Plan {
         self.calls
             .send_modify(|calls| *calls.entry(call).or_default() += 1);
@@ -99,5 +112,13 @@ impl Faults for Shared {
             }
         }
         plan
+    }
+
+    fn safety_interval(&self) -> Option<Duration> {
+        *self.safety_interval.lock()
+    }
+
+    fn wake_others(&self, channel: &Channel) {
+        self.wakes_for_others.lock().push(channel.clone());
     }
 }

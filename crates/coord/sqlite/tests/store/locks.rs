@@ -36,6 +36,23 @@ async fn cl_10_an_uncontended_guard_takes_two_commits_and_flushes_its_fence() {
 }
 
 #[tokio::test]
+async fn cl_11_a_waiter_writes_its_entry_twice_a_minute() {
+    let clock = Clock::manual(1000);
+    let fx = Fixture::with(Settings {
+        clock: clock.clone(),
+        ..Settings::default()
+    });
+    let _holder = fx.store.hold_lock("l", TTL).await.unwrap();
+    let mut waiter = join_line(&fx, "l").await;
+
+    for (seconds, expires_at) in [(29, 1060), (1, 1090)] {
+        clock.advance(seconds);
+        assert!(waiter.take_or_join().await.unwrap().is_none());
+        assert_eq!(fx.ask("SELECT expires_at FROM esker_lock_waiters"), expires_at);
+    }
+}
+
+#[tokio::test]
 async fn cl_11_a_waiter_only_reads_and_new_entries_replace_expired_ones_of_any_lock() {
     let clock = Clock::manual(1000);
     let fx = Fixture::with(Settings {

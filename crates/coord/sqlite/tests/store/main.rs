@@ -17,6 +17,7 @@ mod processes;
 mod schedules;
 mod sharing;
 mod slices;
+mod streams;
 mod support;
 mod upgrade;
 mod wakes;

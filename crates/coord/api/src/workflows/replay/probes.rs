@@ -121,3 +121,55 @@ impl Drop for Probe {
         self.end(None);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run_in(probes: &Arc<Probes>, queue: &str) -> Probe {
+        Probe::new(Some(Arc::clone(probes)), &Name::trusted(queue))
+    }
+
+    fn missed(step: &str) -> MissedStep {
+        MissedStep {
+            name: step.to_owned(),
+            unknown_patch: Some("v2".to_owned()),
+            may_be_dropped: false,
+        }
+    }
+
+    #[test]
+    fn cp_22_one_run_of_a_worker_waits_until_it_reaches_its_step_or_ends() {
+        let probes = Arc::default();
+        let mut probe = run_in(&probes, "q");
+        let mut other = run_in(&probes, "other");
+        assert!(probe.ask_to_wait(missed("pay")).is_none());
+        assert!(probe.ask_to_wait(missed("pay")).is_none());
+
+        probe.note_reach("mail");
+        assert!(matches!(
+            other.ask_to_wait(missed("ship")),
+            Some(Departure::AfterProbe)
+        ));
+        let without_patch = MissedStep {
+            unknown_patch: None,
+            ..missed("ship")
+        };
+        assert!(other.ask_to_wait(without_patch).is_none());
+
+        drop(probe);
+        assert!(other.ask_to_wait(missed("ship")).is_none());
+    }
+
+    #[test]
+    fn cp_22_a_handover_applies_only_to_the_same_step_of_the_same_queue() {
+        let probes = Arc::default();
+        let mut probe = run_in(&probes, "q");
+        assert!(probe.ask_to_wait(missed("pay")).is_none());
+        probe.note_miss();
+
+        let ask = |queue, step| run_in(&probes, queue).ask_to_wait(missed(step));
+        assert!(ask("q", "ship").is_none() && ask("other", "pay").is_none());
+        assert!(matches!(ask("q", "pay"), Some(Departure::HandOver(_))));
+    }
+}

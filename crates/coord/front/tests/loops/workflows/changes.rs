@@ -2,11 +2,13 @@
 
 mod losers;
 mod patches;
+mod waits;
 
 use std::{sync::Arc, time::Duration};
 
 use esker_coord::{JobError, Worker};
 use esker_coord_api::internal::{replay_warning, worker_waits};
+use esker_testing::log::Log;
 use tokio::time::sleep;
 
 use super::{Context, DAY, Order, Shop, try_once};
@@ -15,7 +17,8 @@ use crate::world::{World, run};
 const HOUR: Duration = Duration::from_hours(1);
 
 /// Runs one version of a workflow. Its words are steps, `sleep:NAME`, `wait:NAME`, `spawn:NAME`,
-/// `saved:NAME`, `NEW/OLD` for the two branches of a patch, or `retire:v2` for its end.
+/// `saved:NAME`, `save_in:NAME`, `spawn_in:NAME`, `patch:NAME`, `NEW/OLD` for the two branches of the patch `v2`, or
+/// `retire:v2` for its end.
 async fn interpret(code: &str, job: &Context) -> Result<(), JobError> {
     for word in code.split(' ') {
         let word = match word.split_once('/') {
@@ -28,6 +31,18 @@ async fn interpret(code: &str, job: &Context) -> Result<(), JobError> {
             Some(("wait", name)) => job.wait::<bool>(name, HOUR).await.map(drop)?,
             Some(("spawn", name)) => job.spawn(name, &job.state().queue, [""; 0]).await?,
             Some(("retire", name)) => job.retire_patch(name).await?,
+            Some(("patch", name)) => job.patched(name).await.map(drop)?,
+            Some(("save_in", name)) => {
+                let mut transaction = job.store().begin().await?;
+                job.save_in(&mut transaction, name, &()).await?;
+                transaction.commit().await?;
+            }
+            Some(("spawn_in", name)) => {
+                let mut transaction = job.store().begin().await?;
+                job.spawn_in(&mut transaction, name, &job.state().queue, [""; 0])
+                    .await?;
+                transaction.commit().await?;
+            }
             Some((_, name)) => job.saved::<()>(name).await.map(drop)?,
             None if word.is_empty() => {}
             None => try_once(job, word).await?,
@@ -73,6 +88,7 @@ fn names_both(text: &str, new: &str, saved: &str) -> bool {
 #[test]
 fn cp_17_a_changed_workflow_continues_with_one_warning() {
     run(async {
+        let (log, _collecting) = Log::of_thread();
         let shop = Shop::after("charge sleep:rest").await;
         let worker = shop.lenient("pay sleep:rest ship sleep:a mail sleep:b");
         shop.run_after(DAY, &worker).await;
@@ -84,6 +100,12 @@ fn cp_17_a_changed_workflow_continues_with_one_warning() {
             warnings.len() == 1 && names_both(&warnings[0], "pay", "charge"),
             "{warnings:?}"
         );
+
+        // Each run logs its own warning.
+        let log = log.text();
+        let logged: Vec<_> = log.lines().filter(|line| line.contains("has changed")).collect();
+        assert_eq!(logged.len(), 2, "{log}");
+        assert!(names_both(logged[0], "pay", "charge") && names_both(logged[1], "mail", "charge"));
     });
 }
 
@@ -99,6 +121,52 @@ fn cp_17_safe_changes_and_unread_signals_are_not_reported() {
             shop.queue.signal(shop.order, "unread", &true).await.unwrap();
             assert_eq!(shop.finish(&shop.strict(code)).await, None, "{code}");
             assert_eq!(shop.calls.take(), ["pack", "ship"]);
+        });
+    }
+}
+
+#[test]
+fn cp_17_a_value_that_only_save_in_has_written_need_not_be_reached() {
+    run(async {
+        let shop = Shop::after("charge save_in:booked sleep:rest").await;
+        assert_eq!(shop.finish(&shop.strict("charge sleep:rest ship")).await, None);
+    });
+}
+
+#[test]
+fn cp_17_an_open_wait_need_not_be_reached_if_it_began_before_another_answer() {
+    for (code, is_changed) in [("charge sleep:rest ship", false), ("ship", true)] {
+        run(async {
+            let shop = Shop::with_broken(&[]).await;
+            let racing = shop.worker().strict_workflow(async |Order, job| {
+                tokio::select! {
+                    biased;
+                    _ = interpret("wait:cancel", &job) => unreachable!(),
+                    charged = interpret("charge", &job) => charged?,
+                }
+                interpret("sleep:rest", &job).await
+            });
+            shop.run_after(0, &racing).await;
+            assert_eq!(shop.finish(&shop.strict(code)).await.is_some(), is_changed);
+        });
+    }
+}
+
+#[test]
+fn cp_17_only_the_steps_between_a_fatal_error_and_its_redrive_need_not_be_reached() {
+    for (code, is_changed) in [("book ship mail", false), ("ship mail", true)] {
+        run(async {
+            let shop = Shop::with_broken(&["ship"]).await;
+            let compensating = shop.worker().strict_workflow(async |Order, job| {
+                try_once(&job, "book").await?;
+                let shipped = try_once(&job, "ship").await;
+                interpret("refund apologise", &job).await?;
+                Ok(shipped?)
+            });
+            shop.finish(&compensating).await.unwrap();
+
+            shop.repair_and_redrive().await;
+            assert_eq!(shop.finish(&shop.strict(code)).await.is_some(), is_changed);
         });
     }
 }
@@ -182,7 +250,14 @@ fn cp_17_a_step_that_was_saved_in_a_dropped_branch_is_not_missed() {
 
 #[test]
 fn cp_17_a_workflow_refuses_a_call_that_its_replay_would_skip() {
-    for inner in ["sleep:inner", "spawn:inner", "/", "retire:v2"] {
+    for inner in [
+        "sleep:inner",
+        "wait:inner",
+        "spawn:inner",
+        "spawn_in:inner",
+        "/",
+        "retire:v2",
+    ] {
         run(async {
             let shop = Shop::with_broken(&[]).await;
             let worker = shop.worker().workflow(move |Order, job| async move {
@@ -255,6 +330,7 @@ fn cp_19_a_patch_applies_unless_the_job_had_passed_it() {
         ("mail sleep:a", "/mail sleep:a ship", &["ship"]),
         // The patch is removed again.
         ("pay/charge sleep:a", "pay sleep:a ship", &["ship"]),
+        ("patch:v2 patch:v3 pay sleep:a", "pay sleep:a ship", &["ship"]),
     ] {
         run(async {
             let shop = Shop::after(old).await;
@@ -335,7 +411,9 @@ fn cp_20_old_code_leaves_a_patched_job_to_a_newer_worker() {
         run(async {
             let shop = Shop::after(new).await;
             shop.run_after(DAY, &shop.lenient(old)).await;
-            shop.run_after(5, &shop.strict(old)).await;
+            shop.clock.advance(4);
+            assert_eq!(shop.strict(old).run_ready().await.unwrap().claimed, 0);
+            shop.run_after(1, &shop.strict(old)).await;
 
             let job = shop.queue.get_job(shop.order).await.unwrap().unwrap();
             assert_eq!((job.died_at, job.attempts), (None, 0), "{new}");
@@ -350,6 +428,29 @@ fn cp_20_old_code_leaves_a_patched_job_to_a_newer_worker() {
 }
 
 #[test]
+fn cp_20_code_that_has_one_patch_leaves_a_job_with_a_second_one() {
+    run(async {
+        let shop = Shop::after("patch:v2 patch:v3 pay sleep:a").await;
+        shop.run_after(DAY, &shop.lenient("patch:v2 charge")).await;
+
+        assert_eq!(shop.calls.take(), [""; 0]);
+        assert!(shop.warnings().await[0].contains(r#"lacks the patch "v3""#));
+    });
+}
+
+#[test]
+fn cp_20_a_patch_that_does_not_apply_keeps_no_job_from_old_code() {
+    run(async {
+        let shop = Shop::after("charge sleep:a").await;
+        shop.run_after(DAY, &shop.strict("pay/charge sleep:a sleep:b"))
+            .await;
+
+        shop.run_after(DAY, &shop.lenient("mail sleep:c")).await;
+        assert_eq!(shop.calls.take(), ["mail"]);
+    });
+}
+
+#[test]
 fn cp_20_a_job_whose_patch_was_rolled_back_is_dead_after_an_hour() {
     for (seconds, is_dead) in [(3599, false), (3600, true)] {
         run(async {
@@ -361,7 +462,8 @@ fn cp_20_a_job_whose_patch_was_rolled_back_is_dead_after_an_hour() {
             });
             shop.run_after(0, &new).await;
             shop.run_after(DAY, &shop.lenient("charge")).await;
-            shop.run_after(seconds, &shop.lenient("charge")).await;
+            shop.run_after(1800, &shop.lenient("charge")).await;
+            shop.run_after(seconds - 1800, &shop.lenient("charge")).await;
 
             let job = shop.queue.get_job(shop.order).await.unwrap().unwrap();
             assert_eq!(job.died_at.is_some(), is_dead);

@@ -7,6 +7,7 @@ use esker_coord_api::sleep;
 
 use super::{HOUR, interpret, names_both};
 use crate::{
+    time::run_within,
     workflows::{Context, DAY, Order, Shop, try_once},
     world::run,
 };
@@ -82,6 +83,39 @@ fn cp_17_a_replay_need_not_reach_a_loser_that_has_a_note() {
         assert_eq!(shop.finish(&worker).await, None);
         assert_eq!(shop.calls.take(), ["card", "wallet", "book", "replay", "ship"]);
     });
+}
+
+#[test]
+fn cp_17_every_loser_of_a_race_gets_its_note() {
+    run(async {
+        let shop = Shop::with_broken(&[]).await;
+        let worker = shop.worker().strict_workflow(async |Order, job| {
+            tokio::select! {
+                biased;
+                _ = try_once(&job, "card") => {}
+                _ = try_once(&job, "cash") => unreachable!(),
+                _ = try_once(&job, "wallet") => unreachable!(),
+            }
+            interpret("sleep:rest", &job).await
+        });
+
+        shop.run_after(0, &worker).await;
+        assert_eq!(
+            shop.step_names().await,
+            ["card", "cash", "cash (lost)", "rest", "wallet", "wallet (lost)"]
+        );
+    });
+}
+
+#[test]
+fn cp_17_a_second_replay_waits_up_to_a_minute_for_a_loser_without_a_note() {
+    for (seconds, is_changed) in [(59, false), (61, true)] {
+        run_within(HOUR, async {
+            let shop = Shop::after_race_without_note().await;
+            let worker = shop.racing("book sleep:rest ship", Duration::from_secs(seconds));
+            assert_eq!(shop.finish(&worker).await.is_some(), is_changed);
+        });
+    }
 }
 
 #[test]

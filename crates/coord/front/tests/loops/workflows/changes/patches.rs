@@ -49,6 +49,19 @@ fn cp_21_a_job_survives_each_deploy_of_a_retired_patch_and_its_rollback() {
 }
 
 #[test]
+fn cp_21_a_job_that_has_passed_the_point_without_the_patch_does_not_save_it() {
+    run(async {
+        let shop = Shop::after(DEPLOYS[3]).await;
+        let retiring = shop.strict("retire:v2 pay sleep:a sleep:b ship");
+        shop.run_after(DAY, &retiring).await;
+
+        let steps = shop.queue.steps(shop.order).await.unwrap();
+        assert!(steps.iter().all(|step| !step.name.starts_with("v2")));
+        assert_eq!(shop.finish(&retiring).await, None);
+    });
+}
+
+#[test]
 fn cp_21_a_job_that_died_of_a_removed_patch_continues_once_it_is_retired() {
     run(async {
         let shop = inside_first_step(DEPLOYS[1]).await;

@@ -1,0 +1,61 @@
+//! The calls on streams that only SQLite has: those of a write's closure, and the view for batches.
+
+use esker_coord_api::Error;
+use esker_coord_sqlite::rusqlite::Connection;
+
+use crate::support::{Fixture, engine};
+
+#[tokio::test]
+async fn cs_12_a_write_advances_an_offset_only_from_the_stored_one() {
+    let fx = Fixture::new();
+    let stream = fx.store.stream("s").unwrap();
+    stream.publish_batch(["x"; 9]).await.unwrap();
+    let advance =
+        |from, to| engine(&fx.store).write(move |effects| effects.advance_offset("s", "c", from, to));
+
+    advance(0, 3).await.unwrap();
+    for from in [0, 2, 4] {
+        let refused = advance(from, 5).await;
+        assert!(matches!(refused, Err(Error::OffsetMoved { found: 3, .. })));
+    }
+    assert!(matches!(advance(3, 3).await, Err(Error::InvalidOption { .. })));
+    assert_eq!(stream.get_offset("c").await.unwrap(), 3);
+}
+
+#[tokio::test]
+async fn cs_24_the_view_publishes_all_events_of_a_batch_or_none() {
+    let fx = Fixture::new();
+    let stream = fx.store.stream("s").unwrap();
+    let conn = Connection::open(fx.folder.path().join("coord.db")).unwrap();
+    let publish = |payloads: &str, keys: Option<&str>| {
+        let insert = "INSERT INTO esker_publish_events (stream, payloads, keys) VALUES ('s', ?1, ?2)";
+        conn.execute(insert, (payloads, keys))
+    };
+
+    publish("[]", None).unwrap();
+    publish(r#"["a", null]"#, None).unwrap_err();
+    publish(r#"["a", "b"]"#, Some(r#"["k"]"#)).unwrap_err();
+    publish(r#"["a", "b"]"#, Some(r#"["k", ""]"#)).unwrap_err();
+    assert_eq!(fx.ask("SELECT count(*) FROM esker_streams"), 0);
+
+    let mut wakes = stream.listen().await.unwrap();
+    publish(r#"["a", "b"]"#, None).unwrap();
+    publish(r#"["c", "d"]"#, Some(r#"[null, "k"]"#)).unwrap();
+    let wake = wakes.recv_timeout(esker_testing::polling::MAX_WAIT).await;
+    assert!(wake.unwrap().is_some());
+
+    let events = stream.read_since(0, 9).await.unwrap();
+    let found = events
+        .iter()
+        .map(|event| (event.offset, event.payload.as_bytes()[0], event.key.as_deref()));
+    assert_eq!(
+        found.collect::<Vec<_>>(),
+        [
+            (1, b'a', None),
+            (2, b'b', None),
+            (3, b'c', None),
+            (4, b'd', Some("k"))
+        ]
+    );
+    assert_eq!(stream.newest_offset().await.unwrap(), 4);
+}
