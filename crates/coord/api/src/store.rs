@@ -132,31 +132,39 @@ impl Store {
         self.0.secret(Name::new(name)?, new.into()).await
     }
 
-    /// Acquires a lock, and waits while it is held (CL-04). Each call is a new owner, so two tasks of one
-    /// process exclude each other too. Prefer [`hold_lock`](Self::hold_lock), which also renews and releases the lock.
+    /// Waits for a lock that you renew and release yourself. Use this outside a tokio runtime, or if the lock must
+    /// outlast its handle. Otherwise use [`hold_lock`](Self::hold_lock), whose guard does both for you.
+    ///
+    /// Each call is a new owner, so two tasks of one process exclude each other too (CL-04).
     ///
     /// The lock expires after `ttl`, unless you [keep it alive](Lock::keep_alive), which needs a `ttl` of two
     /// seconds or more. The store counts whole seconds: `ttl` is rounded up, and the current second counts.
     pub async fn acquire_lock(&self, name: &str, ttl: Duration) -> Result<Lock> {
-        let (name, owner, ttl) = (
-            Name::new(name)?,
-            LocalName::new(&unique_owner())?,
-            ceil_seconds(ttl),
-        );
+        let name = Name::new(name)?;
+        let owner = LocalName::new(&unique_owner())?;
+        let ttl = ceil_seconds(ttl);
         positive("ttl", ttl)?;
+
         Waiter::new(self, name, owner, ttl, true).wait().await
     }
 
-    /// Like [`acquire_lock`](Self::acquire_lock), but returns `None` at once if the lock is held.
+    /// Takes a free lock that you renew and release yourself, or returns `None` at once if it is held. Use this
+    /// outside a tokio runtime, or to let the lock expire by itself, so that some work runs at most once per `ttl`.
+    /// Otherwise use [`hold_lock`](Self::hold_lock), or [`try_hold_lock`](Self::try_hold_lock) if you must not wait.
+    ///
+    /// The owner and `ttl` are as for [`acquire_lock`](Self::acquire_lock).
     pub async fn try_acquire_lock(&self, name: &str, ttl: Duration) -> Result<Option<Lock>> {
         self.try_lock(name, &unique_owner(), ceil_seconds(ttl)).await
     }
 
-    /// Acquires a lock for `ttl` seconds, or returns `None` if another owner holds it (CL-01). `ttl` must be
-    /// positive.
+    /// Takes a lock for an owner that you name, or returns `None` if another owner holds it (CL-01). Use this only
+    /// if the owner's name matters, for example so that a restarted process gets its own lock back. Otherwise use
+    /// [`hold_lock`](Self::hold_lock), or [`try_hold_lock`](Self::try_hold_lock) if you must not wait.
+    ///
+    /// You renew and release the [`Lock`] yourself. It expires after `ttl` seconds, which must be positive.
     ///
     /// If `owner` already holds the lock, the call succeeds but does not reset the ttl (CL-02). Callers that
-    /// share an owner therefore share the lock. [`try_acquire_lock`](Self::try_acquire_lock) avoids that.
+    /// share an owner therefore share the lock.
     pub async fn try_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<Lock>> {
         let name = Name::new(name)?;
         let owner = LocalName::new(owner)?;
@@ -171,11 +179,16 @@ impl Store {
         })
     }
 
-    /// Like [`try_lock`](Self::try_lock), but waits while another owner holds the lock. Waiters get it in the order
-    /// of their arrival, as soon as it expires or is released (CL-05).
+    /// Waits for a lock on behalf of an owner that you name. Use this only if the owner's name matters, as with
+    /// [`try_lock`](Self::try_lock). Otherwise use [`hold_lock`](Self::hold_lock).
+    ///
+    /// Waiters get the lock in the order of their arrival, as soon as it expires or is released (CL-05). You renew
+    /// and release the [`Lock`] yourself.
     pub async fn wait_for_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Lock> {
-        let (name, owner) = (Name::new(name)?, LocalName::new(owner)?);
+        let name = Name::new(name)?;
+        let owner = LocalName::new(owner)?;
         positive("ttl", ttl)?;
+
         Waiter::new(self, name, owner, ttl, false).wait().await
     }
 

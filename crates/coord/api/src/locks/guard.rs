@@ -29,8 +29,10 @@ use crate::{
 const MIN_TTL: i64 = 2;
 
 impl Store {
-    /// Waits for a lock, and holds it until the guard is dropped (CL-08). Waiters get the lock in the order of
-    /// their arrival, in all processes (CL-05). To give up, drop the future, for example with a timeout.
+    /// Waits for a lock, and holds it until the guard is dropped (CL-08). This is the usual way to take a lock.
+    ///
+    /// Waiters get the lock in the order of their arrival, in all processes (CL-05). To give up, drop the future,
+    /// for example with a timeout.
     ///
     /// If this process dies, the lock expires after `ttl`. That is rounded up to whole seconds, and to at least two.
     ///
@@ -43,8 +45,10 @@ impl Store {
         GuardRequest::new(self, Name::new(name)?, None, ttl)?.wait().await
     }
 
-    /// Like [`hold_lock`](Self::hold_lock), but returns `None` if the lock is held. It takes a free lock even if
-    /// others wait for it.
+    /// Like [`hold_lock`](Self::hold_lock), but returns `None` if the lock is held. Use this to skip work that
+    /// another holder is already doing.
+    ///
+    /// It takes a free lock even if others wait for it.
     pub async fn try_hold_lock(&self, name: &str, ttl: Duration) -> Result<Option<LockGuard>> {
         let mut request = GuardRequest::new(self, Name::new(name)?, None, ttl)?;
         request.take_if_free().await

@@ -19,7 +19,9 @@ use crate::{
 };
 
 /// A lock that its owner holds until it expires or is released with [`release`](Self::release). Dropping this value
-/// does not release the lock. A [`LockGuard`](crate::LockGuard) does that, and renews itself.
+/// does not release the lock.
+///
+/// Most programs want [`Store::hold_lock`](crate::Store::hold_lock) instead, whose guard renews and releases its lock.
 pub struct Lock {
     engine: Arc<dyn FullEngine>,
     pub(crate) name: Name,
