@@ -542,6 +542,17 @@ fn cs_15_a_batch_that_loses_its_lock_is_no_failure_if_the_consumer_has_moved() {
 }
 
 #[test]
+fn cs_15_the_loss_of_the_lock_between_two_batches_is_no_failure() {
+    run(async {
+        let (world, _) = with_events(&["snoozes"]).await;
+        world.script.fail("renew_lock", [Fault::Unanswered]);
+        let lines = Replica::start(&world.store).await.after(15).await;
+        assert!(lines.iter().all(|line| line == "[1]"), "{lines:?}");
+        assert_eq!(world.script.calls("request_lock"), 2);
+    });
+}
+
+#[test]
 fn cs_17_a_consumer_counts_from_its_start_also_on_a_standby_and_after_a_deletion() {
     run(async {
         let (world, stream) = with_events(&["hangs"]).await;

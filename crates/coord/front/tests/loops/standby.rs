@@ -73,7 +73,7 @@ impl Host {
 
         let store = host.world.store.clone();
         let stop = host.stop.clone();
-        spawn_local(async move { store.work(&["q", "other"], options, handler, stop).await });
+        spawn_local(async move { store.work(&["other", "q"], options, handler, stop).await });
         sleep(SETTLE_TIME).await;
         host
     }
@@ -153,6 +153,14 @@ fn cw_10_a_worker_without_rivals_always_answers_at_once_and_announces_after_two_
             assert!(host.answers_at_once().await);
             assert_eq!(host.sent(), vec![ANNOUNCEMENT; announcements]);
         }
+
+        // A rival from before the worker's last job does not count.
+        let host = Host::start(9).await;
+        host.send(ANNOUNCEMENT).await;
+        host.start_jobs(1).await;
+        for _ in 0..3 {
+            assert!(host.answers_at_once().await);
+        }
     });
 }
 
@@ -183,6 +191,23 @@ fn cw_10_no_queue_is_announced_while_a_job_is_due_within_the_safety_interval() {
             assert_eq!(host.sent(), vec![ANNOUNCEMENT; announcements]);
         });
     }
+}
+
+#[test]
+fn cw_11_an_announcer_drops_no_wake_while_its_announcement_may_be_under_way() {
+    run(async {
+        let host = Host::start(9).await;
+        assert!(host.answers_at_once().await);
+        host.send(WAKE).await;
+        assert_eq!(host.sent(), [ANNOUNCEMENT]);
+
+        // The poll after the first of these wakes is too early to end the worker's duty.
+        for channel in [ANNOUNCEMENT, WAKE, ANNOUNCEMENT] {
+            host.send(channel).await;
+        }
+        sleep(Duration::from_millis(120)).await;
+        assert!(host.answer_time(&[WAKE, ANNOUNCEMENT]).await.is_some());
+    });
 }
 
 #[test]

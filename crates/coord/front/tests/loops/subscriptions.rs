@@ -123,6 +123,22 @@ fn cs_21_each_reader_gets_the_error_of_a_shared_read_and_continues() {
 }
 
 #[test]
+fn cs_21_each_reader_ends_if_a_shared_read_finds_the_store_closed() {
+    run(async {
+        let world = World::new();
+        let stream = world.store.stream("s").unwrap();
+        let [mut one, mut other] = subscribe(&stream, 2).await.try_into().unwrap();
+        world.store.close().await;
+        assert!(stream.subscribe_after(0).await.is_err());
+
+        let answer = CancellationToken::new();
+        world.script.fail("read", [Fault::Halted(answer.clone())]);
+        let (one, other, ()) = tokio::join!(biased; one.recv(), other.recv(), async { answer.cancel() });
+        assert!(one.is_none() && other.is_none());
+    });
+}
+
+#[test]
 fn cs_21_a_read_that_began_before_a_wake_hides_no_event() {
     run(async {
         let world = World::new();

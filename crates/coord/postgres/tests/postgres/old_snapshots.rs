@@ -311,9 +311,14 @@ async fn cq_23_after_one_expiry_a_poll_finds_the_next_also_among_jobs_that_wait_
     assert_eq!(scene.claim_ids(9).await.len(), 2);
 
     let delayed = NewJob::new("x").start(Start::After(100));
-    let expiring = [delayed.clone()].into_iter().chain(keyed).chain([delayed]);
-    for (job, seconds) in expiring.zip([5, 10, 15, 20]) {
-        queue.enqueue(job.expires_after(seconds)).await.unwrap();
+    let unclaimable = [delayed.clone()].into_iter().chain(keyed).chain([delayed]);
+    let ids = queue.enqueue_batch(unclaimable).await.unwrap();
+    assert_eq!(scene.next_time().await, Some(NOW + 100));
+
+    // Another program gives them their expiries, after the bookmark has seen them.
+    for (id, seconds) in ids.into_iter().zip([5, 10, 15, 20]) {
+        let update = format!("UPDATE esker.jobs SET expires_at = {NOW} + {seconds} WHERE id = {id}");
+        scene.execute(&update).await;
     }
 
     for expired in 0..4 {
@@ -394,6 +399,37 @@ async fn cq_22_a_job_that_appears_before_a_backlog_is_claimed_next() {
     scene
         .expect_next(scene.number(raise).await, "an update in SQL")
         .await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn cq_22_a_fair_queue_has_the_same_order_as_in_plain_sql_which_uses_no_bookmark() {
+    let scene = Scene::new().await;
+    let twin = scene.store.queue("twin", QueueOptions::default()).unwrap();
+    let queues = [&scene.queue, &twin];
+    for queue in queues {
+        queue.configure(SettingsChange::new().fair(true)).await.unwrap();
+    }
+
+    let claim_twin = "SELECT payload FROM esker.claim_jobs('twin', 'sql', 1, $1)";
+    for (tenant, jobs, claims) in [("ann", 9, 3), ("bob", 4, 2), ("cy", 2, 10)] {
+        for queue in queues {
+            let job = NewJob::new(tenant).tenant(tenant, 99);
+            queue.enqueue_batch(vec![job; jobs]).await.unwrap();
+        }
+        for _ in 0..claims {
+            let expected = scene
+                .client
+                .query_one(claim_twin, &[&scene.clock.now()])
+                .await
+                .unwrap();
+            assert_eq!(
+                scene.claim().await.job().payload.as_bytes(),
+                expected.get::<_, &[u8]>(0)
+            );
+        }
+        scene.clock.advance(1);
+    }
 }
 
 #[tokio::test]

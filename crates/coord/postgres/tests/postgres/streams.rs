@@ -307,7 +307,7 @@ async fn cs_12_an_advance_fails_if_a_plain_save_commits_after_its_read() {
     stream.publish_batch(["x"; 9]).await.unwrap();
     stream.save_offset("c", 1).await.unwrap();
     let saver = database.client().await;
-    let advancer = database.client().await;
+    let sql_client = database.client().await;
 
     let commit_once_awaited = async || {
         let waiting = "SELECT FROM pg_locks WHERE NOT granted AND transactionid = pg_current_xact_id()::xid";
@@ -326,7 +326,7 @@ async fn cs_12_an_advance_fails_if_a_plain_save_commits_after_its_read() {
     transaction.rollback().await.unwrap();
 
     begin_save(3).await;
-    let advancing = advancer.batch_execute("SELECT esker.advance_offset('s', 'c', 2, 9)");
+    let advancing = sql_client.batch_execute("SELECT esker.advance_offset('s', 'c', 2, 9)");
     let (advanced, ()) = tokio::join!(advancing, commit_once_awaited());
     advanced.unwrap_err();
 }

@@ -330,7 +330,11 @@ fn cp_19_a_patch_applies_unless_the_job_had_passed_it() {
         ("mail sleep:a", "/mail sleep:a ship", &["ship"]),
         // The patch is removed again.
         ("pay/charge sleep:a", "pay sleep:a ship", &["ship"]),
-        ("patch:v2 patch:v3 pay sleep:a", "pay sleep:a ship", &["ship"]),
+        (
+            "patch:v2 patch:v3 pay sleep:a",
+            "saved:pay saved:a ship",
+            &["ship"],
+        ),
     ] {
         run(async {
             let shop = Shop::after(old).await;

@@ -93,6 +93,20 @@ fn cp_17_a_job_that_has_a_warning_waits_for_a_second_unless_it_is_strict() {
 }
 
 #[test]
+fn cp_20_a_warning_does_not_shorten_the_wait_before_a_handover() {
+    run_within(HOUR, async {
+        let shop = Shop::after("charge sleep:rest").await;
+        shop.run_after(
+            DAY,
+            &shop.lenient("pay saved:charge sleep:rest patch:v2 sleep:later"),
+        )
+        .await;
+        assert_eq!(seconds_of_run(&shop, false, OtherWork::Endless, "mail").await, 60);
+        assert_eq!(shop.calls.take(), ["pay"]);
+    });
+}
+
+#[test]
 fn cp_19_a_patch_waits_for_other_work_up_to_its_limit() {
     for (work, seconds) in [
         (OtherWork::None, 0),
