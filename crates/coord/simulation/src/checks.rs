@@ -164,7 +164,7 @@ fn check_limits(entries: &[Entry]) -> Result<(), Breach> {
             Event::Frozen | Event::Crashed | Event::Exited(_) => {
                 active.retain(|_, process| *process != entry.process);
             }
-            // A cancellation frees the job's places before its handler hears of it.
+            // A cancellation frees the job's slots before its handler hears of it.
             Event::Cancelled(job) => {
                 cancelled.insert(*job);
                 active.retain(|run, _| run.job != *job);

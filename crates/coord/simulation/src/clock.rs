@@ -45,14 +45,14 @@ impl Pace {
 /// A timer's deadline, and a number that orders the timers of one deadline.
 type TimerKey = (Duration, u64);
 
-struct State {
+struct ClockState {
     origin: Instant,
     elapsed: Duration,
     timers: BTreeMap<TimerKey, Waker>,
     last_timer: u64,
 }
 
-impl State {
+impl ClockState {
     fn new() -> Self {
         Self {
             origin: Instant::now(),
@@ -64,7 +64,7 @@ impl State {
 }
 
 thread_local! {
-    static STATE: RefCell<State> = RefCell::new(State::new());
+    static STATE: RefCell<ClockState> = RefCell::new(ClockState::new());
 }
 
 /// Replaces this thread's time until it is dropped.
@@ -72,7 +72,7 @@ pub(crate) struct SimulatedClock(());
 
 impl SimulatedClock {
     pub(crate) fn start() -> Self {
-        STATE.set(State::new());
+        STATE.set(ClockState::new());
         simulate(Some(&ThreadTime));
         Self(())
     }

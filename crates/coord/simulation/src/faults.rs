@@ -73,6 +73,7 @@ pub(crate) trait Faults: Send + Sync + 'static {
         Handle::current()
     }
 
+    /// Learns of a change that the store has made.
     fn observe(&self, _effect: Effect<'_>) {}
 
     /// Returns the receiver that the caller gets instead of the engine's.

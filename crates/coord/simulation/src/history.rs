@@ -180,11 +180,11 @@ pub struct History {
     seed: u64,
     pub(crate) pace: Pace,
     start: Instant,
-    log: Arc<Mutex<Log>>,
+    log: Arc<Mutex<EventLog>>,
 }
 
 #[derive(Default)]
-struct Log {
+struct EventLog {
     entries: Vec<Entry>,
     /// The processes that have crashed or exited.
     ended: BTreeSet<ProcessId>,

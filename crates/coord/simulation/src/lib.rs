@@ -9,9 +9,9 @@
 //! - `app.rs` is the code of each process, and `cluster.rs` runs those processes by the time of `clock.rs`.
 //! - `faults.rs` is the layer around an engine. `network.rs` draws its faults, and a test's [`Script`] orders them.
 //! - `history.rs` records what has happened, and `checks.rs` holds that to the contract.
-//! - `lock_guards.rs` is a scenario of its own, in which many tasks compete for one lock.
-//! - `sharing.rs` is a second scenario, without faults: how workers share steady traffic.
-//! - `following.rs` is the scenario of readers that share the reads of a stream.
+//! - `lock_guards.rs` is a separate scenario, in which many tasks compete for one lock.
+//! - `sharing.rs` is a separate scenario without faults, in which workers share steady traffic.
+//! - `following.rs` is a separate scenario, in which readers share the reads of a stream.
 
 // An unexpected error fails the test.
 #![allow(clippy::unwrap_used)]

@@ -76,6 +76,7 @@ impl Contender {
     }
 
     async fn acquire(&self, request: usize) -> Option<LockGuard> {
+        // Of twenty requests, one does not wait, one freezes in the line, and three give up soon.
         let kind = random(|rng| rng.u8(..20));
         let is_patient = kind > 4;
         let event = if is_patient {

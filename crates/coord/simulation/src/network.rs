@@ -28,7 +28,7 @@ use crate::{
 /// The interval at which workers poll if wakes are lost, in the scenario's milliseconds.
 const SAFETY_INTERVAL_MS: u64 = 20_000;
 
-/// The rates of one history's faults. Each history leaves some faults out, so that the others are not drowned.
+/// The rates of one history's faults. Each history leaves some faults out, so that they do not mask the others.
 #[derive(Debug)]
 pub(crate) struct FaultRates {
     /// The longest delay of an ordinary request or answer.
@@ -51,6 +51,7 @@ impl FaultRates {
             kept_waker_ms: 0,
             failed: 0.0,
             slow: 0.0,
+            // Workers share wakes if those can be lost. A calm network loses none, whatever the rate.
             lost_wakes: f64::from(u8::from(shares_wakes)),
         }
     }
@@ -126,7 +127,7 @@ struct Outage {
     is_silent: bool,
 }
 
-/// One process's way to the store.
+/// One process's connection to the store.
 pub(crate) struct Connection {
     network: Arc<Network>,
     process: ProcessId,
@@ -234,6 +235,7 @@ impl Faults for Connection {
                 _ => return,
             },
         };
+
         self.record(event);
     }
 
@@ -273,7 +275,7 @@ impl Faults for Connection {
     }
 }
 
-/// Tells a step's result from a failed attempt and a note, by the stored form of attempts.
+/// Returns the event for a saved value. A result or a final error ends its step. A retried attempt counts as a note.
 fn describe_save(call: &StepCall, value: &Payload) -> Event {
     let name = call.name.as_str();
     let is_retried = String::from_utf8_lossy(value.as_bytes()).contains(r#""retry_in":1"#);

@@ -26,7 +26,8 @@ use crate::{
 const ARRIVALS_MS: u64 = 30_000;
 const FAULTS_MS: u64 = 60_000;
 
-/// The time after the last fault in which all jobs must end. It is real time too, because replays wait for that.
+/// The time after the last fault in which all jobs must end. The pace does not shorten it, because the waits
+/// of a replay have fixed lengths.
 const SETTLE_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// The interval of the schedule, in the scenario's seconds.
@@ -73,7 +74,7 @@ struct Scenario<'a> {
     connect: &'a dyn Fn() -> Store,
     client: Store,
     cluster: Cluster,
-    /// The actions by their time, and by their number among those of one time.
+    /// The planned actions, ordered by their time and then by the order of their planning.
     agenda: BTreeMap<(Instant, u64), Action>,
     planned: u64,
     hosts: Vec<Option<Process>>,
@@ -162,7 +163,7 @@ impl Scenario<'_> {
         }
     }
 
-    /// Plans an action within so many of the scenario's milliseconds.
+    /// Plans an action within this many of the scenario's milliseconds.
     fn plan(&mut self, within_ms: u64, action: Action) {
         let time = Instant::now() + self.draw_time(within_ms);
         self.planned += 1;
@@ -193,6 +194,7 @@ impl Scenario<'_> {
                         .call(async move { queue.redrive_all().await.unwrap() });
                 }
             }
+
             Action::Start(host) => {
                 let is_inline = self.rng.u8(..5) == 0;
                 self.start(host, is_inline);
@@ -224,6 +226,7 @@ impl Scenario<'_> {
                     self.history.record(id, Event::Thawed);
                 }
             }
+
             Action::CutOff(only) => self.cut_off(only),
             Action::Deploy(release) => {
                 self.release = release;
@@ -414,10 +417,8 @@ impl Scenario<'_> {
         });
 
         for queue in QUEUES.map(|queue| self.queue(queue)) {
-            for job in self
-                .cluster
-                .call(async move { queue.dead_jobs(DeadPage::default()).await.unwrap() })
-            {
+            let listing = async move { queue.dead_jobs(DeadPage::default()).await.unwrap() };
+            for job in self.cluster.call(listing) {
                 self.history
                     .record(CLIENT, Event::Dead(job.id, job.last_error.unwrap_or_default()));
             }
@@ -446,14 +447,8 @@ impl Scenario<'_> {
         self.cluster.call(async move {
             let mut ids = Vec::new();
             for queue in queues {
-                ids.extend(
-                    queue
-                        .jobs(JobPage::default())
-                        .await
-                        .unwrap()
-                        .iter()
-                        .map(|job| job.id),
-                );
+                let jobs = queue.jobs(JobPage::default()).await.unwrap();
+                ids.extend(jobs.iter().map(|job| job.id));
             }
             ids
         })

@@ -87,9 +87,9 @@ impl Task for Lenient {
     const QUEUE: &'static str = "lenient";
 }
 
-type Done = Result<(), JobError>;
+type HandlerResult = Result<(), JobError>;
 
-pub(super) async fn fulfil(order: Order, job: WorkflowContext<Arc<App>>) -> Done {
+pub(super) async fn fulfil(order: Order, job: WorkflowContext<Arc<App>>) -> HandlerResult {
     let app = job.state();
     let handler = async |run| {
         let background = async {
@@ -99,7 +99,7 @@ pub(super) async fn fulfil(order: Order, job: WorkflowContext<Arc<App>>) -> Done
             pending().await
         };
 
-        let code = Code { job: &job, app, run };
+        let code = OrderRun { job: &job, app, run };
         tokio::select! {
             biased;
             done = code.follow(order) => done,
@@ -109,14 +109,14 @@ pub(super) async fn fulfil(order: Order, job: WorkflowContext<Arc<App>>) -> Done
     app.run(&job, Vec::new(), handler).await
 }
 
-struct Code<'a> {
+struct OrderRun<'a> {
     job: &'a WorkflowContext<Arc<App>>,
     app: &'a App,
     run: RunId,
 }
 
-impl Code<'_> {
-    async fn follow(&self, order: Order) -> Done {
+impl OrderRun<'_> {
+    async fn follow(&self, order: Order) -> HandlerResult {
         if order.looks_up {
             let _ignored = engine(&self.app.store)
                 .get_job(self.job.queue.clone(), self.job.id)
@@ -158,7 +158,7 @@ impl Code<'_> {
         self.step("ship").await
     }
 
-    async fn join(&self) -> Done {
+    async fn join(&self) -> HandlerResult {
         let slow = async {
             self.slow_step("pack").await?;
             self.step("label").await
@@ -166,7 +166,7 @@ impl Code<'_> {
         tokio::try_join!(biased; slow, self.flaky_step("charge")).map(drop)
     }
 
-    async fn race(&self, other: impl Future<Output = Done>) -> Done {
+    async fn race(&self, other: impl Future<Output = HandlerResult>) -> HandlerResult {
         // The winner decides which step follows, so a replay that takes the other branch looks changed.
         let next = tokio::select! {
             biased;
@@ -176,7 +176,7 @@ impl Code<'_> {
         self.step(next).await
     }
 
-    async fn compensate(&self) -> Done {
+    async fn compensate(&self) -> HandlerResult {
         let declined = self.step_that("card", || Err(JobError::fail("declined")));
         match tokio::try_join!(biased; declined, self.slow_step("hotel")) {
             Ok(_) => Ok(()),
@@ -184,17 +184,17 @@ impl Code<'_> {
         }
     }
 
-    async fn fall_back(&self) -> Done {
+    async fn fall_back(&self) -> HandlerResult {
         let helper: &JobContext<Arc<App>> = self.job;
         let declined = async || {
             self.app.record(Event::StepBegan(self.run, "card"));
-            Done::Err(JobError::fail("declined"))
+            HandlerResult::Err(JobError::fail("declined"))
         };
         helper.step("card", declined).await.unwrap_err();
         self.step("wallet").await
     }
 
-    async fn await_approval(&self) -> Done {
+    async fn await_approval(&self) -> HandlerResult {
         let next = tokio::select! {
             biased;
             value = self.job.wait::<bool>(APPROVAL, Duration::MAX) => value.map(|_| "approve")?,
@@ -203,7 +203,7 @@ impl Code<'_> {
         self.step(next).await
     }
 
-    async fn pack_parcels(&self) -> Done {
+    async fn pack_parcels(&self) -> HandlerResult {
         let options = QueueOptions {
             visibility_timeout_s: self.app.pace.seconds(30),
             ..QueueOptions::default()
@@ -217,34 +217,34 @@ impl Code<'_> {
         self.job.join("parcels").await.map(drop)
     }
 
-    async fn rest(&self) -> Done {
+    async fn rest(&self) -> HandlerResult {
         self.job.sleep("rest", self.seconds(12)).await
     }
 
-    async fn steps(&self, names: &[&'static str]) -> Done {
+    async fn steps(&self, names: &[&'static str]) -> HandlerResult {
         for name in names {
             self.step(name).await?;
         }
         Ok(())
     }
 
-    async fn slow_steps(&self) -> Done {
+    async fn slow_steps(&self) -> HandlerResult {
         self.slow_step("quote").await?;
         self.slow_step("wallet").await
     }
 
     /// A step after work outside of steps. That work takes another time in each run.
-    async fn slow_step(&self, name: &'static str) -> Done {
+    async fn slow_step(&self, name: &'static str) -> HandlerResult {
         let most_ms = random(|rng| rng.choice([0, 100, 2500])).unwrap();
         self.app.pause(most_ms).await;
         self.step(name).await
     }
 
-    async fn step(&self, name: &'static str) -> Done {
+    async fn step(&self, name: &'static str) -> HandlerResult {
         self.step_that(name, || Ok(())).await
     }
 
-    async fn flaky_step(&self, name: &'static str) -> Done {
+    async fn flaky_step(&self, name: &'static str) -> HandlerResult {
         let outcome = || match random(|rng| rng.u8(..3)) {
             0 => Err(JobError::retry_after("busy", 1)),
             _ => Ok(()),
@@ -252,7 +252,7 @@ impl Code<'_> {
         self.step_that(name, outcome).await
     }
 
-    async fn step_that(&self, name: &'static str, outcome: fn() -> Done) -> Done {
+    async fn step_that(&self, name: &'static str, outcome: fn() -> HandlerResult) -> HandlerResult {
         self.app.record(Event::StepReached(self.run, name));
         let work = async || {
             self.app.record(Event::StepBegan(self.run, name));

@@ -56,6 +56,7 @@ impl App {
         }));
         let _end = RecordOnDrop(self, Event::Projection(ProjectionEvent::BatchEnded));
 
+        // Four of twenty batches go wrong: they are slow, forget their save, fail before the commit, or fail after it.
         let mishap = random(|rng| rng.u8(..20));
         self.pause(if mishap == 0 { 40_000 } else { 4000 }).await;
         if mishap == 1 {

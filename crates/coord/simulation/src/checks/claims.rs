@@ -82,12 +82,12 @@ pub(super) fn check_expiries(entries: &[Entry]) -> Result<(), Breach> {
 
     for (claim, (timeout, renewals)) in open {
         let position = renewals[renewals.len() - 1];
-        let last_sign = &entries[position];
+        let last_renewal = &entries[position];
         // The last renewal and its retries may have been unconfirmed when the worker gave up, so the term before them counts too.
         let times = renewals.iter().map(|renewal| entries[*renewal].time);
-        let earlier = times.rev().find(|time| *time + timeout / 4 <= last_sign.time);
-        let term = earlier.unwrap_or(entries[renewals[0]].time)..last_sign.time + timeout;
-        if cancelled.contains(&claim.job) || was_hindered(entries, last_sign.process, &term, timeout) {
+        let earlier = times.rev().find(|time| *time + timeout / 4 <= last_renewal.time);
+        let term = earlier.unwrap_or(entries[renewals[0]].time)..last_renewal.time + timeout;
+        if cancelled.contains(&claim.job) || was_hindered(entries, last_renewal.process, &term, timeout) {
             continue;
         }
 
@@ -103,7 +103,7 @@ pub(super) fn check_expiries(entries: &[Entry]) -> Result<(), Breach> {
         Breach::at(
             shown,
             rule,
-            format!("Process {} had it from {term:?}.", last_sign.process),
+            format!("Process {} had it from {term:?}.", last_renewal.process),
         )?;
     }
     Ok(())

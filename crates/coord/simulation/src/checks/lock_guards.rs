@@ -53,7 +53,7 @@ pub(super) fn check_waits(entries: &[Entry]) -> Result<(), Breach> {
     let mut free_since = None;
 
     for (position, entry) in entries.iter().enumerate() {
-        let (process, time) = (entry.process, entry.time);
+        let Entry { process, time, .. } = *entry;
         if entry.event == Event::Crashed {
             waiters.retain(|_, waiter: &mut Waiter| waiter.process != process);
         }
