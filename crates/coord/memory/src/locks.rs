@@ -8,10 +8,10 @@ use esker_coord_api::{Channel, LocalName, LockAttempt, Name, NextTime, channels,
 
 /// The locks by name.
 #[derive(Clone, Default)]
-pub(crate) struct Locks(BTreeMap<Name, Row>);
+pub(crate) struct Locks(BTreeMap<Name, LockRow>);
 
 #[derive(Clone, Default)]
-struct Row {
+struct LockRow {
     /// The last fence of this name.
     fence: i64,
     holder: Option<Holder>,
@@ -30,36 +30,36 @@ pub(crate) struct Holder {
 }
 
 impl Locks {
+    /// Takes the lock if it is free or has expired, whoever waits for it.
     pub(crate) fn take(&mut self, name: &Name, owner: LocalName, ttl: i64, now: i64) -> LockAttempt {
         let row = self.0.entry(name.clone()).or_default();
-        match &mut row.holder {
-            Some(holder) if holder.expires_at > now => {
-                holder.expires_at =
-                    cut_lease(holder.expires_at, holder.ttl, now).unwrap_or(holder.expires_at);
-                if holder.owner == owner {
-                    LockAttempt::Held {
-                        fence: holder.fence,
-                        until: NextTime::new(holder.expires_at, now),
-                    }
-                } else {
-                    LockAttempt::HeldByOther(NextTime::new(holder.expires_at, now))
-                }
-            }
-            _ => {
-                row.fence += 1;
-                let (fence, expires_at) = (row.fence, now.saturating_add(ttl));
-                row.holder = Some(Holder {
-                    owner,
-                    fence,
-                    expires_at,
-                    ttl,
-                });
+        if let Some(holder) = row.holder.as_mut().filter(|holder| holder.expires_at > now) {
+            // If the clock was set back, the lock must not last longer than its ttl (CX-14).
+            holder.expires_at = cut_lease(holder.expires_at, holder.ttl, now).unwrap_or(holder.expires_at);
+
+            let until = NextTime::new(holder.expires_at, now);
+            return if holder.owner == owner {
                 LockAttempt::Held {
-                    fence,
-                    until: NextTime::new(expires_at, now),
+                    fence: holder.fence,
+                    until,
                 }
-            }
+            } else {
+                LockAttempt::HeldByOther(until)
+            };
         }
+
+        row.fence += 1;
+        let fence = row.fence;
+        let expires_at = now.saturating_add(ttl);
+        row.holder = Some(Holder {
+            owner,
+            fence,
+            expires_at,
+            ttl,
+        });
+
+        let until = NextTime::new(expires_at, now);
+        LockAttempt::Held { fence, until }
     }
 
     pub(crate) fn renew(&mut self, name: &Name, fence: i64, ttl: i64, now: i64) -> bool {

@@ -23,7 +23,7 @@ use crate::{
     streams::{self, Consumer, GET_OFFSET, Publish, SAVE_OFFSET, StreamRead, save_answer, saved},
     transactions::{joined::Joined, transaction::PostgresTransaction},
     workflows::{
-        step_batches::{Load, Save},
+        step_batches::{LoadSteps, SaveStep},
         steps::StepStatement,
     },
 };
@@ -36,8 +36,8 @@ pub struct PostgresEngine {
     pub(crate) exchanges: Batcher<ExchangeCall>,
     pub(crate) snapshots: Arc<SnapshotWatch>,
     acks: Batcher<Ack>,
-    saves: Batcher<Save>,
-    pub(crate) loads: Batcher<Load>,
+    saves: Batcher<SaveStep>,
+    pub(crate) loads: Batcher<LoadSteps>,
 }
 
 impl PostgresEngine {
@@ -219,7 +219,7 @@ impl Engine for PostgresEngine {
     fn step(&self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let now = self.database.now();
-            let reply = match Save::of(now, &call) {
+            let reply = match SaveStep::of(now, &call) {
                 Some(save) => share(&self.saves, save),
                 None => {
                     let statement = StepStatement::new(now, &call)?;
@@ -232,7 +232,7 @@ impl Engine for PostgresEngine {
     }
 
     fn steps(&self, queue: Name, job: i64, after: String) -> BoxFuture<'_, Result<Vec<Step>>> {
-        let page = share(&self.loads, Load { queue, job, after });
+        let page = share(&self.loads, LoadSteps { queue, job, after });
         Box::pin(async move { Ok(page.await?.unwrap_or_default()) })
     }
 

@@ -55,7 +55,7 @@ impl Call for Publish {
     }
 
     async fn run(database: &Database, calls: &[&Self]) -> Result<Vec<Vec<i64>>, DatabaseError> {
-        let append = append(database, calls, Mode::Wait);
+        let append = append(database, calls, AppendMode::Wait);
         let rows = database.write_waiting(Append::SQL, &append.parameters()).await?;
         let answers = answers(database, calls, append.offsets(&rows)?);
         answers
@@ -75,7 +75,7 @@ impl Call for Publish {
             return Ok(answers(database, calls, vec![Some(offset)]));
         }
 
-        let append = append(database, calls, Mode::Skip);
+        let append = append(database, calls, AppendMode::Skip);
         let rows = database.write(Append::SQL, &append.parameters()).await?;
         Ok(answers(database, calls, append.offsets(&rows)?))
     }
@@ -85,7 +85,7 @@ impl Call for Publish {
     }
 }
 
-fn append<'a>(database: &Database, calls: &[&'a Publish], mode: Mode) -> Append<'a> {
+fn append<'a>(database: &Database, calls: &[&'a Publish], mode: AppendMode) -> Append<'a> {
     let events = calls
         .iter()
         .flat_map(|call| call.events.iter().map(|event| (&call.stream, event, 0)));
@@ -106,10 +106,10 @@ fn answers(database: &Database, calls: &[&Publish], offsets: Vec<Option<i64>>) -
     answers
 }
 
-/// An event that a transaction appends at its commit.
+/// An event that a transaction keeps back, and appends at its commit.
 pub(crate) struct LateEvent {
     event: NewEvent,
-    /// The time of the call by the clock that a test drives.
+    /// The time of the call by a test's manual clock, if the store has one.
     now: Option<i64>,
     called: Instant,
 }
@@ -134,7 +134,7 @@ impl LateEvent {
 
 /// The treatment of streams that another transaction holds.
 #[derive(Clone, Copy)]
-pub(crate) enum Mode {
+pub(crate) enum AppendMode {
     /// Their events are not appended.
     Skip,
     /// The append waits.
@@ -166,7 +166,7 @@ impl<'a> Append<'a> {
     /// Appends events, each with its stream and its age.
     pub(crate) fn new(
         now: Option<i64>,
-        mode: Mode,
+        mode: AppendMode,
         events: impl Iterator<Item = (&'a Name, &'a NewEvent, i64)> + Clone,
     ) -> Self {
         let mut counts: BTreeMap<&Name, (i32, i64)> =
@@ -195,9 +195,9 @@ impl<'a> Append<'a> {
             .map(|(stream, (_, count))| (stream.as_str(), count))
             .unzip();
         let mode = match mode {
-            Mode::Skip => "skip",
-            Mode::Wait => "wait",
-            Mode::Hold => "hold",
+            AppendMode::Skip => "skip",
+            AppendMode::Wait => "wait",
+            AppendMode::Hold => "hold",
         };
 
         Self {
@@ -216,7 +216,7 @@ impl<'a> Append<'a> {
     /// Appends the events that a transaction has kept back.
     pub(crate) fn late(
         now: Option<i64>,
-        mode: Mode,
+        mode: AppendMode,
         late: impl Iterator<Item = (&'a Name, &'a Vec<LateEvent>)> + Clone,
     ) -> Self {
         let events = late.flat_map(|(stream, events)| {
@@ -253,7 +253,7 @@ impl<'a> Append<'a> {
     }
 }
 
-/// The changes of a job in a journal.
+/// Reads a page of one job's changes from its queue's journal.
 const JOB_CHANGES: &str = "SELECT e.event_offset, e.created_at, e.key, e.payload FROM {schema}.stream_events e \
     WHERE e.job_id = $2 AND e.event_offset > $3 AND e.stream = $1 ORDER BY e.event_offset LIMIT 256";
 
@@ -327,7 +327,8 @@ pub(crate) const SAVE_OFFSET: &str =
 pub(crate) const GET_OFFSET: &str =
     "SELECT saved_offset FROM {schema}.consumers WHERE stream = $1 AND consumer = $2";
 
-/// A consumer as the database knows it.
+/// A consumer as the database knows it. A name that is too long for an index has a short `key`, and is stored whole
+/// as `long_name`.
 pub(crate) struct Consumer {
     stream: String,
     key: String,
@@ -364,7 +365,7 @@ impl Consumer {
     }
 }
 
-/// The answer of [`SAVE_OFFSET`].
+/// Decodes the result of [`SAVE_OFFSET`].
 pub(crate) fn save_answer(rows: &[Row], offset: i64) -> Result<SavedOffset, DatabaseError> {
     let row = rows.first().ok_or(DatabaseError::Lost)?;
     let newest = row.get(0);
@@ -374,7 +375,7 @@ pub(crate) fn save_answer(rows: &[Row], offset: i64) -> Result<SavedOffset, Data
     Ok(SavedOffset::Now(row.get(1)))
 }
 
-/// The answer of [`GET_OFFSET`]; 0 if none was saved.
+/// Decodes the result of [`GET_OFFSET`]. It is 0 if no offset was saved.
 pub(crate) fn saved(rows: &[Row]) -> i64 {
     rows.first().map_or(0, |row| row.get(0))
 }

@@ -11,7 +11,7 @@ impl WakeEngine for PostgresEngine {
     }
 
     fn wake_others(&self, channel: Channel) {
-        // A worker that gets no notifications cannot answer for the wakes that it would cancel.
+        // An announcement cancels the wakes of other workers. A worker that only polls would not answer them instead.
         if self.database.wake_mode() != WakeMode::Polling {
             self.database.wake_others(channel);
         }

@@ -22,7 +22,7 @@ pub(crate) const RENEW: &str = "UPDATE esker_locks SET expires_at = ?4, ttl = ?5
 pub(crate) const RELEASE: &str = "UPDATE esker_locks SET owner = NULL \
      WHERE name = ?1 AND fence = ?2 AND owner IS NOT NULL AND expires_at > ?3";
 
-/// Lost commits are detected by a count of progress. Taking a lock adds no wake, so it counts here.
+/// The store detects lost commits by counting its wakes and ticks (CX-12). Taking a lock adds no wake, so it adds a tick.
 const TICK: &str = "UPDATE esker_history SET ticks = ticks + 1";
 const CUT: &str = "UPDATE esker_locks SET expires_at = ?2 WHERE name = ?1";
 
@@ -51,9 +51,10 @@ fn find(
     }))
 }
 
-/// Another holder of the lock, or `None` if an attempt has to write. This needs no write lock.
+/// Refuses an attempt if another owner holds the lock, which needs no write lock.
 ///
-/// The owner gets its fence from a write, which waits until that is durable.
+/// Returns `None` if the attempt has to write. Even the current owner's attempt does, because a write returns only
+/// once the fence is durable.
 pub(crate) fn holder(
     conn: &Connection,
     name: &Name,

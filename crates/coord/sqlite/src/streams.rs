@@ -84,7 +84,7 @@ fn advance(conn: &Connection, stream: &Name, count: i64) -> rusqlite::Result<(i6
     once()
 }
 
-/// Events after the cursor, in order (CS-05).
+/// Reads the events after an offset or a consumer, in order (CS-05).
 pub(crate) fn read(
     conn: &Connection,
     stream: &Name,

@@ -5,7 +5,7 @@ use esker_coord_api::{
     internal::{LockEngine, LockReply, LockRequest, MAX_WAITERS_AHEAD, WAITER_TTL_S, lock_channel},
 };
 
-use super::{Holder, Locks, Row};
+use super::{Holder, LockRow, Locks};
 use crate::MemoryEngine;
 
 #[derive(Clone)]
@@ -21,7 +21,7 @@ impl Waiter {
     }
 }
 
-impl Row {
+impl LockRow {
     fn live_holder(&self, now: i64) -> Option<&Holder> {
         self.holder.as_ref().filter(|holder| holder.expires_at > now)
     }
@@ -53,14 +53,15 @@ impl Row {
 }
 
 impl Locks {
-    fn row(&mut self, name: &Name) -> &mut Row {
+    fn row(&mut self, name: &Name) -> &mut LockRow {
         self.0.entry(name.clone()).or_default()
     }
 
     fn request(&mut self, request: &LockRequest, now: i64, wakes: &mut Vec<Channel>) -> LockReply {
         let row = self.row(&request.name);
         let ahead = row.join_line(request.waiter, now);
-        let (is_free, last_fence) = (row.live_holder(now).is_none(), row.fence);
+        let is_free = row.live_holder(now).is_none();
+        let last_fence = row.fence;
         if is_free && !request.has_turn(ahead, last_fence) {
             return LockReply::Reserved { last_fence, ahead };
         }
@@ -70,6 +71,7 @@ impl Locks {
             LockAttempt::Held { fence, until } => {
                 let row = self.row(&request.name);
                 row.line.retain(|waiter| waiter.id != request.waiter);
+                // The waiter has overtaken others. All are absent until they ask again, which the wake makes them do.
                 if is_free && ahead > 0 {
                     row.wake_line(&request.name, now, wakes);
                     row.line.iter_mut().for_each(|waiter| waiter.is_absent = true);

@@ -1,4 +1,7 @@
 //! The consumers, streams and unique keys that transactions hold, and the work that waits for them (CS-04, CS-06, CJ-12).
+//!
+//! This stands in for a database's row locks. Waiting work is a callback, which runs on the thread that frees its last
+//! resource. So a commit continues even if its future is dropped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,16 +42,16 @@ pub(crate) enum AfterWork {
 }
 
 #[derive(Default)]
-pub(crate) struct LockManager(Mutex<Table>);
+pub(crate) struct LockManager(Mutex<LockTable>);
 
 #[derive(Default)]
-struct Table {
-    last: u64,
+struct LockTable {
+    last_holder: u64,
     held: BTreeMap<Resource, Holder>,
-    waiting: Vec<Request>,
+    waiting: Vec<ResourceRequest>,
 }
 
-struct Request {
+struct ResourceRequest {
     by: Holder,
     resources: Vec<Resource>,
     work: Work,
@@ -58,15 +61,15 @@ impl LockManager {
     /// A new holder of this handle. It holds nothing.
     pub(crate) fn holder(&self, handle: u64) -> Holder {
         let mut table = self.table();
-        table.last += 1;
+        table.last_holder += 1;
         Holder {
             handle,
-            number: table.last,
+            number: table.last_holder,
         }
     }
 
-    /// Calls `work` when no other holds these resources: now, or at the end of another holder. In a
-    /// deadlock, the one who asks last gets an error, as in a database.
+    /// Calls `work` once no other holder has any of these resources, which may be now. In a deadlock, the
+    /// last request gets an error, as in a database.
     pub(crate) fn with(
         &self,
         by: Holder,
@@ -79,7 +82,8 @@ impl LockManager {
             work(Err(deadlock()));
             return;
         }
-        table.waiting.push(Request {
+
+        table.waiting.push(ResourceRequest {
             by,
             resources,
             work: Box::new(work),
@@ -101,10 +105,10 @@ impl LockManager {
 
     /// Releases what the holders of a handle hold, and ends their waits.
     pub(crate) fn close(&self, handle: u64) {
-        let ended: Vec<Request> = {
+        let ended: Vec<ResourceRequest> = {
             let mut table = self.table();
             table.held.retain(|_, by| by.handle != handle);
-            let of_handle = |request: &mut Request| request.by.handle == handle;
+            let of_handle = |request: &mut ResourceRequest| request.by.handle == handle;
             table.waiting.extract_if(.., of_handle).collect()
         };
         for request in ended {
@@ -126,15 +130,16 @@ impl LockManager {
     }
 
     /// Ignores poisoning: the table is consistent at every moment.
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, LockTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Table {
+impl LockTable {
     /// Takes the first request whose resources are free, and notes its holder.
-    fn next(&mut self) -> Option<Request> {
-        let is_free = |request: &Request| self.others(request.by, &request.resources).next().is_none();
+    fn next(&mut self) -> Option<ResourceRequest> {
+        let is_free =
+            |request: &ResourceRequest| self.others(request.by, &request.resources).next().is_none();
         let first = self.waiting.iter().position(is_free)?;
         let request = self.waiting.remove(first);
         for resource in &request.resources {

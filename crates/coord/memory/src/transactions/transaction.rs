@@ -41,8 +41,9 @@ pub(crate) struct MemoryTransaction {
     wakes: Vec<Channel>,
     /// The jobs that it has acknowledged.
     acked: Vec<i64>,
-    /// Jobs of others that have the unique key of a job of its own, and jobs whose steps it has saved. Workers get them after its end.
-    met: Vec<i64>,
+    /// The jobs that no worker can claim until the transaction ends: those whose unique key it has used, and those
+    /// whose steps it has saved.
+    locked_jobs: Vec<i64>,
 }
 
 impl MemoryTransaction {
@@ -56,7 +57,7 @@ impl MemoryTransaction {
             published: BTreeMap::new(),
             wakes: Vec::new(),
             acked: Vec::new(),
-            met: Vec::new(),
+            locked_jobs: Vec::new(),
         }
     }
 
@@ -88,8 +89,9 @@ impl MemoryTransaction {
     /// Waits until no other holds this part of the store, then holds it until the end.
     async fn hold(&mut self, resource: Resource) -> Result<()> {
         self.check()?;
+
         let (answer, held) = oneshot::channel();
-        let waiting = Waiting(&self.shared.lock_manager, self.holder);
+        let waiting = AbandonOnDrop(&self.shared.lock_manager, self.holder);
         self.shared
             .lock_manager
             .with(self.holder, vec![resource], move |free| {
@@ -98,6 +100,7 @@ impl MemoryTransaction {
             });
         let held = held.await.unwrap_or(Err(Error::Closed));
         drop(waiting);
+
         if matches!(held, Err(Error::Conflict(_))) {
             self.shared.lock_manager.release(self.holder);
             self.rolled_back = true;
@@ -113,22 +116,24 @@ impl MemoryTransaction {
         Ok(())
     }
 
-    /// Records events, and returns their number among the transaction's events in this stream, from the first.
+    /// Records events, and returns their positions among the transaction's events in this stream, counted from 1.
     fn append(&mut self, stream: Name, events: Vec<NewEvent>) -> Result<RangeInclusive<i64>> {
         let now = self.shared.clock.now();
         let count = i64::try_from(events.len()).unwrap_or(i64::MAX);
-        let (wake, name) = (channels::stream(&stream), stream.clone());
+        let wake = channels::stream(&stream);
+        let name = stream.clone();
         self.record(Some(wake), move |state| {
             for event in &events {
                 state.streams.publish(&name, event.clone(), now);
             }
         })?;
+
         let published = self.published.entry(stream).or_default();
         *published += count;
         Ok(*published - count + 1..=*published)
     }
 
-    /// Records a job unless its unique key is taken, and returns the id of the job that stands.
+    /// Records a job unless its unique key is taken, and returns the id of the job that has the key afterwards.
     fn enqueue_one(&mut self, queue: &Name, job: FullJob) -> Result<i64> {
         let now = self.shared.clock.now();
         if job.extras.idempotency_key.is_some()
@@ -146,17 +151,20 @@ impl MemoryTransaction {
                 own.jobs.placement(queue, &job, now)
             }
         };
-        let met = match placement {
+
+        let key_holder = match placement {
             Placement::New(replaced) => replaced,
             Placement::Taken(id, _) => Some(id),
         };
-        self.met.extend(met.filter(|id| state.jobs.hold(*id)));
+        self.locked_jobs
+            .extend(key_holder.filter(|id| state.jobs.hold(*id)));
         let id = match placement {
             // The id is used up even if the transaction is rolled back.
             Placement::New(_) => state.jobs.next_id(),
             Placement::Taken(id, _) => id,
         };
         drop(state);
+
         let row = Row::new(id, queue.clone(), job, now);
         self.record(Some(channels::queue(queue)), move |state| {
             state.jobs.put(&placement, row.clone());
@@ -164,9 +172,11 @@ impl MemoryTransaction {
         Ok(id)
     }
 
-    /// Gives the jobs that it has met to the workers again.
-    fn leave(&self, state: &mut State) {
-        self.met.iter().for_each(|id| state.jobs.set_held(*id, false));
+    /// Lets the workers claim the locked jobs again.
+    fn release_jobs(&self, state: &mut State) {
+        self.locked_jobs
+            .iter()
+            .for_each(|id| state.jobs.set_held(*id, false));
     }
 
     fn apply(&self, state: &mut State) {
@@ -190,9 +200,9 @@ pub(crate) fn keys(queue: &Name, jobs: &[FullJob]) -> Vec<Resource> {
 }
 
 /// Forgets a wait when it ends, in whatever way.
-struct Waiting<'h>(&'h LockManager, Holder);
+struct AbandonOnDrop<'h>(&'h LockManager, Holder);
 
-impl Drop for Waiting<'_> {
+impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
         self.0.abandon(self.1);
     }
@@ -222,6 +232,7 @@ impl EngineEffects for MemoryTransaction {
             is_new
         };
         let acked: Vec<bool> = claims.iter().map(ack).collect();
+
         let ids = self.acked.clone();
         let wake = ids.iter().any(|id| self.shared.state().jobs.is_awaited(*id));
         let recorded = self.record(wake.then(|| channels::queue(&queue)), move |state| {
@@ -262,6 +273,7 @@ impl EngineEffects for MemoryTransaction {
             if offset > self.shared.state().streams.last(&stream) {
                 self.hold_published(&stream).await?;
             }
+
             let save = move |state: &mut State| {
                 let streams = &mut state.streams;
                 streams.save_offset(&stream, consumer.clone(), offset, &from)
@@ -311,10 +323,11 @@ impl EngineEffects for MemoryTransaction {
             let reply = self
                 .view(|state| state.jobs.step(&call, now))?
                 .ok_or_else(|| call.unknown())?;
+
             if reply != StepReply::Refused {
                 if call.claim().is_some() {
                     self.shared.state().jobs.set_held(call.job, true);
-                    self.met.push(call.job);
+                    self.locked_jobs.push(call.job);
                 }
                 self.record(None, move |state| drop(state.jobs.step_unchecked(&call, now)))?;
             }
@@ -332,19 +345,24 @@ impl EngineTransaction for MemoryTransaction {
         if let Err(error) = self.check() {
             return Box::pin(ready(Err(error)));
         }
+
         let (answer, committed) = oneshot::channel();
-        let (shared, by) = (self.shared.clone(), self.holder);
+        let shared = self.shared.clone();
+        let by = self.holder;
         let streams = mem::take(&mut self.published).into_keys().map(Resource::Stream);
-        // Another transaction may hold one of the streams. This one then follows its end, also if the future is dropped
-        // (CX-10).
+
+        // If another transaction holds one of the streams, the commit happens when that one ends, even if this future
+        // is dropped (CX-10).
         shared.lock_manager.with(by, streams.collect(), move |free| {
             if free.is_ok() {
                 let mut state = self.shared.state();
-                let (now, mut noted) = (self.shared.clock.now(), Vec::new());
-                state.change(now, &mut noted, |state| self.apply(state));
-                self.leave(&mut state);
+                let now = self.shared.clock.now();
+                let mut further_wakes = Vec::new();
+                state.change(now, &mut further_wakes, |state| self.apply(state));
+                self.release_jobs(&mut state);
                 drop(state);
-                self.wakes.append(&mut noted);
+
+                self.wakes.append(&mut further_wakes);
                 self.shared.wake(&self.wakes);
                 self.committed = true;
             }
@@ -365,7 +383,7 @@ impl Drop for MemoryTransaction {
         if !self.committed {
             let mut state = self.shared.state();
             self.acked.iter().for_each(|id| state.jobs.set_held(*id, false));
-            self.leave(&mut state);
+            self.release_jobs(&mut state);
             drop(state);
             self.shared.lock_manager.release(self.holder);
         }

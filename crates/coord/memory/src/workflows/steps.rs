@@ -1,4 +1,7 @@
 //! The steps of jobs, and their children (CP-*).
+//!
+//! The SQL engines update a parent's step when a child ends. This engine derives all of that from the jobs instead,
+//! in [`Jobs::settle_steps`].
 
 use std::collections::BTreeMap;
 
@@ -11,13 +14,14 @@ use crate::{queues::Jobs, transactions::lock_manager::Resource};
 
 #[derive(Clone, Default)]
 pub(crate) struct Steps {
-    /// By job and name. `children` only tells whether the step has any.
+    /// The steps by job and name. A stored `Step::children` only tells whether the step has any, and lacks their counts.
     rows: BTreeMap<(i64, String), Step>,
     /// The step of each child, and the child without its queue.
     children: BTreeMap<i64, ((i64, String), Child)>,
 }
 
 impl Steps {
+    /// Returns a step with the current counts of its children.
     fn with_children(&self, key: &(i64, String)) -> Option<Step> {
         let mut step = self.rows.get(key)?.clone();
         let count = |end| {
@@ -117,10 +121,12 @@ impl Steps {
 
 fn new_step(name: &str, now: i64) -> Step {
     let mut step = Step::default();
-    (step.name, step.created_at) = (name.to_owned(), now);
+    name.clone_into(&mut step.name);
+    step.created_at = now;
     step
 }
 
+/// True if `name` is one of the lines of `names`.
 fn is_among(names: &str, name: &str) -> bool {
     names.split('\n').any(|line| line == name)
 }
@@ -130,6 +136,7 @@ fn wait(step: &mut Step, seconds: i64, now: i64) {
     if step.value.is_some() {
         return;
     }
+
     let deadline = *step.deadline.get_or_insert(now.saturating_add(seconds));
     (step.value, step.answered_at) = match step.children {
         Some((joined, 0)) => (Payload::json(&joined).ok(), Some(now)),
@@ -138,20 +145,26 @@ fn wait(step: &mut Step, seconds: i64, now: i64) {
     };
 }
 
+/// Forgets that the handler has had a step's value. A join or a timeout also loses the value.
 fn reopen(step: &mut Step) {
-    (step.answer_order, step.is_unreadable) = (None, false);
+    step.answer_order = None;
+    step.is_unreadable = false;
+
     if step.children.is_some() {
-        (step.value, step.answered_at) = (None, None);
-    } else if step.timer == Some(esker_coord_api::internal::Timer::Timeout) {
-        (step.value, step.answered_at, step.deadline) = (None, None, None);
+        step.value = None;
+        step.answered_at = None;
+    } else if step.timer == Some(Timer::Timeout) {
+        step.value = None;
+        step.answered_at = None;
+        step.deadline = None;
     } else {
         step.begin_order = None;
     }
 }
 
-/// The part of the store that a call writes.
+/// Returns what a call must lock in a transaction: its step, unless it only reads.
 pub(crate) fn resources(call: &StepCall) -> Vec<Resource> {
-    // No unique key has a control character.
+    // The step is locked like a unique key. No real key has a control character, so the two cannot collide.
     let resource = Resource::Key(call.queue.clone(), format!("{}\n{}", call.job, call.name));
     Vec::from_iter((call.action != StepAction::Read).then_some(resource))
 }
@@ -168,7 +181,7 @@ impl Jobs {
         self.step_unchecked(call, now)
     }
 
-    /// The same for a claim that was valid.
+    /// Like [`step`](Self::step), but does not check the claim. A commit uses this for the calls that it has recorded.
     pub(crate) fn step_unchecked(&mut self, call: &StepCall, now: i64) -> Option<StepReply> {
         let key = (call.job, call.name.to_string());
         let found = self
@@ -178,6 +191,7 @@ impl Jobs {
         let mut step = found.clone().unwrap_or_else(|| new_step(&key.1, now));
         let order = call.order.or_else(|| Some(self.steps.next_order(call.job)));
         let read = |step: &Step| step.value.clone().map_or(StepReply::Open, StepReply::Value);
+
         let mut reply = StepReply::Stored(None);
         match (&call.action, &found) {
             (StepAction::Read, None) => return Some(StepReply::Missing),
@@ -185,12 +199,15 @@ impl Jobs {
                 return Some(read(found));
             }
             (StepAction::Save(_, value), None) => {
-                (step.value, step.answered_at) = (Some(value.clone()), Some(now));
-                (step.begin_order, step.answer_order) = (order, order.filter(|_| call.is_answer));
+                step.value = Some(value.clone());
+                step.answered_at = Some(now);
+                step.begin_order = order;
+                step.answer_order = order.filter(|_| call.is_answer);
                 self.note_progress(call.job);
             }
             (StepAction::Spawn(_), None) => {
-                (step.children, step.begin_order) = (Some(Default::default()), order);
+                step.children = Some(Default::default());
+                step.begin_order = order;
                 reply = StepReply::Stored(self.serial_key(call.job));
                 self.note_progress(call.job);
             }
@@ -203,12 +220,13 @@ impl Jobs {
             }
             (StepAction::Wait(_, seconds), _) => {
                 if found.is_none() {
-                    (step.begin_order, step.timer) = (order, call.timer);
+                    step.begin_order = order;
+                    step.timer = call.timer;
                 }
                 wait(&mut step, *seconds, now);
                 if call.is_answer && step.value.is_some() {
-                    (step.begin_order, step.answer_order) =
-                        (step.begin_order.or(order), step.answer_order.or(order));
+                    step.begin_order = step.begin_order.or(order);
+                    step.answer_order = step.answer_order.or(order);
                     step.is_unreadable = false;
                 }
                 reply = read(&step);
@@ -228,22 +246,27 @@ impl Jobs {
             (StepAction::MarkUnreadable(_), _) => step.is_unreadable = true,
             _ => return None,
         }
+
         self.steps.rows.insert(key, step);
         Some(reply)
     }
 
+    /// Stores the value of a `Signal` or a `Send`, in the first step that accepts it.
     fn signal(&mut self, call: &StepCall, value: &Payload, now: i64) -> StepReply {
         let Some(job) = self.get(&call.queue, call.job) else {
             return StepReply::Refused;
         };
-        let repeats = matches!(call.action, StepAction::Send(_));
-        let takes = |step: &Step| {
+
+        // Only a `Signal` corrects an unreadable value, and only a `Send` reaches an open step of a dead job.
+        let is_send = matches!(call.action, StepAction::Send(_));
+        let accepts = |step: &Step| {
             let is_open = step.value.is_none()
                 && step.children.is_none()
                 && step.deadline.is_none_or(|deadline| deadline > now);
-            step.is_unreadable && !repeats || is_open && (repeats || job.state != JobState::Dead)
+            step.is_unreadable && !is_send || is_open && (is_send || job.state != JobState::Dead)
         };
-        let names = numbered(call.name.as_str()).take(if repeats { usize::MAX } else { 1 });
+
+        let names = numbered(call.name.as_str()).take(if is_send { usize::MAX } else { 1 });
         let mut steps = names.map(|name| {
             self.steps
                 .rows
@@ -251,14 +274,17 @@ impl Jobs {
                 .cloned()
                 .unwrap_or_else(|| new_step(&name, now))
         });
-        let Some(mut step) = steps.find(takes) else {
+        let Some(mut step) = steps.find(accepts) else {
             return StepReply::Refused;
         };
+
         if step.value.is_none() {
             let last = self.steps.of(call.job).filter_map(|step| step.signal_order).max();
             step.signal_order = Some(last.unwrap_or(0) + 1);
         }
-        (step.value, step.answered_at, step.is_unreadable) = (Some(value.clone()), Some(now), false);
+        step.value = Some(value.clone());
+        step.answered_at = Some(now);
+        step.is_unreadable = false;
         self.steps.rows.insert((call.job, step.name.clone()), step);
         StepReply::Stored(None)
     }
@@ -308,6 +334,8 @@ impl Jobs {
         steps
             .children
             .retain(|_, (step, _)| steps.rows.contains_key(step));
+
+        // A child that is gone was done, unless it was cancelled or had died.
         for (child, (_, Child { ended: end, .. })) in &mut steps.children {
             *end = match self.state(*child) {
                 Some(state) => (state == JobState::Dead).then_some(ChangedTo::Dead),
@@ -315,6 +343,7 @@ impl Jobs {
                 None => end.or(Some(ChangedTo::Done)),
             };
         }
+
         for key in steps.rows.keys() {
             let has_answer =
                 |step: Step| step.value.is_some() || step.children.is_some_and(|(_, live)| live == 0);
@@ -326,6 +355,7 @@ impl Jobs {
                 self.wake(key.0, now);
             }
         }
+
         self.steps = steps;
     }
 }

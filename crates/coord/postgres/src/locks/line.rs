@@ -1,4 +1,4 @@
-//! The lines in which the waiters for locks take turns (CL-05). `line.sql` decides.
+//! The lines in which the waiters for locks take turns (CL-05). The logic is in `line.sql`.
 
 use esker_coord_api::{
     BoxFuture, Engine as _, LocalName, Name, Result,
@@ -89,7 +89,8 @@ impl LockEngine for PostgresEngine {
         self.run(move |database| async move { cancel(&database, &name, waiter, holder.as_ref()).await })
     }
 
-    /// This flushes all the same. The waiters outlive a crash of the server, and a lost release would block them.
+    /// On PostgreSQL, this release is flushed too. The waiters outlive a crash of the server, and a lost release
+    /// would block them.
     fn release_lock_unflushed(&self, name: Name, fence: i64) -> BoxFuture<'_, Result<bool>> {
         self.release_lock(name, fence)
     }

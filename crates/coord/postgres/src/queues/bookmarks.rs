@@ -1,6 +1,9 @@
 //! Notices an old snapshot, and keeps the bookmarks of queues while it lasts (CQ-21, CQ-24, CQ-25).
 //!
-//! `bookmarks.sql` explains bookmarks. Here one is only text that a statement returns and the next one gets.
+//! An old snapshot blocks the vacuum, so the index entries of finished jobs pile up before the live ones. A *bookmark*
+//! says where a queue's live jobs begin, so that a claim can skip those entries. `bookmarks.sql` explains how.
+//!
+//! In this module, a bookmark is only text that one statement returns and the next one gets.
 //! Any earlier bookmark of a queue is still right, so concurrent calls may overwrite each other's.
 
 use std::{
@@ -15,12 +18,13 @@ use tokio_postgres::types::Type;
 /// The number of small claims and polls from one check for an old snapshot to the next.
 const CALLS_PER_CHECK: usize = 100;
 
-/// A claim counts as one more call for each so many jobs that it asks for, up to [`MAX_WEIGHT`] in all.
+/// A claim counts as one more call for every `JOBS_PER_CALL` jobs that it asks for, up to [`MAX_WEIGHT`] in all.
 const JOBS_PER_CALL: usize = 10;
 const MAX_WEIGHT: usize = 10;
 
-/// Bookmarks are made anew after this time. That limits the delay of jobs that no stamp reveals: rows that
-/// were loaded with their old stamps, or written after a crash of the server that a pooler has hidden.
+/// Bookmarks are made anew after this time. A bookmark finds new jobs by their *stamp*, the id of the writing
+/// transaction. This limits the delay of jobs that no stamp reveals: rows that were loaded with their old stamps,
+/// or written after a crash of the server that a pooler has hidden.
 const LIFETIME: Duration = Duration::from_mins(5);
 
 /// Returns the next transaction id, and whether the vacuum is still held back before the id `$1`.
@@ -86,7 +90,7 @@ struct WatchState {
 }
 
 impl SnapshotWatch {
-    /// Counts a call that asks for so many jobs, and returns the bookmarks if it should use them.
+    /// Counts a call that asks for this many jobs, and returns the bookmarks if it should use them.
     pub(crate) async fn bookmarks(&self, database: &Database, jobs: usize) -> Option<Arc<Bookmarks>> {
         if self.count_call(jobs) {
             self.check(database).await;
@@ -108,7 +112,7 @@ impl SnapshotWatch {
         Some(Arc::clone(bookmarks))
     }
 
-    /// Returns whether a check is due.
+    /// Counts a call, and returns whether a check for an old snapshot is due.
     fn count_call(&self, jobs: usize) -> bool {
         let mut state = lock(&self.0);
         let weight = (1 + jobs / JOBS_PER_CALL).min(MAX_WEIGHT);

@@ -108,7 +108,8 @@ pub(super) async fn statuses(
     query: &ConsumerQuery,
     limit: u32,
 ) -> Result<Vec<ConsumerStatus>, Error> {
-    let (now, limit) = (database.now(), i64::from(limit));
+    let now = database.now();
+    let limit = i64::from(limit);
     let [now, limit]: [Parameter<'_>; 2] = [(&now, Type::INT8), (&limit, Type::INT8)];
 
     let rows = match query {

@@ -123,11 +123,9 @@ impl<'t> Joined<'t> {
             job.trace_context.clone(),
             Some(notifies.to_string()),
         ];
-        self.query(
-            single_row::ENQUEUE_JOINED,
-            &parameters.each_ref().map(Option::as_deref),
-        )
-        .await
+
+        let parameters = parameters.each_ref().map(Option::as_deref);
+        self.query(single_row::ENQUEUE_JOINED, &parameters).await
     }
 
     async fn publish_with(
@@ -292,16 +290,14 @@ impl EngineEffects for Joined<'_> {
     fn step(&mut self, call: StepCall) -> BoxFuture<'_, Result<StepReply>> {
         Box::pin(async move {
             let StepStatement(parameters) = StepStatement::new(self.database.now(), &call)?;
-            // A call with a claim locks its job.
+            // A call with a claim locks its job, so the server must notice if this client disappears.
             let watch = call.claim().map_or("", |_| " FROM {schema}.watch_client()");
-            StepReply::parse(
-                self.query(
-                    &[StepStatement::SQL, watch].concat(),
-                    &parameters.each_ref().map(Option::as_deref),
-                )
-                .await?
-                .as_deref(),
-            )
+            let sql = [StepStatement::SQL, watch].concat();
+
+            let reply = self
+                .query(&sql, &parameters.each_ref().map(Option::as_deref))
+                .await?;
+            StepReply::parse(reply.as_deref())
         })
     }
 }
@@ -314,13 +310,13 @@ pub trait Join {
 
 impl Join for Store {
     fn join<'t>(&self, transaction: &'t mut Transaction<'_>) -> Result<Effects<'t>> {
-        self.join_foreign(Foreign(transaction))
+        self.join_foreign(TokioPostgresTransaction(transaction))
     }
 }
 
-struct Foreign<'t, 'c>(&'t Transaction<'c>);
+struct TokioPostgresTransaction<'t, 'c>(&'t Transaction<'c>);
 
-impl ForeignTransaction for Foreign<'_, '_> {
+impl ForeignTransaction for TokioPostgresTransaction<'_, '_> {
     fn database(&self) -> &'static str {
         "postgres"
     }

@@ -15,7 +15,9 @@ use crate::{
         self, Claims,
         job::{self, NewJobs, one},
     },
-    streams::{Append, Consumer, GET_OFFSET, LateEvent, Mode, SAVE_OFFSET, StreamRead, save_answer, saved},
+    streams::{
+        Append, AppendMode, Consumer, GET_OFFSET, LateEvent, SAVE_OFFSET, StreamRead, save_answer, saved,
+    },
     text::escape,
     workflows::steps::StepStatement,
 };
@@ -43,7 +45,7 @@ impl PostgresTransaction {
         }
     }
 
-    /// The engine's transaction behind the contract's, if that is of a [`PostgresEngine`](crate::PostgresEngine).
+    /// The engine's part of a store's transaction, if the engine is a [`PostgresEngine`](crate::PostgresEngine).
     pub fn of(transaction: &mut esker_coord_api::Transaction) -> Option<&mut Self> {
         transaction.engine_mut()
     }
@@ -73,7 +75,7 @@ impl PostgresTransaction {
             return Ok(Vec::new());
         };
 
-        let append = Append::late(now, Mode::Hold, [(stream, &events)].into_iter());
+        let append = Append::late(now, AppendMode::Hold, [(stream, &events)].into_iter());
         let rows = self.held.query(Append::SQL, &append.parameters()).await?;
         Ok(append.offsets(&rows)?.into_iter().flatten().collect())
     }
@@ -92,7 +94,7 @@ impl PostgresTransaction {
         if late.is_empty() {
             held.commit().await?;
         } else {
-            let append = Append::late(held.now(), Mode::Wait, late.iter());
+            let append = Append::late(held.now(), AppendMode::Wait, late.iter());
             held.commit_with(Append::SQL, &append.parameters()).await?;
         }
         Ok(())

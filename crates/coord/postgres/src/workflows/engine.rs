@@ -8,7 +8,7 @@ use esker_coord_api::{
 use crate::{
     PostgresEngine,
     engine::share,
-    workflows::{repair, step_batches::Load, steps},
+    workflows::{repair, step_batches::LoadSteps, steps},
 };
 
 impl WorkflowEngine for PostgresEngine {
@@ -18,7 +18,7 @@ impl WorkflowEngine for PostgresEngine {
         job: i64,
         after: String,
     ) -> BoxFuture<'_, Result<Option<Vec<Step>>>> {
-        share(&self.loads, Load { queue, job, after })
+        share(&self.loads, LoadSteps { queue, job, after })
     }
 
     fn children(

@@ -1,4 +1,7 @@
-//! The two calls on steps that nearly every run makes. Concurrent runs share their statements.
+//! The two calls on steps that nearly every run makes: saving a result, and loading the saved steps (CP-08).
+//!
+//! Concurrent runs share one statement for the usual case: a new result, or a job without steps. A call that the
+//! shared statement cannot answer moves to its *lane*, a queue of its own, where it runs the general statement.
 
 use std::borrow::Cow;
 
@@ -12,8 +15,8 @@ use crate::{
     streams::BYTES_PER_ITEM,
 };
 
-/// The result of a step that a handler waits for.
-pub(crate) struct Save {
+/// A call that saves the result of a step, which its handler then gets.
+pub(crate) struct SaveStep {
     now: Option<i64>,
     queue: Name,
     claim: Claim,
@@ -24,7 +27,7 @@ pub(crate) struct Save {
 
 const SAVE: &str = "SELECT {schema}.save_steps($1, $2, $3, $4, $5, $6, $7, $8)";
 
-impl Save {
+impl SaveStep {
     /// Returns `None` unless the call saves such a result for its own job.
     pub(crate) fn of(now: Option<i64>, call: &StepCall) -> Option<Self> {
         let StepAction::Save(claim, result) = &call.action else {
@@ -51,7 +54,7 @@ impl Save {
     }
 }
 
-impl Call for Save {
+impl Call for SaveStep {
     /// The text of a [`StepReply`](esker_coord_api::StepReply).
     type Answer = Option<String>;
 
@@ -83,13 +86,13 @@ impl Call for Save {
         let names: Vec<_> = calls.iter().map(|call| call.name.as_str()).collect();
         let results: Vec<_> = calls.iter().map(|call| call.result.as_bytes()).collect();
         let orders: Vec<_> = calls.iter().map(|call| call.order).collect();
-        let own = [
+        let step_parameters = [
             (&names as _, Type::TEXT_ARRAY),
             (&results as _, Type::BYTEA_ARRAY),
             (&orders as _, Type::INT8_ARRAY),
         ];
         let rows = database
-            .write(SAVE, &[&claims.parameters()[..], &own].concat())
+            .write(SAVE, &[&claims.parameters()[..], &step_parameters].concat())
             .await?;
 
         // A call that the statement did not store gets no answer here, and so moves to its lane.
@@ -103,8 +106,8 @@ impl Call for Save {
     }
 }
 
-/// A page of a job's steps, or `None` if the job is gone. Most jobs have none when they begin.
-pub(crate) struct Load {
+/// A call that reads a page of a job's steps, or `None` if the job is gone. Most jobs have no steps when they begin.
+pub(crate) struct LoadSteps {
     pub(crate) queue: Name,
     pub(crate) job: i64,
     pub(crate) after: String,
@@ -114,7 +117,7 @@ pub(crate) struct Load {
 const WITH_STEPS: &str = "SELECT {schema}.jobs_with_steps($1) \
     || ARRAY(SELECT job FROM unnest($1) job WHERE {schema}.queue_of(job) IS NULL)";
 
-impl Call for Load {
+impl Call for LoadSteps {
     type Answer = Option<Vec<Step>>;
 
     const IN_FLIGHT: usize = 1;

@@ -17,13 +17,10 @@ impl StepStatement {
             StepAction::Read => ("read", None),
             StepAction::Save(_, value) => ("save", Some(const_hex::encode(value.as_bytes()))),
             StepAction::Spawn(_) => ("spawn", None),
-            StepAction::Adopt(ids) => (
-                "adopt",
-                Some(format!(
-                    "{{{}}}",
-                    ids.iter().map(i64::to_string).collect::<Vec<_>>().join(",")
-                )),
-            ),
+            StepAction::Adopt(ids) => {
+                let ids: Vec<_> = ids.iter().map(i64::to_string).collect();
+                ("adopt", Some(format!("{{{}}}", ids.join(","))))
+            }
             StepAction::Signal(value) => ("signal", Some(const_hex::encode(value.as_bytes()))),
             StepAction::Wait(_, seconds) => ("wait", Some(seconds.to_string())),
             StepAction::Sleep(_) => ("sleep", Some(call.sleeps_on())),
@@ -64,6 +61,8 @@ impl StepStatement {
     }
 }
 
+/// Reads a job's steps after the name `$3`, up to `$4` bytes of values.
+///
 /// A job without further steps has one row of nulls, and a job that is gone has no row.
 const PAGE: &str = "SELECT page.* FROM (SELECT WHERE {schema}.is_in_queue($2, $1)) job LEFT JOIN ( \
     SELECT s.name, s.created_at, s.value, s.deadline, s.has_children, c.*, s.answered_at, \

@@ -1,4 +1,7 @@
 //! The lines in which the waiters for locks take turns (CL-05).
+//!
+//! Each waiter has an entry with a ticket. It is *present* until that entry expires or an overtaking waiter marks it as
+//! absent. Most requests change nothing, so they are answered by a read, without SQLite's write lock.
 
 use esker_coord_api::{
     BoxFuture, LocalName, LockAttempt, Name, Result,
@@ -26,14 +29,14 @@ pub(crate) const RELEASE_OWNER: &str = "UPDATE esker_locks SET owner = NULL WHER
 const LAST_FENCE: &str = "SELECT fence FROM esker_locks WHERE name = ?1";
 
 /// A waiter's place in its line. One that has not joined comes last.
-struct Place {
+struct PlaceInLine {
     ahead: u32,
     has_entry: bool,
     /// `true` if the waiter is present, and its entry needs no extension yet.
     is_current: bool,
 }
 
-impl Place {
+impl PlaceInLine {
     fn of(conn: &Connection, request: &LockRequest, now: i64) -> Result<Self, Error> {
         let half_life = now.saturating_add(WAITER_TTL_S / 2);
         let entry: Option<(i64, bool)> = conn
@@ -64,7 +67,7 @@ fn count_present(conn: &Connection, name: &Name, ticket: i64, now: i64, most: u3
 }
 
 /// Returns the answer for a waiter that has to wait, or `None` if the lock's row has to be written.
-fn refusal(
+fn reply_while_waiting(
     conn: &Connection,
     request: &LockRequest,
     ahead: u32,
@@ -86,23 +89,25 @@ fn refusal(
 
 /// Answers a request that changes nothing. This needs no write lock.
 fn read_reply(conn: &Connection, request: &LockRequest, now: i64) -> Result<Option<LockReply>, Error> {
-    let place = Place::of(conn, request, now)?;
-    Ok(refusal(conn, request, place.ahead, now)?.filter(|_| place.is_current))
+    let place = PlaceInLine::of(conn, request, now)?;
+    Ok(reply_while_waiting(conn, request, place.ahead, now)?.filter(|_| place.is_current))
 }
 
+/// Answers a request in a write: the waiter takes the lock and leaves the line, or its entry is written.
 fn write_reply(tx: &mut Savepoint<'_>, request: &LockRequest, now: i64) -> Result<LockReply, Error> {
     let conn = tx.connection();
     let name = request.name.as_str();
-    let Place { ahead, has_entry, .. } = Place::of(conn, request, now)?;
+    let PlaceInLine { ahead, has_entry, .. } = PlaceInLine::of(conn, request, now)?;
     let overtakes = ahead > 0 && find(conn, &request.name, &request.owner, now)?.is_none();
 
-    let reply = match refusal(conn, request, ahead, now)? {
+    let reply = match reply_while_waiting(conn, request, ahead, now)? {
         Some(reply) => reply,
         None => match try_lock(conn, &request.name, &request.owner, request.ttl, now)? {
             LockAttempt::Held { fence, until } => LockReply::Held { fence, until },
             LockAttempt::HeldByOther(expiry) => LockReply::HeldByOther { expiry, ahead },
         },
     };
+
     if !matches!(reply, LockReply::Held { .. }) {
         let expires_at = now.saturating_add(WAITER_TTL_S);
         conn.prepare_cached(JOIN)?

@@ -30,7 +30,7 @@ const LOWEST_OFFSET: &str = "SELECT ifnull(min(saved_offset), 0) FROM esker_cons
 const EVENTS_BETWEEN: &str =
     "SELECT count(*) FROM esker_stream_events WHERE stream_and_offset > ?1 AND stream_and_offset <= ?2";
 
-/// Each consumer with its stream, its next event and its failure.
+/// Selects each consumer with its stream, its next event and its failure. The shifts and the mask compute [`event_key`].
 macro_rules! statuses {
     ($selection:literal) => {
         concat!(
@@ -58,7 +58,7 @@ const SLOWEST: &str = statuses!("ORDER BY f.failure IS NULL, e.created_at NULLS 
 pub(crate) struct StreamCounters {
     pub(crate) id: i64,
     pub(crate) last_offset: i64,
-    /// The offset to which the stream has last jumped (CX-12).
+    /// The offset to which the stream has last jumped, to pass the offsets that a restore may have lost (CX-12).
     pub(crate) resumed_at: i64,
 }
 
@@ -103,7 +103,8 @@ pub(crate) fn set_failure(
     consumer: &LocalName,
     failure: Option<&StoredFailure>,
 ) -> Result<(), Error> {
-    let (stream, consumer) = (stream.as_str(), consumer.as_str());
+    let stream = stream.as_str();
+    let consumer = consumer.as_str();
     match failure {
         Some(failure) => conn.execute(
             SET_FAILURE,

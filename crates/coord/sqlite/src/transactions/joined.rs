@@ -49,7 +49,7 @@ const BEGIN_CONSUMER: &str =
 const SAVED_OFFSET: &str =
     "SELECT CAST(saved_offset AS TEXT) FROM esker_saved_offset WHERE stream = ?1 AND consumer = ?2";
 
-/// Whole events up to a number and to a size. The sizes are added up before a payload is read.
+/// Reads up to `?3` events, and up to `?4` bytes of payloads. The sizes are added up before a payload is read.
 const READ: &str = "SELECT json_group_array(json_object('offset', stream_and_offset & 1099511627775, \
          'created_at', created_at, 'key', iif(key IS NULL, NULL, hex(key)), 'payload', hex(payload)) \
          ORDER BY stream_and_offset) \
@@ -107,7 +107,7 @@ impl<'t> Joined<'t> {
         }
     }
 
-    async fn ask(&mut self, sql: &str, parameters: &[&str]) -> Result<Option<String>> {
+    async fn query(&mut self, sql: &str, parameters: &[&str]) -> Result<Option<String>> {
         if self.database.is_closed() {
             return Err(Error::Closed);
         }
@@ -116,25 +116,26 @@ impl<'t> Joined<'t> {
     }
 
     /// Runs a statement whose parameters are the name of a queue or stream, a value, and the current time.
-    async fn ask_now(&mut self, sql: &str, of: &str, value: &str) -> Result<()> {
+    async fn run_at_current_time(&mut self, sql: &str, name: &str, value: &str) -> Result<()> {
         let now = self.clock.now().to_string();
-        self.ask(sql, &[of, value, &now]).await.map(drop)
+        self.query(sql, &[name, value, &now]).await.map(drop)
     }
 
     /// The id and the newest offset of a stream, if it exists.
     async fn stream(&mut self, stream: &Name) -> Result<Option<(i64, i64)>> {
-        let found = self.ask(STREAM, &[stream.as_str()]).await?;
+        let found = self.query(STREAM, &[stream.as_str()]).await?;
         found.map(|found| from_json(Some(found))).transpose()
     }
 
     async fn saved_offset(&mut self, stream: &Name, consumer: &LocalName) -> Result<i64> {
-        let of = [stream.as_str(), consumer.as_str()];
-        let saved = self.ask(SAVED_OFFSET, &of).await?;
+        let saved = self
+            .query(SAVED_OFFSET, &[stream.as_str(), consumer.as_str()])
+            .await?;
         saved.map_or(Ok(0), |saved| from_json(Some(saved)))
     }
 }
 
-/// The ids or offsets of the newest rows.
+/// Returns the `count` consecutive ids or offsets that end with `last`.
 async fn newest(count: usize, last: impl Future<Output = Result<i64>>) -> Result<Vec<i64>> {
     let count = i64::try_from(count).unwrap_or(i64::MAX);
     let last = last.await?;
@@ -155,8 +156,8 @@ impl EngineEffects for Joined<'_> {
             let mut ids = Vec::with_capacity(jobs.len());
             for part in parts {
                 let json = full_jobs_to_json(part);
-                self.ask_now(ENQUEUE, queue.as_str(), &json).await?;
-                let last = async { from_json(self.ask(NEWEST_JOB, &[]).await?) };
+                self.run_at_current_time(ENQUEUE, queue.as_str(), &json).await?;
+                let last = async { from_json(self.query(NEWEST_JOB, &[]).await?) };
                 ids.extend(newest(part.len(), last).await?);
             }
             Ok(ids)
@@ -170,7 +171,7 @@ impl EngineEffects for Joined<'_> {
             for claim in &claims {
                 let [id, token] = [claim.id, claim.token].map(|number| number.to_string());
                 let parameters = [&*id, queue.as_str(), &*token, claim.worker.as_str(), &now];
-                acked.push(self.ask(ACK, &parameters).await?.is_some());
+                acked.push(self.query(ACK, &parameters).await?.is_some());
             }
             Ok(acked)
         })
@@ -179,7 +180,7 @@ impl EngineEffects for Joined<'_> {
     fn publish(&mut self, stream: Name, events: Vec<NewEvent>) -> BoxFuture<'_, Result<Vec<i64>>> {
         Box::pin(async move {
             let json = events_to_json(&events, |text| text.into());
-            self.ask_now(PUBLISH, stream.as_str(), &json).await?;
+            self.run_at_current_time(PUBLISH, stream.as_str(), &json).await?;
             let last = async { Ok(self.stream(&stream).await?.map_or(0, |(_, newest)| newest)) };
             newest(events.len(), last).await
         })
@@ -192,7 +193,7 @@ impl EngineEffects for Joined<'_> {
     }
 
     fn notify(&mut self, channel: Name, _payload: Payload) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.ask(NOTIFY, &[channel.as_str()]).await.map(drop) })
+        Box::pin(async move { self.query(NOTIFY, &[channel.as_str()]).await.map(drop) })
     }
 
     fn save_offset(
@@ -203,7 +204,7 @@ impl EngineEffects for Joined<'_> {
         from: RangeInclusive<i64>,
     ) -> BoxFuture<'_, Result<SavedOffset>> {
         Box::pin(async move {
-            self.ask(LOCK, &[]).await?;
+            self.query(LOCK, &[]).await?;
             let found = self.stream(&stream).await?;
             let newest = found.map_or(0, |(_, newest)| newest);
             if offset > newest {
@@ -212,14 +213,14 @@ impl EngineEffects for Joined<'_> {
 
             let Some((id, _)) = found else {
                 // A consumer can begin before the first event.
-                self.ask(BEGIN_CONSUMER, &[stream.as_str(), consumer.as_str()])
+                self.query(BEGIN_CONSUMER, &[stream.as_str(), consumer.as_str()])
                     .await?;
                 return Ok(SavedOffset::Now(0));
             };
 
             let [id, new, lowest, highest] =
                 [id, offset.max(0), *from.start(), *from.end()].map(|number| number.to_string());
-            self.ask(SAVE, &[&id, consumer.as_str(), &new, &lowest, &highest])
+            self.query(SAVE, &[&id, consumer.as_str(), &new, &lowest, &highest])
                 .await?;
             Ok(SavedOffset::Now(self.saved_offset(&stream, &consumer).await?))
         })
@@ -227,7 +228,7 @@ impl EngineEffects for Joined<'_> {
 
     fn get_offset(&mut self, stream: Name, consumer: LocalName) -> BoxFuture<'_, Result<i64>> {
         Box::pin(async move {
-            self.ask(LOCK, &[]).await?;
+            self.query(LOCK, &[]).await?;
             self.saved_offset(&stream, &consumer).await
         })
     }
@@ -236,7 +237,7 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             let id = id.to_string();
             for table in [LIVE_JOB, DEAD_JOB] {
-                let Some(found) = self.ask(table, &[&id, queue.as_str()]).await? else {
+                let Some(found) = self.query(table, &[&id, queue.as_str()]).await? else {
                     continue;
                 };
                 let mut stored: StoredJob = from_json(Some(found))?;
@@ -266,7 +267,7 @@ impl EngineEffects for Joined<'_> {
             let [after, last] = [event_key(id, after), event_key(id, i64::MAX)].map(|key| key.to_string());
             let [limit, bytes] = [limit, Budget::BYTES].map(|number| number.to_string());
             let events: Vec<StoredEvent> =
-                from_json(self.ask(READ, &[&after, &last, &limit, &bytes]).await?)?;
+                from_json(self.query(READ, &[&after, &last, &limit, &bytes]).await?)?;
 
             let event = |event: StoredEvent| {
                 let key = event.key.as_deref().map(text_from_hex).transpose()?;
@@ -280,7 +281,7 @@ impl EngineEffects for Joined<'_> {
         Box::pin(async move {
             let json = call.to_json(self.clock.now());
             for statement in steps::statements(&call)? {
-                if let Some(answer) = self.ask(statement, &[&json]).await? {
+                if let Some(answer) = self.query(statement, &[&json]).await? {
                     return StepReply::parse(Some(&answer));
                 }
             }

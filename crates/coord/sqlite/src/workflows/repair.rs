@@ -44,16 +44,17 @@ pub(crate) fn cancel_with_children(
     id: i64,
     now: i64,
 ) -> Result<u64, Error> {
-    let mut left = vec![(queue, id)];
+    let mut unvisited = vec![(queue, id)];
     let mut cancelled = 0;
-    while let Some((queue, id)) = left.pop() {
+    while let Some((queue, id)) = unvisited.pop() {
         let conn = tx.connection();
         let mut find = conn.prepare_cached(CHILDREN)?;
-        for child in find.query_map((id, find_queue(conn, &queue)?), |row| {
+        let children = find.query_map((id, find_queue(conn, &queue)?), |row| {
             <(String, i64)>::try_from(row)
-        })? {
+        })?;
+        for child in children {
             let (queue, id) = child?;
-            left.push((Name::trusted(queue), id));
+            unvisited.push((Name::trusted(queue), id));
         }
         drop(find);
 

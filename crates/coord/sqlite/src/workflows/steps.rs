@@ -1,4 +1,7 @@
 //! The steps of jobs (CP-*). The store's own transactions and joined ones run the same statements.
+//!
+//! Each action on a step is a fixed list of [`statements`]. They run in order until one returns a row, which is the
+//! reply. So a check, such as `NEEDS_CLAIM`, is a statement that returns a row only if the action is refused.
 
 use esker_coord_api::{
     Budget, Child, Joined, Name, Payload, Step, StepAction, StepCall,
@@ -24,6 +27,7 @@ macro_rules! the_step {
     };
 }
 
+/// The call's order, or by default one more than any that its job has.
 macro_rules! order {
     () => {
         "ifnull(?1 ->> 'order', (SELECT ifnull(max(ifnull(answer_order, begin_order)), 0) + 1 FROM esker_job_steps WHERE job_id = ?1 ->> 'job'))"
@@ -35,6 +39,7 @@ macro_rules! awaited_steps {
         "esker_job_steps WHERE job_id = ?1 ->> 'job' AND name IN (SELECT value FROM json_each(?1, '$.awaited'))"
     };
 }
+/// Forgets that the handler has had a step's value. A join or a timeout also loses the value.
 macro_rules! reopen {
     () => {
         "UPDATE esker_job_steps SET answer_order = NULL, is_unreadable = 0, \
@@ -64,6 +69,7 @@ const SERIAL_KEY: &str = "SELECT 'stored:' || hex(serial_key) FROM esker_job_key
 const STORED: &str = "SELECT 'stored' WHERE ?1 IS NOT NULL";
 const ADOPT: &str = "INSERT INTO esker_job_children (child_id, job_id, name) \
      SELECT value, ?1 ->> 'job', ?1 ->> 'name' FROM json_each(?1, '$.children')";
+/// Refuses a signal if the step is closed, or if the job has ended, unless it died because it could not read this step.
 const IS_TOO_LATE: &str = concat!(
     "SELECT 'refused' WHERE NOT EXISTS (SELECT 1 FROM esker_jobs WHERE ",
     job_in_queue!(),
@@ -91,6 +97,7 @@ const SET_DEADLINE: &str = concat!(
     order!(),
     ") ON CONFLICT DO UPDATE SET deadline = excluded.deadline WHERE deadline IS NULL AND value IS NULL"
 );
+/// Stores the value that is due: the counts of children that have all ended, or an empty value after the deadline.
 const STORE_ANSWER: &str = concat!(
     "UPDATE esker_job_steps SET answered_at = iif(has_children, ?1 ->> 'now', deadline), \
      value = iif(has_children, (SELECT CAST(json_object('done', count(*) FILTER (WHERE ended = 'done'), \
@@ -103,6 +110,7 @@ const STORE_ANSWER: &str = concat!(
     the_step!(),
     " AND ended IS NULL), deadline <= ?1 ->> 'now')"
 );
+/// Records the order in which the handler gets the value.
 const NUMBER_ANSWER: &str = concat!(
     "UPDATE esker_job_steps SET begin_order = ifnull(begin_order, ?1 ->> 'order'), answer_order = ifnull(answer_order, ?1 ->> 'order'), \
      is_unreadable = 0 WHERE",
