@@ -1,4 +1,7 @@
 //! Releases locks and cancels requests in the background, with retries (CL-07, CL-09).
+//!
+//! A guard or a waiter that is dropped cannot wait for the database, so it spawns a *cleanup*. The store lists its
+//! running cleanups, so that `close` and the next attempt on the same lock can wait for them.
 
 use std::{
     collections::BTreeMap,
@@ -21,26 +24,29 @@ pub(super) const CLEANUP_WAIT: Duration = Duration::from_secs(1);
 /// The time after which an unanswered call is first repeated, in case its connection is dead. It doubles each time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A request without an answer may still reach the database. It is cancelled again so often, once a second.
+/// A request without an answer may still reach the database. Its cancellation is repeated this many times, once a second.
 const REPEATED_CANCELLATIONS: u32 = 60;
 
 /// The cleanups that a store has under way.
 #[derive(Clone, Default)]
-pub(crate) struct Cleanups(Arc<Mutex<Running>>);
+pub(crate) struct Cleanups(Arc<Mutex<RunningCleanups>>);
 
 #[derive(Default)]
-struct Running {
+struct RunningCleanups {
     last_id: u64,
     /// The lock of each cleanup, and a token that is cancelled at its end.
-    cleanups: BTreeMap<u64, (Name, CancellationToken)>,
+    by_id: BTreeMap<u64, (Name, CancellationToken)>,
 }
 
 /// A cleanup counts as under way until this is dropped.
-pub(super) struct Cleanup(Cleanups, u64);
+pub(super) struct Cleanup {
+    cleanups: Cleanups,
+    id: u64,
+}
 
 impl Drop for Cleanup {
     fn drop(&mut self) {
-        let ended = self.0.running().cleanups.remove(&self.1);
+        let ended = self.cleanups.running().by_id.remove(&self.id);
         if let Some((_, ended)) = ended {
             ended.cancel();
         }
@@ -48,7 +54,7 @@ impl Drop for Cleanup {
 }
 
 impl Cleanups {
-    fn running(&self) -> MutexGuard<'_, Running> {
+    fn running(&self) -> MutexGuard<'_, RunningCleanups> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -56,15 +62,19 @@ impl Cleanups {
         let mut running = self.running();
         running.last_id += 1;
         let id = running.last_id;
-        running
-            .cleanups
-            .insert(id, (lock.clone(), CancellationToken::new()));
-        Cleanup(self.clone(), id)
+        running.by_id.insert(id, (lock.clone(), CancellationToken::new()));
+        Cleanup {
+            cleanups: self.clone(),
+            id,
+        }
     }
 
     /// Waits up to `limit` for the current cleanups of one lock, or of all.
     pub(crate) async fn wait(&self, lock: Option<&Name>, limit: Duration) {
-        let ends: Vec<_> = (self.running().cleanups.values())
+        let ends: Vec<_> = self
+            .running()
+            .by_id
+            .values()
             .filter(|(name, _)| lock.is_none_or(|lock| lock == name))
             .map(|(_, ended)| ended.clone())
             .collect();
@@ -94,8 +104,10 @@ pub(super) async fn within<T>(limit: Duration, work: impl Future<Output = T>) ->
     }
 }
 
-/// Repeats a call until it succeeds, or until the lock has expired anyway. Returns its result, unless an earlier
-/// attempt may have taken effect.
+/// Repeats a call until it succeeds, or until the lock has expired anyway.
+///
+/// Returns `None` if it gives up, and also if a failed attempt may have taken effect, because the result of the last
+/// attempt then says nothing about the lock.
 pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     lock: &Name,
     ttl: i64,
@@ -138,7 +150,8 @@ pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// Frees the lock if a request without an answer takes it late. No other request may have its owner.
+/// Frees the lock if a request without an answer takes it late. The request's owner must be unique, or this could free
+/// the lock of another call.
 pub(super) async fn cancel_repeatedly(store: &Store, request: &LockRequest) {
     for _ in 0..REPEATED_CANCELLATIONS {
         sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,11 @@
 //! A lock that renews itself, and is released when it is dropped (CL-08, CL-09).
+//!
+//! A [`GuardRequest`] waits in the lock's line, and becomes a [`LockGuard`]. A tokio task then renews the lock.
+//!
+//! Invariants:
+//! - Each request has its own owner, and each release names its fence. So no cleanup frees another holder's lock.
+//! - Until the guard exists, the request is responsible for freeing the lock. From then on, the guard is.
+//! - A guard checks the clock itself, so it reports a loss even if the renewal task has not run since a suspension.
 
 use std::{
     error, fmt,
@@ -56,7 +63,9 @@ impl Store {
 }
 
 /// The steps of [`Store::hold_lock`], for any name and owner. Dropping this gives up (CL-07).
-pub struct GuardRequest(Waiter);
+pub struct GuardRequest {
+    waiter: Waiter,
+}
 
 impl GuardRequest {
     /// Prepares a request. The name may be a reserved one. `owner` gets a random suffix, because the cleanup of
@@ -69,23 +78,24 @@ impl GuardRequest {
             format!("{owner}-{:016x}", random(|rng| rng.u64(..)))
         });
         let owner = LocalName::new(&owner)?;
-        Ok(Self(Waiter::new(store, name, owner, ttl.max(MIN_TTL), true)))
+        let waiter = Waiter::new(store, name, owner, ttl.max(MIN_TTL), true);
+        Ok(Self { waiter })
     }
 
     /// Takes the lock if it is free, without joining the line.
     pub async fn take_if_free(&mut self) -> Result<Option<LockGuard>> {
         // A guard that was just dropped may still be releasing the lock.
-        let name = &self.0.request.name;
-        self.0.store.1.wait(Some(name), CLEANUP_WAIT).await;
+        let name = &self.waiter.request.name;
+        self.waiter.store.1.wait(Some(name), CLEANUP_WAIT).await;
 
-        let lock = self.0.request_out_of_turn().await?;
+        let lock = self.waiter.request_out_of_turn().await?;
         self.guard(lock).await
     }
 
     /// Takes the lock if it is free and nobody waits ahead. Otherwise it joins the line, and [`wait`](Self::wait)
     /// can follow.
     pub async fn take_or_join(&mut self) -> Result<Option<LockGuard>> {
-        let lock = self.0.request().await?;
+        let lock = self.waiter.request().await?;
         self.guard(lock).await
     }
 
@@ -93,18 +103,19 @@ impl GuardRequest {
     pub async fn wait(mut self) -> Result<LockGuard> {
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
         loop {
-            if backoff.taken() == 0 && !self.0.request.is_first {
-                self.0.pause().await?;
+            // Neither the first request nor a retry waits for a wake.
+            if backoff.taken() == 0 && !self.waiter.request.is_first {
+                self.waiter.pause().await?;
             }
 
             match self.take_or_join().await {
                 Ok(Some(guard)) => return Ok(guard),
                 Ok(None) => backoff.reset(),
-                Err(error) if error.is_transient() && !self.0.request.is_first => {
+                Err(error) if error.is_transient() && !self.waiter.request.is_first => {
                     if backoff.taken() == 0 {
                         tracing::warn!(
                             target: log_targets::LOCK,
-                            lock = %self.0.request.name,
+                            lock = %self.waiter.request.name,
                             error = error.report(),
                             "could not request a lock; retrying"
                         );
@@ -116,16 +127,17 @@ impl GuardRequest {
         }
     }
 
+    /// Wraps a lock that the waiter has taken. Returns `None` if there is none, or if it has expired already.
     async fn guard(&mut self, lock: Option<Lock>) -> Result<Option<LockGuard>> {
         let Some(lock) = lock else { return Ok(None) };
 
         // After a late or lost answer, little may be left of the ttl.
-        if lock.is_renewal_due() && !lock.renew(self.0.request.ttl).await? {
+        if lock.is_renewal_due() && !lock.renew(self.waiter.request.ttl).await? {
             return Ok(None);
         }
 
-        let guard = LockGuard::new(lock, &self.0);
-        self.0.hand_over();
+        let guard = LockGuard::new(lock, &self.waiter);
+        self.waiter.hand_over();
         Ok(Some(guard))
     }
 }
@@ -136,7 +148,7 @@ impl GuardRequest {
 /// [`release`](Self::release) or [`Store::close`], or the lock may stay taken until it expires.
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
-    held: Arc<Held>,
+    held: Arc<HeldLock>,
     store: Store,
     request: LockRequest,
     /// `true` if an earlier request may still take the lock after its release.
@@ -147,7 +159,7 @@ pub struct LockGuard {
 }
 
 /// The state that a guard shares with its renewal task.
-struct Held {
+struct HeldLock {
     lock: Lock,
     lease: Lease,
     loss: OnceLock<LockLost>,
@@ -155,7 +167,7 @@ struct Held {
     lost: CancellationToken,
 }
 
-impl Held {
+impl HeldLock {
     fn lose(&self, cause: Option<Error>) {
         self.loss.get_or_init(|| LockLost {
             name: self.lock.name.clone(),
@@ -183,7 +195,7 @@ impl Held {
 impl LockGuard {
     fn new(lock: Lock, waiter: &Waiter) -> Self {
         let ttl = waiter.request.ttl;
-        let held = Arc::new(Held {
+        let held = Arc::new(HeldLock {
             lease: lock.lease(ttl).renewed_when_due(),
             lock,
             loss: OnceLock::new(),
@@ -253,13 +265,16 @@ impl LockGuard {
         };
         renewal.abort();
 
-        let (store, request) = (self.store.clone(), self.request.clone());
-        let (fence, is_in_doubt) = (self.fence(), self.is_in_doubt);
+        let store = self.store.clone();
+        let request = self.request.clone();
+        let fence = self.fence();
+        let is_in_doubt = self.is_in_doubt;
         let under_way = store.1.begin(&request.name);
         cleanup::spawn(&self.runtime, async move {
             let release = || store.0.release_lock_unflushed(request.name.clone(), fence);
             let released = cleanup::retry(&request.name, request.ttl, release).await;
             drop(under_way);
+
             match released {
                 Some(was_held) => drop(sender.send(was_held)),
                 None => drop(sender),

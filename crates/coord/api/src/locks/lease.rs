@@ -1,4 +1,11 @@
 //! Leases: the renewal of a lock or of a job's claim, and the moment at which to give it up.
+//!
+//! The holder cannot see the store's clock, so it keeps its own estimate: the current *term*. A term has an *expiry*,
+//! from which another process may have the lock or the job, and an earlier *end*, at which the holder stops its work.
+//!
+//! Invariants:
+//! - A term counts from the moment of its request, so a slow answer never makes it last longer than in the store.
+//! - No renewal begins after the expiry, not even if the process was suspended.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +51,7 @@ struct Term {
     end: Instant,
     /// The earliest moment at which another can get the lock or the job.
     expiry: Instant,
-    /// The moment at which the store's answer has arrived. The store may have begun the term only then.
+    /// The moment at which the store's answer arrived. The store may have begun the term only then.
     answered: Instant,
 }
 
@@ -201,9 +208,10 @@ impl Lease {
                 return Ok(());
             }
 
+            // After a suspension, the term may have ended. The renewal still gets a moment before the expiry.
             let late = now + LATE_RENEWAL.min(self.interval / 2);
             let until = end.max(late.min(expiry));
-            let Some(asked) = renewed(until, self.interval, &renew, &failed).await? else {
+            let Some(asked) = renew_with_retries(until, self.interval, &renew, &failed).await? else {
                 return Ok(());
             };
             self.set_term(Term::new(asked + self.window, asked, self.margin));
@@ -222,7 +230,7 @@ impl Lease {
 
 /// Renews once, with retries until `until`. Returns the moment of the request, or `None` if the lock or claim is
 /// lost.
-async fn renewed<F: Future<Output = Result<bool>>>(
+async fn renew_with_retries<F: Future<Output = Result<bool>>>(
     until: Instant,
     interval: Duration,
     renew: &impl Fn() -> F,
@@ -255,7 +263,7 @@ async fn renewed<F: Future<Output = Result<bool>>>(
     }
 }
 
-/// Resolves at the next change. Never if there can be none.
+/// Resolves at the next trigger, or never if the lease has no triggers.
 async fn triggered(renewal_triggers: &mut Option<ChangeReceiver>) {
     match renewal_triggers {
         Some(renewal_triggers) => renewal_triggers.changed().await,

@@ -1,4 +1,4 @@
-//! Locks, which expire and have fences (CL-*).
+//! The plain lock, which its owner renews and releases explicitly (CL-01 to CL-04).
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -33,6 +33,7 @@ pub struct Lock {
 }
 
 impl Lock {
+    /// Wraps a lock that was requested at `asked`, and that had the time `left` until its expiry.
     pub(crate) fn new(
         engine: Arc<dyn FullEngine>,
         name: Name,

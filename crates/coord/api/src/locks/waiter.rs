@@ -1,4 +1,13 @@
 //! Waiting in a lock's line (CL-05 to CL-07).
+//!
+//! A waiter repeats its request after each wake, at the holder's expiry, and at a polling interval. A free lock is
+//! *reserved* for the waiters ahead. If they do not take it in time, they seem to be frozen, and this waiter
+//! *overtakes* them.
+//!
+//! Invariants:
+//! - The first waiter polls more often than any reservation lasts, so a lost wake never costs it its turn.
+//! - A waiter overtakes only at the fence for which it has waited. Each new holder begins a new reservation.
+//! - A waiter that is dropped or fails frees only a lock that has its own, unique owner.
 
 use std::{pin::pin, time::Duration};
 
@@ -20,7 +29,7 @@ use crate::{
 /// The longest time between two requests. Wakes can be lost, and older programs send none.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same for the first in the line. It is shorter than every [`reservation`], so a lost wake costs no turn.
+/// The polling interval of the first waiter. It is shorter than every [`reservation`], so a lost wake costs no turn.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time between two requests for a lock that is about to expire.
@@ -40,9 +49,9 @@ fn reservation(ahead: u32) -> Duration {
 pub(crate) struct Waiter {
     pub(super) store: Store,
     pub(super) request: LockRequest,
-    /// `false` if other calls may hold the lock under the same owner. This one then never frees it.
+    /// `false` if other calls may hold the lock under the same owner. This waiter then never frees the lock.
     has_unique_owner: bool,
-    /// The request that is under way. The cleanup waits for it, so that it does not come first.
+    /// The request that is under way. The cleanup waits for its answer, so that the cancellation cannot arrive first.
     in_flight: Option<BoxFuture<'static, Result<LockReply>>>,
     last_reply: Option<LockReply>,
     /// The last fence of the free lock, and the moment at which this waiter first saw it reserved for others.
@@ -91,22 +100,27 @@ impl Waiter {
 
     /// Takes the lock if it is this waiter's turn, and otherwise stands in the line.
     pub(super) async fn request(&mut self) -> Result<Option<Lock>> {
-        let (engine, request) = (self.store.0.clone(), self.request.clone());
+        let engine = self.store.0.clone();
+        let request = self.request.clone();
         self.send(Box::pin(async move { engine.request_lock(request).await }))
             .await
     }
 
     /// Takes the lock if it is free, whoever waits for it.
     pub(super) async fn request_out_of_turn(&mut self) -> Result<Option<Lock>> {
-        let (engine, request) = (self.store.0.clone(), self.request.clone());
+        let engine = self.store.0.clone();
+        let request = self.request.clone();
         let attempt = async move { engine.try_lock(request.name, request.owner, request.ttl).await };
         let lock = self
             .send(Box::pin(attempt.map(|attempt| Ok(attempt?.into()))))
             .await?;
+
+        // A refused attempt has not joined the line.
         self.needs_cleanup = lock.is_some();
         Ok(lock)
     }
 
+    /// Awaits a request, notes its reply, and returns the lock if the waiter holds it.
     async fn send(&mut self, request: BoxFuture<'static, Result<LockReply>>) -> Result<Option<Lock>> {
         let asked = Instant::now();
         let reply = self.in_flight.insert(request).await;
@@ -115,6 +129,7 @@ impl Waiter {
         let is_unknown = is_unknown(&reply);
         self.is_in_doubt |= is_unknown;
         self.needs_cleanup |= is_unknown || reply.is_ok();
+
         let reply = reply?;
         let was_holder = matches!(self.last_reply.replace(reply), Some(LockReply::Held { .. }));
         self.request.is_first = false;
@@ -122,7 +137,9 @@ impl Waiter {
         let LockReply::Held { fence, until } = reply else {
             return Ok(None);
         };
-        let (name, ttl) = (self.request.name.clone(), self.request.ttl);
+
+        let name = self.request.name.clone();
+        let ttl = self.request.ttl;
         // Only a lock that this very request has taken is known to have its whole ttl.
         let is_new = self.has_unique_owner && !self.is_in_doubt && !was_holder;
         let left = if is_new {
@@ -164,7 +181,8 @@ impl Waiter {
             Some(LockReply::Held { .. }) | None => return Ok(()),
         };
 
-        let (timer, expired) = (sleep(limit), until(&*self.store.0, expiry));
+        let timer = sleep(limit);
+        let expired = until(&*self.store.0, expiry);
         let woken = async {
             let Some(wakes) = &mut self.wakes else {
                 return std::future::pending().await;
@@ -180,6 +198,7 @@ impl Waiter {
             () = pin!(timer.fuse()) => {}
         }
 
+        // Once the reservation is over, the next request overtakes the waiters ahead.
         if let Some(LockReply::Reserved { last_fence, ahead }) = self.last_reply
             && self.reservation_left(last_fence, ahead).is_zero()
         {
@@ -213,8 +232,10 @@ impl Drop for Waiter {
             return;
         };
 
-        let (store, request) = (self.store.clone(), self.request.clone());
-        let (has_unique_owner, mut is_in_doubt) = (self.has_unique_owner, self.is_in_doubt);
+        let store = self.store.clone();
+        let request = self.request.clone();
+        let has_unique_owner = self.has_unique_owner;
+        let mut is_in_doubt = self.is_in_doubt;
         let mut last_reply = self.last_reply;
         let under_way = store.1.begin(&request.name);
         cleanup::spawn(runtime, async move {

@@ -42,7 +42,8 @@ impl EventBatch {
     /// Fails with [`OffsetMoved`](Error::OffsetMoved) if another replica or a seek has moved the consumer since
     /// the batch was read. Roll the transaction back then, as `?` does.
     pub async fn save_in(&self, effects: &mut Effects<'_>) -> Result<()> {
-        let (stream, consumer) = (self.stream.name(), self.consumer.as_str());
+        let stream = self.stream.name();
+        let consumer = self.consumer.as_str();
         effects
             .advance_offset(stream, consumer, self.saved_offset, self.last_offset())
             .await
@@ -81,13 +82,13 @@ impl Effects<'_> {
     /// commit, and none undoes a [seek](Stream::seek).
     pub async fn advance_offset(&mut self, stream: &str, consumer: &str, from: i64, to: i64) -> Result<()> {
         let advance = OffsetAdvance::new(stream, consumer, from, to)?;
-        let (stream, consumer) = (&advance.stream, &advance.consumer);
+        let OffsetAdvance { stream, consumer, .. } = &advance;
 
         // Reading the offset also locks the consumer until the transaction ends.
         let engine = self.engine();
         advance.expect(from, engine.get_offset(stream.clone(), consumer.clone()).await?)?;
 
-        // A plain `save_offset` does not wait for that lock.
+        // A plain `save_offset` does not wait for that lock, so the save checks the old offset again.
         let saved = engine
             .save_offset(stream.clone(), consumer.clone(), to, from..=from)
             .await?;

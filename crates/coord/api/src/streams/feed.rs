@@ -1,11 +1,12 @@
 //! The reads and wakes that the subscriptions of one stream share (CS-20 to CS-22).
 //!
-//! A feed has no task. Each read and each wait is a shared future that any of its readers can drive, so a
-//! reader that is cancelled or frozen delays no other.
+//! A *feed* is their shared state, and each subscription is one of its *readers*. A feed has no task. Each read and
+//! each wait is a shared future that any reader can drive, so a reader that is cancelled or frozen delays no other.
 //!
-//! Each wake ends a *round*. An empty read holds for the round in which it began, because a later commit ends
-//! that round. Events never change, so a page holds in any round. It may have been trimmed since, and so
-//! serves only the readers that were there when its read began.
+//! The time between two wakes is a *round*. Invariants:
+//! - An empty page is valid only for the round in which its read began, because a later commit ends that round.
+//! - A page with events is valid in any round, because events never change. But they may have been trimmed since, so
+//!   the page serves only the readers that were there when its read began.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,21 +34,21 @@ pub const EVENTS_PER_PAGE: usize = 256;
 const MAX_KEPT_EVENTS: usize = 4 * EVENTS_PER_PAGE;
 
 /// The address of an engine, and the name of a stream. A feed keeps its engine alive, so the address is unique.
-type Key = (usize, Name);
+type FeedKey = (usize, Name);
 
 /// The feeds that have readers.
-static FEEDS: Mutex<BTreeMap<Key, Weak<Feed>>> = Mutex::new(BTreeMap::new());
+static FEEDS: Mutex<BTreeMap<FeedKey, Weak<Feed>>> = Mutex::new(BTreeMap::new());
 
-type Read = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
+type PageRead = BoxFuture<'static, Result<Arc<Page>, Arc<Error>>>;
 
 struct Feed {
     stream: Stream,
     wakes: Arc<Mutex<WakeReceiver>>,
-    state: Mutex<State>,
+    state: Mutex<FeedState>,
 }
 
 #[derive(Default)]
-struct State {
+struct FeedState {
     round: u64,
     /// The wait for the end of this round, once a reader has begun it.
     round_end: Option<Shared<BoxFuture<'static, RoundEnd>>>,
@@ -56,10 +57,10 @@ struct State {
     /// The number of reads that have begun.
     reads: u64,
     /// The reads in progress, by the offset after which they read.
-    running: BTreeMap<i64, WeakShared<Read>>,
+    running: BTreeMap<i64, WeakShared<PageRead>>,
     /// The pages that some reader has not passed, in the order of their arrival.
     pages: VecDeque<Arc<Page>>,
-    /// The most useful of the empty pages.
+    /// The empty page that serves the most readers: that of the latest round, and within it the lowest offset.
     end: Option<Arc<Page>>,
     /// The number of readers at each position.
     positions: BTreeMap<i64, usize>,
@@ -76,7 +77,9 @@ enum RoundEnd {
 struct Page {
     /// Counts the feed's reads from 1.
     number: u64,
+    /// The round in which the read began.
     round: u64,
+    /// The offset after which it has read.
     after: i64,
     events: Vec<StreamEvent>,
     bytes: usize,
@@ -105,7 +108,8 @@ impl FeedReader {
 
         let mut state = lock(&feed.state);
         *state.positions.entry(0).or_default() += 1;
-        let (round, earlier_reads) = (state.round, state.reads);
+        let round = state.round;
+        let earlier_reads = state.reads;
         drop(state);
 
         Ok(Self {
@@ -244,13 +248,15 @@ impl Feed {
     }
 
     /// Returns the running read after this offset, or begins one. It is dropped with its last reader.
-    fn join_read(self: &Arc<Self>, state: &mut State, after: i64) -> Shared<Read> {
+    fn join_read(self: &Arc<Self>, state: &mut FeedState, after: i64) -> Shared<PageRead> {
         if let Some(read) = state.running.get(&after).and_then(WeakShared::upgrade) {
             return read;
         }
 
         state.reads += 1;
-        let (feed, number, round) = (Arc::clone(self), state.reads, state.round);
+        let feed = Arc::clone(self);
+        let number = state.reads;
+        let round = state.round;
         let read = async move {
             let events = read_page(&feed.stream, after).await;
             let mut state = lock(&feed.state);
@@ -299,8 +305,8 @@ impl Drop for Feed {
     }
 }
 
-impl State {
-    /// Keeps a page for other readers. The older pages make room for it.
+impl FeedState {
+    /// Keeps a page for other readers. The oldest pages are evicted to stay within the limits.
     fn keep(&mut self, page: Arc<Page>) {
         if page.events.is_empty() {
             let is_better = |end: &Arc<Page>| (page.round, end.after) >= (end.round, page.after);
@@ -346,7 +352,7 @@ async fn read_page(stream: &Stream, after: i64) -> Result<Vec<StreamEvent>> {
         .await
 }
 
-fn key(stream: &Stream) -> Key {
+fn key(stream: &Stream) -> FeedKey {
     (Arc::as_ptr(&stream.engine).addr(), stream.name.clone())
 }
 

@@ -53,12 +53,8 @@ impl Stream {
     /// [seek](Self::seek), it changes nothing if the consumer has moved meanwhile.
     pub async fn skip(&self, consumer: &str, offset: i64) -> Result<bool> {
         let consumer = LocalName::new(consumer)?;
-        if self
-            .engine
-            .consumer(self.name.clone(), consumer.clone())
-            .await?
-            .is_none()
-        {
+        let stored = self.engine.consumer(self.name.clone(), consumer.clone()).await?;
+        if stored.is_none() {
             return Ok(false);
         }
 
@@ -124,7 +120,8 @@ impl Store {
     /// Returns a page of the streams that [`inspect`](Self::inspect) lists: up to `limit` whose names come after
     /// `after` (CI-22). Begin with `""`, and continue with the last name of each page until one is empty.
     pub async fn inspect_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInspection>> {
-        // No name has a control character, so the next possible name is not below this text.
+        // The engine starts at `first`, inclusive. No name has a control character, so `after` followed by U+0001 sorts
+        // behind `after` and before every later name. A NUL is cut off, because PostgreSQL refuses it.
         let first = format!("{}\u{1}", after.split('\0').next().unwrap_or_default());
         let limit = u32::try_from(limit.max(0)).unwrap_or(u32::MAX);
         self.0.inspect_streams(first, limit).await

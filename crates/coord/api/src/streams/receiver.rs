@@ -23,6 +23,7 @@ pub struct EventReceiver {
     page: VecDeque<StreamEvent>,
     /// The consumer's saved offset, as far as this subscription knows. Only a move back makes it lower.
     saved: i64,
+    /// The offset of the last event that the caller has received.
     yielded: Option<i64>,
     /// Present after a failed read.
     backoff: Option<Backoff>,
@@ -161,7 +162,7 @@ impl EventReceiver {
     }
 
     /// Follows a move back of the consumer, and returns whether there was one.
-    async fn follow(&mut self) -> Result<bool> {
+    async fn follow_move_back(&mut self) -> Result<bool> {
         let Some(consumer) = &self.consumer else {
             return Ok(false);
         };
@@ -175,11 +176,16 @@ impl EventReceiver {
         Ok(moved)
     }
 
-    /// Takes the next page, and returns whether there may be events. If there are none after a wake, the consumer may have
-    /// been moved back.
+    /// Buffers a page that was read, and returns `false` if the caller has to wait for a wake.
+    ///
+    /// A seek wakes the stream too. So if the page is empty after a wake, this checks whether the consumer was moved back.
     async fn fill(&mut self, events: Vec<StreamEvent>, woken: bool) -> Result<bool> {
         let Some(last) = events.last() else {
-            return if woken { self.follow().await } else { Ok(false) };
+            return if woken {
+                self.follow_move_back().await
+            } else {
+                Ok(false)
+            };
         };
 
         let consumer = self.consumer.as_ref().map(LocalName::as_str);

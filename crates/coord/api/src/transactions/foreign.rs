@@ -1,7 +1,7 @@
 //! Transactions that an application has opened with its own driver (CJ-01).
 //!
-//! An engine works in them through statements with text alone, so that a driver needs no more than a few lines. Jobs and
-//! events are JSON, with payloads in hexadecimal digits.
+//! An engine writes in them through statements whose parameters and results are all text, so that a driver's adapter
+//! needs only a few lines. Jobs and events are passed as JSON, with hex-encoded payloads.
 
 mod blocking;
 
@@ -44,7 +44,7 @@ pub struct ForeignError {
 impl From<ForeignError> for Error {
     fn from(ForeignError { source, code }: ForeignError) -> Self {
         match code.as_deref() {
-            // A deadlock, a transaction that cannot be serialised, and one that has read before another wrote.
+            // PostgreSQL's `deadlock_detected` and `serialization_failure`, and SQLite's `SQLITE_BUSY_SNAPSHOT`.
             Some("40P01" | "40001" | "517") => Self::Conflict(source),
             _ => Self::database(source, Outcome::Aborted),
         }
@@ -73,7 +73,7 @@ pub fn jobs_to_json(jobs: &[CheckedJob]) -> String {
     full_jobs_to_json(&FullJob::plain(jobs.to_vec()))
 }
 
-/// The same, with the text of each job's column `options`.
+/// Like [`jobs_to_json`], with the text of each job's column `options`.
 #[doc(hidden)]
 pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
     fn job(job: &FullJob) -> JobToStore<'_> {
@@ -97,6 +97,7 @@ pub fn full_jobs_to_json(jobs: &[FullJob]) -> String {
             options: job.extras.to_json(),
         }
     }
+
     json(&jobs.iter().map(job).collect::<Vec<_>>())
 }
 
@@ -106,7 +107,7 @@ struct EventToStore {
     payload: String,
 }
 
-/// New events as a JSON array, with keys in hexadecimal digits too. `text` gives the form in which the database has free text.
+/// New events as a JSON array, with hex-encoded keys and payloads. `text` escapes a key as the database stores it.
 pub fn events_to_json(events: &[NewEvent], text: impl Fn(&str) -> Cow<'_, str>) -> String {
     let event = |event: &NewEvent| EventToStore {
         key: event.key().map(|key| const_hex::encode(text(key).as_bytes())),
@@ -143,7 +144,7 @@ pub fn from_json<T: DeserializeOwned>(answer: Option<String>) -> Result<T> {
     serde_json::from_str(&text).map_err(|error| malformed(error.into()))
 }
 
-/// A stored job in JSON. What its table does not have is left out.
+/// A stored job in JSON. A field that the job's table lacks gets its default.
 #[derive(Default, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of `Job`")]
 #[serde(default)]
@@ -170,7 +171,7 @@ pub struct StoredJob {
 }
 
 impl StoredJob {
-    /// The job of this queue. `state` gives the state for a text of the database.
+    /// Converts it to a job of this queue. `state` parses the database's name of a state.
     pub fn into_job(self, queue: &Name, state: impl FnOnce(&str) -> JobState) -> Result<Job> {
         Ok(Job {
             id: self.id,
@@ -210,7 +211,7 @@ pub struct StoredEvent {
 }
 
 impl StoredEvent {
-    /// The event of this stream.
+    /// Converts it to an event of this stream.
     pub fn into_event(self, stream: &Name) -> Result<StreamEvent> {
         Ok(StreamEvent {
             offset: self.offset,

@@ -56,7 +56,7 @@ impl Transaction {
     fn own(self) -> Box<dyn EngineTransaction> {
         match self.0.0 {
             Within::Own(transaction) => transaction,
-            Within::Joined(_) => unreachable!("a transaction is made of the engine's own"),
+            Within::Joined(_) => unreachable!("a `Transaction` always wraps the engine's own"),
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Waiting for work: for a wake, a time or the safety interval (CQ-07, CW-05).
+//!
+//! On PostgreSQL, a wake can be lost. Each waiting loop therefore also polls, at the *safety interval*.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -7,7 +9,7 @@ use futures_util::{FutureExt, future::select, select_biased};
 
 use crate::{BoxFuture, NextTime, WakeReceiver, engine::full::FullEngine};
 
-/// A wait for a time ends so much later than planned, whatever the clock shows.
+/// A wait for a time of the store's clock ends at most this much later than planned, whatever that clock shows.
 const OVERDUE: Duration = Duration::from_secs(2);
 
 /// How long a loop that must stop still waits for the answers to its last calls (CJ-39).

@@ -1,8 +1,9 @@
 //! A consumer that a worker runs, in Rust or in another language (CS-13 to CS-15).
 //!
-//! Each replica waits for the consumer's lock. The holder reads batches, and passes them to the handler.
+//! Each worker that has the consumer is a *replica*, and waits for the consumer's lock. The holder reads batches, and
+//! passes them to the handler.
 //!
-//! The lock only spares the replicas double work. Events take effect once because of two other rules:
+//! The lock only keeps the replicas from duplicating work. Events take effect once because of two other rules:
 //!
 //! - Each batch begins at the stored offset. A replica keeps no position of its own.
 //! - A batch's save fails unless the stored offset is still that one (CS-12).
@@ -18,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     options::ConsumerOptions,
-    progress::{Progress, Step},
+    progress::{AfterBatch, ConsumerProgress},
 };
 use crate::{
     ConsumerFailure, Error, EventBatch, JobError, LocalName, LockGuard, Name, Result, Store, Stream,
@@ -72,7 +73,7 @@ impl Consumer {
     /// Checks the names and the options.
     pub fn new(store: &Store, stream: &str, name: &str, options: ConsumerOptions) -> Result<Self> {
         options.check()?;
-        // It becomes part of a lock's name, so the stricter rules of shared names apply.
+        // The consumer's name becomes part of a lock's name, so the stricter rules of shared names apply.
         Name::new(name)?;
 
         Ok(Self {
@@ -85,7 +86,7 @@ impl Consumer {
 
     /// Handles batches whenever this replica has the lock, until the stop. It waits out failures of the database.
     pub async fn run(&self, handler: &impl BatchHandler, until: &ConsumerStop) -> Result<()> {
-        let mut progress = Progress::new(self);
+        let mut progress = ConsumerProgress::new(self);
         let mut backoff = Backoff::default();
         loop {
             let lock = match until.stop.run_until_cancelled(self.stand_by()).await {
@@ -106,16 +107,16 @@ impl Consumer {
     /// Handles batches until none is left or a single event has failed. This is for tests, so it takes no lock,
     /// and does not back off (CJ-30).
     pub async fn run_ready(&self, handler: &impl BatchHandler) -> Result<ReadyBatches> {
-        let mut progress = Progress::new(self);
+        let mut progress = ConsumerProgress::new(self);
         let mut ready = ReadyBatches::default();
         while !ready.is_stuck
             && let Some(batch) = progress.next_batch().await?
         {
-            let step = progress.handle(batch, handler).await?;
+            let after_batch = progress.handle(batch, handler).await?;
             ready.batches += 1;
             ready.is_stuck = matches!(
-                step,
-                Step::BackOff {
+                after_batch,
+                AfterBatch::BackOff {
                     is_narrowing: false,
                     ..
                 }
@@ -126,7 +127,7 @@ impl Consumer {
 
     /// Makes the consumer known, so that a trim keeps its events (CS-17), and waits for its lock.
     async fn stand_by(&self) -> Result<LockGuard> {
-        Progress::new(self).load().await?;
+        ConsumerProgress::new(self).load().await?;
 
         let lock = Name::consumer_lock(self.stream.name(), self.name.as_str());
         GuardRequest::new(&self.store, lock, None, self.options.ttl)?
@@ -138,11 +139,12 @@ impl Consumer {
     async fn lead(
         &self,
         lock: LockGuard,
-        progress: &mut Progress<'_>,
+        progress: &mut ConsumerProgress<'_>,
         handler: &impl BatchHandler,
         until: &ConsumerStop,
     ) -> Result<()> {
-        let (stream, consumer) = (self.stream.name(), self.name.as_str());
+        let stream = self.stream.name();
+        let consumer = self.name.as_str();
         tracing::debug!(target: log_targets::CONSUMER, stream, consumer, "this replica runs the consumer");
 
         let grace_is_over = async {
@@ -171,7 +173,7 @@ impl Consumer {
     /// Handles batches until the stop. It retries after a failure of the database.
     async fn follow(
         &self,
-        progress: &mut Progress<'_>,
+        progress: &mut ConsumerProgress<'_>,
         handler: &impl BatchHandler,
         stop: &CancellationToken,
     ) -> Result<()> {
@@ -190,7 +192,7 @@ impl Consumer {
 
     async fn follow_until_error(
         &self,
-        progress: &mut Progress<'_>,
+        progress: &mut ConsumerProgress<'_>,
         backoff: &mut Backoff,
         handler: &impl BatchHandler,
         stop: &CancellationToken,
@@ -205,19 +207,19 @@ impl Consumer {
         };
         let mut waiting = Waiting::new(self.stream.engine.clone(), wakes?);
 
-        let mut last_step = Step::Continue;
+        let mut after_batch = AfterBatch::Continue;
         loop {
-            let next = wait_for_batch(progress, last_step, &mut waiting);
+            let next = wait_for_batch(progress, after_batch, &mut waiting);
             let Some(batch) = stop.run_until_cancelled(next).await else {
                 return Ok(());
             };
 
-            last_step = progress.handle(batch?, handler).await?;
+            after_batch = progress.handle(batch?, handler).await?;
             backoff.reset();
         }
     }
 
-    /// Returns the error if a retry cannot help.
+    /// Logs a transient error, which the caller retries. Returns any other error.
     fn warn_if_transient(&self, error: Error) -> Result<()> {
         if !error.is_transient() {
             return Err(error);
@@ -236,11 +238,11 @@ impl Consumer {
 
 /// Waits for the back-off that the last batch has asked for, and then for events.
 async fn wait_for_batch(
-    progress: &mut Progress<'_>,
-    last: Step,
+    progress: &mut ConsumerProgress<'_>,
+    after_batch: AfterBatch,
     waiting: &mut Waiting,
 ) -> Result<EventBatch> {
-    if let Step::BackOff { delay, .. } = last {
+    if let AfterBatch::BackOff { delay, .. } = after_batch {
         select_biased! {
             () = pin!(sleep(delay).fuse()) => {}
             moved = pin!(wait_for_move(progress, waiting).fuse()) => moved?,
@@ -257,7 +259,7 @@ async fn wait_for_batch(
 }
 
 /// Resolves once an operator has skipped the failing event, or has moved the consumer.
-async fn wait_for_move(progress: &mut Progress<'_>, waiting: &mut Waiting) -> Result<()> {
+async fn wait_for_move(progress: &mut ConsumerProgress<'_>, waiting: &mut Waiting) -> Result<()> {
     loop {
         wait_for_wake(waiting).await?;
         if progress.load().await? {

@@ -4,8 +4,8 @@
 //! therefore *stands by*: it waits for a short random time before it looks. A worker that has looked, and
 //! has left nothing to do, *announces* that on a second channel, and those that still wait drop the wake.
 //!
-//! Nobody is counted. A full, frozen or dead worker announces nothing, and neither does one with a backlog, so the
-//! others look when their waits end. Whoever looks then, or gets a job, stops standing by.
+//! No worker knows how many others exist. A full, frozen or dead worker announces nothing, and neither does one
+//! with a backlog, so the others look when their waits end. A worker that looks then, or gets a job, stops standing by.
 //!
 //! Each wait grows with the worker's own load. A *busy* worker *yields* for a moment before it claims, so it loses a
 //! race against an idle one. It also waits before it announces, so the least loaded worker takes over between two jobs.
@@ -37,10 +37,10 @@ use futures_util::{FutureExt as _, StreamExt as _, future::try_join_all};
 use super::alarms::Wakes;
 use crate::{BoxFuture, Name, NextTime, Result, engine::full::FullEngine, wakes::channels};
 
-/// A worker stands by after so many wakes in a row without a job. A single one may be for a delayed job.
+/// A worker stands by after this many *misses*: wakes in a row without a job. A single miss may be a delayed job's wake.
 const MISSES_BEFORE_STANDBY: u32 = 2;
 
-/// A worker that hears nobody else stops announcing after so many announcements.
+/// A worker that hears nobody else stops announcing after this many announcements.
 const UNANSWERED_ANNOUNCEMENTS: u32 = 100;
 
 /// The head start of the worker that looks at once covers its claim, its poll and its announcement.
@@ -53,13 +53,13 @@ const SPREAD_ROUND_TRIPS: u32 = 20;
 const MIN_SPREAD: Duration = Duration::from_millis(100);
 const MAX_SPREAD: Duration = Duration::from_millis(400);
 
-/// A worker is busy with so many running jobs. The one that it has just claimed does not make it so.
+/// A worker with this many running jobs is busy. One job is too few, because the worker may just have claimed it.
 const BUSY_JOBS: usize = 2;
 
-/// A worker's load grows from 0 towards 1 with its running jobs, and is a half with so many.
+/// A worker's load grows from 0 towards 1 with its running jobs, and is 0.5 with this many.
 const HALF_LOAD_JOBS: usize = 4;
 
-/// The full load adds so many spreads to a wait, so that chance rarely puts a loaded worker first.
+/// A load of 1 adds this multiple of the spread to a wait, so that chance rarely puts a loaded worker first.
 const BUSY_SPREADS: f64 = 2.0;
 
 /// The longest time for which a busy worker yields.
@@ -70,24 +70,28 @@ const DELIVERY_TIME: Duration = Duration::from_millis(250);
 
 /// The state of the wakes that a worker has got since it last found a queue idle.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Wake {
+enum PendingWake {
     #[default]
     None,
+    /// No other worker has announced the queue since the latest wake.
     Unannounced,
+    /// Another worker has announced the queue since then.
     Announced,
 }
 
 /// The reason why a worker waits before it looks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deferral {
+    /// The worker is busy, and gives idle workers a few milliseconds to claim first.
     Yield,
+    /// The worker leaves the wake to another. An announcement cancels this wait.
     Standby,
 }
 
 /// A worker's part in answering the wakes of one queue.
 #[derive(Clone, Default)]
-struct Role {
-    wake: Wake,
+struct QueueRole {
+    wake: PendingWake,
     deferral: Option<Deferral>,
     /// True if it has stood by since it last found the queue idle.
     has_stood_by: bool,
@@ -96,16 +100,18 @@ struct Role {
     /// True if another worker has announced the queue since this one has last answered a wake.
     has_rival: bool,
     misses: u32,
+    /// The announcements that it still makes without hearing of another worker.
     announcements_left: u32,
+    /// The time of its latest announcement, while it is on duty (invariant 3).
     on_duty_since: Option<Instant>,
 }
 
-impl Role {
+impl QueueRole {
     fn hear_announcement(&mut self) {
         self.has_rival = true;
         self.announcements_left = UNANSWERED_ANNOUNCEMENTS;
-        if self.wake == Wake::Unannounced {
-            self.wake = Wake::Announced;
+        if self.wake == PendingWake::Unannounced {
+            self.wake = PendingWake::Announced;
         }
         if self.on_duty_since.is_none() {
             self.deferral = None;
@@ -117,12 +123,16 @@ impl Role {
         let wake = take(&mut self.wake);
         let has_claimed = take(&mut self.has_claimed);
         let has_stood_by = take(&mut self.has_stood_by);
-        if wake != Wake::None && !has_claimed {
+
+        if wake != PendingWake::None && !has_claimed {
             self.misses = self.misses.saturating_add(1);
         }
-        if wake == Wake::Unannounced && has_stood_by {
+        // If the worker had to answer the wake itself after standing by, its rival is full or gone.
+        if wake == PendingWake::Unannounced && has_stood_by {
             self.has_rival = false;
         }
+
+        // See invariant 2.
         if is_due_soon {
             return false;
         }
@@ -132,13 +142,13 @@ impl Role {
 
         // Repeated misses suggest that there are other workers, which learn of this one by its announcement.
         let has_audience = self.announcements_left > 0 || self.misses >= MISSES_BEFORE_STANDBY;
-        if wake != Wake::Unannounced || !has_audience {
+        if wake != PendingWake::Unannounced || !has_audience {
             return false;
         }
 
-        // It keeps answering wakes until another worker announces the queue, and then stands by.
+        // A busy worker stands by before it announces, so that a less loaded one can announce first and take over.
         if is_busy && !has_stood_by {
-            self.wake = Wake::Unannounced;
+            self.wake = PendingWake::Unannounced;
             self.deferral = Some(Deferral::Standby);
             self.misses = MISSES_BEFORE_STANDBY;
             return false;
@@ -154,7 +164,7 @@ impl Role {
 pub(super) struct Standby {
     engine: Arc<dyn FullEngine>,
     queues: Vec<Name>,
-    roles: Vec<Role>,
+    roles: Vec<QueueRole>,
     announcements: Wakes,
     /// For each kind of deferral, the timer that ends it for all queues.
     timers: [Option<BoxFuture<'static, ()>>; 2],
@@ -177,7 +187,7 @@ impl Standby {
         }
 
         Ok(Self {
-            roles: vec![Role::default(); queues.len()],
+            roles: vec![QueueRole::default(); queues.len()],
             timers: [None, None],
             round_trip: Duration::ZERO,
             engine,
@@ -193,14 +203,14 @@ impl Standby {
         }
 
         // A later wake gets a whole wait of its own.
-        let stands_by = |role: &Role| role.deferral == Some(Deferral::Standby);
+        let stands_by = |role: &QueueRole| role.deferral == Some(Deferral::Standby);
         self.timers[Deferral::Standby as usize].take_if(|_| !self.roles.iter().any(stands_by));
     }
 
-    /// Notes a wake, and returns whether a worker with so many running jobs should look at once.
+    /// Notes a wake, and returns whether a worker with this many running jobs should look at once.
     pub(super) fn note_wake(&mut self, queue: usize, running: usize) -> bool {
         let role = &mut self.roles[queue];
-        role.wake = Wake::Unannounced;
+        role.wake = PendingWake::Unannounced;
         role.deferral = if role.has_rival && role.misses >= MISSES_BEFORE_STANDBY {
             Some(Deferral::Standby)
         } else {
@@ -217,7 +227,7 @@ impl Standby {
         running: usize,
         cut_short: bool,
     ) -> Vec<usize> {
-        let is_deferred = |role: &Role| role.deferral == Some(deferral);
+        let is_deferred = |role: &QueueRole| role.deferral == Some(deferral);
         if self.roles.iter().any(is_deferred) && !cut_short {
             let round_trip = self.round_trip;
             let timer = self.timers[deferral as usize]
@@ -276,9 +286,11 @@ impl Standby {
     }
 }
 
+/// Returns the length of a deferral. It grows with the load, and a standby is partly random.
 fn draw_wait(deferral: Deferral, running: usize, round_trip: Duration) -> Duration {
     let jobs = |count: usize| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
     let load = jobs(running) / jobs(running + HALF_LOAD_JOBS);
+
     if deferral == Deferral::Yield {
         return MAX_YIELD.mul_f64(load);
     }

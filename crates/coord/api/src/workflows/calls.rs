@@ -1,4 +1,8 @@
 //! The steps of a job that save results, and what all calls of a handler share (CP-*).
+//!
+//! Each call follows one pattern. It registers with the sequencer, and looks its step up in the run's cache. It then
+//! waits for a *permit* from the sequencer, before it returns a saved value or starts new work. The permits make
+//! concurrent calls continue in the same order in every run.
 
 pub(crate) mod changes;
 mod children;
@@ -279,6 +283,7 @@ impl Attempt {
         Ok(steps.into_iter().find(|step| step.name == name.as_str()))
     }
 
+    /// Sends a call to the store, with retries. Fails if the claim was lost.
     pub(crate) async fn act(&self, call: StepCall) -> Result<StepReply, JobError> {
         held(self.retrying(|| self.handle.engine.step(call.clone())).await?)
     }
@@ -328,7 +333,7 @@ impl Attempt {
         })
     }
 
-    /// The same for a wait, whose value is empty after a timeout.
+    /// Like [`decode`](Self::decode), for a wait. Its value is empty after a timeout.
     pub(super) fn decode_unless_empty<T: DeserializeOwned>(
         &self,
         name: &Name,
@@ -350,13 +355,11 @@ impl Attempt {
     /// Reserves the first of the names `name`, `name#2`, … that is free, and returns it.
     pub(super) fn reserve_next(&self, name: &str) -> (Name, Reserved<'_>) {
         let name = self.replay().reserve_next(name);
-        (
-            name.clone(),
-            Reserved {
-                attempt: self,
-                name: Some(name),
-            },
-        )
+        let reserved = Reserved {
+            attempt: self,
+            name: Some(name.clone()),
+        };
+        (name, reserved)
     }
 
     pub(crate) fn replay(&self) -> MutexGuard<'_, Replay> {
@@ -405,6 +408,7 @@ pub(crate) fn step_name(name: &str) -> Result<Name, JobError> {
     Name::new(name).map_err(lasting)
 }
 
+/// Returns the reply, or an error if the store has refused the call because the claim was lost.
 pub(super) fn held(reply: StepReply) -> Result<StepReply, JobError> {
     match reply {
         StepReply::Refused => Err(lost_claim()),
@@ -412,7 +416,7 @@ pub(super) fn held(reply: StepReply) -> Result<StepReply, JobError> {
     }
 }
 
-/// An error that another attempt would have too.
+/// Converts an error that another attempt would have too, so that the job is not retried.
 #[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
 pub(crate) fn lasting(error: Error) -> JobError {
     JobError::fail(error.report())

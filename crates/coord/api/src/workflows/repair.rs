@@ -1,6 +1,6 @@
 //! What an operator does about a job that is stuck: redrive it from a step, run it now, or cancel it with its children.
 
-use super::step_attempts::Note;
+use super::step_attempts::AttemptNote;
 use crate::{Error, Queue, Result, Step, Timer};
 
 /// What a redrive from a step does to a job's steps (CP-10).
@@ -16,23 +16,8 @@ pub struct StepReset {
 impl StepReset {
     /// Undoes `first`, and all that the handler did after it had its answer.
     fn from(first: &Step, steps: &[Step]) -> Self {
-        let own = first
-            .answer_order
-            .or(first.begin_order.filter(|_| first.value.is_some()));
-        // A call without an answer may have had its timeout instead.
-        let call = first
-            .name
-            .rsplit_once('#')
-            .filter(|(_, number)| number.parse::<u64>().is_ok())
-            .map_or(&*first.name, |(call, _)| call);
-        let timeouts = steps
-            .iter()
-            .filter(|step| step.is_timeout_of(call) || step.is_timeout_of(&first.name));
-        let passed = timeouts
-            .filter_map(|step| step.answer_order)
-            .max()
-            .filter(|_| first.answer_order.is_none());
-        let pivot = passed.or(own);
+        let pivot = outcome_order(first, steps);
+
         // Steps of earlier releases have only a time, and come before all others.
         let is_old = |step: &Step| step.begin_order.is_none() && step.signal_order.is_none();
         let is_later = |step: &Step, order: Option<i64>| match (pivot, order) {
@@ -40,20 +25,24 @@ impl StepReset {
             (None, Some(_)) => is_old(first),
             (_, None) => is_old(first) && is_old(step) && step.created_at > first.created_at,
         };
+
         let mut reset = Self::default();
         for step in steps {
-            let (is_first, has_children) = (step.name == first.name, step.children.is_some());
-            let list = if is_first {
+            let has_children = step.children.is_some();
+            // A timeout starts again, unless it had passed before the pivot.
+            let is_outdated_timeout = step.timer == Some(Timer::Timeout)
+                && step
+                    .answer_order
+                    .is_none_or(|order| pivot.is_some_and(|pivot| order >= pivot));
+
+            let list = if step.name == first.name {
+                // A join keeps its children.
                 if has_children {
                     &mut reset.reopen
                 } else {
                     &mut reset.forget
                 }
-            } else if step.timer == Some(Timer::Timeout)
-                && step
-                    .answer_order
-                    .is_none_or(|order| pivot.is_some_and(|pivot| order >= pivot))
-            {
+            } else if is_outdated_timeout {
                 &mut reset.forget
             } else if is_later(step, step.begin_order) {
                 // Nobody would send a signal again.
@@ -69,6 +58,7 @@ impl StepReset {
             };
             list.push(step.name.clone());
         }
+
         reset.forget_notes(steps);
         reset
     }
@@ -76,20 +66,24 @@ impl StepReset {
     /// A step that runs again must not find the notes about its forgotten attempts.
     fn forget_notes(&mut self, steps: &[Step]) {
         for step in steps {
-            let outdated = match Note::decode(step) {
+            let outdated = match AttemptNote::decode(step) {
                 // This very redrive may write that note.
-                Some((Note::Fatal, attempt)) if self.forget.contains(&step.name) => {
-                    Note::Redriven.name(attempt)
+                Some((AttemptNote::Fatal, attempt)) if self.forget.contains(&step.name) => {
+                    AttemptNote::Redriven.name(attempt)
                 }
-                Some((Note::Alone(_) | Note::Survived(_) | Note::OwnProcess(_) | Note::Crashed, _)) => {
-                    step.name.clone()
-                }
-                Some((Note::Lost | Note::Retired, attempt))
+                Some((
+                    AttemptNote::Alone(_)
+                    | AttemptNote::Survived(_)
+                    | AttemptNote::OwnProcess(_)
+                    | AttemptNote::Crashed
+                    | AttemptNote::Awaited(_),
+                    _,
+                )) => step.name.clone(),
+                Some((AttemptNote::Lost | AttemptNote::Retired, attempt))
                     if self.forget.iter().any(|name| name == attempt) =>
                 {
                     step.name.clone()
                 }
-                Some((Note::Awaited(_), _)) => step.name.clone(),
                 _ => continue,
             };
             if !self.forget.contains(&outdated) {
@@ -97,6 +91,26 @@ impl StepReset {
             }
         }
     }
+}
+
+/// Returns the order at which the handler got a step's outcome: its value, or else the timeout of its call.
+fn outcome_order(step: &Step, steps: &[Step]) -> Option<i64> {
+    if step.answer_order.is_some() {
+        return step.answer_order;
+    }
+
+    // The timeouts of `name#2` are named after `name`.
+    let call = step
+        .name
+        .rsplit_once('#')
+        .filter(|(_, number)| number.parse::<u64>().is_ok())
+        .map_or(&*step.name, |(call, _)| call);
+    let timeouts = steps
+        .iter()
+        .filter(|timeout| timeout.is_timeout_of(call) || timeout.is_timeout_of(&step.name));
+    let timed_out = timeouts.filter_map(|timeout| timeout.answer_order).max();
+
+    timed_out.or(step.begin_order.filter(|_| step.value.is_some()))
 }
 
 impl Queue {
@@ -108,6 +122,7 @@ impl Queue {
         if self.get_job(id).await?.is_none_or(|job| job.died_at.is_none()) {
             return Ok(false);
         }
+
         let steps = self.steps(id).await?;
         let first = steps.iter().find(|found| found.name == step).ok_or_else(|| {
             let reason =
@@ -126,7 +141,7 @@ impl Queue {
         self.engine.run_now(self.name.clone(), id).await
     }
 
-    /// [Cancels](Self::cancel) a job, its children and their children in one transaction, and returns how many jobs that were (CP-12).
+    /// [Cancels](Self::cancel) a job, its children and their children in one transaction, and returns their number (CP-12).
     /// Dead ones among them stay.
     pub async fn cancel_with_children(&self, id: i64) -> Result<u64> {
         self.engine.cancel_with_children(self.name.clone(), id).await

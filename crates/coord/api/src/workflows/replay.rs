@@ -19,7 +19,7 @@ pub(crate) mod unreached;
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
-use super::{signals::numbered_name, step_attempts::Note};
+use super::{signals::numbered_name, step_attempts::AttemptNote};
 use crate::{Name, Step, worker::JobError};
 
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub(crate) struct Replay {
     /// For each numbered name, a number up to which all are reserved. It keeps a replay linear.
     reserved_up_to: BTreeMap<String, u64>,
     /// The step attempts that this run has begun in isolation, each with the note that its end may need (CP-16).
-    pub(super) closing_notes: BTreeMap<String, Note>,
+    pub(super) closing_notes: BTreeMap<String, AttemptNote>,
 }
 
 /// The call that has reserved a name.
@@ -63,7 +63,7 @@ impl Replay {
         self.steps.is_some()
     }
 
-    /// Takes the steps of the store: all at first, and later the one with this name.
+    /// Caches the steps that were read: all of them after the first read, and later only the one with this name.
     pub(super) fn load(&mut self, steps: Vec<Step>, name: &Name) {
         let orders = steps
             .iter()
@@ -186,6 +186,7 @@ impl Replay {
             self.losers.insert(name.clone());
         }
 
+        // The next search for a free numbered name must begin at or before this one.
         self.reserved_up_to.remove(name.as_str());
         if let Some((base, number)) = name.as_str().rsplit_once('#')
             && let Ok(number) = number.parse::<u64>()

@@ -13,7 +13,9 @@ use std::{
 
 use serde_json::value::RawValue;
 
-use super::step_attempts::{ErrorRecord, FailedAttempt, MAX_NAME_BYTES, Note, attempt_name, backoff_name};
+use super::step_attempts::{
+    AttemptNote, ErrorRecord, FailedAttempt, MAX_NAME_BYTES, attempt_name, backoff_name,
+};
 use crate::{
     backoff, log_targets,
     queues::claim_end::Crash,
@@ -82,7 +84,7 @@ struct FinalFailure {
 }
 
 impl FinalFailure {
-    /// Any later call may depend on the error.
+    /// Returns `true` if the handler has made a call since it got the error, because that call may be its reaction.
     fn is_handled(&self, job: &Attempt) -> bool {
         job.latest_call() > self.latest_call
     }
@@ -126,6 +128,7 @@ impl WorkflowRun {
             let running = run_attempt(job, attempt, policy, &mut work);
             let value: Json = job.run_step(&stored_name, || running).await?;
 
+            // A failed attempt with a delay is retried.
             let Some(failed) = FailedAttempt::decode(value.get().as_bytes()) else {
                 return Ok(Ok(value));
             };
@@ -136,6 +139,7 @@ impl WorkflowRun {
                 continue;
             }
 
+            // The last attempt has failed. The handler gets its error, unless a redrive has granted new attempts.
             let redrive = redrive_order(job, &stored_name);
             let failure = FinalFailure {
                 last_attempt: stored_name,
@@ -179,6 +183,8 @@ impl WorkflowRun {
 }
 
 impl Failures {
+    /// Saves the notes that a redrive needs, if `error` makes the job dead. Returns the error to store, or as `Err`
+    /// that of a failed save.
     async fn prepare_redrive(mut self, job: &Attempt, mut error: JobError) -> Result<JobError, JobError> {
         let has_unhandled = self.received.values().any(|failure| !failure.is_handled(job));
         let is_fatal = match error.action {
@@ -194,6 +200,7 @@ impl Failures {
 
         // Saving a note may reset the job's attempts, so a retry would no longer end it.
         error.action = FailureAction::Fail;
+
         let culprit = error
             .step
             .as_ref()
@@ -201,11 +208,11 @@ impl Failures {
         if let Some(culprit) = culprit {
             // The error is not about a value that a signal could correct.
             error.step = None;
-            job.save_note(&Note::Fatal.name(&culprit.last_attempt), None)
+            job.save_note(&AttemptNote::Fatal.name(&culprit.last_attempt), None)
                 .await?;
 
             if let Some(redrive) = self.redrive_that_covers(job, &culprit) {
-                job.save_note(&Note::Redriven.name(&culprit.last_attempt), Some(redrive))
+                job.save_note(&AttemptNote::Redriven.name(&culprit.last_attempt), Some(redrive))
                     .await?;
                 return Ok(JobError::replay());
             }
@@ -213,13 +220,15 @@ impl Failures {
 
         for failure in self.received.into_values() {
             if !failure.is_handled(job) {
-                job.save_note(&Note::Fatal.name(&failure.last_attempt), None)
+                job.save_note(&AttemptNote::Fatal.name(&failure.last_attempt), None)
                     .await?;
             }
         }
         Ok(error)
     }
 
+    /// Returns the order of an earlier redrive that also applies to this failure.
+    ///
     /// Of parallel failures, only one ends the handler, and a clean-up step makes the others look handled.
     /// The replay after the redrive shows that they were not, so that redrive counts for them too.
     fn redrive_that_covers(&self, job: &Attempt, failure: &FinalFailure) -> Option<i64> {
@@ -234,8 +243,8 @@ impl Failures {
 
 /// If a redrive has followed this attempt's fatal error, returns its place in the order of the job's steps.
 fn redrive_order(job: &Attempt, attempt: &str) -> Option<i64> {
-    job.saved_order(&Note::Fatal.name(attempt))?;
-    job.saved_order(&Note::Redriven.name(attempt))
+    job.saved_order(&AttemptNote::Fatal.name(attempt))?;
+    job.saved_order(&AttemptNote::Redriven.name(attempt))
 }
 
 /// Does the work of an attempt that has no saved value, and returns the value to save.
@@ -294,7 +303,7 @@ where
 }
 
 /// Returns the number of runs that have saved this numbered note about an attempt.
-fn count_notes(job: &Attempt, attempt: &str, note: fn(u32) -> Note) -> u32 {
+fn count_notes(job: &Attempt, attempt: &str, note: fn(u32) -> AttemptNote) -> u32 {
     let mut runs = 0;
     while job.saved_order(&note(runs + 1).name(attempt)).is_some() {
         runs += 1;
@@ -302,12 +311,14 @@ fn count_notes(job: &Attempt, attempt: &str, note: fn(u32) -> Note) -> u32 {
     runs
 }
 
+/// Returns `true` if an earlier run has crashed during this attempt in isolation. [`begin_alone`] explains the notes.
 fn has_crashed_alone(job: &Attempt, attempt: &str) -> bool {
-    let has_note = |note: Note| job.saved_order(&note.name(attempt)).is_some();
-    let runs = count_notes(job, attempt, Note::Alone);
-    let is_this_run = job.replay().closing_notes.contains_key(attempt);
+    let has_note = |note: AttemptNote| job.saved_order(&note.name(attempt)).is_some();
+    let runs = count_notes(job, attempt, AttemptNote::Alone);
+    let began_in_this_run = job.replay().closing_notes.contains_key(attempt);
 
-    has_note(Note::Crashed) || (runs > 0 && !is_this_run && !has_note(Note::Survived(runs)))
+    has_note(AttemptNote::Crashed)
+        || (runs > 0 && !began_in_this_run && !has_note(AttemptNote::Survived(runs)))
 }
 
 /// Notes that an attempt begins in an isolated job.
@@ -317,11 +328,11 @@ fn has_crashed_alone(job: &Attempt, attempt: &str) -> bool {
 /// job may still kill the whole worker. Then only a crash that the worker has seen and noted counts.
 async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
     let (opening_note, closing_note) = if job.previous_crash.get() == Some(&Crash::Process) {
-        let run = count_notes(job, attempt, Note::OwnProcess) + 1;
-        (Note::OwnProcess(run), Note::Crashed)
+        let run = count_notes(job, attempt, AttemptNote::OwnProcess) + 1;
+        (AttemptNote::OwnProcess(run), AttemptNote::Crashed)
     } else {
-        let run = count_notes(job, attempt, Note::Alone) + 1;
-        (Note::Alone(run), Note::Survived(run))
+        let run = count_notes(job, attempt, AttemptNote::Alone) + 1;
+        (AttemptNote::Alone(run), AttemptNote::Survived(run))
     };
     job.replay()
         .closing_notes
@@ -336,8 +347,8 @@ async fn begin_alone(job: &Attempt, attempt: &str) -> Result<(), JobError> {
 pub(crate) async fn note_end_of_run(job: &Attempt, has_crashed: bool) {
     let notes = take(&mut job.replay().closing_notes);
     for (attempt, note) in notes {
-        let is_true = has_crashed == (note == Note::Crashed);
-        if is_true
+        let applies = has_crashed == (note == AttemptNote::Crashed);
+        if applies
             && job.saved_order(&attempt).is_none()
             && let Err(error) = Box::pin(job.save_note(&note.name(&attempt), None)).await
         {

@@ -70,7 +70,7 @@ impl fmt::Display for RetryWarning {
     }
 }
 
-/// Sleeps, waits and signals change nothing outside the job.
+/// Returns `true` for a result or a spawn. Sleeps, waits and signals change nothing outside the job.
 fn is_work(step: &Step) -> bool {
     let is_result = step.value.is_some() && step.deadline.is_none() && !step.is_signal();
     step.children.is_some() || is_result && step.name != RESULT_STEP && decode_patch(step).is_none()

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `pay`, `pay (attempt 2)` | the result, or `{"(failed)": ERROR, "retry_in": SECONDS}` |
 //! | `pay (back-off 1)` | the sleep after the first attempt |
-//! | `pay (attempt 2) (fatal)` | `true`: a [`Note`] about that attempt |
+//! | `pay (attempt 2) (fatal)` | `true`: a [`AttemptNote`] about that attempt |
 
 use std::collections::HashMap;
 
@@ -39,7 +39,7 @@ pub(crate) fn backoff_name(step: &str, number: i64) -> String {
 
 /// A fact about an attempt. It is stored as a step that no call of the handler asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Note {
+pub(crate) enum AttemptNote {
     /// The attempt's error has ended the job.
     Fatal,
     /// The job was redriven after that. The engines write this note as part of the redrive.
@@ -60,7 +60,7 @@ pub(crate) enum Note {
     Retired,
 }
 
-impl Note {
+impl AttemptNote {
     /// Returns the stored name of this note about an attempt.
     pub(crate) fn name(self, attempt: &str) -> String {
         match self {
@@ -101,8 +101,8 @@ impl Note {
 
 /// If this step notes a fatal error, returns the name of the note that a redrive adds for it (CP-15).
 pub fn redrive_note(step: &Step) -> Option<String> {
-    let (note, attempt) = Note::decode(step)?;
-    (note == Note::Fatal).then(|| Note::Redriven.name(attempt))
+    let (note, attempt) = AttemptNote::decode(step)?;
+    (note == AttemptNote::Fatal).then(|| AttemptNote::Redriven.name(attempt))
 }
 
 /// The saved value of an attempt that has failed.
@@ -219,7 +219,7 @@ impl StepHistory {
         for name in shortest_first {
             if ungrouped
                 .get(name)
-                .is_some_and(|step| Note::decode(step).is_none() && replay_warning(step).is_none())
+                .is_some_and(|step| AttemptNote::decode(step).is_none() && replay_warning(step).is_none())
             {
                 groups.insert(name, Self::collect(name, &mut ungrouped));
             }
@@ -286,13 +286,13 @@ impl StepHistory {
             let has_backoff = ungrouped
                 .get(&backoff)
                 .is_some_and(|step| step.timer == Some(Timer::Sleep));
-            let is_fatal = ungrouped.contains_key(&Note::Fatal.name(&step.name));
+            let is_fatal = ungrouped.contains_key(&AttemptNote::Fatal.name(&step.name));
             history.failures.push(AttemptFailure {
                 error: ErrorRecord::decode(&failure.error),
                 is_final: failure.retry_in.is_none(),
                 backoff: has_backoff.then(|| ungrouped.remove(&backoff)).flatten(),
                 is_fatal,
-                was_redriven: is_fatal && ungrouped.contains_key(&Note::Redriven.name(&step.name)),
+                was_redriven: is_fatal && ungrouped.contains_key(&AttemptNote::Redriven.name(&step.name)),
                 step,
             });
             number += 1;

@@ -27,10 +27,11 @@ pub struct Step {
     pub answered_at: Option<i64>,
     /// True if the job has died because it could not decode the value. A signal then corrects it (CP-10).
     pub is_unreadable: bool,
-    /// Its number among all that the handler has begun and got. A signal that the handler has not asked for has none.
+    /// When the handler began it, by a counter of the job that grows with each step begun and each answer returned. A signal
+    /// that the handler has not asked for has none.
     #[doc(hidden)]
     pub begin_order: Option<i64>,
-    /// The number, from the same count, with which the handler first got the value (CP-07).
+    /// When the handler first got the value, by the same counter (CP-07).
     #[doc(hidden)]
     pub answer_order: Option<i64>,
     /// Its number among the job's signals.
@@ -65,7 +66,7 @@ impl Timer {
         }
     }
 
-    /// Reads that text.
+    /// Parses the result of [`as_str`](Self::as_str).
     pub fn named(text: Option<&str>) -> Option<Self> {
         [Self::Sleep, Self::Timeout]
             .into_iter()
@@ -172,22 +173,20 @@ impl Step {
 
     /// Its state in a few words, for people.
     pub fn state(&self) -> String {
-        match (&self.value, self.children) {
-            (
-                _,
-                Some((
-                    Joined {
-                        done,
-                        dead,
-                        cancelled,
-                    },
-                    live,
-                )),
-            ) => format!("children: {live} live, {done} done, {dead} dead, {cancelled} cancelled"),
-            (None, None) => "waiting".to_owned(),
-            (Some(_), None) if self.is_unreadable => "cannot be read".to_owned(),
-            (Some(value), None) if value.as_bytes().is_empty() => "time has passed".to_owned(),
-            (Some(_), None) => "saved".to_owned(),
+        if let Some((ended, live)) = self.children {
+            let Joined {
+                done,
+                dead,
+                cancelled,
+            } = ended;
+            return format!("children: {live} live, {done} done, {dead} dead, {cancelled} cancelled");
+        }
+
+        match &self.value {
+            None => "waiting".to_owned(),
+            Some(_) if self.is_unreadable => "cannot be read".to_owned(),
+            Some(value) if value.as_bytes().is_empty() => "time has passed".to_owned(),
+            Some(_) => "saved".to_owned(),
         }
     }
 }
@@ -316,17 +315,18 @@ impl StepCall {
     pub fn to_json(&self, now: i64) -> String {
         let mut call = serde_json::json!({ "queue": self.queue.as_str(), "job": self.job, "name": self.name.as_str(), "now": now });
         if let Some(claim) = self.claim() {
-            (call["token"], call["worker"]) = (
-                claim.token.into(),
-                const_hex::encode(claim.worker.as_str()).into(),
-            );
+            call["token"] = claim.token.into();
+            call["worker"] = const_hex::encode(claim.worker.as_str()).into();
         }
-        (call["order"], call["is_answer"]) = (self.order.into(), self.is_answer.into());
+        call["order"] = self.order.into();
+        call["is_answer"] = self.is_answer.into();
         call["timer"] = self.timer.map(Timer::as_str).into();
+
         match &self.action {
             StepAction::Sleep(_) => {
                 let names = self.sleeps_on();
-                (call["awaited"], call["sleeps_on"]) = (names.split('\n').collect(), names.as_str().into());
+                call["awaited"] = names.split('\n').collect();
+                call["sleeps_on"] = names.as_str().into();
             }
             StepAction::Save(_, value) | StepAction::Signal(value) | StepAction::Send(value) => {
                 call["value"] = const_hex::encode(value.as_bytes()).into();
@@ -421,6 +421,8 @@ pub(crate) async fn read_all(engine: &dyn FullEngine, queue: &Name, job: i64) ->
         let Some(page) = engine.existing_steps(queue.clone(), job, after).await? else {
             return Ok(None);
         };
+
+        // A page below the byte limit is the last one.
         let bytes: usize = page
             .iter()
             .flat_map(|step| &step.value)

@@ -1,6 +1,7 @@
 //! One run of a workflow in Rust: typed values, panics, and errors that end the run (WORK-13).
 //!
-//! Its [`Attempt`] knows it, so a step means the same whichever type of context a helper takes.
+//! The job's [`Attempt`] points to this run. So a helper function that takes a plain `Attempt` runs the same kind of
+//! step as the workflow's own handler.
 
 use std::{
     collections::BTreeMap,
@@ -51,7 +52,7 @@ impl TypedRun {
         job: &Attempt,
         handler: impl Future<Output = Result<R, JobError>>,
     ) -> Result<R, JobError> {
-        // The code that enqueues a task does not know that it is a workflow.
+        // The code that enqueues a task does not know that it is a workflow, so the worker sets this option itself.
         if job.attempts > 1 {
             job.count_attempts_per_step().await?;
         }
@@ -149,7 +150,7 @@ impl TypedRun {
     }
 }
 
-/// The handler gets no other answer meanwhile, so a replay sees the same order.
+/// Waits until no step's work is running. The handler gets no other answer meanwhile, so a replay sees the same order.
 async fn wait_for_running_steps(job: &Attempt) {
     let call = job.sequencer.enter();
     call.run(call.wait_to_fail(Rank::Recorded(0))).await;

@@ -1,7 +1,8 @@
 //! Joined transactions of drivers that block: rusqlite and diesel.
 //!
-//! Their connections must stay on one thread, and effects are async. So the statements come to the thread that has the
-//! connection, which runs the work that asks for them.
+//! Effects are async, but such a connection must stay on its thread. So that thread polls the caller's async work itself.
+//! The work leaves each statement in a slot and yields. The thread runs the statement, puts the result into the slot,
+//! and polls the work again.
 
 use std::{
     future::poll_fn,
@@ -15,59 +16,66 @@ use esker_db_api::block_on_with;
 use super::{ForeignError, ForeignTransaction};
 use crate::{BoxFuture, Effects, Error, Store};
 
-type Answer = Result<Option<String>, ForeignError>;
+type StatementResult = Result<Option<String>, ForeignError>;
 
 #[derive(Default)]
-enum Statement {
+enum StatementState {
     #[default]
     None,
     Asked {
         sql: String,
         parameters: Vec<Option<String>>,
     },
-    Answered(Answer),
+    Answered(StatementResult),
 }
 
-/// The place where a statement waits for the connection's thread, and then its answer for the work.
+/// Passes one statement at a time from the async work to the connection, and its result back.
 #[derive(Clone)]
-struct Counter {
+struct StatementSlot {
     database: &'static str,
-    statement: Arc<Mutex<Statement>>,
+    statement: Arc<Mutex<StatementState>>,
 }
 
-impl Counter {
+impl StatementSlot {
     /// No code panics while it holds this lock, so the value behind a poisoned one is valid.
-    fn lock(&self) -> MutexGuard<'_, Statement> {
+    fn lock(&self) -> MutexGuard<'_, StatementState> {
         self.statement.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs the statement that waits, if there is one.
-    fn serve(&self, run: &mut impl FnMut(&str, &[Option<&str>]) -> Answer) -> bool {
+    /// Runs the statement that waits, and returns whether there was one.
+    fn serve(&self, run: &mut impl FnMut(&str, &[Option<&str>]) -> StatementResult) -> bool {
         let asked = take(&mut *self.lock());
-        let Statement::Asked { sql, parameters } = asked else {
+        let StatementState::Asked { sql, parameters } = asked else {
             return false;
         };
+
         let parameters: Vec<Option<&str>> = parameters.iter().map(Option::as_deref).collect();
         let answer = run(&sql, &parameters);
-        *self.lock() = Statement::Answered(answer);
+        *self.lock() = StatementState::Answered(answer);
         true
     }
 }
 
-impl ForeignTransaction for Counter {
+impl ForeignTransaction for StatementSlot {
     fn database(&self) -> &'static str {
         self.database
     }
 
-    fn run<'a>(&'a mut self, sql: &'a str, parameters: &'a [Option<&'a str>]) -> BoxFuture<'a, Answer> {
-        *self.lock() = Statement::Asked {
+    fn run<'a>(
+        &'a mut self,
+        sql: &'a str,
+        parameters: &'a [Option<&'a str>],
+    ) -> BoxFuture<'a, StatementResult> {
+        *self.lock() = StatementState::Asked {
             sql: sql.to_owned(),
             parameters: parameters.iter().map(|text| text.map(str::to_owned)).collect(),
         };
+
+        // No waker is needed, because the thread polls again after each statement that it has run.
         Box::pin(poll_fn(|_| {
             let mut statement = self.lock();
             match take(&mut *statement) {
-                Statement::Answered(answer) => Poll::Ready(answer),
+                StatementState::Answered(answer) => Poll::Ready(answer),
                 asked => {
                     *statement = asked;
                     Poll::Pending
@@ -88,11 +96,11 @@ impl Store {
         mut run: impl FnMut(&str, &[Option<&str>]) -> Result<Option<String>, ForeignError>,
         work: impl AsyncFnOnce(&mut Effects<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let counter = Counter {
+        let slot = StatementSlot {
             database,
             statement: Arc::default(),
         };
-        let mut effects = self.join_foreign(counter.clone())?;
-        block_on_with(work(&mut effects), || counter.serve(&mut run))
+        let mut effects = self.join_foreign(slot.clone())?;
+        block_on_with(work(&mut effects), || slot.serve(&mut run))
     }
 }

@@ -1,7 +1,7 @@
 //! The next batch of a consumer, and what follows from its handler's result (CS-13, CS-15).
 //!
 //! The stored offset decides whether a batch is done, whatever the handler has returned. After a failure, the
-//! events of that batch are handled one at a time, until the one that fails is alone.
+//! consumer is *narrowed*: it handles the events of that batch one at a time, to isolate the event that fails.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     worker::error::FailureAction,
 };
 
-/// The back-off begins with a second, and stops doubling after so many attempts, at about a minute.
+/// The back-off begins with a second, and stops doubling after this many attempts, at about a minute.
 const LAST_DOUBLING: i64 = 7;
 
 /// The most characters of a stored error.
@@ -27,9 +27,9 @@ const NOT_SAVED: &str = "the handler has returned, but its batch is not saved, s
 const LOCK_LOST: &str = "the batch was interrupted, because its worker could not renew the consumer's lock; \
     on SQLite, keep each transaction shorter than half of the consumer's ttl";
 
-/// A consumer's next step after a batch.
+/// What a consumer does after a batch.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum AfterBatch {
     Continue,
     BackOff {
         delay: Duration,
@@ -39,22 +39,22 @@ pub(super) enum Step {
 }
 
 /// One replica's view of its consumer's progress.
-pub(super) struct Progress<'a> {
+pub(super) struct ConsumerProgress<'a> {
     consumer: &'a Consumer,
     /// The stored offset, as it was last read.
     offset: i64,
-    /// True if nothing has waited since that read.
+    /// True if the last batch has just read the offset, so that the next one need not read it again.
     is_offset_fresh: bool,
     /// The failed attempts at that offset.
     failures: i64,
     /// The events up to this offset are handled one at a time.
     narrowed_to: i64,
     has_stored_failure: bool,
-    /// The batch whose handler has not returned. It stays here if the handler is dropped.
+    /// Describes the batch whose handler has not returned, so that `resume` can report it if the handler is dropped.
     running: Option<ConsumerFailure>,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> ConsumerProgress<'a> {
     pub(super) fn new(consumer: &'a Consumer) -> Self {
         Self {
             consumer,
@@ -184,7 +184,11 @@ impl<'a> Progress<'a> {
     }
 
     /// Lets the handler work on a batch, and reports its failure.
-    pub(super) async fn handle(&mut self, batch: EventBatch, handler: &impl BatchHandler) -> Result<Step> {
+    pub(super) async fn handle(
+        &mut self,
+        batch: EventBatch,
+        handler: &impl BatchHandler,
+    ) -> Result<AfterBatch> {
         let mut failure = ConsumerFailure {
             stream: batch.stream.name.to_string(),
             consumer: batch.consumer.to_string(),
@@ -193,6 +197,7 @@ impl<'a> Progress<'a> {
             attempt: batch.attempt,
             error: String::new(),
         };
+
         self.running = Some(failure.clone());
         let result = handler.handle(batch).await;
         self.running = None;
@@ -206,7 +211,7 @@ impl<'a> Progress<'a> {
         self.is_offset_fresh = has_moved;
 
         let error = match result {
-            Ok(()) if has_moved => return Ok(Step::Continue),
+            Ok(()) if has_moved => return Ok(AfterBatch::Continue),
             Ok(()) => JobError::retry(NOT_SAVED),
             Err(error) => error,
         };
@@ -225,7 +230,7 @@ impl<'a> Progress<'a> {
 
         if has_moved {
             self.note_failure_after_move(failure, handler);
-            return Ok(Step::Continue);
+            return Ok(AfterBatch::Continue);
         }
 
         let is_narrowing = failure.first_offset < failure.last_offset;
@@ -241,7 +246,8 @@ impl<'a> Progress<'a> {
         handler.report(failure);
     }
 
-    /// The handler has failed after its save, or its save was refused. Only the former is an error of the app.
+    /// Handles an error although the consumer has moved. If the handler's own save has moved it, the error is reported.
+    /// Otherwise a seek or another replica has made that save fail, which is only logged.
     fn note_failure_after_move(&self, failure: ConsumerFailure, handler: &impl BatchHandler) {
         if self.offset == failure.last_offset {
             return handler.report(failure);
@@ -256,7 +262,7 @@ impl<'a> Progress<'a> {
         );
     }
 
-    /// An error is only logged, because the stored failure is for display, and the next attempt writes it again.
+    /// Stores or clears the failure. An error is only logged, because the next attempt writes the failure again.
     async fn store_failure(&self, failure: Option<&ConsumerFailure>) {
         let Consumer { stream, name, .. } = self.consumer;
         let stored = failure.map(|failure| StoredFailure {
@@ -280,7 +286,7 @@ impl<'a> Progress<'a> {
 }
 
 /// Waits at least a second, so that no handler can keep the database busy.
-fn pause(delay_s: i64, is_narrowing: bool) -> Step {
+fn pause(delay_s: i64, is_narrowing: bool) -> AfterBatch {
     let delay = Duration::from_secs(delay_s.max(1).unsigned_abs());
-    Step::BackOff { delay, is_narrowing }
+    AfterBatch::BackOff { delay, is_narrowing }
 }

@@ -1,4 +1,7 @@
 //! What a run does if its code differs from the code that has saved the job's steps (CP-17, CP-18).
+//!
+//! Each new step first asks whether the replay has *missed* a saved step, which unchanged code would have reached by
+//! now. If so, the run replays once more, hands the job over to newer code, fails or warns, in this order of preference.
 
 use std::{future::pending, mem::replace, sync::atomic::Ordering::Relaxed};
 
@@ -14,7 +17,7 @@ use crate::{
             unreached::MissedStep,
         },
         replay_notes::CHANGE_NOTE,
-        step_attempts::Note,
+        step_attempts::AttemptNote,
         steps::encode,
     },
 };
@@ -42,10 +45,11 @@ impl Attempt {
             return self.end_run(call, error).await;
         }
 
+        // A loser is a saved result whose call the handler has dropped. Its note excuses later replays from reaching it.
         while let Some(loser) = self.take_loser() {
             // With the order of its step, the note says nothing new about how far the job has come.
             let order = loser.begin_order.unwrap_or(0);
-            Box::pin(self.save_new_note(Note::Lost, &loser.name, order)).await?;
+            Box::pin(self.save_new_note(AttemptNote::Lost, &loser.name, order)).await?;
         }
         Ok(())
     }
@@ -98,14 +102,14 @@ impl Attempt {
     ///
     /// A loser has no note if its run has ended right after the race, or if its worker had an earlier release.
     async fn replay_if_dropped(&self, missed: &MissedStep) -> Result<(), JobError> {
-        let note = Note::Awaited(self.replay().last_order());
+        let note = AttemptNote::Awaited(self.replay().last_order());
         if missed.may_be_dropped && self.save_new_note(note, &missed.name, 0).await? {
             return Err(JobError::replay());
         }
         Ok(())
     }
 
-    /// An error must end the run.
+    /// Reacts to a missed step. If this returns an error, the caller must end the run.
     async fn report_change(&self, new_step: &Name, missed: &MissedStep) -> Result<(), JobError> {
         self.replay_if_dropped(missed).await?;
         if let Some(patch) = &missed.unknown_patch {
@@ -146,7 +150,12 @@ impl Attempt {
     }
 
     /// Returns `false` if the job has the note already, or if the step's name leaves no space for it.
-    pub(super) async fn save_new_note(&self, note: Note, step: &str, order: i64) -> Result<bool, JobError> {
+    pub(super) async fn save_new_note(
+        &self,
+        note: AttemptNote,
+        step: &str,
+        order: i64,
+    ) -> Result<bool, JobError> {
         let name = Name::new(&note.name(step)).ok();
         let Some(name) = name.filter(|name| self.replay().get(name).is_none()) else {
             return Ok(false);

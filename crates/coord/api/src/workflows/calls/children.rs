@@ -125,12 +125,8 @@ impl Attempt {
 
         if !jobs.is_empty() {
             let ids = effects.engine().enqueue_full(queue.name.clone(), jobs).await?;
-            held(
-                effects
-                    .engine()
-                    .step(self.step_call(name, StepAction::Adopt(ids)))
-                    .await?,
-            )?;
+            let adopt = self.step_call(name, StepAction::Adopt(ids));
+            held(effects.engine().step(adopt).await?)?;
         }
         Ok(true)
     }

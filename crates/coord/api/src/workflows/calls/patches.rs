@@ -10,7 +10,7 @@ use crate::{
             sequencer::{Call, Rank},
         },
         replay_notes::{decode_patch, missing_patch_note, patch_note},
-        step_attempts::{MAX_NAME_BYTES, Note},
+        step_attempts::{AttemptNote, MAX_NAME_BYTES},
         steps::encode,
     },
 };
@@ -69,13 +69,14 @@ impl Attempt {
                 Some(step) if !applies(step, &note)? => {
                     return self.end_run(&call, has_old_branch(name)).await;
                 }
-                // Only its saved steps can tell whether the job began before the patch or after its removal.
+                // The job has passed this point without the patch. It began before the patch or after its removal, and
+                // the replay of its saved steps will show which.
                 None if self.next_saved_order().is_some() => return Ok(()),
                 _ => {}
             }
 
             // This comes first, so that a crash never leaves a patch that the next deploy could not follow.
-            self.save_new_note(Note::Retired, note.as_str(), 0).await?;
+            self.save_new_note(AttemptNote::Retired, note.as_str(), 0).await?;
             if saved.is_none() {
                 self.decide_patch(&note).await?;
             }
@@ -97,7 +98,7 @@ impl Attempt {
         Ok((call, note))
     }
 
-    /// Returns a patch's note. If it has none, the other branches have reached what they can.
+    /// Returns a patch's note. If there is none, this first lets the handler's other branches reach their saved steps.
     async fn find_patch(&self, call: &Call<'_>, note: &Name) -> Result<Option<Step>, JobError> {
         let is_saved = self.find(call, note).await?.is_some();
         let rank = if is_saved { Rank::Recorded(0) } else { Rank::Patch };

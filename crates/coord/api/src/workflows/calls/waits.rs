@@ -122,6 +122,7 @@ impl Attempt {
             if step.as_ref().is_none_or(Step::is_unread_signal) {
                 self.admit_new_step(&call, name).await?;
             }
+
             let step = step.unwrap_or_else(|| Step {
                 name: name.to_string(),
                 ..Step::default()
@@ -154,6 +155,8 @@ impl Attempt {
             return Ok(value.clone());
         }
 
+        // Each round asks the store. A value counts as the answer only in a round that has had its permit, so a value
+        // that is found without one needs another round.
         loop {
             let rank = self.rank_of_answer(&step);
             match rank {
@@ -196,6 +199,7 @@ impl Attempt {
             return Some(Rank::Recorded(order));
         }
 
+        // Answers arrive in the order of their times. A finished join comes first, and a value without a time last.
         let time = match (&step.value, step.children) {
             (_, Some((_, live))) => (live == 0 || step.value.is_some()).then_some(i64::MIN)?,
             (Some(_), None) => step.answered_at.unwrap_or(i64::MAX),

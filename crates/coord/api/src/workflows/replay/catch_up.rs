@@ -1,4 +1,7 @@
-//! How long a permit waits for the branches of a replay that are still on their way to saved steps (CP-17).
+//! How long a call waits for the branches of a replay that are still on their way to saved steps (CP-17).
+//!
+//! A call continues only when the sequencer gives it a *permit*. If another branch of the handler first awaits
+//! something else, such as a timer, an early permit would make unchanged code look as if it had skipped a saved step.
 //!
 //! The sequencer says whether the handler has work outside of its calls. Without any, nothing waits. The
 //! limits exist because that work may never end, as with a heartbeat. A wait only gives a branch time: when it
@@ -18,7 +21,7 @@ const SHORT_LIMIT: Duration = Duration::from_secs(1);
 const MEDIUM_LIMIT: Duration = Duration::from_secs(10);
 const LONG_LIMIT: Duration = Duration::from_mins(1);
 
-/// The number of answers before an awaited step that wait for it.
+/// A step that an earlier replay has missed is *awaited*. Up to this many answers before it wait for it.
 const HELD_ANSWERS: usize = 10;
 
 /// What the sequencer knows about a handler's work outside of its calls.
@@ -27,12 +30,13 @@ pub(super) enum OtherWork {
     None,
     /// The handler runs in a process that cannot rule it out.
     Possible,
+    /// The handler awaits a future that is not a call.
     Seen,
 }
 
 /// The reason why a permit waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Hold {
+enum WaitReason {
     /// An answer may drop a branch on its way to a step that an earlier replay has missed. The nearest answer is
     /// the likeliest to do so, so each result in between halves the limit.
     Awaited {
@@ -41,7 +45,9 @@ enum Hold {
     },
     /// An answer may drop a branch that had got a result before it.
     Overtaking,
+    /// `patched` must know whether the job has saved steps beyond this point.
     Patch,
+    /// A new step shows a change only if no branch reaches the remaining saved steps.
     NewStep,
 }
 
@@ -56,35 +62,48 @@ pub(crate) struct ReplayProgress {
     pub(crate) probe: Probe,
     pub(crate) timeout_at: Option<Instant>,
     waiting_since: Option<Instant>,
-    /// The holds that have reached their limits. A run pays for each only once.
-    expired: Vec<Hold>,
+    /// The reasons whose waits have reached their limits. A run waits for each only once.
+    expired: Vec<WaitReason>,
 }
 
 impl ReplayProgress {
     /// Returns the time after which to ask again, or `None` if the permit need not wait.
     pub(super) fn delay(&mut self, rank: Rank, work: OtherWork) -> Option<Duration> {
-        let hold = self.hold(rank).filter(|hold| !self.expired.contains(hold))?;
-        let mut limit = self.limit(hold, work)?;
+        let reason = self
+            .reason_to_wait(rank)
+            .filter(|reason| !self.expired.contains(reason))?;
+        let mut limit = self.limit(reason, work)?;
 
         let since = *self.waiting_since.get_or_insert_with(Instant::now);
         if let Some(timeout_at) = self.timeout_at {
             limit = limit.min(timeout_at.saturating_duration_since(since) / 2);
         }
-        if let Hold::Awaited { results_between, .. } = hold {
+        if let WaitReason::Awaited { results_between, .. } = reason {
             limit /= 1 << results_between;
         }
 
         let waited = since.elapsed();
         let left = limit.checked_sub(waited);
-        match hold {
-            _ if left.is_some() => {}
-            Hold::Patch => {}
-            Hold::Awaited {
-                results_between: 0, ..
-            } => self.expired.extend([hold, Hold::Overtaking, Hold::NewStep]),
-            _ => self.expired.push(hold),
+        if left.is_none() {
+            self.expire(reason);
         }
+
+        // The end of other work wakes nobody, so the sequencer polls, with pauses that double.
         left.map(|left| waited.min(left).max(Duration::from_millis(1)))
+    }
+
+    fn expire(&mut self, reason: WaitReason) {
+        match reason {
+            // Each patch gets its own wait.
+            WaitReason::Patch => {}
+            // The branch has had the longest wait, so the later calls need not wait for it again.
+            WaitReason::Awaited {
+                results_between: 0, ..
+            } => self
+                .expired
+                .extend([reason, WaitReason::Overtaking, WaitReason::NewStep]),
+            _ => self.expired.push(reason),
+        }
     }
 
     /// Returns `None` if the run may wait for other work in its slot.
@@ -112,21 +131,21 @@ impl ReplayProgress {
         self.has_warning && self.on_change == Some(OnChange::Warn) && !self.unreached.has_unknown_patch()
     }
 
-    fn hold(&self, rank: Rank) -> Option<Hold> {
+    fn reason_to_wait(&self, rank: Rank) -> Option<WaitReason> {
         let unreached = &self.unreached;
         let overtakes = unreached
             .first_result_order()
             .is_some_and(|first| Rank::Recorded(first) < rank);
         match rank {
-            Rank::Patch => unreached.first_order().map(|_| Hold::Patch),
-            Rank::NewStep => self.missed_step().map(|_| Hold::NewStep),
-            _ if overtakes => self.on_change.map(|_| Hold::Overtaking),
+            Rank::Patch => unreached.first_order().map(|_| WaitReason::Patch),
+            Rank::NewStep => self.missed_step().map(|_| WaitReason::NewStep),
+            _ if overtakes => self.on_change.map(|_| WaitReason::Overtaking),
             Rank::Recorded(answer_order @ 1..) => {
                 let results_between = unreached
                     .results_before_awaited(answer_order)?
                     .take(HELD_ANSWERS)
                     .count();
-                (results_between < HELD_ANSWERS).then_some(Hold::Awaited {
+                (results_between < HELD_ANSWERS).then_some(WaitReason::Awaited {
                     answer_order,
                     results_between,
                 })
@@ -135,15 +154,15 @@ impl ReplayProgress {
         }
     }
 
-    /// The limit is longest where a wrong decision reports a change.
-    fn limit(&self, hold: Hold, work: OtherWork) -> Option<Duration> {
-        let (if_possible, if_seen) = match hold {
-            Hold::Patch => (Some(SHORT_LIMIT), MEDIUM_LIMIT),
-            Hold::NewStep if self.is_change_known() => (Some(SHORT_LIMIT), SHORT_LIMIT),
+    /// Returns the longest wait, or `None` for no wait. The limit is longest where a wrong decision reports a change.
+    fn limit(&self, reason: WaitReason, work: OtherWork) -> Option<Duration> {
+        let (if_possible, if_seen) = match reason {
+            WaitReason::Patch => (Some(SHORT_LIMIT), MEDIUM_LIMIT),
+            WaitReason::NewStep if self.is_change_known() => (Some(SHORT_LIMIT), SHORT_LIMIT),
             _ if self.is_change_known() => return None,
-            Hold::Overtaking if self.on_change == Some(OnChange::Warn) => (None, MEDIUM_LIMIT),
-            Hold::NewStep | Hold::Overtaking => (Some(MEDIUM_LIMIT), LONG_LIMIT),
-            Hold::Awaited { .. } => (None, LONG_LIMIT),
+            WaitReason::Overtaking if self.on_change == Some(OnChange::Warn) => (None, MEDIUM_LIMIT),
+            WaitReason::NewStep | WaitReason::Overtaking => (Some(MEDIUM_LIMIT), LONG_LIMIT),
+            WaitReason::Awaited { .. } => (None, LONG_LIMIT),
         };
 
         match work {

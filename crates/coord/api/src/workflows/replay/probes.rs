@@ -1,7 +1,7 @@
 //! Keeps the jobs that a worker cannot follow from filling its slots (CP-22).
 //!
 //! After a rollback, each patched job would wait for a slow branch that might still reach the patch. All of them
-//! run the same code, so one run waits for the others: the *probe*. Its outcome decides whether they wait too.
+//! run the same code, so one run waits on behalf of all: the *probe*. Its outcome decides whether the others wait too.
 //!
 //! An outcome only ever sends a job back to its queue. It never lets a new step run.
 
@@ -27,36 +27,36 @@ const MAX_OUTCOMES: usize = 1000;
 pub(crate) enum Departure {
     /// This worker's code lacks this patch.
     HandOver(String),
-    /// Another run is finding that out.
+    /// Another run is the probe, so this job snoozes until the outcome is known.
     AfterProbe,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Outcome {
+enum ProbeOutcome {
     Reached,
     Missed(Instant),
 }
 
 /// What the probes of one worker have shown about the saved steps of its queues.
 #[derive(Debug, Default)]
-pub(crate) struct Probes(Mutex<Findings>);
+pub(crate) struct Probes(Mutex<ProbeFindings>);
 
 #[derive(Debug, Default)]
-struct Findings {
+struct ProbeFindings {
     is_probing: bool,
-    outcomes: BTreeMap<(Name, String), Outcome>,
+    outcomes: BTreeMap<(Name, String), ProbeOutcome>,
 }
 
 impl Probes {
-    fn findings(&self) -> MutexGuard<'_, Findings> {
+    fn findings(&self) -> MutexGuard<'_, ProbeFindings> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// One run's part in that.
+/// One run's access to its worker's probes. The run becomes the probe if it is the first to wait.
 #[derive(Debug, Default)]
 pub(crate) struct Probe {
-    /// Those of the worker, and the job's queue. `None` if the job runs without a dispatcher, and so delays no other.
+    /// The worker's probes, and the job's queue. `None` if the job runs without a dispatcher, and so delays no other.
     probes: Option<(Arc<Probes>, Name)>,
     /// The step for which this run waits as the probe.
     step: Option<String>,
@@ -77,8 +77,10 @@ impl Probe {
         let mut findings = probes.findings();
 
         match findings.outcomes.get(&(queue.clone(), missed.name.clone())) {
-            Some(Outcome::Reached) => None,
-            Some(Outcome::Missed(at)) if at.elapsed() < MISS_LIFETIME => Some(Departure::HandOver(patch)),
+            Some(ProbeOutcome::Reached) => None,
+            Some(ProbeOutcome::Missed(at)) if at.elapsed() < MISS_LIFETIME => {
+                Some(Departure::HandOver(patch))
+            }
             _ if findings.is_probing => Some(Departure::AfterProbe),
             _ => {
                 findings.is_probing = true;
@@ -91,16 +93,16 @@ impl Probe {
     /// Notes that the handler has asked for a step.
     pub(super) fn note_reach(&mut self, name: &str) {
         if self.step.as_deref() == Some(name) {
-            self.end(Some(Outcome::Reached));
+            self.end(Some(ProbeOutcome::Reached));
         }
     }
 
     /// Notes that the run hands its job over.
     pub(crate) fn note_miss(&mut self) {
-        self.end(Some(Outcome::Missed(Instant::now())));
+        self.end(Some(ProbeOutcome::Missed(Instant::now())));
     }
 
-    fn end(&mut self, outcome: Option<Outcome>) {
+    fn end(&mut self, outcome: Option<ProbeOutcome>) {
         let (Some((probes, queue)), Some(step)) = (&self.probes, self.step.take()) else {
             return;
         };

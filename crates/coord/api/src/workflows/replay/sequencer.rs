@@ -4,6 +4,11 @@
 //! [permit](Call::wait_for_permit) before it returns an answer or starts work. The [`Driver`] polls the
 //! handler until it is idle, and then gives one permit, by [`Rank`]. Answers are numbered when the handler
 //! first gets them, so a replay gets them in the same order, and takes the same branches.
+//!
+//! Invariants:
+//! - No permit is given while a call is busy in the store, because that call may come back with a lower rank.
+//! - A call returns an error, and the job goes to sleep, only when no step's work is running.
+//! - A *stalled* call, which the handler has stopped polling, holds up neither of those.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,7 +73,7 @@ impl Rank {
 }
 
 #[derive(Debug, PartialEq)]
-enum State {
+enum CallState {
     /// The call is active outside the step's work, for example in the store.
     Busy,
     /// The step's work is running.
@@ -80,8 +85,8 @@ enum State {
 }
 
 #[derive(Debug)]
-struct Entry {
-    state: State,
+struct CallEntry {
+    state: CallState,
     /// The step whose work has made this call.
     parent: Option<u64>,
     waker: Arc<CallWaker>,
@@ -92,7 +97,7 @@ struct Entry {
     has_begun: bool,
 }
 
-impl Entry {
+impl CallEntry {
     fn wake(&self) {
         self.waker.wake_by_ref();
     }
@@ -100,7 +105,7 @@ impl Entry {
 
 #[derive(Debug, Default)]
 struct Calls {
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, CallEntry>,
     last_id: u64,
     /// The call that is being polled.
     current: Option<u64>,
@@ -121,7 +126,7 @@ impl Calls {
     /// The calls that want a permit: the rank and id of each, and whether it then fails.
     fn ready(&self) -> impl Iterator<Item = (Rank, u64, bool)> {
         self.entries.iter().filter_map(|(id, entry)| match entry.state {
-            State::Ready { rank, fails } => Some((rank, *id, fails)),
+            CallState::Ready { rank, fails } => Some((rank, *id, fails)),
             _ => None,
         })
     }
@@ -143,6 +148,8 @@ impl Calls {
     /// Gives a call its permit. All calls that start work share one.
     fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
         self.catch_up.note_permit(rank, work);
+        // The answers up to this rank have had their turn, whether or not the handler has asked for them.
+
         while !rank.is_decision()
             && self
                 .expected
@@ -152,13 +159,13 @@ impl Calls {
             self.expected.pop_first();
         }
 
-        let starts = State::Ready {
+        let starts = CallState::Ready {
             rank: Rank::Start,
             fails: false,
         };
         for (entry_id, entry) in &mut self.entries {
             if *entry_id == id || rank == Rank::Start && entry.state == starts {
-                entry.state = State::Busy;
+                entry.state = CallState::Busy;
                 entry.wake();
             }
         }
@@ -176,7 +183,7 @@ pub(crate) struct Sequencer {
 }
 
 impl Sequencer {
-    /// Registers a new call in the state [`State::Busy`].
+    /// Registers a new call in the state [`CallState::Busy`].
     pub(crate) fn enter(&self) -> Call<'_> {
         self.is_used.store(true, SeqCst);
         let mut calls = self.calls();
@@ -188,8 +195,8 @@ impl Sequencer {
         let waker = Arc::<CallWaker>::default();
         calls.entries.insert(
             id,
-            Entry {
-                state: State::Busy,
+            CallEntry {
+                state: CallState::Busy,
                 parent,
                 waker: Arc::clone(&waker),
                 is_stalled: false,
@@ -307,36 +314,36 @@ impl Call<'_> {
 
     /// Runs the work of a step.
     pub(crate) async fn work<T>(&self, work: impl Future<Output = T>) -> T {
-        self.set_state(State::Running);
+        self.set_state(CallState::Running);
         self.sequencer
             .calls()
             .entries
             .entry(self.id)
             .and_modify(|entry| entry.has_begun = true);
         let result = work.await;
-        self.set_state(State::Busy);
+        self.set_state(CallState::Busy);
         result
     }
 
     /// Waits until all calls with a lower rank have had their permits.
     pub(crate) async fn wait_for_permit(&self, rank: Rank) {
-        self.park(State::Ready { rank, fails: false }).await;
+        self.park(CallState::Ready { rank, fails: false }).await;
     }
 
     /// Like [`wait_for_permit`](Self::wait_for_permit), but also waits until no other step is running.
     pub(crate) async fn wait_to_fail(&self, rank: Rank) {
-        self.park(State::Ready { rank, fails: true }).await;
+        self.park(CallState::Ready { rank, fails: true }).await;
     }
 
     /// Lets the job sleep until this step has an answer. Returns only if the job stays awake, so that the
     /// caller can check for the answer again.
     pub(crate) async fn wait_for(&self, step: Name) {
-        self.park(State::Waiting(step)).await;
+        self.park(CallState::Waiting(step)).await;
     }
 
     /// Enters `state`, and waits until the driver makes the call busy again.
-    async fn park(&self, state: State) {
-        let needs_permit = matches!(state, State::Ready { .. });
+    async fn park(&self, state: CallState) {
+        let needs_permit = matches!(state, CallState::Ready { .. });
         let parked_in = self.set_state(state);
         let mut polls = 0;
 
@@ -345,7 +352,7 @@ impl Call<'_> {
             let is_busy = calls
                 .entries
                 .get(&self.id)
-                .is_none_or(|entry| entry.state == State::Busy);
+                .is_none_or(|entry| entry.state == CallState::Busy);
             if is_busy || polls == POLLS_WHEN_BLOCKING {
                 return Poll::Ready(());
             }
@@ -358,11 +365,11 @@ impl Call<'_> {
             Poll::Pending
         })
         .await;
-        self.set_state(State::Busy);
+        self.set_state(CallState::Busy);
     }
 
     /// Sets the call's state, and returns the number of the handler's current poll.
-    fn set_state(&self, state: State) -> u64 {
+    fn set_state(&self, state: CallState) -> u64 {
         let mut calls = self.sequencer.calls();
         calls.changes += 1;
         calls
@@ -372,14 +379,14 @@ impl Call<'_> {
         calls.polls
     }
 
-    fn become_current(&self, waker: &Waker) -> Current<'_> {
+    fn become_current(&self, waker: &Waker) -> CurrentCallGuard<'_> {
         self.waker.register(waker);
         let mut calls = self.sequencer.calls();
         calls
             .entries
             .entry(self.id)
             .and_modify(|entry| entry.is_stalled = false);
-        Current {
+        CurrentCallGuard {
             sequencer: self.sequencer,
             outer: calls.current.replace(self.id),
         }
@@ -396,12 +403,12 @@ impl Drop for Call<'_> {
 }
 
 /// Restores the current call, also after a panic.
-struct Current<'s> {
+struct CurrentCallGuard<'s> {
     sequencer: &'s Sequencer,
     outer: Option<u64>,
 }
 
-impl Drop for Current<'_> {
+impl Drop for CurrentCallGuard<'_> {
     fn drop(&mut self) {
         self.sequencer.calls().current = self.outer;
     }
@@ -422,7 +429,7 @@ impl Wake for HandlerWaker {
 }
 
 /// What the driver does about an idle handler.
-enum Decision {
+enum DriverDecision {
     PollAgain,
     /// Waits for a wake, with an optional timeout.
     Wait(Option<Duration>),
@@ -441,7 +448,7 @@ pub(crate) enum Suspension {
     Depart(Departure),
 }
 
-impl Decision {
+impl DriverDecision {
     /// Waits for a branch that may be on its way to a saved step, unless the run must not.
     fn wait_for_branch(delay: Duration, catch_up: &mut ReplayProgress) -> Self {
         match catch_up.ask_to_wait() {
@@ -517,15 +524,15 @@ impl<'s> Driver<'s> {
             }
 
             let is_due = match self.decide(&waker, clones) {
-                Decision::PollAgain => true,
-                Decision::Suspend(suspension) => return Poll::Ready(Err(suspension)),
-                Decision::Wait(pause) => {
+                DriverDecision::PollAgain => true,
+                DriverDecision::Suspend(suspension) => return Poll::Ready(Err(suspension)),
+                DriverDecision::Wait(pause) => {
                     self.pause = pause.map(|pause| sleep(pause).boxed());
                     self.pause
                         .as_mut()
                         .is_some_and(|pause| pause.poll_unpin(cx).is_ready())
                 }
-                Decision::Watch => self.recheck_if_due(cx),
+                DriverDecision::Watch => self.recheck_if_due(cx),
             };
             handler_waker.task.register(cx.waker());
             if !is_due && !handler_waker.is_woken.load(SeqCst) {
@@ -537,7 +544,8 @@ impl<'s> Driver<'s> {
         Poll::Pending
     }
 
-    fn decide(&mut self, waker: &Waker, clones: usize) -> Decision {
+    /// Decides what follows when the handler is idle. `clones` is the number of futures that hold its `waker`.
+    fn decide(&mut self, waker: &Waker, clones: usize) -> DriverDecision {
         let mut calls = self.sequencer.calls();
         let next = calls.next();
         let Calls {
@@ -547,21 +555,23 @@ impl<'s> Driver<'s> {
             catch_up,
             ..
         } = &mut *calls;
+
         let is_waiting = entries
             .values()
-            .any(|entry| matches!(entry.state, State::Waiting(_)));
+            .any(|entry| matches!(entry.state, CallState::Waiting(_)));
         if next.is_none() && !is_waiting {
-            return Decision::Wait(None);
+            return DriverDecision::Wait(None);
         }
 
-        let running = first_active(entries, &State::Running);
+        // A busy call holds up every decision. Running work holds up only a failure or a sleep.
+        let running = first_active(entries, &CallState::Running);
         let must_be_alone = next.is_none_or(|(.., fails)| fails);
-        if let Some(id) = first_active(entries, &State::Busy).or(running.filter(|_| must_be_alone)) {
+        if let Some(id) = first_active(entries, &CallState::Busy).or(running.filter(|_| must_be_alone)) {
             if self.probed.replace((id, *changes)) == Some((id, *changes)) {
                 return if is_waiting {
-                    Decision::Watch
+                    DriverDecision::Watch
                 } else {
-                    Decision::Wait(None)
+                    DriverDecision::Wait(None)
                 };
             }
 
@@ -571,7 +581,7 @@ impl<'s> Driver<'s> {
                 entry.is_stalled = true;
                 entry.wake();
             });
-            return Decision::PollAgain;
+            return DriverDecision::PollAgain;
         }
 
         // Another branch may still be on its way to a step. That matters if the job would sleep now, or if an
@@ -586,9 +596,10 @@ impl<'s> Driver<'s> {
         let has_other_futures = clones > call_wakers.count();
         let work = self.sequencer.other_work(has_other_futures);
         if let Some(delay) = next.and_then(|(rank, ..)| catch_up.delay(rank, work)) {
-            return Decision::wait_for_branch(delay, catch_up);
+            return DriverDecision::wait_for_branch(delay, catch_up);
         }
 
+        // Otherwise such a branch gets a second, counted from the last change of the calls.
         let has_other_work =
             has_other_futures || next.is_some() && self.sequencer.has_hidden_work.load(SeqCst);
         if is_early && running.is_none() && has_other_work {
@@ -600,24 +611,29 @@ impl<'s> Driver<'s> {
                 .elapsed();
             if let Some(left) = OTHER_WORK_TIMEOUT.checked_sub(waited) {
                 // Dropping a clone of the waker wakes nobody, so the driver polls, with growing pauses.
-                return Decision::wait_for_branch(waited.min(left).max(Duration::from_millis(1)), catch_up);
+                return DriverDecision::wait_for_branch(
+                    waited.min(left).max(Duration::from_millis(1)),
+                    catch_up,
+                );
             }
             expected.clear();
         }
 
+        // If no call wants a permit, all wait for answers, and the job can sleep.
         let Some((rank, id, _)) = next else {
             let is_half_done = entries.values().any(|entry| entry.has_begun && entry.is_stalled);
             if self.sequencer.stays_awake.load(SeqCst)
                 || is_half_done
                     && self.stalled_since.get_or_insert_with(Instant::now).elapsed() < self.longest_stall
             {
-                return Decision::Watch;
+                return DriverDecision::Watch;
             }
+
             let steps = entries.values().filter_map(|entry| match &entry.state {
-                State::Waiting(step) => Some(step.clone()),
+                CallState::Waiting(step) => Some(step.clone()),
                 _ => None,
             });
-            return Decision::Suspend(Suspension::Sleep {
+            return DriverDecision::Suspend(Suspension::Sleep {
                 steps: steps.collect(),
                 drops_other_work: has_other_futures,
             });
@@ -625,7 +641,7 @@ impl<'s> Driver<'s> {
 
         self.stalled_since = None;
         calls.give_permit(rank, id, work);
-        Decision::PollAgain
+        DriverDecision::PollAgain
     }
 
     /// Wakes the waiting calls if their next check is due, and returns whether it was.
@@ -639,8 +655,8 @@ impl<'s> Driver<'s> {
 
         self.recheck_timer = None;
         for entry in self.sequencer.calls().entries.values_mut() {
-            if matches!(entry.state, State::Waiting(_)) {
-                entry.state = State::Busy;
+            if matches!(entry.state, CallState::Waiting(_)) {
+                entry.state = CallState::Busy;
                 entry.wake();
             }
         }
@@ -649,7 +665,7 @@ impl<'s> Driver<'s> {
 }
 
 /// Returns the first call in `state` that is neither stalled nor waiting for a nested call.
-fn first_active(entries: &BTreeMap<u64, Entry>, state: &State) -> Option<u64> {
+fn first_active(entries: &BTreeMap<u64, CallEntry>, state: &CallState) -> Option<u64> {
     let polled = || entries.iter().filter(|(_, entry)| !entry.is_stalled);
     let parents: BTreeSet<u64> = polled().filter_map(|(_, entry)| entry.parent).collect();
     polled()

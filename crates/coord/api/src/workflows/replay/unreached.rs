@@ -13,28 +13,29 @@ use crate::{
     Step,
     workflows::{
         replay_notes::{RESULT_STEP, decode_patch, patch_note, replay_warning},
-        step_attempts::Note,
+        step_attempts::AttemptNote,
     },
 };
 
 /// A step's place in the order of its job, and its stored name.
-type Position = (i64, String);
+type StepPosition = (i64, String);
 
 #[derive(Debug, Default)]
 pub(crate) struct Unreached {
+    /// The order of each unreached step, by its stored name.
     orders: HashMap<String, i64>,
     /// Spawns, and the answers that the handler has had.
-    results: BTreeSet<Position>,
+    results: BTreeSet<StepPosition>,
     /// Results that the handler has skipped after it had the chance to drop their branches.
-    presumed_lost: BTreeSet<Position>,
+    presumed_lost: BTreeSet<StepPosition>,
     /// Waits without an answer, and patches that apply. After a later answer, they may have lost a race.
-    open: BTreeSet<Position>,
+    open: BTreeSet<StepPosition>,
     /// Steps that show how far the job had come, but that unchanged code may skip.
-    optional: BTreeSet<Position>,
+    optional: BTreeSet<StepPosition>,
     /// The patches that apply to the job and that the handler has not asked for, by their orders.
     unknown_patches: BTreeMap<i64, String>,
     /// The steps that an earlier replay has missed, and for which this one waits.
-    awaited: BTreeSet<Position>,
+    awaited: BTreeSet<StepPosition>,
     /// True while the handler has no reason to skip a result: it can neither nest steps, nor has it had
     /// the chance to drop a branch that was on its way to one.
     pub(crate) needs_all_results: bool,
@@ -50,17 +51,19 @@ pub(crate) struct MissedStep {
 }
 
 impl Unreached {
-    /// Takes the steps of earlier runs.
+    /// Sorts the steps of earlier runs into the sets.
     pub(super) fn load(&mut self, steps: &[Step]) {
         let undone = undone_by_redrives(steps);
         let last_order = steps
             .iter()
             .filter_map(|step| step.begin_order.max(step.answer_order))
             .max();
-        let excused = steps_with_note(steps, |note| matches!(note, Note::Lost | Note::Retired));
+        let excused = steps_with_note(steps, |note| {
+            matches!(note, AttemptNote::Lost | AttemptNote::Retired)
+        });
         let awaited = steps_with_note(
             steps,
-            |note| matches!(note, Note::Awaited(until) if Some(until) >= last_order),
+            |note| matches!(note, AttemptNote::Awaited(until) if Some(until) >= last_order),
         );
 
         for step in steps
@@ -84,6 +87,7 @@ impl Unreached {
                 // The work of another step may have saved it with `save_in`.
                 (&mut self.optional, begun)
             };
+
             set.insert((order, step.name.clone()));
             self.orders.insert(step.name.clone(), order);
             if awaited.contains(&*step.name) {
@@ -165,15 +169,15 @@ impl Unreached {
     }
 }
 
-fn steps_with_note(steps: &[Step], is_wanted: impl Fn(Note) -> bool) -> HashSet<&str> {
-    let notes = steps.iter().filter_map(Note::decode);
+fn steps_with_note(steps: &[Step], is_wanted: impl Fn(AttemptNote) -> bool) -> HashSet<&str> {
+    let notes = steps.iter().filter_map(AttemptNote::decode);
     notes
         .filter(|(note, _)| is_wanted(*note))
         .map(|(_, step)| step)
         .collect()
 }
 
-fn remove_before(set: &mut BTreeSet<Position>, order: i64) {
+fn remove_before(set: &mut BTreeSet<StepPosition>, order: i64) {
     while set.first().is_some_and(|first| first.0 < order) {
         set.pop_first();
     }
@@ -183,7 +187,7 @@ fn remove_before(set: &mut BTreeSet<Position>, order: i64) {
 fn is_from_call(step: &Step) -> bool {
     !step.is_unread_signal()
         && step.name != RESULT_STEP
-        && Note::decode(step).is_none()
+        && AttemptNote::decode(step).is_none()
         && replay_warning(step).is_none()
 }
 
@@ -191,11 +195,13 @@ fn is_from_call(step: &Step) -> bool {
 fn undone_by_redrives(steps: &[Step]) -> Vec<Range<i64>> {
     let order_of = |name: &str| steps.iter().find(|step| step.name == name)?.begin_order;
     let range_of = |step: &Step| {
-        let (Note::Redriven, attempt) = Note::decode(step)? else {
+        let (AttemptNote::Redriven, attempt) = AttemptNote::decode(step)? else {
             return None;
         };
         // An error can turn out to be fatal after the redrive that covers it (CP-15).
-        let end = step.begin_order.max(order_of(&Note::Fatal.name(attempt)))?;
+        let end = step
+            .begin_order
+            .max(order_of(&AttemptNote::Fatal.name(attempt)))?;
         Some(order_of(attempt)? + 1..end)
     };
     steps.iter().filter_map(range_of).collect()
