@@ -407,7 +407,11 @@ async fn cq_22_a_fair_queue_has_the_same_order_as_in_plain_sql_which_uses_no_boo
     let scene = Scene::new().await;
     let twin = scene.store.queue("twin", QueueOptions::default()).unwrap();
     let queues = [&scene.queue, &twin];
+    // The first claim moves the jobs that are older than the setting. They are more than a bookmark lists.
     for queue in queues {
+        let job = NewJob::new("early").tenant("early", 999);
+        queue.enqueue_batch(vec![job; 101]).await.unwrap();
+        queue.enqueue("without a tenant").await.unwrap();
         queue.configure(SettingsChange::new().fair(true)).await.unwrap();
     }
 
