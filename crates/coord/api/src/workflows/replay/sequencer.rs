@@ -148,8 +148,8 @@ impl Calls {
     /// Gives a call its permit. All calls that start work share one.
     fn give_permit(&mut self, rank: Rank, id: u64, work: OtherWork) {
         self.catch_up.note_permit(rank, work);
-        // The answers up to this rank have had their turn, whether or not the handler has asked for them.
 
+        // The answers up to this rank have had their turn, whether or not the handler has asked for them.
         while !rank.is_decision()
             && self
                 .expected
