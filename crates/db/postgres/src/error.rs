@@ -69,6 +69,7 @@ pub enum Error {
     /// A trial commit was not confirmed in time, so other commits hang too.
     #[error("no synchronous standby has confirmed a commit within {after:?}")]
     #[non_exhaustive]
+    #[doc(hidden)]
     NoStandby {
         /// The time that was allowed.
         after: Duration,
@@ -102,6 +103,7 @@ pub enum Error {
          a process with `SELECT pg_terminate_backend(PROCESS)`"
     )]
     #[non_exhaustive]
+    #[doc(hidden)]
     UpgradeBlocked {
         /// The schema.
         schema: String,
