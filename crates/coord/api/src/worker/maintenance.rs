@@ -12,7 +12,7 @@ use std::{
 use esker_db_api::{Backoff, sleep};
 use futures_util::{
     StreamExt as _,
-    future::{join5, select},
+    future::{join, join5, select},
 };
 use tokio::sync::Notify;
 
@@ -30,6 +30,9 @@ pub const MAX_PRUNED: usize = 1000;
 
 /// The seconds from one complete application of the retention to the next.
 const PRUNE_INTERVAL_S: i64 = 60;
+
+/// How often a queue without a retention is pruned, because it may still have idempotency keys (CJ-33).
+const KEY_SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -53,9 +56,9 @@ pub fn next_pruning(pruned: usize, now: i64) -> NextTime {
 #[derive(Default)]
 pub(super) struct Maintenance {
     settings_are_stale: Notify,
-    /// The queues whose settings have changed since their retention was applied.
-    configured: Mutex<BTreeSet<Name>>,
-    has_configured: Notify,
+    /// The queues to prune at once, whether or not they have a retention.
+    to_prune: Mutex<BTreeSet<Name>>,
+    has_queues_to_prune: Notify,
     /// The queues that may have claims from the future.
     distant: Mutex<BTreeSet<Name>>,
     has_distant: Notify,
@@ -72,6 +75,11 @@ impl Maintenance {
             lock(&self.activity).entry(queue).or_default().add(added);
             self.has_activity.notify_one();
         }
+    }
+
+    fn request_pruning(&self, queues: impl IntoIterator<Item = Name>) {
+        lock(&self.to_prune).extend(queues);
+        self.has_queues_to_prune.notify_one();
     }
 
     /// Has the queue woken if its long wait is only due to a clock that has been set back (CX-14).
@@ -91,10 +99,18 @@ pub(super) async fn run(dispatcher: &Dispatcher) {
         }
     };
 
+    let sweeping_keys = async {
+        loop {
+            sleep(KEY_SWEEP_INTERVAL).await;
+            let queues = dispatcher.queues.iter().map(|queue| queue.name.clone());
+            dispatcher.maintenance.request_pruning(queues);
+        }
+    };
+
     join5(
         watch_taken(dispatcher),
         follow_settings(dispatcher),
-        prune(dispatcher),
+        join(prune(dispatcher), sweeping_keys),
         cut_leases(dispatcher),
         reporting,
     )
@@ -125,8 +141,7 @@ pub(super) async fn read_settings(
         let read = controls.of_queue(queue.name.as_str());
         let prefetch = queue.prefetch();
         if queue.set_settings(read) {
-            lock(&maintenance.configured).insert(queue.name.clone());
-            maintenance.has_configured.notify_one();
+            maintenance.request_pruning([queue.name.clone()]);
         }
 
         let _changed_again = queue.unread_changes.compare_exchange(changes, 0, SeqCst, SeqCst);
@@ -197,7 +212,7 @@ async fn prune(
     }: &Dispatcher,
 ) {
     loop {
-        let mut due = take(&mut *lock(&maintenance.configured));
+        let mut due = take(&mut *lock(&maintenance.to_prune));
         let mut has_retention = false;
         for queue in queues {
             if queue.settings().is_some_and(|settings| settings.has_retention()) {
@@ -218,7 +233,7 @@ async fn prune(
             }
             _ => Box::pin(pending()),
         };
-        select(pin!(maintenance.has_configured.notified()), pause).await;
+        select(pin!(maintenance.has_queues_to_prune.notified()), pause).await;
     }
 }
 

@@ -15,6 +15,7 @@ use esker_coord::{
 use tokio::{sync::Semaphore, time::sleep};
 
 use crate::{
+    time::run_within,
     worker::Log,
     world::{Running, START, World, job_gone, job_in, quick, run, run_ready_tasks},
 };
@@ -322,5 +323,38 @@ fn cj_21_a_suspect_holds_up_only_one_busy_worker() {
         job_gone(&queue, suspect).await;
         assert_eq!(starts.take(), ["suspect 2"]);
         assert_eq!(worker.stop().await.acked, 3);
+    });
+}
+
+#[test]
+fn cj_33_a_running_worker_sweeps_the_keys_of_queues_without_a_retention() {
+    run_within(Duration::from_mins(11), async {
+        let world = World::new();
+        let names = ["a", "b"];
+        let queues = names.map(|name| world.store.queue(name, QueueOptions::default()).unwrap());
+        for queue in &queues {
+            let job = NewJob::new("x").idempotency_key("key").idempotency_ttl(10);
+            assert!(queue.cancel(queue.enqueue(job).await.unwrap()).await.unwrap());
+        }
+
+        let stop = CancellationToken::new();
+        let scenario = async {
+            sleep(Duration::from_secs(1)).await;
+
+            // The first sweep notices that the jobs are gone, which starts the time of their keys.
+            for (seconds, is_remembered) in [(3600, true), (10, false)] {
+                world.clock.advance(seconds);
+                sleep(Duration::from_mins(5)).await;
+                for queue in &queues {
+                    let found = queue.find_by_idempotency_key("key").await.unwrap();
+                    assert_eq!(found.is_some(), is_remembered);
+                }
+            }
+            stop.cancel();
+        };
+        let working = world.store.work(&names, quick(), async |_| Ok(()), stop.clone());
+        tokio::join!(working, scenario).0.unwrap();
+
+        assert_eq!(world.script.calls("prune_queues"), 3);
     });
 }
