@@ -114,7 +114,7 @@ pub enum Error {
     /// The work was rolled back because it deadlocked or collided with a concurrent transaction. Retry the whole transaction.
     #[error("the transaction was rolled back because of a concurrent transaction; retry it")]
     Conflict(#[source] Box<dyn error::Error + Send + Sync>),
-    /// The database failed. The source is the engine's error, whose own source is the driver's.
+    /// The database failed. The source is the engine's error, which contains the driver's.
     #[error("{}", failed(*outcome))]
     Database {
         /// The engine's error, for example `esker_coord_sqlite::Error`.
@@ -209,7 +209,8 @@ mod tests {
         let codec = crate::Payload::new("{").decode::<u32>().unwrap_err();
         let aborted = Error::database("no space", Outcome::Aborted);
         let unknown = Error::database("no answer", Outcome::Unknown);
-        for error in [&codec, &aborted, &unknown] {
+        let conflict = Error::Conflict("deadlock".into());
+        for error in [&codec, &aborted, &unknown, &conflict] {
             let source = error.source().expect("the cause is the source").to_string();
             assert!(!error.to_string().contains(&source), "{error}");
             assert_eq!(error.report(), format!("{error}: {source}"));
@@ -220,6 +221,16 @@ mod tests {
             "the database failed, and the work may have been done: no answer"
         );
         assert_eq!(Error::Closed.report(), "the store is closed");
+    }
+
+    #[test]
+    fn cx_07_only_a_database_error_can_have_an_unknown_outcome() {
+        for outcome in [Outcome::Aborted, Outcome::Unknown] {
+            assert_eq!(Error::database("down", outcome).outcome(), outcome);
+        }
+        for error in [Error::Conflict("deadlock".into()), Error::Closed] {
+            assert_eq!(error.outcome(), Outcome::Aborted);
+        }
     }
 
     #[derive(Debug, thiserror::Error)]

@@ -6,17 +6,19 @@
 mod hosted;
 
 use std::{
-    io::{BufRead as _, BufReader},
-    process::{Command, Stdio},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::TcpStream,
+    process::{Child, Command, Stdio},
     time::Duration,
 };
 
-use esker_coord::{JobError, StepOptions, Store, Task, Worker, WorkflowContext};
+use esker_coord::{JobError, NewJob, StepOptions, Store, Task, Worker, WorkflowContext};
 use esker_dashboard::internal as dashboard;
 use esker_db_sqlite::rusqlite::Connection;
+use esker_testing::poll_while;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 /// The exit code, and both outputs.
@@ -32,6 +34,35 @@ fn run(folder: &TempDir, store: Option<&str>, args: &[&str]) -> (i32, String) {
         done.status.code().unwrap(),
         String::from_utf8([done.stdout, done.stderr].concat()).unwrap(),
     )
+}
+
+/// Starts a command on the folder's `esker.db`, with pipes for its input and both outputs.
+fn start(folder: &TempDir, args: &[&str]) -> Child {
+    Command::new(env!("CARGO_BIN_EXE_esker-jobs"))
+        .current_dir(folder)
+        .args(args)
+        .env_remove("ESKER_STORE")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap()
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Returns a folder, and the store in its `esker.db`.
+async fn new_store() -> (TempDir, Store) {
+    let folder = tempdir().unwrap();
+    let path = folder.path().join("esker.db");
+    let store = esker_coord::open(path.to_str().unwrap()).await.unwrap();
+    (folder, store)
+}
+
+fn connect(folder: &TempDir) -> Connection {
+    Connection::open(folder.path().join("esker.db")).unwrap()
 }
 
 fn works_and_diagnoses(store: &str) {
@@ -142,7 +173,7 @@ fn ci_08_help_and_errors_speak_of_the_small_program() {
         "queue list",
         "start",
     ] {
-        let (_, text) = run(&folder, None, &line.split(' ').collect::<Vec<_>>());
+        let (_, text) = run(&folder, None, &words(line));
         assert!(
             text.contains("esker-jobs ") || text.contains("ESKER_STORE"),
             "{text}"
@@ -180,9 +211,7 @@ async fn fulfil(order: Order, job: WorkflowContext<()>) -> Result<(), JobError> 
 
 /// Returns a function that runs a command on a store with four dead orders. All but the first have a refund.
 async fn with_dead_orders() -> impl Fn(&str) -> String {
-    let folder = tempdir().unwrap();
-    let file = folder.path().join("esker.db");
-    let store = esker_coord::open(file.to_str().unwrap()).await.unwrap();
+    let (folder, store) = new_store().await;
     let orders = store.tasks::<Order>().unwrap();
     for refunds in [false, true, true, true] {
         orders.enqueue(Order { refunds }).await.unwrap();
@@ -190,7 +219,7 @@ async fn with_dead_orders() -> impl Fn(&str) -> String {
     Worker::new(&store).workflow(fulfil).run_ready().await.unwrap();
 
     move |line| {
-        let (code, output) = run(&folder, None, &line.split(' ').collect::<Vec<_>>());
+        let (code, output) = run(&folder, None, &words(line));
         assert_eq!(code, 0, "{output}");
         output
     }
@@ -231,6 +260,161 @@ async fn ci_15_show_groups_attempts_except_in_json() {
 }
 
 #[tokio::test]
+async fn ci_15_a_back_off_is_shown_as_a_retry_and_has_the_kind_sleep() {
+    let (folder, store) = new_store().await;
+    let orders = store.tasks::<Order>().unwrap();
+    orders.enqueue(Order { refunds: false }).await.unwrap();
+    let worker = Worker::new(&store).workflow(async |_: Order, job| {
+        let options = StepOptions::new().backoff_base(Duration::from_hours(1));
+        let ship = || async { Err::<(), _>(JobError::retry("no truck")) };
+        Ok(job.step_with("ship", options, ship).await?)
+    });
+    worker.run_ready().await.unwrap();
+
+    let (_, text) = run(&folder, None, &words("queue show orders 1"));
+    for part in [
+        r#"The step "ship" has failed once"#,
+        "ship: retrying after 1 failed attempt",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+    let (_, json) = run(&folder, None, &words("queue show orders 1 --json"));
+    let job: Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(job["waits_for"][0]["kind"], "sleep");
+}
+
+#[tokio::test]
+async fn ci_16_a_redrive_warns_on_standard_error_of_each_job_that_it_redrives() {
+    let (folder, store) = new_store().await;
+    let orders = store.tasks::<Order>().unwrap();
+    for refunds in [false, true, true] {
+        orders.enqueue(Order { refunds }).await.unwrap();
+    }
+    let worker = Worker::new(&store).workflow(async |order: Order, job| {
+        let ship = || async { Err::<(), _>(JobError::fail("no truck")) };
+        let shipped = job.step("ship", ship).await;
+        job.step("react", || async { Ok(()) }).await?;
+        if order.refunds {
+            shipped?;
+        }
+        Err::<(), _>(JobError::fail("a later bug"))
+    });
+
+    // The first job has handled the error of its step, so only a redrive from that step repeats it.
+    for (line, warned) in [("1", &[][..]), ("1 --from ship", &[1]), ("--all", &[2, 3])] {
+        worker.run_ready().await.unwrap();
+        let command = start(&folder, &words(&format!("queue redrive orders {line}")));
+        let errors = String::from_utf8(command.wait_with_output().unwrap().stderr).unwrap();
+
+        let has_warning = |id: &i64| errors.contains(&format!("warning: job {id}:"));
+        assert_eq!(Vec::from_iter((1..=3).filter(has_warning)), warned, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn cj_31_a_serialised_job_has_the_fields_of_show() {
+    let (folder, store) = new_store().await;
+    let queue = store.inspected_queue("q").unwrap();
+    let job = NewJob::new(b"\xff").priority(7).expires_after(3600);
+    queue.enqueue_batch([job.clone(), job]).await.unwrap();
+    let claims = queue.claim_batch("w", 2).await.unwrap();
+    assert!(claims[0].fail(Some("down")).await.unwrap());
+
+    for id in [1, 2] {
+        let (_, shown) = run(&folder, None, &words(&format!("queue show q {id} --json")));
+        let shown: Value = serde_json::from_str(&shown).unwrap();
+        let serialised = json!(queue.get_job(id).await.unwrap());
+        for (field, value) in serialised.as_object().unwrap() {
+            assert!(
+                shown.get(field) == Some(value) || field == "trace_context",
+                "{field}"
+            );
+        }
+    }
+}
+
+#[test]
+fn ci_14_only_the_first_line_is_checked_and_only_ascii_white_space_is_blank() {
+    for (input, code, jobs, error) in [
+        (&b"a\n\xff\0\rb\n\xc2\xa0\n\x0c\n"[..], 0, 3, None),
+        (b"\0\0\xfe\xff\0\0\0a", 1, 0, Some("UTF-32")),
+    ] {
+        let folder = tempdir().unwrap();
+        let mut command = start(&folder, &words("queue enqueue q --lines --skip-blank"));
+        command.stdin.take().unwrap().write_all(input).unwrap();
+        let done = command.wait_with_output().unwrap();
+
+        let errors = String::from_utf8(done.stderr).unwrap();
+        assert_eq!(
+            (done.status.code(), done.stdout.lines().count()),
+            (Some(code), jobs)
+        );
+        assert!(
+            !errors.contains("WARN") && errors.contains(error.unwrap_or_default()),
+            "{errors}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn ci_22_stream_list_has_pages() {
+    let (folder, store) = new_store().await;
+    for name in ["a", "b", "c", "d"] {
+        store.stream(name).unwrap().publish("x").await.unwrap();
+    }
+
+    let (_, page) = run(&folder, None, &words("stream list --after a --limit 2 --json"));
+    let streams: Vec<Value> = serde_json::from_str(&page).unwrap();
+    assert!(
+        streams.iter().map(|stream| &stream["name"]).eq(["b", "c"]),
+        "{page}"
+    );
+}
+
+fn fetch_metrics(address: &str) -> String {
+    let mut connection = TcpStream::connect(address).unwrap();
+    connection.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// The same run shows that the command isolates nothing (CJ-21), and logs its grace period (CJ-36).
+#[tokio::test]
+async fn cj_49_queue_work_serves_the_metrics_of_its_jobs() {
+    let (folder, store) = new_store().await;
+    let queue = store.inspected_queue("q").unwrap();
+    queue.enqueue(NewJob::new("true").max_attempts(2)).await.unwrap();
+    queue.claim_one("dies").await.unwrap().unwrap();
+    let expire_claim = "UPDATE esker_jobs SET claim_expires_at = 1";
+    connect(&folder).execute_batch(expire_claim).unwrap();
+    queue.enqueue("touch begun; exec sleep 600").await.unwrap();
+
+    let mut worker = start(&folder, &words("queue work q --metrics 127.0.0.1:0 --exec sh"));
+    let mut errors = BufReader::new(worker.stderr.take().unwrap()).lines();
+    let first_line = errors.next().unwrap().unwrap();
+    let address = first_line.split('/').nth(2).unwrap();
+    poll_while!(!folder.path().join("begun").exists());
+    let metrics = fetch_metrics(address);
+
+    kill_process(Pid::from_child(&worker), Signal::TERM).unwrap();
+    let log: String = errors.map(Result::unwrap).collect();
+    assert!(worker.wait().unwrap().success());
+
+    for sample in [
+        r#"esker_jobs_total{queue="q",result="done"} 1"#,
+        r#"esker_job_seconds_count{queue="q"} 1"#,
+        r#"esker_job_wait_seconds_count{queue="q"} 1"#,
+    ] {
+        assert!(metrics.contains(sample), "{metrics}");
+    }
+    assert!(
+        log.contains("grace=20s") && !log.contains("follows a crash"),
+        "{log}"
+    );
+}
+
+#[tokio::test]
 async fn ci_16_show_and_redrive_warn_of_later_steps() {
     let ok = with_dead_orders().await;
     for (line, warnings) in [
@@ -250,14 +434,12 @@ async fn ci_16_show_and_redrive_warn_of_later_steps() {
 
 /// A folder whose `esker.db` has 1,001 dead jobs in the queue `q`, and a connection to that file.
 async fn with_many_dead_jobs() -> (TempDir, Connection) {
-    let folder = tempdir().unwrap();
-    let path = folder.path().join("esker.db");
-    let store = esker_coord::open(path.to_str().unwrap()).await.unwrap();
+    let (folder, store) = new_store().await;
     let queue = store.inspected_queue("q").unwrap();
     queue.enqueue_batch(vec!["x"; 1001]).await.unwrap();
     store.close().await;
 
-    let conn = Connection::open(path).unwrap();
+    let conn = connect(&folder);
     conn.execute_batch("UPDATE esker_jobs SET expires_at = 1")
         .unwrap();
     assert_eq!(
@@ -286,17 +468,106 @@ async fn ci_18_a_failed_purge_says_how_far_it_came() {
     );
 }
 
+/// Returns a store that has work for each bulk command: expired jobs in `live`, dead ones in `dead`, and events in `s`.
+async fn with_work_for_several_slices() -> (TempDir, Store) {
+    let (folder, store) = new_store().await;
+    let expired = NewJob::new("x").start(esker_coord::Start::At(0)).expires_after(1);
+    for name in ["live", "dead"] {
+        let queue = store.inspected_queue(name).unwrap();
+        queue.enqueue_batch(vec![expired.clone(); 251]).await.unwrap();
+    }
+    store
+        .inspected_queue("dead")
+        .unwrap()
+        .sweep_expired()
+        .await
+        .unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .publish_batch(vec!["x"; 5001])
+        .await
+        .unwrap();
+    (folder, store)
+}
+
+/// Makes the removal of the last job of each queue fail, and that of the last event.
+const REFUSE_LAST_ITEMS: &str = "
+    CREATE TRIGGER refuse_live AFTER DELETE ON esker_jobs WHEN OLD.id = 251
+        BEGIN SELECT RAISE(ABORT, 'refused'); END;
+    CREATE TRIGGER refuse_dead AFTER DELETE ON esker_dead_jobs WHEN OLD.id = 502
+        BEGIN SELECT RAISE(ABORT, 'refused'); END;
+    CREATE TRIGGER refuse_event AFTER DELETE ON esker_stream_events WHEN OLD.stream_and_offset & 0xffff = 5001
+        BEGIN SELECT RAISE(ABORT, 'refused'); END";
+
+#[tokio::test]
+async fn ci_18_the_other_bulk_commands_say_how_far_they_came() {
+    let (folder, _store) = with_work_for_several_slices().await;
+    connect(&folder).execute_batch(REFUSE_LAST_ITEMS).unwrap();
+
+    for (line, progress) in [
+        ("queue sweep live", "250 moved so far, 1 left"),
+        ("queue redrive dead --all", "250 redriven so far, 1 left"),
+        ("stream trim s 5001", "5,000 deleted so far"),
+    ] {
+        let (code, output) = run(&folder, None, &words(line));
+        assert!(code == 1 && output.contains(progress), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn ci_18_the_dashboard_says_how_far_a_failed_action_came() {
+    let (folder, store) = with_work_for_several_slices().await;
+    connect(&folder).execute_batch(REFUSE_LAST_ITEMS).unwrap();
+
+    let problem = dashboard::act(&store, b"action=delete&name=dead", "")
+        .await
+        .unwrap_err();
+    assert!(problem.1.contains("250 deleted, 1 left"), "{problem:?}");
+}
+
+/// Returns `true` once a process has a handler for SIGTERM.
+#[cfg(target_os = "linux")]
+fn catches_sigterm(child: &Child) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
+    let caught = u64::from_str_radix(mask.unwrap().trim(), 16).unwrap();
+    caught & 1 << (Signal::TERM.as_raw() - 1) != 0
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn ci_18_the_other_bulk_commands_print_their_results_and_exit_with_130_at_a_signal() {
+    let (folder, _store) = with_work_for_several_slices().await;
+    let conn = connect(&folder);
+
+    for (line, verb) in [
+        ("queue sweep live", "moved"),
+        ("queue purge dead", "deleted"),
+        ("stream trim s 5001", "deleted"),
+    ] {
+        // The write lock keeps the command from finishing before it has got the signal.
+        conn.execute_batch("BEGIN IMMEDIATE").unwrap();
+        let mut command = start(&folder, &words(line));
+        poll_while!(!catches_sigterm(&command));
+        kill_process(Pid::from_child(&command), Signal::TERM).unwrap();
+        let mut errors = BufReader::new(command.stderr.take().unwrap()).lines();
+        errors.next().unwrap().unwrap();
+        conn.execute_batch("COMMIT").unwrap();
+
+        let done = command.wait_with_output().unwrap();
+        assert!(
+            done.status.code() == Some(130) && done.stdout.starts_with(verb.as_bytes()),
+            "{line}: {done:?}"
+        );
+    }
+}
+
 #[tokio::test]
 async fn ci_18_an_interrupted_redrive_prints_its_exact_count() {
     let (folder, conn) = with_many_dead_jobs().await;
     conn.execute_batch("BEGIN IMMEDIATE").unwrap();
-    let mut child = Command::new(env!("CARGO_BIN_EXE_esker-jobs"))
-        .current_dir(&folder)
-        .args(["queue", "redrive", "q", "--all", "--json", "--store", "esker.db"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child = start(&folder, &words("queue redrive q --all --json"));
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("dead jobs were checked")));
 

@@ -8,9 +8,9 @@ use axum::{
     http::Request,
 };
 use esker_coord_api::{
-    Clock, JobError, Name, NewJob, Queue, QueueOptions, SettingsChange, Start, StepOptions, Store, Task,
-    Worker, WorkflowContext,
-    internal::{Activity, decline, engine},
+    Clock, JobError, LocalName, Name, NewJob, Queue, QueueOptions, SettingsChange, Start, StepOptions, Store,
+    Task, Worker, WorkflowContext,
+    internal::{Activity, StoredFailure, decline, engine},
 };
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_dashboard::{SignIn, pages};
@@ -88,6 +88,19 @@ async fn open(name: &str) -> (Store, Queue, Browser) {
         store.queue(name, QueueOptions::default()).expect("a queue"),
         browser,
     )
+}
+
+/// Returns a store with a manual clock, and a browser for its pages and metrics, which have no sign-in.
+fn open_with_clock() -> (Store, Clock, Browser) {
+    let clock = Clock::manual(1000);
+    let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
+    let browser = Browser {
+        app: Router::new()
+            .nest("/jobs/metrics", esker_dashboard::metrics(store.clone()))
+            .nest("/jobs", pages(store.clone())),
+        cookie: String::new(),
+    };
+    (store, clock, browser)
 }
 
 #[tokio::test]
@@ -293,6 +306,23 @@ async fn ci_18_a_long_bulk_action_leads_to_its_progress() {
             .sees("?queue=q&progress=0", &["The progress is unknown", ">0 dead"])
             .await;
     }
+}
+
+#[tokio::test]
+async fn ci_18_a_bulk_action_continues_after_its_request_is_dropped() {
+    let (store, queue, _) = open("q").await;
+    add_dead_job(&queue).await;
+
+    // The first poll starts the operation's task, which cannot run before this test yields.
+    tokio::select! {
+        biased;
+        _ = esker_dashboard::internal::act(&store, b"action=delete&name=q", "") => panic!("no task was started"),
+        () = std::future::ready(()) => {}
+    }
+    assert_eq!(count_dead(&store).await, 1);
+
+    tokio::task::yield_now().await;
+    assert_eq!(count_dead(&store).await, 0);
 }
 
 /// The fields that a browser sends if the form for a queue's settings is saved as it is.
@@ -511,6 +541,21 @@ async fn ci_15_a_step_is_one_entry_with_its_attempts() {
 }
 
 #[tokio::test]
+async fn ci_15_a_page_has_the_latest_ten_attempts_with_their_times() {
+    let (store, queue, mut browser) = open("orders").await;
+    let id = dead_order(&store, Order::GiveUp).await;
+    for _ in 0..3 {
+        assert!(queue.redrive(id).await.unwrap());
+        run_until_dead(&store, id, false).await;
+    }
+
+    let shown = [">Attempt 3<", ">Attempt 12<", "These are the latest attempts"];
+    let page = browser.sees("?queue=orders&job=1", &shown).await;
+    let attempt = "no truck</div><span class=\"small\">1970-01-01 00:16:40 UTC";
+    assert_eq!(page.matches(attempt).count(), 10);
+}
+
+#[tokio::test]
 async fn cp_17_the_page_of_a_job_warns_of_a_changed_workflow() {
     let (store, queue, mut browser) = open("orders").await;
     let id = dead_order(&store, Order::GiveUp).await;
@@ -599,14 +644,7 @@ async fn add_dead_job(queue: &Queue) {
 
 #[tokio::test]
 async fn ci_21_the_pages_and_the_metrics_show_a_job_that_waits_for_another_worker() {
-    let clock = Clock::manual(1000);
-    let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
-    let mut browser = Browser {
-        app: Router::new()
-            .nest("/jobs/metrics", esker_dashboard::metrics(store.clone()))
-            .nest("/jobs", pages(store.clone())),
-        cookie: String::new(),
-    };
+    let (store, clock, mut browser) = open_with_clock();
     let queue = store.queue("q", QueueOptions::default()).unwrap();
     queue.enqueue("x").await.unwrap();
     assert!(!browser.sees("", &[]).await.contains("refused"));
@@ -625,6 +663,15 @@ async fn ci_21_the_pages_and_the_metrics_show_a_job_that_waits_for_another_worke
             &["esker_queue_oldest_ready_seconds{queue=\"q\"} 90\n"],
         )
         .await;
+
+    // The metric has the longer of the two waits.
+    for (ready_for, expected) in [(89, 90), (91, 91)] {
+        let job = NewJob::new("x").start(Start::At(clock.now() - ready_for));
+        queue.enqueue(job).await.unwrap();
+        browser.app = Router::new().nest("/jobs", esker_dashboard::metrics(store.clone()));
+        let sample = format!("esker_queue_oldest_ready_seconds{{queue=\"q\"}} {expected}\n");
+        browser.sees("", &[&sample]).await;
+    }
 }
 
 #[tokio::test]
@@ -676,6 +723,97 @@ async fn ci_17_the_overview_has_charts_and_puts_queues_that_need_attention_first
             text.contains("1 failed"),
             "{row}"
         );
+    }
+}
+
+#[tokio::test]
+async fn ci_17_a_queue_is_ranked_by_its_worst_concern() {
+    let (store, _, mut browser) = open_with_clock();
+    let queue = |name| store.queue(name, QueueOptions::default()).unwrap();
+    let refuse = async |job: &esker_coord_api::Attempt| Err(decline(job, "no task", 3600).unwrap());
+
+    for name in ["a-failing", "b-refused", "c-unserved"] {
+        add_dead_job(&queue(name)).await;
+        let failure = Activity::new(0, 1, 0);
+        engine(&store)
+            .add_activity(Name::trusted(name), failure)
+            .await
+            .unwrap();
+    }
+    for name in ["b-refused", "c-unserved"] {
+        queue(name).enqueue("x").await.unwrap();
+        queue(name).work_ready(refuse).await.unwrap();
+    }
+    queue("c-unserved").enqueue("x").await.unwrap();
+
+    let page = browser.sees("", &[]).await;
+    let positions = ["c-unserved", "b-refused", "a-failing"].map(|name| page.find(name).unwrap());
+    assert!(positions.is_sorted(), "{page}");
+}
+
+#[tokio::test]
+async fn ci_17_a_failure_marks_its_queue_for_ten_minutes_and_is_charted_for_an_hour() {
+    let (store, clock, mut browser) = open_with_clock();
+    add_dead_job(&store.queue("q", QueueOptions::default()).unwrap()).await;
+    let failure = Activity::new(0, 1, 0);
+    engine(&store)
+        .add_activity(Name::trusted("q"), failure)
+        .await
+        .unwrap();
+
+    for (minutes, is_failing, is_charted) in [
+        (9, true, true),
+        (10, false, true),
+        (59, false, true),
+        (60, false, false),
+    ] {
+        clock.set(1000 + 60 * minutes);
+        let page = browser.sees("", &[]).await;
+        assert_eq!(page.contains(">failing<"), is_failing, "{minutes}");
+        assert_eq!(page.contains("0 done, 1 failed"), is_charted, "{minutes}");
+        assert_eq!(page.contains("<rect class=\"failed\""), is_charted, "{minutes}");
+    }
+}
+
+/// Stores a failure of the consumer `c` at the first two of three events, as a worker does.
+async fn add_failing_consumer(store: &Store, name: &str) {
+    let stream = store.stream(name).expect("a stream");
+    stream.publish_batch(["poison"; 3]).await.expect("offsets");
+    stream.save_offset("c", 0).await.expect("an offset");
+
+    let failure = StoredFailure {
+        saved_offset: 0,
+        json: format!(
+            r#"{{"stream":"{name}","consumer":"c","first_offset":1,"last_offset":2,"attempt":4,"error":"{name} is down"}}"#
+        ),
+    };
+    let consumer = LocalName::new("c").expect("a name");
+    let storing = engine(store).set_consumer_failure(Name::trusted(name), consumer, Some(failure));
+    storing.await.expect("a write");
+}
+
+#[tokio::test]
+async fn ci_24_each_failure_has_its_error_but_no_event_until_it_is_narrowed() {
+    let (store, _, mut browser) = open_with_clock();
+    for name in ["first", "second"] {
+        add_failing_consumer(&store, name).await;
+    }
+
+    let page = browser
+        .sees("", &["first is down", "second is down", "at events 1 to 2"])
+        .await;
+    assert!(!page.contains("poison") && !page.contains("skip="), "{page}");
+}
+
+#[tokio::test]
+async fn ci_23_the_metrics_have_the_lag_and_the_failures_of_a_consumer() {
+    let (store, clock, mut browser) = open_with_clock();
+    add_failing_consumer(&store, "s").await;
+    clock.advance(7);
+
+    for (metric, value) in [("lag_events", 3), ("lag_seconds", 7), ("failed_attempts", 4)] {
+        let sample = format!("esker_consumer_{metric}{{stream=\"s\",consumer=\"c\"}} {value}\n");
+        browser.sees("/metrics", &[&sample]).await;
     }
 }
 

@@ -47,6 +47,11 @@ mod tests {
     }
 
     #[test]
+    fn cx_08_commits_are_flushed_by_default() {
+        assert_eq!(settings("").unwrap().database.synchronous, Synchronous::Full);
+    }
+
+    #[test]
     fn cx_02_a_wrong_option_is_refused_with_a_hint() {
         for (options, hint) in [
             (

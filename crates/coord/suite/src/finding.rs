@@ -35,6 +35,14 @@ pub async fn cj_40_an_enqueue_is_a_repeat_only_if_it_stores_no_job(world: World)
         assert!(first.0 < second.0 && !first.1 && !second.1);
     }
 
+    let queue = world.queue("running");
+    let (running, _) = enqueue(&queue, unique("key", Repeat::SkipUntilDone)).await;
+    claim(&queue, "w").await;
+    assert_eq!(
+        enqueue(&queue, unique("key", Repeat::Replace)).await,
+        (running, true)
+    );
+
     let queue = world.queue("once");
     let (first, is_repeat) = enqueue(&queue, idempotent("key")).await;
     assert!(!is_repeat && claim(&queue, "w").await.ack().await.unwrap());

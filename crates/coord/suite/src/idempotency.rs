@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use esker_coord_api::{
     NewJob, Queue, Repeat,
-    internal::{MAX_PRUNED, MIN_KEY_CHECK_INTERVAL_S, ObjectKind},
+    internal::{MIN_KEY_CHECK_INTERVAL_S, ObjectKind},
 };
 use tokio::task::JoinSet;
 
@@ -138,9 +138,36 @@ pub async fn cj_33_the_time_of_a_deleted_job_starts_at_a_sweep(world: World) {
     assert_ne!(enqueue(&queue, "cancelled").await, cancelled);
 }
 
+pub async fn cj_33_a_key_is_checked_once_in_its_time_but_at_most_once_an_hour(world: World) {
+    let queue = world.queue("q");
+    let other = world.queue("other");
+    let unswept = enqueue(&other, "key").await;
+    assert!(other.cancel(unswept).await.unwrap());
+
+    for (ttl_s, interval_s) in [(TTL_S, 3600), (5000, 5000)] {
+        // The job is gone at its first check, or else at its second.
+        for checks_alive in [0, 1] {
+            let id = queue.enqueue(keyed("key").idempotency_ttl(ttl_s)).await.unwrap();
+            for _ in 0..checks_alive {
+                sweep_after(&world, interval_s).await;
+            }
+            assert!(queue.cancel(id).await.unwrap());
+
+            // If the first of these sweeps checked the key, its time would end a second early.
+            sweep_after(&world, interval_s - 1).await;
+            sweep_after(&world, 1).await;
+            for (seconds, expected) in [(ttl_s - 1, Some(id)), (1, None)] {
+                world.advance(seconds).await;
+                assert_eq!(queue.find_by_idempotency_key("key").await.unwrap(), expected);
+            }
+        }
+    }
+    assert_eq!(enqueue(&other, "key").await, unswept);
+}
+
 pub async fn cj_33_keys_are_swept_in_slices(world: World) {
     let queue = world.queue("q");
-    let jobs = (0..2 * MAX_PRUNED).map(|key| keyed(&key.to_string()).expires_after(1));
+    let jobs = (0..2000).map(|key| keyed(&key.to_string()).expires_after(1));
     queue.enqueue_batch(jobs).await.unwrap();
     world.advance(1).await;
     queue.sweep_expired().await.unwrap();
@@ -226,4 +253,10 @@ pub async fn cj_35_keys_are_among_the_rows_of_their_queue(world: World) {
     world.advance(TTL_S).await;
     assert_ne!(enqueue(&queue, "done").await, done);
     assert_eq!(enqueue(&queue, "pending").await, pending);
+
+    finish(&queue).await;
+    for (seconds, expected) in [(TTL_S - 1, Some(pending)), (1, None)] {
+        world.advance(seconds).await;
+        assert_eq!(queue.find_by_idempotency_key("pending").await.unwrap(), expected);
+    }
 }

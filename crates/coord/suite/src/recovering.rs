@@ -290,6 +290,27 @@ pub async fn cj_47_a_last_attempt_that_has_expired_among_others_runs_once_more(w
     }
 }
 
+pub async fn cj_47_one_claim_spares_all_last_attempts_and_a_sweep_spares_none(world: World) {
+    let jobs = world.queue_with("q", options(10, 2));
+    for (sweeps, expected) in [(true, (JobState::Dead, 2)), (false, (JobState::Processing, 1))] {
+        let ids = jobs.enqueue_batch(["x"; 3]).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(try_claim(&world, 3, Admission::All).await.jobs.len(), 3);
+            world.advance(11).await;
+        }
+
+        if sweeps {
+            jobs.sweep_expired().await.unwrap();
+        } else {
+            try_claim(&world, 1, Admission::NoSuspects).await;
+        }
+        for id in ids {
+            let found = job(&jobs, id).await;
+            assert_eq!((found.state, found.attempts), expected);
+        }
+    }
+}
+
 pub async fn cj_47_a_job_that_has_had_its_run_alone_is_not_spared(world: World) {
     let jobs = world.queue_with("q", options(10, 2));
     let id = jobs.enqueue("x").await.unwrap();
@@ -344,6 +365,24 @@ pub async fn ci_21_a_refused_job_waits_from_its_first_refusal_until_it_runs(worl
     world.advance(60).await;
     end_ready_jobs(|_| JobError::snooze(60)).await;
     assert_eq!(waited().await, None);
+}
+
+pub async fn ci_21_a_hundred_refused_jobs_of_each_queue_are_read(world: World) {
+    for (queue, count) in [("a", 101), ("b", 1)] {
+        let jobs = world.queue(queue);
+        jobs.enqueue_batch(vec!["x"; count]).await.unwrap();
+        jobs.work_ready(async |job| Err(decline(job, "no such task", 3600).unwrap()))
+            .await
+            .unwrap();
+    }
+
+    let refused = world
+        .inner()
+        .declined_jobs(vec![name("a"), name("b")])
+        .await
+        .unwrap();
+    let count = |queue| refused.iter().filter(|job| job.queue == queue).count();
+    assert_eq!(["a", "b"].map(count), [100, 1]);
 }
 
 pub async fn cp_11_a_valid_claim_can_begin_to_count_attempts_per_step(world: World) {

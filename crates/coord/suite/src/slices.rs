@@ -1,7 +1,10 @@
 //! CX-16 and CX-17: bulk operations in slices. CI-19: the counts of many queues.
 
+use std::time::Duration;
+
 use esker_coord_api::{
-    Attempt, BulkOperation, JobError, JobState, NewJob, Queue, QueueOptions, Repeat, internal::JobList,
+    Attempt, BulkOperation, JobError, JobState, NewJob, Queue, QueueOptions, Repeat, channels,
+    internal::JobList,
 };
 
 use crate::{
@@ -10,6 +13,8 @@ use crate::{
 };
 
 const MIB: usize = 1 << 20;
+
+const WAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Finishes an operation, and returns how much each slice has changed.
 async fn slice_sizes(mut operation: BulkOperation) -> Vec<u64> {
@@ -73,6 +78,7 @@ pub async fn cx_16_a_redrive_keeps_the_order_and_takes_no_job_twice(world: World
     }
     let ids = enqueue_dead(&world, &jobs, all).await;
 
+    let selected_at = world.now();
     let mut redrive = jobs.redrive_in_slices().await.unwrap();
     assert!(redrive.next_slice().await.unwrap());
     assert_eq!(redrive.remaining(), Some(2));
@@ -82,6 +88,7 @@ pub async fn cx_16_a_redrive_keeps_the_order_and_takes_no_job_twice(world: World
 
     assert_eq!(redrive.finish().await.unwrap(), 252);
     assert_eq!(dead_ids(&jobs).await, [ids[0]]);
+    assert_eq!(job(&jobs, ids[251]).await.run_at, selected_at);
     for expected in [ids[249], ids[250], ids[251], newer] {
         let held = claim(&jobs, "w").await;
         assert_eq!(held.job().id, expected);
@@ -99,6 +106,41 @@ pub async fn cx_16_a_redrive_counts_the_jobs_whose_unique_keys_are_taken(world: 
     assert_eq!((redrive.finish().await.unwrap(), redrive.blocked()), (2, 1));
     assert_eq!(dead_ids(&jobs).await, [ids[1]]);
     assert_eq!(jobs.enqueue(keyed("c")).await.unwrap(), ids[2]);
+}
+
+pub async fn cx_16_the_blocked_jobs_of_all_slices_add_up(world: World) {
+    let jobs = world.queue("q");
+    let keyed = |position: usize| NewJob::new("x").unique(position.to_string(), Repeat::Skip);
+    let blocked = [0, 2, 251];
+    let mut all = vec![NewJob::new("x"); 252];
+    for position in blocked {
+        all[position] = keyed(position);
+    }
+    let ids = enqueue_dead(&world, &jobs, all).await;
+    // This leaves a gap among the ids of the first slice.
+    assert!(jobs.redrive(ids[1]).await.unwrap());
+
+    let mut redrive = jobs.redrive_in_slices().await.unwrap();
+    jobs.enqueue_batch(blocked.map(keyed)).await.unwrap();
+    assert_eq!((redrive.finish().await.unwrap(), redrive.blocked()), (248, 3));
+}
+
+pub async fn cx_16_slices_wake_workers_and_take_each_job_once(world: World) {
+    // The job qualifies for a sweep twice: it has expired, and so has the claim of its last attempt.
+    let jobs = world.queue_with("q", options(1, 1));
+    jobs.enqueue(expiring("x", 1)).await.unwrap();
+    claim(&jobs, "w").await;
+    world.advance(2).await;
+
+    let mut taken = world.inner().listen(channels::taken(&name("q"))).await.unwrap();
+    let mut sweep = jobs.sweep_in_slices().await.unwrap();
+    assert_eq!(sweep.remaining(), Some(1));
+    assert_eq!(sweep.finish().await.unwrap(), 1);
+    assert!(taken.recv_timeout(WAKE_TIMEOUT).await.unwrap().is_some());
+
+    let mut ready = world.inner().listen(channels::queue(&name("q"))).await.unwrap();
+    jobs.redrive_in_slices().await.unwrap().finish().await.unwrap();
+    assert!(ready.recv_timeout(WAKE_TIMEOUT).await.unwrap().is_some());
 }
 
 pub async fn cx_16_a_sweep_takes_only_jobs_that_were_due_and_still_are(world: World) {
@@ -214,6 +256,41 @@ pub async fn cx_17_steps_and_children_count_towards_a_slice(world: World) {
     };
     assert_eq!(jobs.work_ready(handler).await.unwrap().failed, 3);
     assert_eq!(slice_sizes(jobs.purge_in_slices().await.unwrap()).await, [2, 1]);
+}
+
+pub async fn cx_17_errors_and_the_results_of_children_count_towards_a_slice(world: World) {
+    let large = "x".repeat(MIB - 100);
+
+    let jobs = world.queue("large errors");
+    jobs.enqueue_batch(vec![expiring("x", 1); 5]).await.unwrap();
+    for held in jobs.claim_batch("w", 5).await.unwrap() {
+        assert!(held.retry(Some(&large), Some(60)).await.unwrap());
+    }
+    world.advance(1).await;
+    assert_eq!(slice_sizes(jobs.sweep_in_slices().await.unwrap()).await, [4, 1]);
+
+    let jobs = world.queue("large last errors");
+    jobs.enqueue_batch(batch(5)).await.unwrap();
+    for held in jobs.claim_batch("w", 5).await.unwrap() {
+        assert!(held.fail(Some(&large)).await.unwrap());
+    }
+    assert_eq!(slice_sizes(jobs.purge_in_slices().await.unwrap()).await, [4, 1]);
+
+    let parents = world.queue("parents");
+    let children = world.queue("children");
+    parents.enqueue_batch(batch(5)).await.unwrap();
+    let spawn_and_die = async |job: &Attempt| {
+        job.spawn("one", &children, ["x"]).await?;
+        Err(JobError::fail("a bug"))
+    };
+    parents.work_ready(spawn_and_die).await.unwrap();
+    for child in children.claim_batch("w", 5).await.unwrap() {
+        assert!(child.report(&large).await.unwrap() && child.ack().await.unwrap());
+    }
+    assert_eq!(
+        slice_sizes(parents.purge_in_slices().await.unwrap()).await,
+        [4, 1]
+    );
 }
 
 pub async fn cx_17_a_slice_of_events_is_bounded_in_number_and_bytes(world: World) {

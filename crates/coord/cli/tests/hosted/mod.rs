@@ -1,6 +1,7 @@
 //! The program on a PostgreSQL server that somebody else administers.
 
 mod advice;
+mod locked_jobs;
 mod snapshots;
 
 use std::{env, path::Path, process::Command};

@@ -133,6 +133,26 @@ async fn ci_20_a_prepared_transaction_is_old_after_a_minute_and_a_thousand_trans
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn ci_20_a_writer_in_another_database_counts() {
+    let site = Site::with_store(SETTINGS);
+    let app = site.url("app");
+    let store = open(&app, Some(Clock::manual(i32::MAX.into()))).await;
+    let elsewhere = connect(&format!("{app}?dbname=template1")).await.unwrap();
+    elsewhere
+        .batch_execute("BEGIN; SELECT pg_current_xact_id()")
+        .await
+        .unwrap();
+
+    commit_transactions(&site, 1_000);
+    let snapshot = found(&store).await.unwrap();
+    assert!(
+        snapshot.description.contains("database template1"),
+        "{snapshot:?}"
+    );
+}
+
+#[tokio::test]
 #[ignore = "needs PostgreSQL; slow"]
 async fn ci_20_a_standby_and_its_slot_are_named() {
     let site = Site::with_store("-c fsync=off -c autovacuum=off");

@@ -10,9 +10,9 @@ use esker_coord_memory::{MemoryEngine, Options};
 use esker_coord_simulation::{Fault, Script};
 use esker_testing::log::Log;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::sleep};
 
-use crate::world::{job_gone, run};
+use crate::world::{Running, job_gone, run};
 
 #[derive(Serialize, Deserialize)]
 struct Mail(String);
@@ -136,7 +136,7 @@ fn cj_46_a_test_reports_an_expired_job_and_the_last_attempt_of_a_lost_worker() {
         let world = World::new();
         world
             .queue
-            .enqueue(NewJob::new("lost").max_attempts(1))
+            .enqueue(NewJob::new("lost").max_attempts(1).expires_after(302))
             .await
             .unwrap();
         world.queue.claim_one("gone").await.unwrap().unwrap();
@@ -178,29 +178,62 @@ fn cj_46_the_read_of_a_dead_job_is_repeated_and_delays_no_other_job() {
             answer.cancel();
             assert_eq!(deaths.recv().await, Some(expired("late")));
         };
-        worker.run_until(scenario).await.unwrap();
+        let report = worker.run_until(scenario).await.unwrap();
+        assert_eq!((report.claimed, report.failed), (1, 0));
         assert_eq!(deaths.recv().await, None);
     });
 }
 
 #[test]
 fn cj_46_a_stop_reports_a_dead_job_that_it_cannot_read_without_its_payload() {
+    for fault in [Fault::Aborted, Fault::Unanswered] {
+        run(async {
+            let world = World::new();
+            world.add_expired_job("late").await;
+            world.add_expired_job("later").await;
+            world.script.fail("get_job", vec![fault; 1000]);
+
+            let (worker, mut deaths) = world.worker();
+            let worker = worker.options(WorkOptions {
+                grace: Duration::ZERO,
+                ..WorkOptions::default()
+            });
+            worker.run_until(world.script.called("get_job", 1)).await.unwrap();
+
+            for expected in [Some(expired("")), Some(expired("")), None] {
+                assert_eq!(deaths.recv().await, expected);
+            }
+        });
+    }
+}
+
+#[test]
+fn cj_46_a_dead_job_that_is_deleted_before_its_read_is_reported_without_its_payload() {
     run(async {
         let world = World::new();
         world.add_expired_job("late").await;
-        world.script.fail("get_job", vec![Fault::Aborted; 1000]);
+        world.script.fail("get_job", [Fault::Aborted]);
 
         let (worker, mut deaths) = world.worker();
-        let worker = worker.options(WorkOptions {
-            grace: Duration::ZERO,
-            ..WorkOptions::default()
-        });
-        worker.run_until(world.script.called("get_job", 1)).await.unwrap();
-        assert_eq!(
-            (deaths.recv().await, deaths.recv().await),
-            (Some(expired("")), None)
-        );
+        let scenario = async {
+            world.script.called("get_job", 1).await;
+            assert_eq!(world.queue.purge_dead().await.unwrap(), 1);
+            assert_eq!(deaths.recv().await, Some(expired("")));
+        };
+        worker.run_until(scenario).await.unwrap();
     });
+}
+
+#[tokio::test]
+async fn cj_48_a_worker_that_waits_for_signals_also_logs_its_error() {
+    let (log, _collecting) = Log::of_thread();
+    Worker::new(&World::new().store).run().await.unwrap_err();
+
+    let text = log.text();
+    assert!(
+        text.contains("ERROR") && text.contains("at least one task"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -262,5 +295,34 @@ fn cj_48_a_worker_warns_if_it_is_dropped_and_not_if_it_is_stopped() {
         task.abort();
         task.await.unwrap_err();
         assert_eq!(warnings(), 1);
+    });
+}
+
+#[test]
+fn cj_36_a_worker_logs_its_grace_period_and_a_plain_one_only_if_a_job_is_running() {
+    let (log, _collecting) = Log::of_thread();
+    let notices = || {
+        let text = log.text();
+        let is_notice = |line: &&str| line.contains("INFO") && line.contains("grace=20s");
+        text.lines().filter(is_notice).count()
+    };
+    let moment = || sleep(Duration::from_secs(1));
+
+    run(async {
+        let world = World::new();
+        let (idle, _) = world.worker();
+        idle.run_until(moment()).await.unwrap();
+        assert_eq!(notices(), 1);
+
+        for (jobs, total) in [(0, 1), (2, 2)] {
+            world.queue.enqueue_batch(vec!["x"; jobs]).await.unwrap();
+            let plain = Running::start(&world.queue, WorkOptions::default(), async |_| {
+                sleep(Duration::from_secs(2)).await;
+                Ok(())
+            });
+            moment().await;
+            plain.stop().await;
+            assert_eq!(notices(), total);
+        }
     });
 }

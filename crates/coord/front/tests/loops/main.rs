@@ -5,12 +5,15 @@
 
 mod consumers;
 mod endings;
+mod error_hooks;
 mod heartbeats;
+mod isolation;
 mod lock_guards;
 mod locking;
 mod lost_claims;
 mod own_engine;
 mod result_waits;
+mod retry_warnings;
 mod scheduling;
 mod standby;
 mod stepping;
@@ -21,6 +24,7 @@ mod time;
 mod traits;
 mod typed_tasks;
 mod unanswered_stop;
+mod wait_metric;
 mod worker;
 mod workflows;
 mod working;

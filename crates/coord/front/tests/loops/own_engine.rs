@@ -237,7 +237,9 @@ fn cx_16_an_engine_without_slices_gets_one_atomic_call() {
             ("trim_to", stream.trim_in_slices(2).await, 2),
         ] {
             assert_eq!(world.script.calls(call), 0);
-            assert_eq!(operation.unwrap().finish().await.unwrap(), changed);
+            let mut operation = operation.unwrap();
+            assert_eq!(operation.remaining(), None);
+            assert_eq!(operation.finish().await.unwrap(), changed);
             assert_eq!(world.script.calls(call), 1);
         }
     });

@@ -6,7 +6,7 @@ use esker_coord::{Clock, JobContext, JobError, QueueOptions, Store, Task, WorkOp
 use esker_coord_memory::{MemoryEngine, Options};
 use esker_testing::log::Log;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{time::run_within, world::START};
 
@@ -25,13 +25,19 @@ impl Task for Child {
     const QUEUE: &'static str = "children";
 }
 
+/// After this time, a parent stops waiting and works forever.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(100);
+
 async fn parent(Parent(awaited): Parent, job: JobContext) -> Result<(), JobError> {
     let Some((queue, id)) = awaited else {
         return std::future::pending().await;
     };
     let queue = job.store().queue(&queue, QueueOptions::default())?;
     // Two waits of one job take one slot.
-    tokio::try_join!(queue.outcome(id), queue.outcome(id))?;
+    let waiting = async { tokio::try_join!(queue.outcome(id), queue.outcome(id)) };
+    if timeout(GIVE_UP_AFTER, waiting).await.is_err() {
+        std::future::pending::<()>().await;
+    }
     Ok(())
 }
 
@@ -41,23 +47,27 @@ enum Awaited {
     Pending,
     Prefetched,
     ClaimedElsewhere,
+    /// Another worker has the job of the older parent, and the other job is pending.
+    FirstClaimedElsewhere,
 }
 
 /// Fills both slots of a worker with parents, which wait for jobs in these queues. Returns the warnings of a stall.
 fn work(awaited_queues: [Option<&str>; 2], state: Awaited, milliseconds: u64) -> Vec<String> {
     let (log, _guard) = Log::of_thread();
-    run_within(Duration::from_mins(2), async {
+    run_within(Duration::from_mins(4), async {
         let store = Store::new(MemoryEngine::open(Options {
             clock: Clock::manual(START),
         }));
         let parents = store.tasks::<Parent>().unwrap().using(|job, _| job.priority(1));
-        for name in awaited_queues {
+        for (number, name) in awaited_queues.into_iter().enumerate() {
             let mut awaited = None;
             if let Some(name) = name {
                 let queue = store.queue(name, QueueOptions::default()).unwrap();
                 queue.keep_journal(true).await.unwrap();
                 awaited = Some((name.to_owned(), queue.enqueue("null").await.unwrap()));
-                if state == Awaited::ClaimedElsewhere {
+                if state == Awaited::ClaimedElsewhere
+                    || state == Awaited::FirstClaimedElsewhere && number == 0
+                {
                     queue.claim_one("another").await.unwrap().unwrap();
                 }
             }
@@ -91,7 +101,7 @@ const CHILDREN: Option<&str> = Some("children");
 
 #[test]
 fn cj_44_a_worker_warns_each_minute_if_all_of_its_slots_wait_for_its_own_queues() {
-    for (milliseconds, count) in [(1_900, 0), (2_100, 1), (61_000, 1), (65_000, 2)] {
+    for (milliseconds, count) in [(1_900, 0), (2_100, 1), (61_000, 1), (65_000, 2), (200_000, 2)] {
         assert_eq!(work([CHILDREN; 2], Awaited::Pending, milliseconds).len(), count);
     }
 
@@ -105,6 +115,7 @@ fn cj_44_a_worker_that_can_still_make_progress_does_not_warn() {
         ([CHILDREN, None], Awaited::Pending),
         ([CHILDREN, Some("of another worker")], Awaited::Pending),
         ([CHILDREN; 2], Awaited::ClaimedElsewhere),
+        ([CHILDREN; 2], Awaited::FirstClaimedElsewhere),
     ] {
         assert_eq!(work(queues, state, 10_000), [""; 0]);
     }

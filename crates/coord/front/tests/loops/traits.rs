@@ -1,6 +1,6 @@
 //! The traits that other libraries expect: `Stream`, `Serialize` and `Display`.
 
-use esker_coord::{JobError, NewJob, Start};
+use esker_coord::{JobError, JobState, NewJob, Start};
 use esker_coord_simulation::Fault;
 use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::json;
@@ -100,6 +100,35 @@ fn cj_31_a_job_is_serialised_with_all_its_fields() {
             "trace_context": null,
         });
         assert_eq!(json!(queue.get_job(id).await.unwrap()), expected);
+    });
+}
+
+#[test]
+fn cj_31_each_optional_field_of_a_job_has_its_own_name() {
+    run(async {
+        let queue = World::new().queue();
+        let id = queue.enqueue("x").await.unwrap();
+        let mut job = queue.get_job(id).await.unwrap().unwrap();
+        job.state = JobState::Dead;
+        job.options.dead_letter_retention_s = Some(1);
+        job.expires_at = Some(2);
+        job.boundary = Some(3);
+        job.died_at = Some(4);
+        job.last_error = Some("down".into());
+        job.trace_context = Some("00-ab".into());
+
+        let found = json!(job);
+        for (field, value) in [
+            ("state", json!("dead")),
+            ("dead_letter_retention_s", json!(1)),
+            ("expires_at", json!(2)),
+            ("boundary", json!(3)),
+            ("died_at", json!(4)),
+            ("last_error", json!("down")),
+            ("trace_context", json!("00-ab")),
+        ] {
+            assert_eq!(found[field], value, "{field}");
+        }
     });
 }
 

@@ -91,7 +91,12 @@ fn cj_42_options_reach_single_jobs_batches_transactions_children_and_schedules()
 
 #[test]
 fn cj_43_options_round_a_duration_up_to_seconds() {
-    for (duration, seconds) in [(Duration::from_secs(4), 4), (FIVE, 5), (Duration::MAX, i64::MAX)] {
+    for (duration, seconds) in [
+        (Duration::from_secs(4), 4),
+        (FIVE, 5),
+        (Duration::new(4, 1), 5),
+        (Duration::MAX, i64::MAX),
+    ] {
         let job = || NewJob::new("x");
         assert_eq!(job().delay(duration), job().start(Start::After(seconds)));
         assert_eq!(job().expires_in(duration), job().expires_after(seconds));

@@ -4,15 +4,15 @@ use std::{
     collections::BTreeMap,
     future::pending,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use esker_coord::{
-    CancellationToken, Error, FailureCause, JobContext, JobError, JobState, SettingsChange, Task,
-    WorkOptions, Worker,
+    CancellationToken, Error, FailureCause, JobContext, JobError, JobState, QueueOptions, SettingsChange,
+    Task, WorkOptions, Worker,
 };
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::sleep};
 
 use crate::world::{World, job_gone, job_in, job_when, quick, run};
 
@@ -28,6 +28,21 @@ struct Resize(u32);
 
 impl Task for Resize {
     const QUEUE: &'static str = "pictures";
+
+    fn options() -> QueueOptions {
+        QueueOptions {
+            max_attempts: 7,
+            ..QueueOptions::default()
+        }
+    }
+}
+
+/// A task that JSON cannot encode, because the keys of its map are not strings.
+#[derive(Serialize, Deserialize)]
+struct Unencodable(BTreeMap<(u8, u8), u8>);
+
+impl Task for Unencodable {
+    const QUEUE: &'static str = "unencodable";
 }
 
 /// The lines that handlers write, in order.
@@ -93,17 +108,29 @@ fn cj_27_a_wrong_setup_is_refused_before_any_job_is_claimed() {
         enqueue_mail(&world, "waits").await;
         let worker = || logging_worker(&world, &log);
         let hourly = |worker: Worker<Log>| worker.schedule("s", "0 * * * *", Resize(1));
+        let with_outbox = |worker: Worker<Log>, name| worker.outbox(name, async |_| Ok(()));
+        let unencodable = Unencodable(BTreeMap::from([((1, 2), 3)]));
+        let no_slots = WorkOptions {
+            concurrency: 0,
+            ..WorkOptions::default()
+        };
 
         for (worker, reason) in [
             (Worker::with_state(&world.store, log.clone()), "at least one task"),
             (worker().task(async |_: Mail, _| Ok(())), "two handlers"),
             (hourly(hourly(worker())), "two schedules"),
             (worker().schedule("s", "at tea time", Resize(1)), "at tea time"),
+            (worker().schedule("s", "@daily", unencodable), "invalid job"),
+            (with_outbox(worker(), " "), "cannot serve an outbox"),
+            (with_outbox(with_outbox(worker(), "o"), "o"), "two handlers"),
+            (hourly(worker()).options(no_slots), "concurrency"),
         ] {
+            assert!(worker.run_ready().await.is_err(), "{reason}");
             let error = worker.run_until(pending()).await.unwrap_err();
             assert!(error.report().contains(reason), "{}", error.report());
         }
         assert!(log.take().is_empty());
+        assert_eq!(world.store.inspect().await.unwrap().schedules, []);
 
         let closing = async {
             job_gone(&world.queue(), 1).await;
@@ -246,6 +273,48 @@ async fn cj_28_a_blocked_handler_keeps_its_claim_and_stalls_no_other() {
         drop(closed);
     };
     assert_eq!(worker.run_until(scenario).await.unwrap().acked, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cj_28_a_blocked_handler_that_times_out_keeps_its_slot_and_loses_its_job_after_the_grace_period() {
+    let world = World::new();
+    let queue = world.queue();
+    let blocked = enqueue_mail(&world, "blocks").await;
+    let next = enqueue_mail(&world, "waits").await;
+    let gate = Arc::new(tokio::sync::Mutex::new(()));
+    let closed = gate.lock().await;
+
+    // The worker gives each aborted task a second, so a shorter grace period would not show.
+    let grace = Duration::from_millis(1200);
+    let options = WorkOptions {
+        concurrency: 1,
+        grace,
+        ..WorkOptions::default()
+    };
+    let worker = Worker::with_state(&world.store, Arc::clone(&gate)).options(options);
+    let worker = worker.task(async |Mail(text), job| {
+        if text == "blocks" {
+            job.set_timeout(Duration::ZERO);
+            tokio::task::block_in_place(|| drop(job.state().blocking_lock()));
+        }
+        Ok(())
+    });
+
+    let began = Instant::now();
+    let scenario = async {
+        let given_back = job_when(&queue, blocked, |job| job.unwrap().last_error.is_some()).await;
+        assert_eq!(given_back.unwrap().last_error.unwrap(), "timed out");
+        assert!(began.elapsed() >= grace);
+
+        // A wrong claim needs some time to show.
+        sleep(Duration::from_millis(50)).await;
+        assert_eq!(queue.get_job(next).await.unwrap().unwrap().attempts, 0);
+
+        drop(closed);
+        job_gone(&queue, next).await;
+    };
+    let report = worker.run_until(scenario).await.unwrap();
+    assert_eq!((report.retried, report.acked), (1, 1));
 }
 
 #[cfg(feature = "sqlite")]
@@ -409,5 +478,61 @@ fn cj_30_a_released_job_ends_only_the_run_of_its_own_queue() {
 
         let report = worker.run_ready().await.unwrap();
         assert_eq!((report.released, report.acked), (1, 2));
+    });
+}
+
+#[test]
+fn cj_30_run_ready_goes_on_after_a_snooze_and_runs_the_jobs_that_handlers_add() {
+    run(async {
+        let world = World::new();
+        let worker =
+            Worker::new(&world.store)
+                .task(async |_: Resize, _| Ok(()))
+                .task(async |Mail(text), job| {
+                    if text == "snoozes" {
+                        return Err(JobError::snooze(60));
+                    }
+                    job.store().tasks::<Resize>()?.enqueue(Resize(1)).await?;
+                    Ok(())
+                });
+        enqueue_mail(&world, "snoozes").await;
+        enqueue_mail(&world, "adds a picture").await;
+
+        let report = worker.run_ready().await.unwrap();
+        assert_eq!((report.released, report.acked), (1, 2));
+    });
+}
+
+#[test]
+fn cj_30_only_a_worker_with_schedules_runs_those_of_the_store() {
+    run(async {
+        let world = World::new();
+        let log = Log::default();
+        let mails = world.store.tasks::<Mail>().unwrap();
+        mails
+            .schedule("other", "@every 1m", Mail("other".into()))
+            .await
+            .unwrap();
+        world.clock.advance(60);
+        let moment = || sleep(Duration::from_secs(1));
+
+        logging_worker(&world, &log).run_until(moment()).await.unwrap();
+        assert!(log.take().is_empty());
+
+        let scheduling = logging_worker(&world, &log)
+            .schedule("small", "@every 10s", Resize(1))
+            .schedule("large", "@every 10s", Resize(2));
+        let scenario = async {
+            moment().await;
+            world.clock.advance(10);
+            moment().await;
+        };
+        scheduling.run_until(scenario).await.unwrap();
+        assert_eq!(log.take(), ["other"]);
+
+        let pictures = world.store.tasks::<Resize>().unwrap();
+        let fired = pictures.queue().claim_batch("w", 9).await.unwrap();
+        let attempts: Vec<_> = fired.iter().map(|held| held.job().options.max_attempts).collect();
+        assert_eq!(attempts, [7, 7]);
     });
 }

@@ -70,6 +70,8 @@ async fn cj_37_a_transaction_holds_exactly_its_keys_with_few_advisory_locks() {
             assert!(!are_free(&other, held).await, "{sql}");
         }
         assert!(are_free(&other, 0..=0).await);
+        let in_other_queue = "SELECT esker.try_keys('{other}', '{1}', '{1}')::int::bigint";
+        assert_eq!(count(&other, in_other_queue).await, 1);
         assert!(are_free(&other, last + 1..=last + 100).await);
 
         holder.batch_execute("ROLLBACK").await.unwrap();
@@ -221,6 +223,22 @@ async fn cj_38_a_transaction_settles_a_limited_number_of_keys_in_all_queues_toge
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn cj_38_the_keys_of_a_queue_share_256_locks_for_which_nobody_waits() {
+    let database = Database::with_tables();
+    let settle = "SELECT esker.settle_key('q', key::text, 1) FROM generate_series(1, 1000) key";
+    let holder = begin(&database, settle).await;
+    assert!((200..=256).contains(&count(&holder, OWN_LOCKS).await));
+
+    let other = begin(&database, &format!("SET LOCAL lock_timeout = '10s'; {settle}")).await;
+    assert_eq!(count(&other, OWN_LOCKS).await, 0);
+    assert_eq!(
+        count(&other, "SELECT count(*) FROM esker.unsettled_keys").await,
+        1000
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_55_a_transaction_that_repeats_keys_reads_a_few_pages_for_each_enqueue() {
     let database = Database::with_tables();
     let client = database.client().await;
@@ -294,5 +312,22 @@ async fn cj_56_redrives_and_sweeps_do_not_deadlock_with_a_batch_in_the_opposite_
         running.await.unwrap().unwrap();
         assert_eq!(count(&observer, "SELECT count(*) FROM esker.jobs").await, 3);
         assert_eq!(count(&observer, "SELECT count(*) FROM esker.dead_jobs").await, 3);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_56_a_sweep_locks_the_key_of_a_claimed_job_only_if_the_claim_has_expired() {
+    let database = Database::with_tables();
+    let other = database.client().await;
+    let claimed = "SELECT esker.enqueue_job('q', 'x', unique_key => '1', on_repeat => 'skip_until_done', \
+        expires_after => 1, visibility_timeout_s => 10, given_now => 0); \
+        SELECT esker.claim_jobs('q', 'w', 1, 0)";
+    other.batch_execute(claimed).await.unwrap();
+
+    for (now, is_free) in [(10, true), (11, false)] {
+        let sweeper = begin(&database, &format!("SELECT esker.sweep({now}, 'q')")).await;
+        assert_eq!(are_free(&other, 1..=1).await, is_free);
+        sweeper.batch_execute("ROLLBACK").await.unwrap();
     }
 }

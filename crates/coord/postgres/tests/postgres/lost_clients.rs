@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use esker_coord_api::{NewJob, QueueOptions};
+use esker_coord_api::{Attempt, NewJob, QueueOptions};
 use esker_coord_postgres::Join as _;
 use esker_testing::{poll_while, postgres, wire::Wire};
 use tokio::time::sleep;
@@ -51,6 +51,11 @@ async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() 
             format!("ack_job({id}, {token})"),
             "9 1 99000 0",
         ),
+        (
+            "SET LOCAL tcp_keepalives_idle = 11; SET LOCAL tcp_keepalives_interval = 3",
+            format!("ack_job({id}, {token})"),
+            "10 2 30000 0",
+        ),
     ] {
         let transaction = client.transaction().await.unwrap();
         transaction
@@ -76,6 +81,25 @@ async fn cj_61_a_transaction_that_locks_its_job_gets_keepalives_until_it_ends() 
     assert_eq!(limits(&transaction).await, "10 2 30000 0");
     transaction.commit().await.unwrap();
     assert_eq!(limits(&client).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cj_61_a_joined_transaction_that_saves_a_step_gets_keepalives() {
+    let database = Database::with_tables();
+    let store = database.open().await;
+    let queue = store.queue("mails", QueueOptions::default()).unwrap();
+    queue.enqueue("x").await.unwrap();
+
+    let handler = async |job: &Attempt| {
+        let mut client = database.client().await;
+        let mut transaction = client.transaction().await?;
+        job.save_in(&mut store.join(&mut transaction)?, "book", &1)
+            .await?;
+        assert_eq!(limits(&transaction).await, "10 2 30000 0");
+        Ok(transaction.commit().await?)
+    };
+    assert_eq!(queue.work_ready(handler).await.unwrap().acked, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

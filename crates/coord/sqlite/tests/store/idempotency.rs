@@ -25,6 +25,8 @@ async fn cj_33_the_views_remember_a_key_for_its_time() {
         fixture.ask("SELECT id FROM esker_newest_job")
     };
     assert_eq!(enqueue_at(100), 1);
+    let first_check = fixture.ask("SELECT due_at FROM esker_idempotency_keys");
+    assert_eq!(first_check, 100 + 3600);
 
     let claimed = fixture.queue().claim_one("w").await.unwrap().unwrap();
     let ack = "INSERT INTO esker_ack_job VALUES (1, ?1, 200)";

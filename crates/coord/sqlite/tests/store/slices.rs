@@ -1,8 +1,11 @@
 //! Bulk operations on SQLite: their transactions, their pauses, and failures in their middle.
 
-use std::time::{Duration, Instant};
+use std::{
+    error::Error as _,
+    time::{Duration, Instant},
+};
 
-use esker_coord_api::{Clock, NewJob};
+use esker_coord_api::{Clock, NewJob, Repeat, Start};
 use esker_coord_sqlite::{Error, Settings, rusqlite::Connection};
 use esker_db_sqlite::internal::write_alone;
 
@@ -72,6 +75,36 @@ async fn cx_17_keys_make_slices_smaller() {
 }
 
 #[tokio::test]
+async fn cx_17_a_unique_key_counts_in_a_sweep_and_no_key_counts_in_a_purge() {
+    let fx = with_expired("x".into(), 0).await;
+    let keyed = |key: u8| NewJob::new("x").unique(key.to_string(), Repeat::Skip);
+    let expired = (0..51).map(|key| keyed(key).start(Start::At(0)).expires_after(1));
+    fx.queue().enqueue_batch(expired).await.unwrap();
+
+    let mut sweep = fx.queue().sweep_in_slices().await.unwrap();
+    assert!(sweep.next_slice().await.unwrap());
+    assert_eq!(sweep.changed(), 50);
+    sweep.finish().await.unwrap();
+
+    let mut purge = fx.queue().purge_in_slices().await.unwrap();
+    assert!(purge.next_slice().await.unwrap());
+    assert_eq!(purge.changed(), 51);
+}
+
+#[tokio::test]
+async fn cx_07_the_source_of_an_error_is_the_engines_and_contains_the_drivers() {
+    let fx = with_expired("x".into(), 1).await;
+    refuse_death(&fx, 1);
+
+    let error = fx.queue().sweep_expired().await.unwrap_err();
+    let source = error.source().unwrap().downcast_ref();
+    assert!(
+        matches!(source, Some(Error::Database(esker_db_sqlite::Error::Sqlite(_)))),
+        "{error:?}"
+    );
+}
+
+#[tokio::test]
 async fn cx_17_a_pause_follows_a_burst() {
     let fx = with_expired("x".into(), 251).await;
     let mut sweep = fx.queue().sweep_in_slices().await.unwrap();
@@ -119,10 +152,12 @@ async fn cx_18_a_bulk_call_has_its_own_transaction_and_no_savepoint() {
         jobs.redrive_all(),
         jobs.enqueue("x"),
         jobs.purge_dead(),
+        jobs.enqueue("x"),
+        jobs.cancel_with_children(4),
         release
     )
     .unwrap();
-    assert_eq!(fx.stats().commits, commits + 5);
+    assert_eq!(fx.stats().commits, commits + 7);
 
     let has_savepoint = write_alone(engine(&fx.store).database(), |tx| {
         Ok::<_, Error>(tx.connection().execute_batch("ROLLBACK TO esker").is_ok())

@@ -125,6 +125,26 @@ mod tests {
     }
 
     #[test]
+    fn ci_23_a_failing_consumer_is_reported_however_small_its_lag_is() {
+        for (last_offset, remedy) in [(4, "stream skip orders billing 4"), (5, "one at a time")] {
+            let json = format!(
+                r#"{{"stream":"","consumer":"","first_offset":4,"last_offset":{last_offset},"attempt":1,"error":"down"}}"#
+            );
+            let failing = ConsumerStatus {
+                failure: esker_coord::ConsumerFailure::from_json(&json),
+                ..behind(0)
+            };
+
+            let finding = warning(&failing, &[]).unwrap();
+            assert!(
+                finding.found.contains("is 2 events and 0 s behind"),
+                "{finding:?}"
+            );
+            assert!(finding.remedy.unwrap().contains(remedy));
+        }
+    }
+
+    #[test]
     fn ci_23_a_remedy_has_only_names_that_are_safe_in_a_shell() {
         for (name, shown) in [
             ("user-7.orders", "user-7.orders"),

@@ -1,0 +1,121 @@
+//! The steps that cause a warning before a dead workflow is redriven (CI-16).
+
+use esker_coord::{JobError, Joined, NewJob, Step, Task, Worker};
+use esker_coord_api::internal::{RESULT_STEP, RetryWarning, RetryWarnings, StepHistory};
+use serde::{Deserialize, Serialize};
+
+use crate::world::{World, run};
+
+fn saved(name: &str, value: &'static str) -> Step {
+    let mut step = Step::default();
+    step.name = name.to_owned();
+    step.value = Some(value.into());
+    step
+}
+
+fn result(name: &str) -> Step {
+    saved(name, "1")
+}
+
+/// An attempt after which the step has none left.
+fn final_error(name: &str) -> Step {
+    saved(name, r#"{"(failed)": "down", "retry_in": null}"#)
+}
+
+/// The note that an attempt's error has ended the job.
+fn fatal(name: &str) -> Step {
+    saved(&format!("{name} (fatal)"), "true")
+}
+
+/// Returns the warning for steps that have begun in this order.
+fn warning(mut steps: Vec<Step>) -> Option<String> {
+    for (order, step) in (1..).zip(&mut steps) {
+        step.begin_order = Some(order);
+    }
+    RetryWarning::of_steps(&StepHistory::group(steps), None).map(|warning| warning.to_string())
+}
+
+#[test]
+fn ci_16_only_results_and_spawns_count_as_later_steps() {
+    let mut spawn = result("later");
+    spawn.value = None;
+    spawn.children = Some((Joined::default(), 1));
+    let mut timed_out_wait = saved("later", "");
+    timed_out_wait.deadline = Some(1);
+    let mut signal = result("later");
+    signal.signal_order = Some(1);
+
+    for (later, counts) in [
+        (result("later"), true),
+        (spawn, true),
+        (timed_out_wait, false),
+        (signal, false),
+        (final_error("later"), false),
+        (result(RESULT_STEP), false),
+    ] {
+        let steps = vec![
+            result("charge"),
+            final_error("ship"),
+            later.clone(),
+            fatal("ship"),
+        ];
+        let expected = r#"The step "later" finished after "ship" had failed."#;
+        assert_eq!(warning(steps).as_deref(), counts.then_some(expected), "{later:?}");
+    }
+}
+
+#[test]
+fn ci_16_the_first_final_error_of_a_step_that_ended_the_job_counts() {
+    let two_failures = vec![
+        final_error("b"),
+        result("refund"),
+        final_error("a"),
+        fatal("a"),
+        fatal("b"),
+    ];
+    assert!(
+        warning(two_failures)
+            .unwrap()
+            .ends_with(r#"after "b" had failed."#)
+    );
+
+    let retried = saved("ship", r#"{"(failed)": "down", "retry_in": 5}"#);
+    let last = "ship (attempt 2)";
+    assert_eq!(
+        warning(vec![retried, result("mail"), final_error(last), fatal(last)]),
+        None
+    );
+}
+
+#[derive(Serialize, Deserialize)]
+struct Order;
+
+impl Task for Order {
+    const QUEUE: &'static str = "q";
+}
+
+#[test]
+fn ci_16_the_first_thousand_dead_jobs_are_checked() {
+    run(async {
+        let world = World::new();
+        let queue = world.queue();
+        let expiring = NewJob::new("x").expires_after(1);
+        queue.enqueue_batch(vec![expiring; 998]).await.unwrap();
+        world.clock.advance(1);
+        queue.sweep_expired().await.unwrap();
+
+        let orders = world.store.tasks::<Order>().unwrap();
+        let ids = orders.enqueue_batch([Order, Order, Order]).await.unwrap();
+        let worker = Worker::new(&world.store).workflow(async |Order, job| {
+            let ship = async || Err::<(), _>(JobError::fail("no truck"));
+            let shipped = job.step("ship", ship).await;
+            job.step("refund", async || Ok(())).await?;
+            Ok(shipped?)
+        });
+        worker.run_ready().await.unwrap();
+
+        let warnings = RetryWarnings::of_queue(&queue).await.unwrap();
+        let warned: Vec<i64> = warnings.jobs.iter().map(|(id, _)| *id).collect();
+        assert_eq!((&warned[..], warnings.has_unchecked_jobs), (&ids[..2], true));
+    });
+}
