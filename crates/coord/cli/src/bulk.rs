@@ -15,6 +15,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// What an operation has done until it finished or was interrupted.
 pub(crate) struct BulkOutcome {
     pub(crate) changed: u64,
+    /// The jobs that a redrive has left dead, because other jobs have their unique keys.
     pub(crate) blocked: u64,
     pub(crate) exit: Exit,
 }
@@ -35,6 +36,7 @@ pub(crate) async fn run(
             exit: Exit::Interrupted,
         });
     };
+
     let shows_progress = !context.json && stderr().is_terminal();
     let mut shown_at = Instant::now();
 
@@ -57,6 +59,7 @@ pub(crate) async fn run(
             shown_at = Instant::now();
         }
     };
+
     Ok(BulkOutcome {
         changed: operation.changed(),
         blocked: operation.blocked(),

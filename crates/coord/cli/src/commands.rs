@@ -41,6 +41,7 @@ impl JobCommand {
     pub fn run(self, context: Context, matches: &ArgMatches) -> LocalBoxFuture<'_, anyhow::Result<Exit>> {
         Box::pin(async move {
             trial::run(matches).await?;
+
             match self {
                 Self::Queue(args) => Box::pin(queue::run(context, args)).await,
                 Self::Stream(args) => Box::pin(stream::run(context, args)).await,

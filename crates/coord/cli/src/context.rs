@@ -5,6 +5,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::{exit::Exit, interrupt::Interrupt};
 
+/// What a command gets from its program: the store, the format of the output, and the request to stop.
 pub struct Context {
     pub location: Location,
     /// The options of a SQLite file. Those in its URL override them.
@@ -14,6 +15,7 @@ pub struct Context {
     /// Print JSON instead of text.
     pub json: bool,
     pub interrupt: Interrupt,
+    /// `None` in the program `esker-jobs`.
     pub relay: Option<Box<dyn RelayStore>>,
 }
 

@@ -61,7 +61,7 @@ impl Exit {
 
     /// The exit code for an error.
     pub fn of(error: &anyhow::Error) -> Self {
-        if error.is::<Usage>() || error.downcast_ref().is_some_and(is_refusal) {
+        if error.is::<Usage>() || error.downcast_ref().is_some_and(is_invalid_argument) {
             Self::Usage
         } else {
             Self::Failed
@@ -70,7 +70,7 @@ impl Exit {
 }
 
 /// Returns `true` if the coordination store refused an argument before it did anything.
-fn is_refusal(error: &esker_coord::Error) -> bool {
+fn is_invalid_argument(error: &esker_coord::Error) -> bool {
     use esker_coord::Error::{InvalidName, InvalidOption, InvalidSpec, OffsetBeyondNewest, ReservedName};
     matches!(
         error,

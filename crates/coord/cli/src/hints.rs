@@ -16,6 +16,7 @@ pub(crate) fn add(error: &mut clap::Error, has_relay: bool) {
     let Some(word) = unknown.map(ToString::to_string) else {
         return;
     };
+
     // The usage line is `Usage: PROGRAM COMMAND …`, or has a placeholder there if no command was recognised.
     let usage = error
         .get(ContextKind::Usage)
@@ -25,6 +26,7 @@ pub(crate) fn add(error: &mut clap::Error, has_relay: bool) {
         .split_whitespace()
         .nth(2)
         .filter(|name| name.starts_with(char::is_alphabetic));
+
     if let Some(hint) = hint(command, &word, has_relay) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
@@ -35,6 +37,7 @@ pub(crate) fn add(error: &mut clap::Error, has_relay: bool) {
     }
 }
 
+/// Returns the hint for an unknown word after `command`. `has_relay` is true in the program `esker`.
 fn hint(command: Option<&str>, word: &str, has_relay: bool) -> Option<&'static str> {
     Some(match (command, word) {
         (None, "start" | "run") if has_relay => "`esker serve` runs the relay, and `esker worker` runs jobs",

@@ -25,7 +25,8 @@ pub struct Interrupt {
 }
 
 impl Interrupt {
-    /// Starts listening. The first signal prints a line on standard error, unless `silent`: there may be a log.
+    /// Starts listening. The first signal prints a line on standard error, unless `silent`, which is for commands
+    /// that log their stop.
     pub fn listen(silent: bool) -> io::Result<Self> {
         let mut signals = StopSignals::listen()?;
         let (sender, received) = watch::channel(None);
@@ -33,6 +34,7 @@ impl Interrupt {
             received,
             ignores_ctrl_c: Arc::default(),
         };
+
         let ignores_ctrl_c = Arc::clone(&interrupt.ignores_ctrl_c);
         tokio::spawn(async move {
             let mut next = async || {
@@ -43,10 +45,12 @@ impl Interrupt {
                     }
                 }
             };
+
             sender.send_replace(Some(next().await));
             if !silent {
                 eprintln!("stopping; press Ctrl-C again to exit immediately");
             }
+
             next().await;
             Program::kill_all::<()>(|| std::process::exit(Exit::Interrupted.code().into()));
         });
@@ -80,7 +84,8 @@ impl Interrupt {
     /// A token that the first signal cancels.
     pub fn token(&self) -> CancellationToken {
         let token = CancellationToken::new();
-        let (cancelled, mut interrupt) = (token.clone(), self.clone());
+        let cancelled = token.clone();
+        let mut interrupt = self.clone();
         tokio::spawn(async move {
             interrupt.wait().await;
             cancelled.cancel();
@@ -88,13 +93,14 @@ impl Interrupt {
         token
     }
 
-    /// Ignores Ctrl-C from now on. The terminal also sends it to a command that this program runs, which answers it.
+    /// Ignores Ctrl-C from now on. The terminal also sends it to the child process, which decides what happens.
     pub fn ignore_ctrl_c(&self) {
         self.ignores_ctrl_c.store(true, Ordering::Relaxed);
     }
 }
 
-/// A closed terminal does not reach the programs, which have groups of their own. Under `nohup`, the worker goes on.
+/// Cancels `stop` at SIGHUP, except under `nohup`. A worker's programs have their own process groups, so they do not
+/// get that signal when the terminal closes, and the worker must stop them.
 pub(crate) fn stop_at_hangup(stop: CancellationToken) -> io::Result<()> {
     if !Hangups::are_ignored() {
         let mut hangups = Hangups::listen()?;

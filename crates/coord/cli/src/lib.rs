@@ -45,5 +45,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The variable with a lock's fence, which `lock run` sets for its command. It is not a configuration key.
 pub const FENCE_VARIABLE: &str = "ESKER_FENCE";
 
-/// The same for the program of `queue work`: its job's id, attempt and token.
+/// The variables that `queue work` sets for its program: the job's id, attempt and token. They are not keys either.
 pub const JOB_VARIABLES: [&str; 3] = ["ESKER_JOB_ID", "ESKER_ATTEMPT", "ESKER_TOKEN"];

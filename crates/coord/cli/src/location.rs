@@ -22,7 +22,7 @@ pub fn parse(text: &str) -> Result<Location, Usage> {
     }
 }
 
-/// The URL of the same store for any working folder, if the text has a path that is relative to `folder`.
+/// If the text names a SQLite file by a relative path, returns its URL with that path resolved against `folder`.
 pub fn anchored(text: &str, folder: &Path) -> Option<String> {
     let Ok(Location::Sqlite { path, options }) = parse(text) else {
         return None;

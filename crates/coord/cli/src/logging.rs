@@ -13,11 +13,13 @@ pub const DEFAULT_LEVELS: &str = "warn,esker_coord_api::stop=info";
 pub fn start(levels: &str, as_json: bool) -> Result<(), Usage> {
     let invalid = |error| Usage(format!("`{levels}` is not a valid log level: {error}"));
     let levels: Targets = levels.parse().map_err(invalid)?;
+
     let lines = fmt::layer()
         .with_writer(|| Stderr)
         // Reporting that standard error is closed would panic, and a worker could not give its jobs back.
         .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal());
+
     let logs = tracing_subscriber::registry().with(levels);
     if as_json {
         logs.with(lines.json()).init();

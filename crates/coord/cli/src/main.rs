@@ -47,6 +47,7 @@ fn main() -> ExitCode {
 fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
     let Cli { store, json, command } = Cli::from_arg_matches(matches)?;
     let variable = |name| env::var_os(name).map(|value| value.to_string_lossy().into_owned());
+
     let logs_json = variable("ESKER_LOG_FORMAT").is_some_and(|format| format == "json");
     logging::start(
         variable("ESKER_LOG_LEVEL")
@@ -54,6 +55,7 @@ fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
             .unwrap_or(logging::DEFAULT_LEVELS),
         logs_json,
     )?;
+
     let store = store.or_else(|| variable("ESKER_STORE"));
     let context = || {
         anyhow::Ok(Context {
@@ -69,6 +71,7 @@ fn run(matches: &ArgMatches) -> anyhow::Result<Exit> {
             relay: None,
         })
     };
+
     let running = async {
         match command {
             Command::Jobs(command) => command.run(context()?, matches).await,

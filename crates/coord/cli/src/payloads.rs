@@ -15,7 +15,7 @@ use self::lines::LineReader;
 use crate::output::printable;
 
 /// The largest number of payloads in one transaction.
-pub(crate) const BATCH: usize = 1_000;
+pub(crate) const MAX_BATCH: usize = 1_000;
 
 /// The longest accepted payload, in bytes.
 const MAX_BYTES: u64 = 64 << 20;
@@ -24,7 +24,7 @@ const MAX_BYTES: u64 = 64 << 20;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Payloads {
     #[command(flatten)]
-    source: Source,
+    source: PayloadSource,
     /// With --lines, skip lines that are empty or have only white space
     #[arg(long, conflicts_with = "payload")]
     skip_blank: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Payloads {
 /// The source of payloads on a command line.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Source {
+struct PayloadSource {
     /// The payload; `-` reads it from standard input
     #[arg(value_name = "PAYLOAD")]
     payload: Option<String>,
@@ -64,15 +64,17 @@ pub(crate) fn argument(text: String) -> io::Result<Payload> {
     }
     let mut bytes = Vec::new();
     io::stdin().lock().take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-    whole(bytes)
+    within_limit(bytes)
 }
 
+/// Sends the lines of standard input in batches. An error follows the batch with the lines before it.
 fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool) {
     let mut input = LineReader::new(io::stdin().lock());
     let mut has_warned = false;
 
     loop {
         let mut batch = Vec::new();
+        // This is `None` if the input goes on after the batch.
         let end = loop {
             let payload = match input.next_payload() {
                 Ok(Some(payload)) => payload,
@@ -97,7 +99,7 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool
             }
 
             // Lines that have arrived are stored without waiting for more.
-            if batch.len() == BATCH || !input.has_buffered_line() {
+            if batch.len() == MAX_BATCH || !input.has_buffered_line() {
                 break None;
             }
         };
@@ -111,7 +113,7 @@ fn send_lines(batches: &mpsc::Sender<io::Result<Vec<Payload>>>, skip_blank: bool
     }
 }
 
-fn whole(bytes: Vec<u8>) -> io::Result<Payload> {
+fn within_limit(bytes: Vec<u8>) -> io::Result<Payload> {
     if bytes.len() as u64 > MAX_BYTES {
         return Err(io::Error::other(format!(
             "a payload is longer than {MAX_BYTES} bytes"

@@ -42,9 +42,11 @@ pub fn parse(mut definition: Command) -> ArgMatches {
         OTHER_NAME.get_or_init(|| definition.get_name().to_owned());
         definition = rename_in_help(definition);
     }
+
     definition.try_get_matches().unwrap_or_else(|mut error| {
         hints::add(&mut error, has_relay);
-        // The plain form has no colours, so it is used only if there is something to hide.
+
+        // clap prints in colour, but would repeat a password from the command line. Only then is the plain text printed instead.
         let message = error.render().to_string();
         if error.use_stderr() && secrets::hide(&message) != message {
             eprintln!("{}", message.trim_end());

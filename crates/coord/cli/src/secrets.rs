@@ -22,7 +22,7 @@ impl Write for Stderr {
 /// A message without secret keys, the passwords in its URLs, and the queries of relays' URLs.
 pub fn hide(message: &str) -> String {
     let words = message.split_inclusive(|letter: char| letter.is_whitespace() || letter == '"');
-    // A path alone stays, since that of the relay's own URL is public.
+    // A URL without a query keeps its path, because the path of the relay's own URL is public.
     let shown = |word: &str| {
         if word.contains('?') {
             without_password(&redact::text(word))
@@ -42,10 +42,14 @@ pub fn without_password(text: &str) -> String {
     else {
         return text.to_owned();
     };
+
+    // The form `user:password@host`.
     let mut rest = match (rest.find(':'), rest.rfind('@')) {
         (Some(colon), Some(at)) if colon < at => format!("{}:…{}", &rest[..colon], &rest[at..]),
         _ => rest.to_owned(),
     };
+
+    // The form `password=…`, in a query or among libpq's keywords.
     if let Some(start) = rest.find("password=").map(|name| name + "password=".len()) {
         let end = rest[start..].find('&').map(|end| start + end);
         let word_end = rest

@@ -52,12 +52,13 @@ pub(crate) async fn open(context: &Context, access: Access, clock: Option<Clock>
     let store = match &context.location {
         Location::Sqlite {
             path,
-            options: of_url,
+            options: url_options,
         } => {
             if !access.creates() {
                 ensure_exists(path, context.missing_hint)?;
             }
-            let (database, read_budget) = open_file(path, of_url, context.sqlite.clone(), &[SCHEMA], access)?;
+            let (database, read_budget) =
+                open_file(path, url_options, context.sqlite.clone(), &[SCHEMA], access)?;
             on_file(database, clock, read_budget)
         }
         #[cfg(feature = "postgres")]
@@ -78,6 +79,7 @@ pub(crate) async fn open(context: &Context, access: Access, clock: Option<Clock>
             "this command cannot use an in-memory store; use `--store sqlite:PATH`".into()
         )),
     };
+
     if let Some(relay) = &context.relay {
         relay.opened(&context.location);
     }
@@ -106,19 +108,21 @@ pub fn ensure_exists(path: &Path, hint: &str) -> anyhow::Result<()> {
 /// Opens a SQLite file with the tables of `schemas`. Also returns the time limit for reads, if its URL has one.
 pub fn open_file(
     path: &Path,
-    of_url: &str,
+    url_options: &str,
     mut options: Options,
     schemas: &[Schema],
     access: Access,
 ) -> anyhow::Result<(Database, Option<Duration>)> {
-    let read_budget = options.set_from_url(of_url).map_err(Usage)?;
+    let read_budget = options.set_from_url(url_options).map_err(Usage)?;
+
     let is_new = !path.exists();
-    let opened = ensure_migrated(path, of_url, schemas).and_then(|()| match access {
+    let opened = ensure_migrated(path, url_options, schemas).and_then(|()| match access {
         Access::Read => open_for_reading(path, options, schemas),
         Access::Inspect => open_sparing_backup(path, options, schemas),
         _ => Database::open(path, options, schemas),
     });
     let database = opened.with_context(|| cannot_open(path))?;
+
     if is_new && access == Access::Announce {
         eprintln!("created a new store at {}", path.display());
     }
@@ -126,13 +130,13 @@ pub fn open_file(
 }
 
 /// Opens a SQLite file for reading, whatever the versions of its tables.
-pub fn open_whole(path: &Path, of_url: &str, mut options: Options) -> anyhow::Result<Database> {
+pub fn open_whole(path: &Path, url_options: &str, mut options: Options) -> anyhow::Result<Database> {
     options.read_only = true;
-    options.set_from_url(of_url).map_err(Usage)?;
+    options.set_from_url(url_options).map_err(Usage)?;
     Database::open(path, options, &[]).with_context(|| cannot_open(path))
 }
 
-/// Makes one read of a file, and closes it.
+/// Runs one read on an open file, and then closes the file.
 pub async fn read_and_close<T: Send + 'static>(
     database: Database,
     read: fn(&Connection) -> rusqlite::Result<T>,
@@ -183,10 +187,12 @@ pub(crate) async fn run_when_available(
             relay.waiting(reason);
         }
     };
+
     let opening = when_available(async || open(context, access, None).await, on_wait);
     let Some(store) = context.interrupt.race(opening).await.transpose()? else {
         return Ok(Exit::Interrupted);
     };
+
     let exit = work(&store).await;
 
     // Closing waits for the calls under way, which a silent server would let take most of a minute (CJ-39).
@@ -198,6 +204,7 @@ pub(crate) async fn run_when_available(
     exit
 }
 
+/// How long a command that was stopped waits for its connections to PostgreSQL to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause after a failure of the database: a server needs time to come back.

@@ -13,8 +13,10 @@ pub(super) async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
     let Some((noun, (verb, args))) = command else {
         return Ok(());
     };
+
     let required = |name| text(args, name).unwrap_or_default();
     let open = || esker_coord::open("memory:");
+
     match (noun, verb) {
         ("queue", "enqueue") => {
             let queue = open().await?.inspected_queue(required("queue"))?;
@@ -60,6 +62,7 @@ fn job(args: &ArgMatches) -> anyhow::Result<NewJob> {
     Ok(job)
 }
 
+/// The raw text of an argument, or `None` if it was not given or the command does not have it.
 fn text<'a>(args: &'a ArgMatches, name: &str) -> Option<&'a str> {
     args.try_get_raw(name).ok()??.next()?.to_str()
 }

@@ -31,6 +31,7 @@ pub(crate) fn find<T>(
 /// The largest number of names that an error lists.
 const LISTED: usize = 10;
 
+/// The end of the error: a similar name if there is one, and otherwise the first names.
 fn describe_existing(kind: &str, name: &str, names: &[&str]) -> String {
     // The queue of an outbox has the outbox's name after a colon.
     let of_outbox = names
@@ -44,6 +45,7 @@ fn describe_existing(kind: &str, name: &str, names: &[&str]) -> String {
     if let Some(near) = of_outbox.or_else(|| nearest(name, names.iter().map(|&name| name.to_owned()))) {
         return format!("did you mean `{}`?", printable(&near));
     }
+
     let listed = names.iter().take(LISTED);
     let listed: Vec<String> = listed.map(|name| format!("`{}`", printable(name))).collect();
     match names.len() {

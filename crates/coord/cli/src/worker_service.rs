@@ -66,6 +66,7 @@ impl WorkerService {
             .route("/readyz", get(readiness))
             .with_state(Arc::clone(self));
         let _serving = serve_metrics(address, routes).await?;
+
         let working = Box::pin(store::run_when_available(
             context,
             Access::Announce,
@@ -76,6 +77,7 @@ impl WorkerService {
                 work(store, metrics).await
             },
         ));
+
         // By itself, the wait for the database ends only at a signal.
         let stopped_while_waiting = async {
             self.stop.cancelled().await;
@@ -103,6 +105,7 @@ impl WorkerService {
         if !self.is_working.load(Relaxed) {
             return Err("starting\n");
         }
+
         match timeout(PROBE_TIMEOUT, engine(store).registered_workers()).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err("the database does not answer\n"),

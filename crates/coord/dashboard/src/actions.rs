@@ -9,10 +9,14 @@ use axum::{
 use esker_coord_api::{Queue, Store};
 
 use crate::{
-    bulk::{self, BulkAnswer},
+    bulk::{self, BulkState},
     page::{Problem, Query, link},
     retry, settings, streams,
 };
+
+const NO_SCHEDULE: &str = "The schedule was removed.";
+const NOT_DEAD: &str = "The job is not dead, or another has its unique key.";
+const HAS_ENDED: &str = "The job has already ended.";
 
 /// Does the action of a form, and sends the browser back to its page.
 pub(crate) async fn post(
@@ -27,98 +31,94 @@ pub(crate) async fn post(
             "The form was sent from another site.".to_owned(),
         ));
     }
+
     Ok(Redirect::to(
         &act(&store, &body, uri.query().unwrap_or_default()).await?,
     ))
 }
 
 /// Does the action of a form on the page with this query. Returns the relative link to the next page.
+///
+/// A form has an `action`, and the `name` of a queue, stream or schedule. A form about a job also has its id.
 pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Problem> {
     let form = Query::new(form);
-    let (action, name) = (
-        form.get("action").unwrap_or_default(),
-        form.get("name").unwrap_or_default(),
-    );
-    let unless = |is_done: bool, reason: &str| {
-        is_done
-            .then_some(())
-            .ok_or_else(|| Problem(StatusCode::CONFLICT, reason.to_owned()))
-    };
-    let (job, step) = (form.number("job")?, form.get("step").unwrap_or_default());
+    let action = form.get("action").unwrap_or_default();
+    let name = form.get("name").unwrap_or_default();
+    let job = form.number("job")?;
+    let step = form.get("step").unwrap_or_default();
+    let queue = || store.inspected_queue(name);
+
     if action == "retry_or_ask"
-        && let Some(question) = retry::question_link(&store.inspected_queue(name)?, job).await?
+        && let Some(question) = retry::question_link(&queue()?, job).await?
     {
         return Ok(question);
     }
 
     match (action, job) {
-        ("pause", None) => store.inspected_queue(name)?.pause().await?,
-        ("resume", None) => store.inspected_queue(name)?.resume().await?,
+        ("pause", None) => queue()?.pause().await?,
+        ("resume", None) => queue()?.resume().await?,
+        ("configure", None) => drop(queue()?.configure(settings::read(&form)?).await?),
         ("skip", None) => return streams::skip(store, name, &form).await,
-        ("pause_schedule", None) => unless(store.pause_schedule(name).await?, "The schedule was removed.")?,
-        ("resume_schedule", None) => unless(store.resume_schedule(name).await?, "The schedule was removed.")?,
+        ("pause_schedule", None) => ensure_done(store.pause_schedule(name).await?, NO_SCHEDULE)?,
+        ("resume_schedule", None) => ensure_done(store.resume_schedule(name).await?, NO_SCHEDULE)?,
         ("retry" | "retry_or_ask", None) => {
-            let operation = store.inspected_queue(name)?.redrive_in_slices().await?;
+            let operation = queue()?.redrive_in_slices().await?;
             match bulk::start(name, "retried", operation).await? {
-                BulkAnswer::Running { progress_link } => return Ok(progress_link),
-                BulkAnswer::Finished { changed } => {
-                    unless(changed > 0, "No job is dead, or others have their unique keys.")?;
+                BulkState::Running { progress_link } => return Ok(progress_link),
+                BulkState::Finished { changed } => {
+                    ensure_done(changed > 0, "No job is dead, or others have their unique keys.")?;
                 }
             }
         }
-        ("retry" | "retry_or_ask", Some(job)) => unless(
-            store.inspected_queue(name)?.redrive(job).await?,
-            "The job is not dead, or another has its unique key.",
-        )?,
-        ("cancel", Some(job)) => unless(
-            store.inspected_queue(name)?.cancel(job).await?,
-            "The job has already ended.",
-        )?,
-        ("cancel_with_children", Some(job)) => unless(
-            store.inspected_queue(name)?.cancel_with_children(job).await? > 0,
-            "The job has already ended.",
-        )?,
-        ("retry_from", Some(job)) => unless(
-            store.inspected_queue(name)?.redrive_from(job, step).await?,
-            "The job is not dead, or another has its unique key.",
-        )?,
-        ("run_now", Some(job)) => unless(
-            store.inspected_queue(name)?.run_now(job).await?,
-            "The job is no longer scheduled.",
-        )?,
-        ("signal", Some(job)) => unless(
-            signal(
-                &store.inspected_queue(name)?,
-                job,
-                step,
-                form.get("value").unwrap_or_default(),
-            )
-            .await?,
-            "The signal comes too late: the job has ended, has this signal already, or no longer waits.",
-        )?,
-        ("configure", None) => drop(
-            store
-                .inspected_queue(name)?
-                .configure(settings::read(&form)?)
-                .await?,
-        ),
         ("delete", None) => {
-            let operation = store.inspected_queue(name)?.purge_in_slices().await?;
-            if let BulkAnswer::Running { progress_link } = bulk::start(name, "deleted", operation).await? {
+            let operation = queue()?.purge_in_slices().await?;
+            if let BulkState::Running { progress_link } = bulk::start(name, "deleted", operation).await? {
                 return Ok(progress_link);
             }
         }
+        ("retry" | "retry_or_ask", Some(job)) => ensure_done(queue()?.redrive(job).await?, NOT_DEAD)?,
+        ("retry_from", Some(job)) => ensure_done(queue()?.redrive_from(job, step).await?, NOT_DEAD)?,
+        ("cancel", Some(job)) => ensure_done(queue()?.cancel(job).await?, HAS_ENDED)?,
+        ("cancel_with_children", Some(job)) => {
+            ensure_done(queue()?.cancel_with_children(job).await? > 0, HAS_ENDED)?;
+        }
+        ("run_now", Some(job)) => {
+            ensure_done(queue()?.run_now(job).await?, "The job is no longer scheduled.")?
+        }
+        ("signal", Some(job)) => {
+            let value = form.get("value").unwrap_or_default();
+            ensure_done(
+                signal(&queue()?, job, step, value).await?,
+                "The signal comes too late: the job has ended, has this signal already, or no longer waits.",
+            )?;
+        }
         _ => return Err(Problem::bad(format!("There is no action {action:?}."))),
     }
-    // A cancelled job has no page any more.
-    let is_asked = Query::new(page.as_bytes()).get("ask").is_some();
-    Ok(match job {
-        Some(job) if action == "retry_from" || action == "retry" && is_asked => link(name, &[("job", &job)]),
-        _ if is_asked || action.starts_with("cancel") && Query::new(page.as_bytes()).get("job").is_some() => {
-            link(name, &[])
+
+    Ok(next_page(page, action, name, job))
+}
+
+/// Fails with this reason if an action has changed nothing, which usually means that its page was out of date.
+fn ensure_done(is_done: bool, reason: &str) -> Result<(), Problem> {
+    is_done
+        .then_some(())
+        .ok_or_else(|| Problem(StatusCode::CONFLICT, reason.to_owned()))
+}
+
+/// Returns the link to the page that follows an action. That is the form's own page, unless it was a question or
+/// the page of a job that is cancelled now.
+fn next_page(page: &str, action: &str, queue: &str, job: Option<i64>) -> String {
+    let query = Query::new(page.as_bytes());
+    let was_question = query.get("ask").is_some();
+    let is_job_gone = action.starts_with("cancel") && query.get("job").is_some();
+
+    match job {
+        Some(job) if action == "retry_from" || action == "retry" && was_question => {
+            link(queue, &[("job", &job)])
         }
+        _ if was_question || is_job_gone => link(queue, &[]),
         _ => format!("?{page}"),
-    })
+    }
 }
 
 /// Sends a signal, which a dead job keeps for its redrive.
@@ -128,7 +128,8 @@ async fn signal(queue: &Queue, job: i64, step: &str, value: &str) -> Result<bool
     if queue.signal(job, step, &value).await? {
         return Ok(true);
     }
-    // `send` would put a second value beside the first.
+
+    // A dead job takes a value only through `send`. That would add a second one if the step has a value already.
     let is_open = queue
         .steps(job)
         .await?
@@ -138,7 +139,8 @@ async fn signal(queue: &Queue, job: i64, step: &str, value: &str) -> Result<bool
     Ok(is_open && is_dead && queue.send(job, step, &value).await?)
 }
 
-/// Browsers say where a form was. Older ones, and all without HTTPS or loopback, only name its origin.
+/// Guards against cross-site request forgery. Browsers send `Sec-Fetch-Site`, but only over HTTPS or on loopback.
+/// Otherwise, and in older browsers, `Origin` is compared with the host.
 fn is_from_another_site(headers: &HeaderMap, uri: &Uri) -> bool {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     match (text("sec-fetch-site"), text("origin")) {

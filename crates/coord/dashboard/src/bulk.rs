@@ -1,5 +1,8 @@
 //! "Retry all" and "Delete all". They run in a task of their own, because a browser or a proxy may not wait
 //! for their end (CI-18).
+//!
+//! The request waits for the first few slices. If more follow, it redirects to a page that shows the progress.
+//! Only this process knows that progress.
 
 use std::{
     collections::VecDeque,
@@ -21,16 +24,17 @@ const AWAITED_SLICES: usize = 8;
 const MAX_REMEMBERED: usize = 100;
 
 /// The latest long operations, each with the random id in the link to its progress.
-static LONG_OPERATIONS: Mutex<VecDeque<(String, watch::Receiver<Progress>)>> = Mutex::new(VecDeque::new());
+static LONG_OPERATIONS: Mutex<VecDeque<(String, watch::Receiver<BulkProgress>)>> =
+    Mutex::new(VecDeque::new());
 
 /// The state of an operation when its request is answered.
-pub(crate) enum BulkAnswer {
+pub(crate) enum BulkState {
     Finished { changed: u64 },
     Running { progress_link: String },
 }
 
 #[derive(Clone, Default)]
-struct Progress {
+struct BulkProgress {
     slices: usize,
     changed: u64,
     /// The counts, as a sentence.
@@ -44,8 +48,8 @@ pub(crate) async fn start(
     queue: &str,
     verb: &'static str,
     operation: BulkOperation,
-) -> Result<BulkAnswer, Problem> {
-    let (sender, mut receiver) = watch::channel(Progress::default());
+) -> Result<BulkState, Problem> {
+    let (sender, mut receiver) = watch::channel(BulkProgress::default());
     let work = run(verb, operation, sender);
     match Handle::try_current() {
         Ok(runtime) => drop(runtime.spawn(work)),
@@ -63,18 +67,20 @@ pub(crate) async fn start(
         return Err(unavailable(reason));
     }
     if progress.slices <= AWAITED_SLICES {
-        return Ok(BulkAnswer::Finished {
+        return Ok(BulkState::Finished {
             changed: progress.changed,
         });
     }
+
     let id = remember(receiver);
-    Ok(BulkAnswer::Running {
+    Ok(BulkState::Running {
         progress_link: link(queue, &[("progress", &id)]),
     })
 }
 
-async fn run(verb: &str, mut operation: BulkOperation, sender: watch::Sender<Progress>) {
-    let mut progress = Progress::default();
+/// Commits all slices, and sends the progress after each, whether or not anybody still listens.
+async fn run(verb: &str, mut operation: BulkOperation, sender: watch::Sender<BulkProgress>) {
+    let mut progress = BulkProgress::default();
     while progress.result.is_none() {
         let committed = operation.next_slice().await;
         progress.changed = operation.changed();
@@ -106,7 +112,8 @@ fn summary(verb: &str, operation: &BulkOperation) -> String {
     parts.join(", ") + "."
 }
 
-fn remember(progress: watch::Receiver<Progress>) -> String {
+/// Keeps the progress of a long operation, and returns the id for its link.
+fn remember(progress: watch::Receiver<BulkProgress>) -> String {
     let id = format!("{:016x}", RandomState::new().hash_one(0));
     let mut operations = LONG_OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
     operations.push_front((id.clone(), progress));

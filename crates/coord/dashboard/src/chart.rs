@@ -1,4 +1,6 @@
-//! Bar charts, and those of a queue's activity.
+//! Bar charts in SVG, and the charts of a queue's activity.
+//!
+//! Activity is a list of minutes, each given as the number of minutes before the current one.
 
 use std::ops::Range;
 
@@ -21,34 +23,41 @@ pub struct Bar {
 }
 
 impl Bar {
-    /// A bar with the text that a pointer shows.
+    /// A bar with its tooltip.
     pub fn new(value: u64, failed: u64, title: String) -> Self {
         Self { value, failed, title }
     }
 }
 
-/// A chart with a scale, and with times below it. The summary is for those who cannot see it.
+/// A chart with a scale, and with times below it. The summary is for screen readers.
 pub fn bar_chart(caption: &str, summary: &str, bars: &[Bar], times: &[&str]) -> Markup {
-    let (width, height) = (8, 100);
+    const BAR_WIDTH: usize = 8;
+    const HEIGHT: u64 = 100;
+
     let top = round_up(
         bars.iter()
             .map(|bar| bar.value + bar.failed)
             .max()
             .unwrap_or_default(),
     );
-    // A bar that stands for something can be seen.
-    let scaled = |value: u64| (value * height).div_ceil(top);
+    // Rounding up keeps the smallest values visible.
+    let scaled = |value: u64| (value * HEIGHT).div_ceil(top);
+
     html! {
         figure.card {
             figcaption { (caption) }
             div.chart role="img" aria-label=(summary) {
                 div.scale { span { (number(top)) } span { (number(top / 2)) } span { "0" } }
-                svg viewBox={ "0 0 " (width * bars.len()) " " (height) } preserveAspectRatio="none" {
+                svg viewBox={ "0 0 " (BAR_WIDTH * bars.len()) " " (HEIGHT) } preserveAspectRatio="none" {
                     @for (index, bar) in bars.iter().enumerate() {
-                        @let (low, all) = (scaled(bar.value), scaled(bar.value) + scaled(bar.failed));
-                        rect x=(width * index) y=(height - low) width=(width - 1) height=(low) { title { (bar.title) } }
+                        @let x = BAR_WIDTH * index;
+                        @let low = scaled(bar.value);
+                        @let failed = scaled(bar.failed);
+                        rect x=(x) y=(HEIGHT - low) width=(BAR_WIDTH - 1) height=(low) { title { (bar.title) } }
                         @if bar.failed > 0 {
-                            rect.failed x=(width * index) y=(height.saturating_sub(all)) width=(width - 1) height=(all - low) { title { (bar.title) } }
+                            rect.failed x=(x) y=(HEIGHT.saturating_sub(low + failed)) width=(BAR_WIDTH - 1) height=(failed) {
+                                title { (bar.title) }
+                            }
                         }
                     }
                 }
@@ -58,7 +67,7 @@ pub fn bar_chart(caption: &str, summary: &str, bars: &[Bar], times: &[&str]) -> 
     }
 }
 
-/// The next round number whose half is round too.
+/// Returns the top of a scale: a round number of at least `most`, whose half is round too.
 fn round_up(most: u64) -> u64 {
     let step = 2 * 10_u64.pow(most.max(1).ilog10());
     most.max(1).next_multiple_of(step)
@@ -117,39 +126,42 @@ pub(crate) fn sparkline(minutes: &[(i64, Activity)]) -> Markup {
 
 /// The throughput and the waits of the last hour by minute, or of the last day by hour.
 pub(crate) fn activity(minutes: &[(i64, Activity)], is_day: bool) -> Markup {
-    let (count, length, unit, times) = if is_day {
+    let (count, bar_minutes, unit, times) = if is_day {
         (24, 60, "hour", ["24 h ago", "12 h", "now"])
     } else {
         (60, 1, "minute", ["60 min ago", "30 min", "now"])
     };
+
     let period = |back: i64| {
         let when = if back == 0 {
             format!("this {unit}")
         } else {
-            format!("{} ago", duration(back * length * 60))
+            format!("{} ago", duration(back * bar_minutes * 60))
         };
-        (when, total(minutes, back * length..(back + 1) * length))
+        (when, total(minutes, back * bar_minutes..(back + 1) * bar_minutes))
     };
     let periods: Vec<_> = (0..count).rev().map(period).collect();
-    let all = total(minutes, 0..count * length);
-    let ends = periods.iter().map(|(when, of)| {
-        Bar::new(
-            of.done.unsigned_abs(),
-            of.failed.unsigned_abs(),
-            format!("{}, {when}", outcomes(of)),
-        )
-    });
-    let waits = periods.iter().map(|(when, of)| {
-        Bar::new(
-            of.longest_wait_s.unsigned_abs(),
-            0,
-            format!("{}, {when}", duration(of.longest_wait_s)),
-        )
-    });
+    let all = total(minutes, 0..count * bar_minutes);
+
+    let mut run_bars = Vec::new();
+    let mut wait_bars = Vec::new();
+    for (when, period) in &periods {
+        let title = format!("{}, {when}", outcomes(period));
+        run_bars.push(Bar::new(
+            period.done.unsigned_abs(),
+            period.failed.unsigned_abs(),
+            title,
+        ));
+
+        let title = format!("{}, {when}", duration(period.longest_wait_s));
+        wait_bars.push(Bar::new(period.longest_wait_s.unsigned_abs(), 0, title));
+    }
+
+    let longest_wait = format!("at most {}", duration(all.longest_wait_s));
     html! {
         div.pair {
-            (bar_chart(&format!("Done and failed per {unit}"), &outcomes(&all), &ends.collect::<Vec<_>>(), &times))
-            (bar_chart("Longest wait for a worker, in seconds", &format!("at most {}", duration(all.longest_wait_s)), &waits.collect::<Vec<_>>(), &times))
+            (bar_chart(&format!("Done and failed per {unit}"), &outcomes(&all), &run_bars, &times))
+            (bar_chart("Longest wait for a worker, in seconds", &longest_wait, &wait_bars, &times))
         }
     }
 }
@@ -166,7 +178,8 @@ mod tests {
             (59, Activity::new(5, 2, 90)),
             (60, Activity::new(1, 0, 0)),
         ];
-        let (hour, day) = (activity(&minutes, false).0, activity(&minutes, true).0);
+        let hour = activity(&minutes, false).0;
+        let day = activity(&minutes, true).0;
         assert!(
             hour.contains("5 done, 2 failed, 59 min ago")
                 && hour.contains("at most 1 min 30 s")

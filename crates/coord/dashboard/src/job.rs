@@ -17,51 +17,70 @@ use crate::{
     timeline::timeline,
 };
 
-/// A job with its steps and history. Of one that is gone, only the history is left.
+/// The page of a job, with its steps and history. If the job is gone, the page has only its history.
 pub(crate) async fn show(queue: &Queue, id: i64) -> Result<View, Problem> {
     let (engine, name) = engine_of(queue);
-    let (details, changes) = (engine.job_details(name, id).await?, queue.history(id).await?);
+    let details = engine.job_details(name, id).await?;
+    let changes = queue.history(id).await?;
     if details.is_none() && changes.is_empty() {
         return Err(Problem(
             StatusCode::NOT_FOUND,
             format!("The queue has no job {id}. It may be done or cancelled."),
         ));
     }
+
     let body = html! {
         div.bar {
             a href=(link(queue.name(), &[])) { "Queue " (queue_name(queue.name())) }
-            @if let Some(details) = &details { (django::task_link(details.job.payload.as_bytes())) (badge(details.list())) (job_button(details)) }
+            @if let Some(details) = &details {
+                (django::task_link(details.job.payload.as_bytes())) (badge(details.list())) (job_button(details))
+            }
         }
-        @if let Some(details) = &details {
-            @let steps = queue.steps(id).await?;
-            @let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
-            @for warning in steps.iter().filter_map(replay_warning) {
-                p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), LONG)) "." }
-            }
-            @let steps = StepHistory::group(steps);
-            @if details.job.died_at.is_some() {
-                (retry::notice(RetryWarning::of_steps(&steps, None).as_ref()))
-            }
-            @if !reasons.is_empty() {
-                div.notice {
-                    h2.unseen { "Why it waits" }
-                    @for why in &reasons { div { (reason(queue.name(), why)) } }
-                    @if details.list() == JobList::In(Phase::Scheduled) && reasons.iter().any(|why| ["start", "retry", "sleep"].contains(&why.kind)) {
-                        div.bar { (button("Run now", "run_now", queue.name(), Some(id))) }
-                    }
-                }
-            }
-            @if let (Some(error), Some(_)) = (&details.job.last_error, details.job.died_at) {
-                (fatal_error(error, &steps))
-            }
-            @if let Some(progress) = &details.facts.progress { h2 { "Progress" } pre { (excerpt(progress.as_bytes(), LONG)) } }
-            h2 { "Steps" } (timeline(queue, details, steps).await?)
-            h2 { "Payload" } pre { (excerpt(details.job.payload.as_bytes(), LONG)) }
-            h2 { "Details" } div.card { (fields(details)) }
-        }
+        @if let Some(details) = &details { (stored_job(queue, details).await?) }
         h2 { "History" } (history(&changes))
     };
     Ok(View::refreshing(format!("Job {id}"), &body))
+}
+
+/// The notices, steps, payload and fields of a job that the store still has.
+async fn stored_job(queue: &Queue, details: &JobDetails) -> Result<Markup, Problem> {
+    let job = &details.job;
+    let steps = queue.steps(job.id).await?;
+    let reasons = details.reasons(&steps, &queue_reasons(queue).await?);
+    let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
+    let steps = StepHistory::group(steps);
+
+    Ok(html! {
+        @for warning in &replay_warnings {
+            p.notice.warning { strong { "Warning: " } (excerpt(warning.as_bytes(), LONG)) "." }
+        }
+        @if job.died_at.is_some() { (retry::notice(RetryWarning::of_steps(&steps, None).as_ref())) }
+        @if !reasons.is_empty() { (wait_notice(queue.name(), details, &reasons)) }
+        @if let (Some(error), Some(_)) = (&job.last_error, job.died_at) { (fatal_error(error, &steps)) }
+
+        @if let Some(progress) = &details.facts.progress {
+            h2 { "Progress" } pre { (excerpt(progress.as_bytes(), LONG)) }
+        }
+        h2 { "Steps" } (timeline(queue, details, steps).await?)
+        h2 { "Payload" } pre { (excerpt(job.payload.as_bytes(), LONG)) }
+        h2 { "Details" } div.card { (fields(details)) }
+    })
+}
+
+/// The reasons why a job waits, with a button if an operator can end the wait (CI-05).
+fn wait_notice(queue: &str, details: &JobDetails, reasons: &[Reason]) -> Markup {
+    let waits_for_a_time = reasons
+        .iter()
+        .any(|why| ["start", "retry", "sleep"].contains(&why.kind));
+    html! {
+        div.notice {
+            h2.unseen { "Why it waits" }
+            @for why in reasons { div { (reason(queue, why)) } }
+            @if details.list() == JobList::In(Phase::Scheduled) && waits_for_a_time {
+                div.bar { (button("Run now", "run_now", queue, Some(details.job.id))) }
+            }
+        }
+    }
 }
 
 /// The error of a dead job. If a step has caused it, the stack trace is folded to keep the steps in view.
@@ -81,12 +100,19 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
     let name = queue.name();
     let from = query.get("step");
     let is_retry = query.get("ask") == Some("retry");
+
     let Some(id) = job else {
         if is_retry {
             return retry::ask_about_all(queue).await;
         }
-        let (engine, of) = engine_of(queue);
-        let dead = count(engine.scan_jobs(of, JobList::In(Phase::Dead)).await?.count());
+
+        let (engine, stored_name) = engine_of(queue);
+        let dead = count(
+            engine
+                .scan_jobs(stored_name, JobList::In(Phase::Dead))
+                .await?
+                .count(),
+        );
         let what = html! { p { "Dead jobs in " (queue_name(name)) ": " b { (dead) } } };
         return Ok(question(
             "Delete all dead jobs?",
@@ -95,6 +121,7 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
             &link(name, &[]),
         ));
     };
+
     let found = queue
         .get_job(id)
         .await?
@@ -103,10 +130,8 @@ pub(crate) async fn ask(queue: &Queue, job: Option<i64>, query: &Query) -> Resul
         return retry::ask_about_job(queue, &found, from).await;
     }
 
-    let (payload, back) = (
-        html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } },
-        link(name, &[("job", &id)]),
-    );
+    let payload = html! { pre { (excerpt(found.payload.as_bytes(), 10 * SHORT)) } };
+    let back = link(name, &[("job", &id)]);
     let has_children = queue
         .steps(id)
         .await?
@@ -129,8 +154,10 @@ pub(crate) fn reason(queue: &str, reason: &Reason) -> Markup {
     }
 }
 
+/// The button that retries a dead job, or the link that cancels a live one.
 pub(crate) fn job_button(details: &JobDetails) -> Markup {
-    let (queue, id) = (details.job.queue.as_str(), details.job.id);
+    let queue = details.job.queue.as_str();
+    let id = details.job.id;
     match details.list() {
         JobList::Done => html! {},
         JobList::In(Phase::Dead) => button("Retry", "retry_or_ask", queue, Some(id)),
@@ -143,7 +170,7 @@ fn badge(list: JobList) -> Markup {
 }
 
 fn fields(details: &JobDetails) -> Markup {
-    let (job, facts) = (&details.job, &details.facts);
+    let JobDetails { job, facts, .. } = details;
     let options = facts.options.clone().unwrap_or_default();
     let fields = [
         ("Priority", Some(job.priority.to_string())),
@@ -167,11 +194,17 @@ fn fields(details: &JobDetails) -> Markup {
                 .map(|error| excerpt(error.as_bytes(), LONG)),
         ),
     ];
+
     html! {
         dl {
             @if let Some(parent) = &facts.parent {
                 dt { "Parent" }
-                dd { a href=(link(&parent.queue, &[("job", &parent.id)])) { "Job " (parent.id) " in " (queue_name(&parent.queue)) } ", step " (parent.step) }
+                dd {
+                    a href=(link(&parent.queue, &[("job", &parent.id)])) {
+                        "Job " (parent.id) " in " (queue_name(&parent.queue))
+                    }
+                    ", step " (parent.step)
+                }
             }
             @for (name, value) in fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
         }

@@ -63,6 +63,7 @@ async fn page(State(store): State<Store>, uri: Uri) -> Response {
     }
 }
 
+/// Routes a request by the fields of its query.
 async fn show(store: &Store, query: &str) -> Result<View, Problem> {
     let query = Query::new(query.as_bytes());
     if let Some(text) = query.get("search").filter(|text| !text.trim().is_empty()) {

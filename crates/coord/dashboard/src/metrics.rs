@@ -23,8 +23,8 @@ use esker_support::prometheus::{Histogram, MetricFamily};
 
 use crate::{old_snapshot, page::Problem};
 
-/// Counting reads through all jobs, so a result is reused for this many times as long as it took.
-const REUSE: u32 = 10;
+/// Counting reads all jobs, so its result is cached for this many times as long as the counting took.
+const CACHE_FACTOR: u32 = 10;
 
 /// Serves the metrics of a store's queues at `/`, without a sign-in. They show the names of queues,
 /// streams and consumers, and nothing of jobs or events.
@@ -34,12 +34,12 @@ pub fn metrics<S: Clone + Send + Sync + 'static>(store: Store) -> Router<S> {
 
 /// The metrics of a store, and those of a worker that has no recorder. Clones share them.
 #[derive(Clone)]
-pub struct Metrics(Arc<Shared>);
+pub struct Metrics(Arc<MetricsState>);
 
-struct Shared {
+struct MetricsState {
     store: Store,
     /// The last text of the store's metrics, and when it expires.
-    of_store: tokio::sync::Mutex<(String, Instant)>,
+    store_cache: tokio::sync::Mutex<(String, Instant)>,
     /// By queue.
     runs: Mutex<BTreeMap<String, QueueRuns>>,
 }
@@ -68,32 +68,36 @@ impl JobMetrics for Metrics {
 }
 
 impl Metrics {
-    /// Metrics without any runs.
+    /// Creates the metrics of a store. No job has been recorded yet.
     pub fn new(store: Store) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(MetricsState {
             store,
-            of_store: tokio::sync::Mutex::new((String::new(), Instant::now())),
+            store_cache: tokio::sync::Mutex::new((String::new(), Instant::now())),
             runs: Mutex::default(),
         }))
     }
 
-    /// Answers one request for them.
+    /// Answers one request for the metrics.
     pub async fn respond(&self) -> Response {
         page(State(self.clone())).await.into_response()
     }
 
-    /// Serves them at `/`.
+    /// Serves the metrics at `/`.
     pub fn route<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
         Router::new().route("/", get(page)).with_state(self.clone())
     }
 }
 
 async fn page(State(Metrics(shared)): State<Metrics>) -> Result<impl IntoResponse, Problem> {
-    let mut cached = shared.of_store.lock().await;
+    let mut cached = shared.store_cache.lock().await;
     let began = Instant::now();
     if began >= cached.1 {
-        *cached = (of_store(&shared.store).await?, began + began.elapsed() * REUSE);
+        *cached = (
+            store_metrics(&shared.store).await?,
+            began + began.elapsed() * CACHE_FACTOR,
+        );
     }
+
     let mut text = cached.0.clone();
     append_runs(
         &shared.runs.lock().unwrap_or_else(PoisonError::into_inner),
@@ -102,6 +106,7 @@ async fn page(State(Metrics(shared)): State<Metrics>) -> Result<impl IntoRespons
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
+/// Appends the metrics of the jobs that this process has run (CJ-16, CJ-49).
 fn append_runs(queues: &BTreeMap<String, QueueRuns>, text: &mut String) {
     if queues.is_empty() {
         return;
@@ -126,7 +131,8 @@ fn append_runs(queues: &BTreeMap<String, QueueRuns>, text: &mut String) {
     }
 }
 
-async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
+/// Reads the metrics that come from the store, and are therefore the same in every process.
+async fn store_metrics(store: &Store) -> esker_coord_api::Result<String> {
     let queues = inspect_without_streams(store).await?.queues;
     let controls = store.controls().await?;
     let names = queues.iter().map(|queue| Name::trusted(queue.name.as_str()));
@@ -144,6 +150,7 @@ async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
             depths.sample(&[("queue", &queue.name), ("state", state)], count);
         }
     }
+
     let help = "The age of the oldest job that is ready or waits for another worker.";
     let mut ages = MetricFamily::new(&mut text, "esker_queue_oldest_ready_seconds", help);
     for queue in &queues {
@@ -153,11 +160,13 @@ async fn of_store(store: &Store) -> esker_coord_api::Result<String> {
             queue.oldest_ready_s.max(waited_s).unwrap_or(0),
         );
     }
+
     let mut pauses = MetricFamily::new(&mut text, "esker_queue_paused", "1 while the queue is paused.");
     for queue in &queues {
         let is_paused = controls.of_queue(&queue.name).paused;
         pauses.sample(&[("queue", &queue.name)], u8::from(is_paused));
     }
+
     append_consumers(&slowest_consumers(store).await?, &mut text);
     old_snapshot::append_metric(store, &mut text).await;
     Ok(text)

@@ -1,4 +1,5 @@
-//! Reports an old snapshot on the overview and as a metric (CI-20).
+//! Reports an old snapshot on the overview and as a metric (CI-20). A transaction that stays open for long keeps
+//! PostgreSQL's vacuum from removing the rows of finished jobs.
 //!
 //! An administrator can deny access to the server's views. The rest of the page must still work then, so
 //! errors are left to `doctor`.
@@ -16,6 +17,7 @@ pub(crate) async fn notice(store: &Store) -> Markup {
             strong { "Vacuums are blocked: " } (snapshot) "."
             div {
                 "To release it: "
+                // The remedy has its commands between backticks.
                 @for (index, part) in snapshot.remedy.split('`').enumerate() {
                     @if index % 2 == 1 { code { (part) } } @else { (part) }
                 }

@@ -13,7 +13,7 @@ use crate::{
     streams,
 };
 
-/// An app may hold a lock for each of its users.
+/// The most locks on the page. An app may hold one for each of its users.
 const SHOWN_LOCKS: usize = 100;
 
 /// The first page. The streams and the numbers of jobs in `found` are not used.

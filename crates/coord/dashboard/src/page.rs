@@ -10,17 +10,19 @@ use esker_coord_api::{Error, Outbox};
 pub(crate) use esker_support::format::{duration, number};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; img-src data:; \
+const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; img-src data:; \
     form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// The style of all pages, which the relay's console shares.
 pub const STYLE: &str = include_str!("style.css");
 
-/// The script that refreshes them.
+/// The script with which a page refreshes itself.
 pub const SCRIPT: &str = include_str!("refresh.js");
 
-/// The bytes of a text that a table shows, and those of a payload on its job's page.
+/// The most bytes of a text in a table.
 pub(crate) const SHORT: usize = 120;
+
+/// The most bytes of a payload or an error on its own page.
 pub(crate) const LONG: usize = 64 << 10;
 
 /// The fields of a URL's query or of a form.
@@ -119,6 +121,7 @@ impl IntoResponse for View {
     }
 }
 
+/// Puts a body into the frame of all pages.
 fn page(title: &str, body: &Markup) -> Response {
     let all = html! {
         (DOCTYPE)
@@ -137,15 +140,16 @@ fn page(title: &str, body: &Markup) -> Response {
             }
         }
     };
+
     let headers = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
         (header::CACHE_CONTROL, "no-store"),
         (header::REFERRER_POLICY, "same-origin"),
     ];
     (headers, Html(all.into_string())).into_response()
 }
 
-/// The address of a queue's page, with more fields.
+/// The relative link to a queue's page, with more fields.
 pub(crate) fn link(queue: &str, more: &[(&str, &dyn Display)]) -> String {
     let mut query = form_urlencoded::Serializer::for_suffix("?".to_owned(), 1);
     query.append_pair("queue", queue);
@@ -196,13 +200,20 @@ pub(crate) fn table(headings: &[&str], rows: &Markup, none: &str) -> Markup {
     html! {
         @if rows.0.is_empty() { p.none { (none) } } @else {
             div.table tabindex="0" role="region" aria-label=(headings[0]) { table {
-                thead { tr { @for heading in headings { @if heading.is_empty() { td {} } @else { th.number[heading.starts_with('#')] { (heading.trim_start_matches('#')) } } } } }
+                thead { tr {
+                    @for heading in headings {
+                        @if heading.is_empty() { td {} } @else {
+                            th.number[heading.starts_with('#')] { (heading.trim_start_matches('#')) }
+                        }
+                    }
+                } }
                 tbody { (rows) }
             } }
         }
     }
 }
 
+/// A queue's name for people, which for an outbox lacks the reserved prefix.
 pub(crate) fn queue_name(queue: &str) -> String {
     Outbox::of_queue_name(queue).map_or_else(|| queue.to_owned(), |outbox| format!("{outbox} (outbox)"))
 }
@@ -212,7 +223,7 @@ pub(crate) fn time(seconds: i64) -> String {
     esker_support::format::time(seconds) + zone
 }
 
-/// The first so many bytes as text.
+/// Returns up to `most` bytes as text, followed by the full size if some are left out.
 pub(crate) fn excerpt(bytes: &[u8], most: usize) -> String {
     let text = String::from_utf8_lossy(&bytes[..most.min(bytes.len())]);
     if bytes.len() > most {

@@ -25,7 +25,8 @@ const PER_PAGE: usize = 50;
 
 /// The start of each of a queue's lists, in the order of [`JobList::ALL`].
 async fn scan_all(queue: &Queue) -> Result<Vec<(JobList, JobScan)>, Problem> {
-    let ((engine, name), mut scans) = (engine_of(queue), Vec::new());
+    let (engine, name) = engine_of(queue);
+    let mut scans = Vec::new();
     for list in JobList::ALL {
         scans.push((list, engine.scan_jobs(name.clone(), list).await?));
     }
@@ -48,93 +49,118 @@ pub(crate) fn pause_button(queue: &str, settings: QueueSettings) -> Markup {
 /// A page of a queue's jobs in one state, by default the first that has any.
 pub(crate) async fn show(store: &Store, name: &str, query: &Query) -> Result<View, Problem> {
     let queue = store.inspected_queue(name)?;
-    if engine(store)
-        .outline(false)
-        .await?
-        .queues
-        .iter()
-        .all(|queue| queue.name != name)
-    {
+    let queues = engine(store).outline(false).await?.queues;
+    if queues.iter().all(|queue| queue.name != name) {
         return Err(Problem(
             StatusCode::NOT_FOUND,
             format!("There is no queue {name:?}."),
         ));
     }
-    let (scans, settings, held_back) = (
-        scan_all(&queue).await?,
-        queue.settings().await?,
-        queue_reasons(&queue).await?,
-    );
-    let (shown, scan) = match query.get("state") {
-        Some(state) => scans
-            .iter()
-            .find(|(list, _)| list.as_str() == state)
-            .ok_or_else(|| Problem::bad(format!("There is no state {state:?}.")))?,
-        None => scans
-            .iter()
-            .find(|(_, scan)| !scan.ids.is_empty())
-            .unwrap_or(&scans[0]),
-    };
-    let (after, is_dead) = (
-        query.number("after")?.unwrap_or(0),
-        *shown == JobList::In(Phase::Dead),
-    );
-    let mut ids = scan.after(*shown, after);
-    if is_dead && scan.is_cut && ids.len() <= PER_PAGE {
-        ids = queue
-            .dead_jobs(DeadPage {
-                after,
-                ..DeadPage::default()
-            })
-            .await?
-            .iter()
-            .map(|job| job.id)
-            .collect();
-    }
+
+    let scans = scan_all(&queue).await?;
+    let settings = queue.settings().await?;
+    let held_back = queue_reasons(&queue).await?;
+    let (_, ready) = &scans[0];
+    let (shown, scan) = choose_list(&scans, query.get("state"))?;
+    let is_dead = *shown == JobList::In(Phase::Dead);
+
+    let ids = ids_after(&queue, *shown, scan, query.number("after")?.unwrap_or(0)).await?;
     let mut rows = Vec::new();
     for id in ids.iter().take(PER_PAGE) {
         rows.push(row(&queue, *id, &held_back, false).await?);
     }
-    let is_day = query.get("span") == Some("day");
-    let page = |list: JobList, span: &str| link(name, &[("state", &list.as_str()), ("span", &span)]);
-    let (charted, (engine, of)) = (if is_day { "day" } else { "hour" }, engine_of(&queue));
-    let none = match (shown, settings.keep_done_s) {
+    let no_rows = match (shown, settings.keep_done_s) {
         (JobList::Done, None) => "This queue keeps no done jobs. Give them a retention above.",
         _ => "No jobs.",
     };
+
+    let (engine, stored_name) = engine_of(&queue);
     let workers = live_workers(store).await?;
-    let wait = worker_waits(store, vec![of.clone()]).await?.remove(name);
+    let wait = worker_waits(store, vec![stored_name.clone()]).await?.remove(name);
+
+    let is_day = query.get("span") == Some("day");
+    let charted = if is_day { "day" } else { "hour" };
+    let page = |list: JobList, span: &str| link(name, &[("state", &list.as_str()), ("span", &span)]);
     let body = html! {
         div.row {
             div.bar {
                 (pause_button(name, settings)) span.alarm[settings.paused] { (settings) }
-                @if let Some(age) = scans[0].1.oldest_ready_s { span.small { "The oldest ready job has waited " (duration(age)) "." } }
+                @if let Some(age) = ready.oldest_ready_s {
+                    span.small { "The oldest ready job has waited " (duration(age)) "." }
+                }
             }
             nav.switch aria-label="Time span" {
-                @for (own, label) in [("hour", "Hour"), ("day", "Day")] { a href=(page(*shown, own)) aria-current=[(own == charted).then_some("page")] { (label) } }
+                @for (span, label) in [("hour", "Hour"), ("day", "Day")] {
+                    a href=(page(*shown, span)) aria-current=[(span == charted).then_some("page")] { (label) }
+                }
             }
         }
+
         @if let Some(id) = query.get("progress") { (bulk::notice(id)) }
-        @if lacks_worker(name, settings, scans[0].1.count(), &workers) { p.notice.problem { (NO_WORKER) } }
+        @if lacks_worker(name, settings, ready.count(), &workers) { p.notice.problem { (NO_WORKER) } }
         @if let Some(wait) = wait {
-            p.notice.problem { "Job " (wait.job) " has waited " (duration(wait.waited_s)) " for a worker that can run it: " (wait.reason) }
+            p.notice.problem {
+                "Job " (wait.job) " has waited " (duration(wait.waited_s))
+                " for a worker that can run it: " (wait.reason)
+            }
         }
         @for warning in override_warnings(&queue).await? { p.notice.warning { "Warning: " (warning) "." } }
-        (chart::activity(&engine.activity(of).await?, is_day))
+
+        (chart::activity(&engine.activity(stored_name).await?, is_day))
         (settings::form(name, settings))
+
         nav.bar aria-label="States" {
-            @for (list, scan) in &scans { a href=(page(*list, charted)) aria-current=[(list == shown).then_some("page")] { (count(scan.count())) " " (list.as_str()) } }
-            @if is_dead && !ids.is_empty() { (button("Retry all", "retry_or_ask", name, None)) a href=(link(name, &[("ask", &"delete")])) { "Delete all…" } }
+            @for (list, scan) in &scans {
+                a href=(page(*list, charted)) aria-current=[(list == shown).then_some("page")] {
+                    (count(scan.count())) " " (list.as_str())
+                }
+            }
+            @if is_dead && !ids.is_empty() {
+                (button("Retry all", "retry_or_ask", name, None))
+                a href=(link(name, &[("ask", &"delete")])) { "Delete all…" }
+            }
         }
-        (jobs_table(&rows, none))
-        @if ids.len() > PER_PAGE { div.bar { a href={ (page(*shown, charted)) "&after=" (ids[PER_PAGE - 1]) } { "Next page" } } }
-        @else if scan.is_cut && !is_dead { p.small { "A list ends after " (number(MAX_SCANNED as u64)) " jobs. A search finds the others." } }
+        (jobs_table(&rows, no_rows))
+        @if ids.len() > PER_PAGE {
+            div.bar { a href={ (page(*shown, charted)) "&after=" (ids[PER_PAGE - 1]) } { "Next page" } }
+        } @else if scan.is_cut && !is_dead {
+            p.small { "A list ends after " (number(MAX_SCANNED as u64)) " jobs. A search finds the others." }
+        }
         (search_form(""))
     };
     Ok(View::refreshing(queue_name(name), &body))
 }
 
-/// The jobs of all queues that have a text.
+/// Returns the list that `state` names, or else the first that has jobs.
+fn choose_list<'s>(
+    scans: &'s [(JobList, JobScan)],
+    state: Option<&str>,
+) -> Result<&'s (JobList, JobScan), Problem> {
+    let Some(state) = state else {
+        return Ok(scans
+            .iter()
+            .find(|(_, scan)| !scan.ids.is_empty())
+            .unwrap_or(&scans[0]));
+    };
+    let named = scans.iter().find(|(list, _)| list.as_str() == state);
+    named.ok_or_else(|| Problem::bad(format!("There is no state {state:?}.")))
+}
+
+/// Returns the ids that follow `after` in a list. Only the list of dead jobs goes on beyond the end of its scan.
+async fn ids_after(queue: &Queue, list: JobList, scan: &JobScan, after: i64) -> Result<Vec<i64>, Problem> {
+    let ids = scan.after(list, after);
+    if list != JobList::In(Phase::Dead) || !scan.is_cut || ids.len() > PER_PAGE {
+        return Ok(ids);
+    }
+
+    let page = DeadPage {
+        after,
+        ..DeadPage::default()
+    };
+    Ok(queue.dead_jobs(page).await?.iter().map(|job| job.id).collect())
+}
+
+/// The results of a search in all queues. Unless it `is_thorough`, it covers only the newest jobs.
 pub(crate) async fn search(store: &Store, text: &str, is_thorough: bool) -> Result<View, Problem> {
     let found = engine(store)
         .search_jobs(text.trim().to_owned(), is_thorough)
@@ -144,6 +170,7 @@ pub(crate) async fn search(store: &Store, text: &str, is_thorough: bool) -> Resu
         let queue = store.inspected_queue(name)?;
         rows.push(row(&queue, *id, &queue_reasons(&queue).await?, true).await?);
     }
+
     let all = form_urlencoded::Serializer::new(String::new())
         .extend_pairs([("search", text), ("all", "1")])
         .finish();
@@ -164,19 +191,23 @@ fn jobs_table(rows: &[Markup], none: &str) -> Markup {
     )
 }
 
-/// The row of a job, unless it is gone by now.
+/// The row of a job, unless it is gone by now. `held_back` has the reasons why its queue holds back ready jobs.
 async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) -> Result<Markup, Problem> {
     let (engine, name) = engine_of(queue);
     let Some(details) = engine.job_details(name, id).await? else {
         return Ok(html! {});
     };
     let JobDetails { job, facts, .. } = &details;
+
+    // Only a sleeping job needs its steps to say why it waits.
     let is_asleep = facts.sleeps_on.as_ref().is_some_and(|names| !names.is_empty());
     let steps = if is_asleep {
         queue.steps(id).await?
     } else {
         Vec::new()
     };
+
+    // The time at which the job has entered its state.
     let since = facts
         .done_at
         .or(job.died_at)
@@ -186,9 +217,13 @@ async fn row(queue: &Queue, id: i64, held_back: &[Reason], names_queue: bool) ->
         } else {
             job.run_at
         });
+
     Ok(html! {
         tr {
-            td { a href=(link(queue.name(), &[("job", &id)])) { (id) } @if names_queue { div.small { (queue_name(queue.name())) ", " (details.list().as_str()) } } }
+            td {
+                a href=(link(queue.name(), &[("job", &id)])) { (id) }
+                @if names_queue { div.small { (queue_name(queue.name())) ", " (details.list().as_str()) } }
+            }
             td.wide {
                 @for why in details.reasons(&steps, held_back).iter().take(3) { div { (reason(queue.name(), why)) } }
                 @if let Some(worker) = &job.worker { div.small { "Worker " (worker) } }

@@ -13,6 +13,7 @@ pub(crate) fn form(queue: &str, settings: QueueSettings) -> Markup {
     let time = |label: &str, name: &str, seconds: Option<i64>, default: &str| {
         html! { label { span { (label) } input name=(name) value=[seconds.map(in_one_unit)] placeholder=(default); } }
     };
+
     html! {
         details.card {
             summary { "Edit limits and retention" }
@@ -47,6 +48,7 @@ pub(crate) fn read(form: &Query) -> Result<SettingsChange, Problem> {
             .then(|| parse(text).ok_or_else(wrong))
             .transpose()
     };
+
     let count = |name| field(name, |text| text.parse().ok(), "a whole number");
     let time = |name| {
         field(
@@ -55,6 +57,7 @@ pub(crate) fn read(form: &Query) -> Result<SettingsChange, Problem> {
             "a duration such as 90s, 5m or 7d",
         )
     };
+
     let change = SettingsChange::new()
         .concurrency(count("concurrency")?)
         .fair(form.get("fair").is_some())
@@ -65,6 +68,7 @@ pub(crate) fn read(form: &Query) -> Result<SettingsChange, Problem> {
     Ok(count("rate")?.map_or(change.no_rate(), |jobs| change.rate(jobs, period)))
 }
 
+/// Formats a duration in the largest unit that divides it, so that saving the form does not change it.
 fn in_one_unit(seconds: i64) -> String {
     let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
     let (length, unit) = units

@@ -1,4 +1,4 @@
-//! Signing in by a link.
+//! Signing in by a link. The link has a random key, which its first request moves into a cookie.
 
 use std::{fmt, io};
 
@@ -17,7 +17,7 @@ use crate::page::{Problem, Query};
 #[derive(Clone)]
 pub struct SignIn {
     key: String,
-    /// Random too, because all ports of a host share their cookies.
+    /// The name of the cookie. It is random too, because all ports of a host share their cookies.
     cookie: String,
 }
 
@@ -59,6 +59,7 @@ async fn check(State(sign_in): State<SignIn>, request: Request, next: Next) -> R
         let cookie = format!("{}={}; HttpOnly; SameSite=Lax", sign_in.cookie, sign_in.key);
         return ([(header::SET_COOKIE, cookie)], Redirect::to("?")).into_response();
     }
+
     let is_signed_in = request.headers().get_all(header::COOKIE).iter().any(|line| {
         let line = String::from_utf8_lossy(line.as_bytes());
         let mut cookies = line.split(';').filter_map(|cookie| cookie.trim().split_once('='));
@@ -67,6 +68,7 @@ async fn check(State(sign_in): State<SignIn>, request: Request, next: Next) -> R
     if is_signed_in {
         return next.run(request).await;
     }
+
     Problem(
         StatusCode::FORBIDDEN,
         "To sign in, open the link that the dashboard printed when it started.".to_owned(),

@@ -18,7 +18,7 @@ const PAGE_AND_NEXT: u32 = 101;
 /// The consumers that the list of streams shows for each.
 const CONSUMERS_PER_STREAM: usize = 5;
 
-/// The failing consumers on the overview, each of which needs a read of its event.
+/// The most failing consumers on the overview. Each costs a read of its event.
 const SHOWN_FAILURES: u32 = 10;
 
 /// The notices about failing consumers, for the overview.
@@ -157,6 +157,7 @@ fn failure_notice(failure: &ConsumerFailure, event: Option<&StreamEvent>) -> Mar
         attempt,
         ..
     } = failure;
+
     html! {
         div.notice.problem {
             strong {

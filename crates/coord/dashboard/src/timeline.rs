@@ -17,8 +17,10 @@ const SHOWN_ATTEMPTS: usize = 10;
 /// The bytes of an attempt's stack trace that are shown.
 const SHOWN_STACK_BYTES: usize = 8 << 10;
 
-/// The children of a step among which the dead and the live ones are looked for, and those that are shown.
+/// The most children of a step that are searched for dead and live ones.
 const READ_CHILDREN: usize = 10_000;
+
+/// The most children of a step that are shown.
 const SHOWN_CHILDREN: usize = 20;
 
 pub(crate) async fn timeline(
@@ -35,6 +37,7 @@ pub(crate) async fn timeline(
             step.created_at,
         )
     });
+
     let hidden = steps.len().saturating_sub(SHOWN_STEPS);
     Ok(html! {
         @if steps.is_empty() { p.none { "No steps." } } @else {
@@ -116,15 +119,23 @@ fn retry_link(details: &JobDetails, history: &StepHistory) -> Markup {
 
 /// A result, a wait, a signal or a spawn. `step` is the outcome of `history`.
 fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Markup) -> Markup {
-    let (job, is_awaited) = (&details.job, details.sleeps_on(&step.name));
-    let (is_dead, is_open) = (job.died_at.is_some(), step.value.is_none());
+    let job = &details.job;
+    let now = details.facts.now;
+    let is_dead = job.died_at.is_some();
+    let is_open = step.value.is_none();
     let has_failed = step.is_unreadable || step.children.is_some_and(|(ended, _)| ended.dead > 0);
-    let is_past = is_open
-        && !is_awaited
-        && (details.facts.done_at.is_some() || job.run_at > details.facts.now && !is_dead);
-    let is_in_time = step.deadline.is_none_or(|deadline| deadline > details.facts.now);
-    let takes_signal = step.is_unreadable
-        || is_open && !is_past && is_in_time && step.children.is_none() && step.timer.is_none();
+
+    // The job has gone on without an answer, as it does after losing a race: it is done, or waits for something else.
+    let has_moved_on = details.facts.done_at.is_some() || job.run_at > now && !is_dead;
+    let is_abandoned = is_open && !details.sleeps_on(&step.name) && has_moved_on;
+    let is_waiting = is_open && !is_abandoned;
+    let shown_deadline = step
+        .deadline
+        .filter(|at| is_waiting && step.children.is_none() && *at < i64::MAX);
+
+    let is_in_time = step.deadline.is_none_or(|deadline| deadline > now);
+    let waits_for_signal = is_waiting && is_in_time && step.children.is_none() && step.timer.is_none();
+    let takes_signal = step.is_unreadable || waits_for_signal;
     let signal = html! {
         input type="hidden" name="step" value=(step.name);
         div.line {
@@ -132,13 +143,14 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
             button.main name="action" value="signal" { @if step.is_unreadable { "Correct" } @else { "Signal" } }
         }
     };
+
     html! {
-        li.bad[has_failed].warn[is_open && !is_past && !has_failed].good[!is_open && !has_failed] {
+        li.bad[has_failed].warn[is_waiting && !has_failed].good[!is_open && !has_failed] {
             div.row {
                 div.grow {
                     strong { (history.name) } " "
                     span.small {
-                        @if is_past && step.children.is_none() { "no longer awaited" }
+                        @if is_abandoned && step.children.is_none() { "no longer awaited" }
                         @else if is_open && step.timer == Some(Timer::Sleep) { "sleeping" }
                         @else if step.is_signal() && !step.is_unreadable { "signalled" }
                         @else { (history.state(details.is_live())) }
@@ -147,7 +159,7 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
                 span.small {
                     (time(step.created_at))
                     @if let Some(took @ 1..) = step.answered_at.map(|at| at - step.created_at) { ", took " (duration(took)) }
-                    @if let (true, None, Some(until)) = (is_open && !is_past, step.children, step.deadline.filter(|at| *at < i64::MAX)) { ", until " (time(until)) }
+                    @if let Some(until) = shown_deadline { ", until " (time(until)) }
                 }
                 (retry_link(details, history))
             }
@@ -156,7 +168,9 @@ fn entry(details: &JobDetails, history: &StepHistory, step: &Step, children: &Ma
                 code { (excerpt(value.as_bytes(), 10 * SHORT)) }
             }
             (children)
-            @if is_dead && step.has_revived_children() { p.small { "The job has seen a child dead that was retried since. Retry it from here to join the children again." } }
+            @if is_dead && step.has_revived_children() {
+                p.small { "The job has seen a child dead that was retried since. Retry it from here to join the children again." }
+            }
             @if takes_signal { (action_form(job.queue.as_str(), Some(job.id), &signal)) }
         }
     }
@@ -167,13 +181,16 @@ async fn children(queue: &Queue, job: i64, step: &Step) -> Result<Markup, Proble
     let Some((ended, live)) = step.children else {
         return Ok(html! {});
     };
+
     let (engine, name) = engine_of(queue);
     let mut children = engine
         .children(name, job, Name::trusted(step.name.as_str()), 0, READ_CHILDREN)
         .await?;
+
     children.sort_by_key(|child| (child.ended != Some(ChangedTo::Dead), child.ended.is_some()));
     children.truncate(SHOWN_CHILDREN);
     let more = (ended.done + ended.dead + ended.cancelled + live).saturating_sub(children.len() as u64);
+
     let item = |child: &Child| {
         html! {
             @match &child.queue {
@@ -184,7 +201,8 @@ async fn children(queue: &Queue, job: i64, step: &Step) -> Result<Markup, Proble
             @if let Some(result) = &child.result { " " code { (excerpt(result.as_bytes(), SHORT)) } }
         }
     };
-    Ok(
-        html! { @for child in &children { div { (item(child)) } } @if more > 0 { div.small { "and " (number(more)) " more" } } },
-    )
+    Ok(html! {
+        @for child in &children { div { (item(child)) } }
+        @if more > 0 { div.small { "and " (number(more)) " more" } }
+    })
 }

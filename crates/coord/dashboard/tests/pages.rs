@@ -17,6 +17,7 @@ use esker_dashboard::{SignIn, pages};
 use serde::{Deserialize, Serialize};
 use tower_service::Service as _;
 
+/// A name that needs escaping both in HTML and in a query.
 const ODD: &str = "<b>a&b/\"?";
 const ODD_QUERY: &str = "?queue=%3Cb%3Ea%26b%2F%22%3F";
 
@@ -26,6 +27,7 @@ struct Browser {
 }
 
 impl Browser {
+    /// Sends a request, which is a POST if it has a form. Returns the status, and the redirect or else the page.
     async fn send(&mut self, query: &str, form: Option<&str>, headers: &[(&str, &str)]) -> (u16, String) {
         let mut request = Request::builder()
             .uri(format!("/jobs{query}"))
@@ -39,6 +41,7 @@ impl Browser {
         let request = request
             .body(Body::from(form.unwrap_or_default().to_owned()))
             .expect("a request");
+
         let (head, body) = self.app.call(request).await.expect("an answer").into_parts();
         let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
         if let Some(cookie) = text("set-cookie") {
@@ -48,6 +51,7 @@ impl Browser {
         (head.status.as_u16(), text("location").map_or(body, str::to_owned))
     }
 
+    /// Returns a page, and asserts that it has these texts and no unescaped `<b>`.
     async fn sees(&mut self, query: &str, texts: &[&str]) -> String {
         let (status, page) = self.send(query, None, &[]).await;
         assert!(status == 200 && !page.contains("<b>"), "{status} {page}");
@@ -64,18 +68,18 @@ impl Browser {
     }
 }
 
+/// Returns a new store, one of its queues, and a browser that has signed in. On the way, it checks the sign-in.
 async fn open(name: &str) -> (Store, Queue, Browser) {
-    let (store, sign_in) = (
-        Store::new(MemoryEngine::open(Options {
-            clock: Clock::manual(1000),
-        })),
-        SignIn::new().expect("a key"),
-    );
+    let store = Store::new(MemoryEngine::open(Options {
+        clock: Clock::manual(1000),
+    }));
+    let sign_in = SignIn::new().expect("a key");
     let app = Router::new().nest("/jobs", sign_in.guard(pages(store.clone())));
     let mut browser = Browser {
         app,
         cookie: String::new(),
     };
+
     assert_eq!(browser.send("", None, &[]).await.0, 403);
     assert_eq!(browser.send("?key=00", None, &[]).await.0, 403);
     assert_eq!(browser.presses("action=pause&name=mails").await, 403);
@@ -181,6 +185,7 @@ async fn ci_04_an_operator_pauses_retries_and_cancels_but_another_site_does_not(
         .schedule("nightly", "@every 1d", "mails", "{}")
         .await
         .unwrap();
+
     for from in [
         ("sec-fetch-site", "same-site"),
         ("origin", "http://app.test:81"),
@@ -192,6 +197,7 @@ async fn ci_04_an_operator_pauses_retries_and_cancels_but_another_site_does_not(
         );
     }
     assert!(!queue.settings().await.unwrap().paused);
+
     let paused = browser
         .send(
             "?queue=mails",
@@ -203,6 +209,7 @@ async fn ci_04_an_operator_pauses_retries_and_cancels_but_another_site_does_not(
         (paused, queue.settings().await.unwrap().paused),
         ((303, "?queue=mails".to_owned()), true)
     );
+
     assert_eq!(browser.presses("action=pause_schedule&name=nightly").await, 303);
     assert!(
         store
@@ -212,6 +219,7 @@ async fn ci_04_an_operator_pauses_retries_and_cancels_but_another_site_does_not(
             .paused_schedules
             .contains("nightly")
     );
+
     for (action, status) in [
         ("cancel", 409),
         ("retry", 303),
@@ -239,11 +247,13 @@ async fn ci_04_cancelling_and_deleting_ask_first() {
         .await
         .unwrap();
     let id = queue.enqueue("welcome").await.unwrap();
+
     let list = browser.send("?queue=mails&state=ready", None, &[]).await.1;
     assert!(
         list.contains("ask=cancel") && !list.contains("value=\"cancel\""),
         "{list}"
     );
+
     for (query, shown, form) in [
         (
             format!("?queue=mails&job={id}&ask=cancel"),

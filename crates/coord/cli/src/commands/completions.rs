@@ -20,8 +20,9 @@ pub struct Completions {
 
 /// Runs the command.
 pub fn run(args: &Completions, mut program: clap::Command) -> anyhow::Result<Exit> {
-    // The generator would panic on a closed pipe.
     let name = program.get_name().to_owned();
+
+    // The generator gets a buffer, because it would panic on a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, name, &mut script);
     output::line(String::from_utf8(script)?.trim_end())?;

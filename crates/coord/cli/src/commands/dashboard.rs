@@ -39,18 +39,28 @@ pub struct Dashboard {
 /// Runs the command.
 pub(crate) async fn run(context: Context, args: Dashboard) -> anyhow::Result<Exit> {
     store::run(&context, Access::Change, async |store| {
-        let (listener, sign_in, metrics) = (bind(args.listen, "--listen").await?, SignIn::new()?, Metrics::new(store.clone()));
+        let listener = bind(args.listen, "--listen").await?;
+        let sign_in = SignIn::new()?;
+        let metrics = Metrics::new(store.clone());
+
+        // The metrics have no sign-in, so they share the port of the pages only on loopback.
         let mut routes = sign_in.guard(pages(store.clone()));
         if args.listen.ip().is_loopback() {
             routes = routes.nest("/metrics", metrics.route());
         } else {
-            eprintln!("warning: other machines can reach the pages, and the link and the payloads travel unencrypted");
+            eprintln!(
+                "warning: other machines can reach the pages, and the link and the payloads travel unencrypted"
+            );
         }
-        let _serving = serve_metrics(args.metrics, Router::new().nest("/metrics", metrics.route())).await?;
+        let only_metrics = Router::new().nest("/metrics", metrics.route());
+        let _serving = serve_metrics(args.metrics, only_metrics).await?;
+
         let address = format!("http://{}/{}", reachable(listener.local_addr()?), sign_in.query());
         output::result(context.json, json!({ "address": address }), address)?;
-        let serving = axum::serve(listener, routes);
-        context.interrupt.token().run_until_cancelled(serving.into_future()).await.transpose()?;
+
+        let serving = axum::serve(listener, routes).into_future();
+        let stop = context.interrupt.token();
+        stop.run_until_cancelled(serving).await.transpose()?;
         Ok(Exit::Done)
     })
     .await

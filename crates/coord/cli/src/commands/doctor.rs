@@ -34,7 +34,7 @@ const WORKERS: Check = Check("workers");
 const SCHEDULES: Check = Check("schedules");
 
 /// The seconds for which a ready job or an unread event may wait without a warning.
-const LONG_WAIT: i64 = 300;
+const LONG_WAIT_S: i64 = 300;
 
 /// Runs the command.
 pub async fn run(context: &Context) -> anyhow::Result<Exit> {
@@ -52,10 +52,12 @@ pub async fn run(context: &Context) -> anyhow::Result<Exit> {
                 return report(vec![problem], context.json);
             }
         };
+
         #[cfg(feature = "postgres")]
         if let Location::Postgres(url) = &context.location {
             findings.extend(postgres::check(url, &[], None).await);
         }
+
         for finding in &mut findings {
             finding.remedy = finding.remedy.as_deref().map(with_own_name);
         }
@@ -64,16 +66,18 @@ pub async fn run(context: &Context) -> anyhow::Result<Exit> {
     context.interruptible(Box::pin(checking)).await
 }
 
+/// Checks the tables, queues, workers, schedules and consumers. An error means that the store is unreadable.
 async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     if let Location::Sqlite { path, .. } = &context.location {
         store::ensure_exists(path, "")?;
     }
+
     let upgrades = match &context.location {
         #[cfg(feature = "postgres")]
         Location::Postgres(_) => esker_coord::postgres::SCHEMA.upgrades,
         _ => esker_coord::sqlite::SCHEMA.upgrades,
     };
-    // Opening the store would create or upgrade its tables.
+    // The versions are checked first, because opening the store would create or upgrade its tables.
     let versions = versions(context).await?;
     if versions.of("coord") == 0 || matches!(versions.need("coord", upgrades), Need::Upgrade(_)) {
         let outdated =
@@ -85,6 +89,7 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
         };
         return Ok(vec![outdated.remedy(remedy)]);
     }
+
     let store = store::open(context, Access::Read, None).await?;
     let read = tokio::try_join!(
         inspect_with_waits(&store),
@@ -94,6 +99,7 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
     );
     store.close().await;
     let ((found, waits), controls, live, slowest) = read?;
+
     let mut findings = vec![TABLES.ok("they are up to date")];
     let warnings = |queue: &QueueInspection| queue_warnings(queue, controls.of_queue(&queue.name).paused);
     findings.extend(found.queues.iter().flat_map(warnings));
@@ -102,6 +108,7 @@ async fn examine(context: &Context) -> anyhow::Result<Vec<Finding>> {
         let queues = counted(found.queues.len() as u64, "queue");
         findings.push(QUEUES.ok(format!("{queues}, without dead or overdue jobs")));
     }
+
     findings.extend(workers(&found, &controls, &live));
     findings.push(schedules(&found, &controls));
     findings.extend(consumers::check(&slowest, &found.locks));
@@ -120,6 +127,7 @@ async fn inspect_with_waits(
     Ok((found, waits))
 }
 
+/// The warning of a job that the workers keep giving back, because their code cannot run it (CI-21).
 fn refusal_warning(queue: &str, wait: &WorkerWait) -> Finding {
     let found = format!(
         "job {} in `{queue}` has waited {} for a worker that can run it: {}",
@@ -135,7 +143,8 @@ fn refusal_warning(queue: &str, wait: &WorkerWait) -> Finding {
 fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {
     let name = &queue.name;
     let mut warnings = Vec::new();
-    if let Some(wait @ LONG_WAIT..) = queue.oldest_ready_s {
+
+    if let Some(wait @ LONG_WAIT_S..) = queue.oldest_ready_s {
         let remedy = match queue.running {
             _ if is_paused => "the queue is paused; `esker queue resume QUEUE` resumes it",
             0 => "none of its jobs is running; start a worker for this queue",
@@ -144,6 +153,7 @@ fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {
         let found = format!("a job in `{name}` has been ready for {}", duration(wait));
         warnings.push(QUEUES.warning(found).remedy(remedy));
     }
+
     if queue.dead > 0 {
         let found = format!("`{name}` has {}", counted(queue.dead, "dead job"));
         let remedy = "`esker queue dead QUEUE` shows the errors, and `esker queue redrive` retries the jobs";
@@ -152,6 +162,7 @@ fn queue_warnings(queue: &QueueInspection, is_paused: bool) -> Vec<Finding> {
     warnings
 }
 
+/// Warns of each queue that has ready jobs and no worker (CI-12).
 fn workers(found: &Inspection, controls: &Controls, live: &[LiveWorker]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for QueueInspection { name, ready, .. } in &found.queues {
@@ -163,6 +174,7 @@ fn workers(found: &Inspection, controls: &Controls, live: &[LiveWorker]) -> Vec<
             ));
         }
     }
+
     if findings.is_empty() {
         findings.push(WORKERS.ok(counted(live.len() as u64, "live worker")));
     }

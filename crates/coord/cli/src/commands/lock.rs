@@ -64,6 +64,7 @@ async fn release(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> 
     locks.retain(|lock| Name::new(&lock.name).is_ok());
     Name::new(name)?;
     let owner = unknown_name::find("held lock", name, locks, |lock| &lock.name)?.owner;
+
     // The owner of a held lock gets it again, with the same fence.
     let released = match store.try_lock(name, &owner, 1).await? {
         Some(lock) => lock.release().await?,
@@ -74,6 +75,7 @@ async fn release(store: &Store, name: &str, json: bool) -> anyhow::Result<Exit> 
         "the lock `{}` has just expired or been released",
         printable(name)
     );
+
     let text = format!(
         "released {}, which was held by {}",
         printable(name),
@@ -89,6 +91,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
         output::line(format_args!("{:#}", serde_json::to_value(locks)?))?;
         return Ok(Exit::Done);
     }
+
     let mut rows = table::new(["lock", "owner", "fence", "expires in"]);
     table::left(&mut rows, [1]);
     for lock in locks {

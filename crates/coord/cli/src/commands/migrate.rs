@@ -39,6 +39,7 @@ pub struct Migrate {
 
 /// Runs the command.
 pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<Exit> {
+    // `migrate=false` in the URL is meant for the app's processes, and not for this command.
     match &mut context.location {
         Location::Postgres(text) => *text = text.replace("migrate=false", "migrate=true"),
         Location::Sqlite { options, .. } if args.grant.is_empty() => {
@@ -49,6 +50,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
             return Err(Usage("a store in memory has no tables; name one with --store".into()).into());
         }
     }
+
     let location = &context.location;
     let before = if args.fresh {
         Versions::default()
@@ -56,36 +58,11 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
         versions(&context).await?
     };
     if args.sql {
-        let script = script(location, &before, &args.grant).await?;
-        if before.of("events") > 0 {
-            eprintln!(
-                "this leaves out the tables of events; the program `esker` upgrades them with `migrate`, \
-                 without --sql"
-            );
-        }
-        if context.json {
-            output::line(json!({ "sql": script }))?;
-        } else if script.is_empty() {
-            let which = if before.of("events") > 0 {
-                " of coordination"
-            } else {
-                ""
-            };
-            output::line(format_args!("-- Esker's tables{which} are up to date."))?;
-        } else {
-            let is_file = matches!(location, Location::Sqlite { .. });
-            let before = if is_file {
-                ", after `PRAGMA journal_mode = WAL`"
-            } else {
-                ""
-            };
-            output::line(format_args!(
-                "-- Creates or upgrades Esker's tables. Run it in one transaction{before}.\n{script}"
-            ))?;
-        }
+        print_script(&context, &before, &args.grant).await?;
         return Ok(Exit::Done);
     }
 
+    // The roles are checked first, so that a mistyped one changes nothing.
     #[cfg(feature = "postgres")]
     if let Location::Postgres(url) = location
         && let Some(role) = esker_db_postgres::internal::Migrator::open(url)
@@ -99,6 +76,8 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
         ))
         .into());
     }
+
+    // Opening a store migrates it.
     let has_events = args.events || before.of("events") > 0;
     match &context.relay {
         Some(relay) if has_events => relay.migrate(location.clone()).await?,
@@ -107,6 +86,7 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
         }
         _ => store::open(&context, Access::Announce, None).await?.close().await,
     }
+
     #[cfg(feature = "postgres")]
     if let Location::Postgres(url) = location {
         esker_db_postgres::internal::Migrator::open(url)
@@ -114,8 +94,37 @@ pub(crate) async fn run(mut context: Context, args: Migrate) -> anyhow::Result<E
             .finish(&[esker_coord::postgres::SCHEMA], &args.grant)
             .await?;
     }
+
     report(&before, &versions(&context).await?, &context)?;
     Ok(Exit::Done)
+}
+
+/// Prints the SQL that brings tables of these versions up to date, and grants them to the roles.
+async fn print_script(context: &Context, found: &Versions, roles: &[String]) -> anyhow::Result<()> {
+    let script = script(&context.location, found, roles).await?;
+    let has_events = found.of("events") > 0;
+    if has_events {
+        eprintln!(
+            "this leaves out the tables of events; the program `esker` upgrades them with `migrate`, \
+             without --sql"
+        );
+    }
+
+    if context.json {
+        output::line(json!({ "sql": script }))?;
+    } else if script.is_empty() {
+        let which = if has_events { " of coordination" } else { "" };
+        output::line(format_args!("-- Esker's tables{which} are up to date."))?;
+    } else {
+        let preparation = match context.location {
+            Location::Sqlite { .. } => ", after `PRAGMA journal_mode = WAL`",
+            _ => "",
+        };
+        output::line(format_args!(
+            "-- Creates or upgrades Esker's tables. Run it in one transaction{preparation}.\n{script}"
+        ))?;
+    }
+    Ok(())
 }
 
 /// The versions of the store's tables. Reading them changes nothing.
@@ -160,6 +169,7 @@ async fn script(location: &Location, found: &Versions, roles: &[String]) -> anyh
     }
 }
 
+/// Prints the old and the new version of each component that has tables.
 fn report(before: &Versions, after: &Versions, context: &Context) -> anyhow::Result<()> {
     let json = context.json;
     let mut all = Map::new();
@@ -167,7 +177,8 @@ fn report(before: &Versions, after: &Versions, context: &Context) -> anyhow::Res
         ("coord", "queues, streams, locks and schedules"),
         ("events", "events"),
     ] {
-        let (from, to) = (before.of(component), after.of(component));
+        let from = before.of(component);
+        let to = after.of(component);
         match (from, to) {
             (_, 0) => {}
             _ if component == "events" && context.relay.is_none() => {
@@ -179,6 +190,7 @@ fn report(before: &Versions, after: &Versions, context: &Context) -> anyhow::Res
             _ => output::line(format_args!("{name}: upgraded from version {from} to {to}"))?,
         }
     }
+
     if json {
         output::line(json!(all))?;
     }

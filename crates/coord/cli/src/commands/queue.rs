@@ -6,9 +6,8 @@ mod settings;
 mod show;
 mod work;
 
-use esker_coord::{NewJob, Payload, Phase, Queue, Repeat, SettingsChange, Start, Store};
-use esker_coord_api::internal::JobList;
-use esker_coord_api::internal::inspect_without_streams;
+use esker_coord::{Phase, Queue, Repeat, SettingsChange, Start, Store};
+use esker_coord_api::internal::{JobList, inspect_without_streams};
 use esker_db_api::internal::parse_seconds;
 use esker_support::time::parse_time;
 use serde_json::json;
@@ -74,9 +73,9 @@ enum Command {
     /// Show one job, its steps, and why it waits
     Show(JobAddress),
     /// Send a value to a job that waits for it, or correct one
-    Signal(repair::Signal),
+    Signal(repair::SignalArgs),
     /// Send a signal that may be repeated, and that a dead job keeps
-    Send(repair::Signal),
+    Send(repair::SignalArgs),
     /// Start scheduled jobs now, which also ends a sleep
     RunNow(JobIds),
     /// List the dead jobs
@@ -165,6 +164,7 @@ pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exi
         Command::List | Command::Show(_) | Command::Dead(_) | Command::Jobs { .. } => Access::Read,
         _ => Access::Change,
     };
+
     store::run(&context, access, async |store| match args.command {
         Command::Redrive(args) if args.is_for_all() => repair::redrive_all(store, &args, &context).await,
         Command::Purge(args) => {
@@ -184,9 +184,11 @@ pub(crate) async fn run(context: Context, args: QueueArgs) -> anyhow::Result<Exi
     .await
 }
 
+/// Runs a command that an interrupt may drop at any point.
 async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::Result<Exit> {
     let json = context.json;
     let queue = |name: &str| store.inspected_queue(name);
+
     match command {
         Command::List => list(store, json).await?,
         Command::Work(_) => unreachable!("a worker opens the store itself"),
@@ -205,55 +207,56 @@ async fn execute(store: &Store, command: Command, context: &Context) -> anyhow::
         Command::Send(args) => repair::signal(store, args, true, json).await?,
         Command::RunNow(args) => {
             let queue = queue(&args.queue)?;
-            let changed = BulkChange::each(&args.ids, async |id| queue.run_now(id).await).await?;
+            let changed = ChangedJobs::each(&args.ids, async |id| queue.run_now(id).await).await?;
             changed
-                .report(store, &args.queue, ("started", "scheduled"), json)
+                .report(store, &args.queue, "started", "scheduled", json)
                 .await?;
         }
-        Command::Enqueue(args) => {
-            let start = match (args.delay, args.run_at) {
-                (Some(delay), _) => Start::After(delay),
-                (None, Some(time)) => Start::At(time),
-                (None, None) => Start::Now,
-            };
-            let job = |payload| {
-                let mut job = args.options.job(payload).start(start);
-                if let Some(key) = &args.unique {
-                    job = job.unique(key, Repeat::Skip);
-                }
-                if let Some(key) = &args.idempotency_key {
-                    job = job.idempotency_key(key);
-                }
-                if let Some(seconds) = args.idempotency_ttl {
-                    job = job.idempotency_ttl(seconds);
-                }
-                if let Some(key) = &args.serial {
-                    job = job.serial(key, args.serial_limit.unwrap_or(1));
-                }
-                job
-            };
-            enqueue(&queue(&args.queue)?, args.payloads, job).await?;
-        }
+        Command::Enqueue(args) => enqueue(&queue(&args.queue)?, args).await?,
         Command::Show(args) => show::show(store, &args.queue, args.id, json).await?,
         Command::Dead(args) => jobs::list(store, args, Some(JobList::In(Phase::Dead)), json).await?,
         Command::Redrive(args) => repair::redrive(store, args, json).await?,
         Command::Cancel { jobs: args, children } => {
             let queue = queue(&args.queue)?;
             let changed = if children {
-                BulkChange::each(&args.ids, async |id| queue.cancel_with_children(id).await).await?
+                ChangedJobs::each(&args.ids, async |id| queue.cancel_with_children(id).await).await?
             } else {
-                BulkChange::each(&args.ids, async |id| queue.cancel(id).await).await?
+                ChangedJobs::each(&args.ids, async |id| queue.cancel(id).await).await?
             };
-            let words = ("cancelled", "pending or processing");
-            changed.report(store, &args.queue, words, json).await?;
+            changed
+                .report(store, &args.queue, "cancelled", "pending or processing", json)
+                .await?;
         }
         Command::Purge(_) | Command::Sweep(_) => unreachable!("bulk commands handle interrupts themselves"),
     }
     Ok(Exit::Done)
 }
 
-async fn enqueue(queue: &Queue, payloads: Payloads, job: impl Fn(Payload) -> NewJob) -> anyhow::Result<()> {
-    let mut batches = payloads.read();
+async fn enqueue(queue: &Queue, args: EnqueueArgs) -> anyhow::Result<()> {
+    let start = match (args.delay, args.run_at) {
+        (Some(delay), _) => Start::After(delay),
+        (None, Some(time)) => Start::At(time),
+        (None, None) => Start::Now,
+    };
+
+    let job = |payload| {
+        let mut job = args.options.job(payload).start(start);
+        if let Some(key) = &args.unique {
+            job = job.unique(key, Repeat::Skip);
+        }
+        if let Some(key) = &args.idempotency_key {
+            job = job.idempotency_key(key);
+        }
+        if let Some(seconds) = args.idempotency_ttl {
+            job = job.idempotency_ttl(seconds);
+        }
+        if let Some(key) = &args.serial {
+            job = job.serial(key, args.serial_limit.unwrap_or(1));
+        }
+        job
+    };
+
+    let mut batches = args.payloads.read();
     while let Some(batch) = batches.recv().await {
         let jobs = batch?.into_iter().map(&job);
         for id in queue.enqueue_batch(jobs).await? {
@@ -271,24 +274,24 @@ async fn ensure_queue_exists(store: &Store, queue: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the number of jobs that a command changed.
-async fn report(store: &Store, queue: &str, done: &str, count: u64, json: bool) -> anyhow::Result<()> {
+/// Prints the number of jobs that a command changed. `verb` names the change, as in "deleted".
+async fn report(store: &Store, queue: &str, verb: &str, count: u64, json: bool) -> anyhow::Result<()> {
     if count == 0 {
         ensure_queue_exists(store, queue).await?;
     }
-    output::result(json, json!({ done: count }), format!("{done} {count}"))?;
+    output::result(json, json!({ verb: count }), format!("{verb} {count}"))?;
     Ok(())
 }
 
 /// The result of a change to several jobs by their ids.
 #[derive(Default)]
-struct BulkChange {
+struct ChangedJobs {
     count: u64,
     missing: Vec<i64>,
 }
 
-impl BulkChange {
-    /// Applies `change` to each job. It returns how many jobs it has changed, which is none if the job is missing.
+impl ChangedJobs {
+    /// Applies `change` to each job. `change` returns how many jobs it has changed, which is 0 if the job is missing.
     async fn each<T: Into<u64>>(
         ids: &[i64],
         change: impl AsyncFn(i64) -> esker_coord::Result<T>,
@@ -313,13 +316,14 @@ impl BulkChange {
         self,
         store: &Store,
         queue: &str,
-        (done, state): (&str, &str),
+        verb: &str,
+        required_state: &str,
         json: bool,
     ) -> anyhow::Result<()> {
-        report(store, queue, done, self.count, json).await?;
+        report(store, queue, verb, self.count, json).await?;
         anyhow::ensure!(
             self.missing.is_empty(),
-            "no {state} job {} in `{}`",
+            "no {required_state} job {} in `{}`",
             self.missing_ids(),
             printable(queue)
         );
@@ -328,10 +332,9 @@ impl BulkChange {
 }
 
 async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
-    let (queues, controls) = (
-        inspect_without_streams(store).await?.queues,
-        store.controls().await?,
-    );
+    let queues = inspect_without_streams(store).await?.queues;
+    let controls = store.controls().await?;
+
     if json {
         let mut all = json!(queues);
         for (index, queue) in queues.iter().enumerate() {
@@ -340,7 +343,8 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
         output::line(format_args!("{all:#}"))?;
         return Ok(());
     }
-    let settings = if controls.queues.is_empty() {
+
+    let settings_heading = if controls.queues.is_empty() {
         ""
     } else {
         "settings"
@@ -352,9 +356,10 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<()> {
         "running",
         "dead",
         "oldest ready",
-        settings,
+        settings_heading,
     ]);
     table::left(&mut rows, [6]);
+
     for queue in queues {
         rows.add_row([
             printable(&queue.name),

@@ -1,8 +1,7 @@
 //! `esker schedule`: adds and removes schedules, and runs them.
 
 use esker_coord::{SchedulerOptions, Store};
-use esker_coord_api::internal::engine;
-use esker_coord_api::internal::inspect_without_streams;
+use esker_coord_api::internal::{engine, inspect_without_streams};
 use esker_db_api::internal::parse_seconds;
 use serde_json::json;
 
@@ -90,6 +89,7 @@ pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<
         _ => Access::Change,
     };
     let is_endless = matches!(args.command, Command::Run { .. });
+
     let work = async |store: &Store| match args.command {
         Command::Run { ttl } => run_schedules(&context, store, SchedulerOptions { ttl_s: ttl }).await,
         Command::List => context.interruptible(list(store, context.json)).await,
@@ -102,6 +102,7 @@ pub(crate) async fn run(context: Context, args: ScheduleArgs) -> anyhow::Result<
             change(&context, store, "resumed", &name, store.resume_schedule(&name)).await
         }
     };
+
     if is_endless {
         // A signal is its normal end, even during the wait for the database.
         store::run_when_available(&context, access, work).await?;
@@ -121,11 +122,11 @@ async fn add(store: &Store, args: AddArgs, json: bool) -> anyhow::Result<Exit> {
     report("scheduled", &args.name, json)
 }
 
-/// Makes a change that returns whether the schedule exists.
+/// Changes a schedule, and reports that with `verb`. `work` returns whether the schedule exists.
 async fn change(
     context: &Context,
     store: &Store,
-    done: &str,
+    verb: &str,
     name: &str,
     work: impl Future<Output = esker_coord::Result<bool>>,
 ) -> anyhow::Result<Exit> {
@@ -138,7 +139,7 @@ async fn change(
                 printable(name)
             );
         }
-        report(done, name, context.json)
+        report(verb, name, context.json)
     };
     context.interruptible(changing).await
 }
@@ -153,14 +154,15 @@ async fn run_schedules(context: &Context, store: &Store, options: SchedulerOptio
     Ok(Exit::Done)
 }
 
-fn report(done: &str, name: &str, json: bool) -> anyhow::Result<Exit> {
-    output::result(json, json!({ done: name }), format!("{done} {}", printable(name)))?;
+fn report(verb: &str, name: &str, json: bool) -> anyhow::Result<Exit> {
+    output::result(json, json!({ verb: name }), format!("{verb} {}", printable(name)))?;
     Ok(Exit::Done)
 }
 
 async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
     let found = inspect_without_streams(store).await?;
     let paused = store.controls().await?.paused_schedules;
+
     if json {
         let mut options = engine(store).owners().await?.schedules;
         let mut all = json!(found.schedules);
@@ -173,6 +175,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
         output::line(format_args!("{all:#}"))?;
         return Ok(Exit::Done);
     }
+
     let mut rows = table::new(["schedule", "spec", "queue", "next (UTC)"]);
     table::left(&mut rows, [1, 2]);
     for schedule in &found.schedules {
@@ -188,6 +191,7 @@ async fn list(store: &Store, json: bool) -> anyhow::Result<Exit> {
         ]);
     }
     output::line(rows.trim_fmt())?;
+
     if !found.schedules.is_empty() && found.scheduler().is_none() {
         eprintln!("no process is running these schedules; start one with `esker schedule run`");
     }

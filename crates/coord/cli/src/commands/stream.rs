@@ -165,12 +165,14 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
         | Command::Delete(_)
         | Command::DeleteConsumer(_) => Access::Change,
     };
+
     let is_endless = matches!(args.command, Command::Tail(_));
     let work = async |store: &Store| match args.command {
         Command::Trim(args) => delete::trim(store, &args, &context).await,
         Command::Delete(args) => delete::stream(store, &args.stream, &context).await,
         command => context.interruptible(execute(store, command, context.json)).await,
     };
+
     if is_endless {
         store::run_when_available(&context, access, work).await
     } else {
@@ -178,6 +180,7 @@ pub(crate) async fn run(context: Context, args: StreamArgs) -> anyhow::Result<Ex
     }
 }
 
+/// Runs a command that an interrupt may drop at any point.
 async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<Exit> {
     match command {
         Command::List(args) => {
@@ -186,27 +189,7 @@ async fn execute(store: &Store, command: Command, json: bool) -> anyhow::Result<
             list(&store.inspect_streams(&after, limit).await?, json)?;
         }
         Command::Publish(args) => publish(store, args).await?,
-        Command::Read(args) => {
-            let stream = store.stream(&args.stream)?;
-            let mut after = match &args.consumer {
-                Some(consumer) => saved_offset(store, &stream, consumer).await?,
-                None => args.after,
-            };
-            let mut left = args.limit;
-            let mut found = false;
-            while left > 0 {
-                let events = read(&stream, after, left.min(PAGE)).await?;
-                let Some(last) = events.last() else { break };
-                found = true;
-                (after, left) = (last.offset, left - i64::try_from(events.len())?);
-                if !print(&events, json)? {
-                    break;
-                }
-            }
-            if !found {
-                find(store, &args.stream).await?;
-            }
-        }
+        Command::Read(args) => print_range(store, &args, json).await?,
         Command::Tail(args) => tokio::select! {
             ended = tail(store, args, json) => ended?,
             () = output::closed() => {}
@@ -242,10 +225,39 @@ async fn publish(store: &Store, args: PublishArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs `read`.
+async fn print_range(store: &Store, args: &ReadArgs, json: bool) -> anyhow::Result<()> {
+    let stream = store.stream(&args.stream)?;
+    let mut after = match &args.consumer {
+        Some(consumer) => saved_offset(store, &stream, consumer).await?,
+        None => args.after,
+    };
+
+    let mut left = args.limit;
+    let mut has_events = false;
+    while left > 0 {
+        let events = read(&stream, after, left.min(PAGE)).await?;
+        let Some(last) = events.last() else { break };
+        has_events = true;
+        after = last.offset;
+        left -= i64::try_from(events.len())?;
+        if !print(&events, json)? {
+            break;
+        }
+    }
+
+    // A mistyped name must not look like an empty stream.
+    if !has_events {
+        find(store, &args.stream).await?;
+    }
+    Ok(())
+}
+
 async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
     let stream = store.stream(&args.stream)?;
     // Listens before the first read, so that no event is missed in between.
     let mut wakes = stream.listen().await?;
+
     let last = match find(store, &args.stream).await {
         Ok(found) => found.last,
         Err(unknown) if unknown.is::<UnknownName>() => {
@@ -259,6 +271,7 @@ async fn tail(store: &Store, args: TailArgs, json: bool) -> anyhow::Result<()> {
         (None, Some(consumer)) => saved_offset(store, &stream, consumer).await?,
         (None, None) => last,
     };
+
     loop {
         let events = match read(&stream, after, PAGE).await {
             Ok(events) => events,
@@ -338,6 +351,7 @@ fn print(events: &[StreamEvent], json: bool) -> io::Result<bool> {
         text.push_str(&line);
         text.push('\n');
     }
+
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
@@ -350,6 +364,7 @@ fn list(streams: &[StreamInspection], json: bool) -> anyhow::Result<()> {
         output::line(format_args!("{:#}", serde_json::to_value(streams)?))?;
         return Ok(());
     }
+
     let mut rows = table::new(["stream", "first", "last", "consumers", "largest lag"]);
     for stream in streams {
         let lag = stream.consumers.iter().map(|consumer| consumer.lag).max();
@@ -371,6 +386,7 @@ fn list_consumers(stream: &StreamInspection, json: bool) -> anyhow::Result<()> {
         output::line(format_args!("{:#}", serde_json::to_value(consumers)?))?;
         return Ok(());
     }
+
     let mut rows = table::new(["consumer", "offset", "lag"]);
     for consumer in consumers {
         rows.add_row([

@@ -64,10 +64,13 @@ pub(crate) async fn run(context: Context, args: Worker) -> anyhow::Result<Exit> 
     crate::hints::warn_of_swallowed_store(&args.exec);
     let stop = context.interrupt.token();
     stop_at_hangup(stop.clone())?;
+
+    // Standard input ends when the parent is gone. The thread then drops the guard, which stops the worker.
     if args.stop_with_input {
         let guard = stop.clone().drop_guard();
         std::thread::spawn(move || (io::copy(&mut io::stdin(), &mut io::sink()), drop(guard)));
     }
+
     let service = WorkerService::new(stop.clone());
     let work = async |store: &Store, metrics: &Metrics| {
         let supervisor = Supervisor {

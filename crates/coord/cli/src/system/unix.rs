@@ -54,6 +54,8 @@ impl Hangups {
             let probe = Command::new("sh").args(["-c", "kill -HUP $$"]).status();
             return probe.ok().is_none_or(|status| status.success());
         }
+
+        // `SigIgn` is a mask of the ignored signals, and SIGHUP is its lowest bit.
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = |line: &str| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok();
         status

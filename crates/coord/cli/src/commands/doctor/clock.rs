@@ -17,6 +17,7 @@ pub fn compare(check: Check, skew: Duration, other: &str) -> Option<Finding> {
         10..60 => Status::Warning,
         _ => Status::Problem,
     };
+
     let skew = duration(skew.as_secs().cast_signed());
     let finding = check.ends(status, format!("this machine and {other} differ by {skew}"));
     Some(finding.remedy("run `sudo timedatectl set-ntp true` on both"))

@@ -3,7 +3,7 @@
 use esker_coord::inspection::LockInspection;
 use esker_coord_api::internal::{ConsumerStatus, MAX_LISTED_CONSUMERS};
 
-use super::{Check, Finding, LONG_WAIT};
+use super::{Check, Finding, LONG_WAIT_S};
 use crate::{
     format::{counted, duration},
     output::printable,
@@ -49,16 +49,18 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
     );
     let names = format!(
         "{} {}",
-        argument(&consumer.stream, "STREAM"),
-        argument(&consumer.name, "CONSUMER")
+        shell_argument(&consumer.stream, "STREAM"),
+        shell_argument(&consumer.name, "CONSUMER")
     );
 
     if let Some(failure) = &consumer.failure {
         // A stack trace may follow the first line.
         let headline = failure.error.lines().next().unwrap_or_default();
         let error: String = headline.chars().take(MAX_ERROR_CHARS).collect();
-        let (first, last) = (failure.first_offset, failure.last_offset);
-        let (place, remedy) = if first == last {
+
+        let first = failure.first_offset;
+        let last = failure.last_offset;
+        let (events, remedy) = if first == last {
             let remedy = format!("fix its handler, or run `esker stream skip {names} {first}`");
             (format!("event {first}"), remedy)
         } else {
@@ -67,7 +69,7 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
         };
         return Some(
             CONSUMERS
-                .warning(format!("{lag}, and fails at {place}: {}", printable(&error)))
+                .warning(format!("{lag}, and fails at {events}: {}", printable(&error)))
                 .remedy(remedy),
         );
     }
@@ -78,11 +80,11 @@ fn warning(consumer: &ConsumerStatus, locks: &[LockInspection]) -> Option<Findin
     } else {
         format!("no worker runs it; start it, or remove it with `esker stream delete-consumer {names}`")
     };
-    (consumer.lag_s >= LONG_WAIT).then(|| CONSUMERS.warning(lag).remedy(remedy))
+    (consumer.lag_s >= LONG_WAIT_S).then(|| CONSUMERS.warning(lag).remedy(remedy))
 }
 
 /// Returns the name if it can be pasted into any shell, and otherwise the placeholder.
-fn argument<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
+fn shell_argument<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
     let is_plain = name
         .chars()
         .all(|letter| letter.is_ascii_alphanumeric() || "-_.:/".contains(letter));
@@ -152,7 +154,7 @@ mod tests {
             ("$(id)", "X"),
             ("-f", "X"),
         ] {
-            assert_eq!(argument(name, "X"), shown);
+            assert_eq!(shell_argument(name, "X"), shown);
         }
     }
 

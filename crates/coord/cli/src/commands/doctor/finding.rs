@@ -1,4 +1,4 @@
-//! The result of a check.
+//! The findings of `doctor`: each check has a name, and ends with a status and a description.
 
 pub use esker_support::finding::{Finding, Level as Status};
 use serde_json::json;
@@ -34,6 +34,7 @@ impl Check {
         self.ends(Status::Skipped, reason)
     }
 
+    /// Returns the finding of this check with any status.
     pub fn ends(self, status: Status, found: impl AsRef<str>) -> Finding {
         status.of(self.0, found.as_ref())
     }
@@ -45,6 +46,7 @@ pub fn report(mut findings: Vec<Finding>, json: bool) -> anyhow::Result<Exit> {
         finding.found = hide(&finding.found);
         finding.remedy = finding.remedy.as_deref().map(hide);
     }
+
     let count = |status| findings.iter().filter(|finding| finding.status == status).count();
     let problems = count(Status::Problem);
     if json {
@@ -58,6 +60,7 @@ pub fn report(mut findings: Vec<Finding>, json: bool) -> anyhow::Result<Exit> {
             count(Status::Skipped)
         ))?;
     }
+
     Ok(if problems == 0 { Exit::Done } else { Exit::Failed })
 }
 
@@ -67,6 +70,7 @@ fn print(finding: &Finding) -> std::io::Result<()> {
         "{status:8} {:15} {}",
         finding.check, finding.found
     )))?;
+
     let mut remedy = finding.remedy.iter();
     remedy.try_for_each(|remedy| output::line(format_args!("{:25}-> {}", "", printable(remedy))))
 }

@@ -6,8 +6,10 @@ use super::{Check, Finding};
 
 pub(super) const LOCKED_JOBS: Check = Check("locked jobs");
 
-/// Finds the jobs whose claim expired ten seconds ago, and that a claim would skip. Only an attempt to lock them shows that.
-/// The session is unknown if it locked the job after a savepoint. The commit waits for no standby.
+/// Finds the locked jobs whose claims expired more than ten seconds ago, each with the session that locks it.
+///
+/// PostgreSQL does not list row locks, so the statement tries to lock the jobs itself. That is a write, so it also
+/// keeps its commit from waiting for a standby. The session is unknown if it locked the job after a savepoint.
 const LOCKED: &str = "WITH overdue AS MATERIALIZED (SELECT id, queue, xmax AS locker FROM {schema}.jobs \
         WHERE (state = 'processing' OR state = 'final_attempt') AND claim_expires_at < date_part('epoch', now())::bigint - 10 \
         ORDER BY claim_expires_at LIMIT 100), \
@@ -15,7 +17,7 @@ const LOCKED: &str = "WITH overdue AS MATERIALIZED (SELECT id, queue, xmax AS lo
     SELECT o.id, o.queue, (SELECT min(l.pid) FROM pg_locks l WHERE l.transactionid = o.locker AND l.granted) FROM overdue o \
     WHERE set_config('synchronous_commit', 'local', true) <> '' AND o.id NOT IN (SELECT id FROM free) ORDER BY o.id";
 
-/// Esker's own sessions override this setting.
+/// Whether the role's sessions have an idle timeout. It reads `reset_val`, because Esker's own sessions override it.
 const IDLE_TIMEOUT: &str =
     "SELECT reset_val <> '0' FROM pg_settings WHERE name = 'idle_in_transaction_session_timeout'";
 
@@ -35,7 +37,10 @@ pub(super) async fn check(database: &Database) -> Finding {
 async fn examine(database: &Database) -> Result<Finding, Error> {
     let locked = database.read(LOCKED, &[]).await?;
     if let Some(job) = locked.first() {
-        let (id, queue, session): (i64, &str, Option<i32>) = (job.get(0), job.get(1), job.get(2));
+        let id: i64 = job.get(0);
+        let queue: &str = job.get(1);
+        let session: Option<i32> = job.get(2);
+
         let others = match locked.len() - 1 {
             0 => String::new(),
             count => format!(", and {count} more"),

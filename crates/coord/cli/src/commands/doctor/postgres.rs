@@ -32,7 +32,8 @@ const FAIL_OVER: Check = Check("fail-over");
 const CLOCK: Check = Check("database clock");
 const REPLICA: Check = Check("read replica");
 
-/// The settings as this role's sessions have them, and some facts about the server and the schema `$1` in the same form.
+/// Returns a row for each setting of this role's sessions: its name, its value, and the server's time. Further rows
+/// of the same form have facts about the server and the schema `$1`.
 const SETTINGS: &str = "SELECT name, setting, clock_timestamp() FROM (SELECT name, setting FROM pg_settings \
     UNION ALL SELECT 'source of ' || name, source FROM pg_settings WHERE setting = 'off' \
     UNION ALL SELECT 'current_user', current_user::text \
@@ -64,8 +65,9 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(15);
 const GIB: u64 = 1 << 30;
 
 /// A server's settings and state.
-struct Server {
+struct ServerState {
     settings: HashMap<String, String>,
+    /// The distance between the server's clock and this machine's.
     skew: Duration,
     is_standby: bool,
     wakes: WakeMode,
@@ -78,12 +80,13 @@ struct Server {
 
 /// Checks a primary and its standbys. `start` is the command that starts the relay, if there is one.
 pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<Finding> {
-    let primary = Server::ask(url).await;
-    // A list of all servers follows the changes of their roles.
+    let primary = ServerState::read(url).await;
+
+    // The list may name all servers, so that it stays right after a fail-over. The primary is then no mistake.
     let listed_primary = primary.as_ref().ok().filter(|_| read_urls.len() > 1);
     let mut replicas = Vec::new();
     for (number, url) in (1..).zip(read_urls) {
-        let server = timeout(REPLICA_TIMEOUT, Server::ask(url)).await;
+        let server = timeout(REPLICA_TIMEOUT, ServerState::read(url)).await;
         replicas.push(replica(number, server.ok(), listed_primary));
     }
 
@@ -121,6 +124,7 @@ pub async fn check(url: &str, read_urls: &[String], start: Option<&str>) -> Vec<
                      them here too",
                 ),
             };
+
             let rest = [
                 DURABILITY,
                 VACUUM,
@@ -147,15 +151,19 @@ pub(super) async fn remedy_for_unreadable(url: &str, error: &str) -> String {
         return NO_CONNECTION_LEFT.to_owned();
     }
     if error.contains(SqlState::INSUFFICIENT_PRIVILEGE.code())
-        && let Ok(server) = Server::ask(url).await
+        && let Ok(server) = ServerState::read(url).await
     {
         return grant_advice(server.text("current_user"));
     }
     "check the URL in --store or ESKER_STORE; its database and its role must exist".to_owned()
 }
 
-/// `server` is `None` if it has not answered in time.
-fn replica(number: usize, server: Option<Result<Server, Error>>, listed_primary: Option<&Server>) -> Finding {
+/// Checks one entry of `postgres.read_urls`. `server` is `None` if it has not answered in time.
+fn replica(
+    number: usize,
+    server: Option<Result<ServerState, Error>>,
+    listed_primary: Option<&ServerState>,
+) -> Finding {
     const START_IT: &str = "start the standby, or remove the entry";
     let name = format!("entry {number} of `postgres.read_urls`");
     let Some(server) = server else {
@@ -181,18 +189,20 @@ fn replica(number: usize, server: Option<Result<Server, Error>>, listed_primary:
     }
 }
 
-impl Server {
-    /// Without components and without `create`, opening the database only reads.
-    async fn ask(url: &str) -> Result<Self, Error> {
+impl ServerState {
+    /// Connects to a server and reads its state. Without components and without `create`, that changes nothing.
+    async fn read(url: &str) -> Result<Self, Error> {
         let options = Options {
             create: false,
             ..Options::default()
         };
         let database = Database::open(url, options, &[]).await?;
+
         let store = Store::new(PostgresEngine::on(database.clone()));
         let old_snapshot = old_snapshot(&store).await;
         let commits_hang = matches!(check_standbys(&database).await, Err(Error::NoStandby { .. }));
         let locked_jobs = locked_jobs::check(&database).await;
+
         let server = database
             .read(SETTINGS, &[(&database.schema(), Type::TEXT)])
             .await
@@ -209,6 +219,7 @@ impl Server {
                 commits_hang,
                 locked_jobs,
             });
+
         database.close().await;
         server
     }
@@ -247,12 +258,14 @@ impl Server {
                 "name the primary in `store`, or list all servers and add `?target_session_attrs=read-write`",
             );
         }
+
         let denied = self.text("denied_table");
         if !denied.is_empty() {
             return STORE
                 .problem(format!("this role lacks rights on the table `{denied}`"))
                 .remedy(grant_advice(self.text("current_user")));
         }
+
         STORE.ok(format!(
             "PostgreSQL {} has the store",
             self.text("server_version")
@@ -331,7 +344,10 @@ impl Server {
         if indexes == 0 {
             return SIZING.skipped("the store has no tables for events");
         }
+
         let found = format!("the indexes of the events take {}", table::bytes(indexes));
+
+        // Each setting comes with the bytes of its unit, and the bytes that it should have.
         let settings = [
             ("shared_buffers", self.number("block_size"), indexes),
             ("max_wal_size", 1 << 20, 2 * indexes),
@@ -345,6 +361,7 @@ impl Server {
             (self.number("checkpoint_timeout") < 15 * 60)
                 .then(|| "`checkpoint_timeout = '30min'`".to_owned()),
         );
+
         if indexes < GIB || advice.is_empty() {
             return SIZING.ok(found);
         }
@@ -359,8 +376,10 @@ impl Server {
     fn connections(&self) -> Finding {
         let reserved = self.number("superuser_reserved_connections") + self.number("reserved_connections");
         let usable = self.number("max_connections").saturating_sub(reserved);
-        // One more than the pool listens.
-        let (used, needed) = (self.number("sessions"), self.pool_size as u64 + 1);
+        let used = self.number("sessions");
+        // Besides its pool, a process has one connection that listens for notifications.
+        let needed = self.pool_size as u64 + 1;
+
         let limit = self.number("connection_limit");
         if (1..needed).contains(&limit) {
             // The smallest pool has two connections.
@@ -374,6 +393,7 @@ impl Server {
                 ))
                 .remedy(remedy);
         }
+
         let found = format!("{used} of {usable} are in use, and each process needs up to {needed}");
         if used + needed <= usable {
             return CONNECTIONS.ok(found);
@@ -426,8 +446,8 @@ mod tests {
         server(settings).sizing()
     }
 
-    fn server<const N: usize>(settings: [(&str, u64); N]) -> Server {
-        Server {
+    fn server<const N: usize>(settings: [(&str, u64); N]) -> ServerState {
+        ServerState {
             settings: settings
                 .map(|(name, value)| (name.to_owned(), value.to_string()))
                 .into(),

@@ -1,4 +1,7 @@
 //! `esker lock run`: runs a command under a lock, and stops it when the lock is lost.
+//!
+//! The command starts only after the lock is acquired, and the lock is released only after the command has exited.
+//! A signal to this process is therefore passed on to the command, instead of ending the wait for it.
 
 use std::{
     error::Error as _,
@@ -10,8 +13,10 @@ use std::{
 
 use anyhow::Context as _;
 use esker_coord::{Lock, LockGuard, Name, Store};
-use esker_coord_api::internal::inspect_without_streams;
-use esker_coord_api::{internal::GuardRequest, with_sources};
+use esker_coord_api::{
+    internal::{GuardRequest, inspect_without_streams},
+    with_sources,
+};
 use esker_db_api::internal::parse_seconds;
 use esker_external::internal::{Program, Scope, Signal, exit_code};
 use tokio::{
@@ -85,14 +90,17 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
     let Some(lock) = acquire(context, store, &args).await? else {
         return Ok(Exit::Interrupted);
     };
+
+    // A terminal sends Ctrl-C to the command too, so passing it on would repeat it.
     let on_terminal = io::stdin().is_terminal();
     if on_terminal {
         context.interrupt.ignore_ctrl_c();
     }
-    // The interrupt may have come during the last attempt.
+    // The interrupt may have come while the lock was being acquired.
     if context.interrupt.is_set() {
         return Ok(Exit::Interrupted);
     }
+
     let (mut hangups, mut running) = match start(&args.command, lock.fence(), on_terminal) {
         Ok(started) => started,
         Err(error) => {
@@ -104,6 +112,7 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
             return Ok(Exit::Command(if missing { 127 } else { 126 }));
         }
     };
+
     let mut interrupt = context.interrupt.clone();
     let mut interrupted = false;
     let ended = loop {
@@ -111,6 +120,7 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
             ended = running.wait() => break ended?,
             lost = lock.lost() => {
                 running.stop(Lock::margin(args.ttl.into()).min(GRACE)).await.context("cannot wait for the command")?;
+
                 let message = format!("the lock `{}` was lost, and the command was stopped", printable(&args.name));
                 return Err(match lost.source() {
                     None => anyhow::anyhow!("{message}: it expired or was released by another process"),
@@ -124,6 +134,7 @@ pub(super) async fn run(context: &Context, store: &Store, args: Run) -> anyhow::
             Some(()) = hangups.recv() => running.signal(Signal::Hangup),
         }
     };
+
     anyhow::ensure!(
         lock.release().await.is_ok(),
         "the lock `{}` was lost before the command exited",
@@ -149,6 +160,7 @@ async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result
     };
     let deadline = Instant::now() + Duration::from_secs(seconds.into());
 
+    // Take the lock, or else join its line of waiters. A failure of the database is retried until the deadline.
     let request = loop {
         if context.interrupt.is_set() {
             return Ok(None);
@@ -185,6 +197,7 @@ async fn acquire(context: &Context, store: &Store, args: &Run) -> anyhow::Result
             Some(Err(_elapsed)) => {}
         }
     }
+
     let holder = holder(store, &args.name).await;
     anyhow::bail!("after {seconds} s, `{name}` is still held by {holder}")
 }
@@ -206,6 +219,7 @@ fn start(words: &[OsString], fence: i64, on_terminal: bool) -> io::Result<(Hangu
     } else {
         Scope::Background
     };
+
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env(FENCE_VARIABLE, fence.to_string());
     Ok((Hangups::listen()?, Program::start(&mut command, scope)?))

@@ -37,11 +37,11 @@ async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<
     let queue = store.inspected_queue(&args.queue)?;
     let (engine, name) = engine_of(&queue);
     let scan = engine.scan_jobs(name.clone(), JobList::Done).await?;
-    let (mut all, mut rows) = (Vec::new(), table::new(["id", "done", "attempts"]));
-    let (ids, limit) = (
-        scan.after(JobList::Done, args.after),
-        usize::try_from(args.limit).unwrap_or(0),
-    );
+    let ids = scan.after(JobList::Done, args.after);
+    let limit = usize::try_from(args.limit).unwrap_or(0);
+
+    let mut all = Vec::new();
+    let mut rows = table::new(["id", "done", "attempts"]);
     for id in ids.iter().take(limit) {
         let Some(details) = engine.job_details(name.clone(), *id).await? else {
             continue;
@@ -54,6 +54,7 @@ async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<
         ]);
         all.extend(json.then(|| super::show::details_to_json(&details)));
     }
+
     if scan.ids.is_empty() {
         ensure_queue_exists(store, &args.queue).await?;
         if queue.settings().await?.keep_done_s.is_none() {
@@ -65,6 +66,7 @@ async fn list_done(store: &Store, args: PageArgs, json: bool) -> anyhow::Result<
             table::number(scan.ids.len() as u64)
         );
     }
+
     output::result(json, format_args!("{:#}", json!(all)), rows.trim_fmt())?;
     Ok(())
 }
@@ -81,11 +83,13 @@ pub(super) async fn list(
         Some(_) => return list_done(store, args, json).await,
         None => None,
     };
+
     let queue = store.inspected_queue(&args.queue)?;
     let mut page = JobPage::default()
         .phase(phase)
         .after(args.after)
         .limit(args.limit);
+
     let is_dead = phase == Some(Phase::Dead);
     let headings: &[&str] = if is_dead {
         &["id", "died", "attempts", "error"]
@@ -94,14 +98,18 @@ pub(super) async fn list(
     };
     let mut rows = table::new(headings);
     table::left(&mut rows, [headings.len() - 1]);
-    let (mut listed, now) = (0, Clock::system().now());
+
+    let now = Clock::system().now();
+    let mut listed = 0;
     loop {
         let jobs = queue.jobs(page).await?;
         let Some(last) = jobs.last() else { break };
         page.after = last.id;
         page.limit -= i64::try_from(jobs.len())?;
+
         for job in &jobs {
             if json {
+                // Each job is printed at once, so the brackets and commas of the array are written by hand.
                 let before = if listed == 0 { '[' } else { ',' };
                 output::line(format_args!("{before}{:#}", to_json(job)))?;
             } else {
@@ -117,6 +125,7 @@ pub(super) async fn list(
             listed += 1;
         }
     }
+
     if listed == 0 {
         ensure_queue_exists(store, &args.queue).await?;
     }
@@ -128,7 +137,7 @@ pub(super) async fn list(
     Ok(())
 }
 
-/// An error for a row of a list. A program's error says most at its end, and `queue show` has all of it.
+/// Shortens an error for a row of a list. It keeps both ends, because a program's output often ends with the cause.
 fn shortened(error: &str) -> String {
     const HALF: usize = 60;
     printable(&elide(error, 2 * HALF, HALF, HALF))

@@ -5,7 +5,7 @@ use esker_coord::{BulkOperation, Queue, Store};
 use esker_coord_api::internal::{MAX_CHECKED_JOBS, RetryWarning, RetryWarnings};
 use serde_json::Value;
 
-use super::{BulkChange, JobAddress, ensure_queue_exists, report};
+use super::{ChangedJobs, JobAddress, ensure_queue_exists, report};
 use crate::{bulk, context::Context, exit::Exit, output::printable, table};
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ struct JobSelection {
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Signal {
+pub(super) struct SignalArgs {
     #[command(flatten)]
     job: JobAddress,
     /// The name of the signal
@@ -63,10 +63,12 @@ pub(super) async fn redrive(
             which.ids.len() == 1,
             crate::exit::Usage("--from takes one job at a time".into())
         );
-        BulkChange::each(&which.ids, async |id| redrive_one(&queue, id, Some(step)).await).await?
+        ChangedJobs::each(&which.ids, async |id| redrive_one(&queue, id, Some(step)).await).await?
     } else {
-        BulkChange::each(&which.ids, async |id| redrive_one(&queue, id, None).await).await?
+        ChangedJobs::each(&which.ids, async |id| redrive_one(&queue, id, None).await).await?
     };
+
+    // A job that is still dead was not missing, and needs another error.
     for &id in &changed.missing {
         if queue.get_job(id).await?.is_some_and(|job| job.died_at.is_some()) {
             report(store, &name, "redriven", changed.count, json).await?;
@@ -76,10 +78,10 @@ pub(super) async fn redrive(
             );
         }
     }
-    changed.report(store, &name, ("redriven", "dead"), json).await
+    changed.report(store, &name, "redriven", "dead", json).await
 }
 
-/// Scripts rely on the redrive, so a warning does not prevent it (CI-16).
+/// Redrives a job, and warns if steps ran after its failed one (CI-16). Scripts rely on the redrive, so it does not ask.
 async fn redrive_one(queue: &Queue, id: i64, from: Option<&str>) -> esker_coord::Result<bool> {
     let warning = RetryWarning::of_job(queue, id, from).await?;
     let is_redriven = match from {
@@ -123,20 +125,24 @@ fn warn(id: i64, warning: &RetryWarning) {
     eprintln!("warning: job {id}: {warning} The redrive does not undo that.");
 }
 
-pub(super) async fn signal(store: &Store, args: Signal, repeats: bool, json: bool) -> anyhow::Result<()> {
-    let Signal {
+/// Runs `signal`, or `send` if the signal `repeats`. If the store refuses the signal, the error says why.
+pub(super) async fn signal(store: &Store, args: SignalArgs, repeats: bool, json: bool) -> anyhow::Result<()> {
+    let SignalArgs {
         job: JobAddress { queue: name, id },
         name: step,
         value,
     } = args;
     let value: Value = serde_json::from_str(&value)
         .context("the value must be JSON; a text needs quotes, as in '\"yes\"'")?;
+
     let queue = store.inspected_queue(&name)?;
     let is_stored = if repeats {
         queue.send(id, &step, &value).await?
     } else {
         queue.signal(id, &step, &value).await?
     };
+
+    // `None` means that the job does not exist.
     let is_dead = queue.get_job(id).await?.map(|job| job.died_at.is_some());
     match (is_stored, is_dead) {
         (true, Some(true)) => eprintln!("job {id} is dead, and gets the signal after `esker queue redrive`"),
@@ -163,5 +169,6 @@ pub(super) async fn signal(store: &Store, args: Signal, repeats: bool, json: boo
             "the signal comes too late: job {id} has a step with this name already, or no longer waits"
         ),
     }
+
     report(store, &name, "signalled", 1, json).await
 }

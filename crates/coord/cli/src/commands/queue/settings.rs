@@ -28,10 +28,10 @@ pub(super) struct Configure {
     queue: Option<String>,
     /// The most jobs that run at the same time, over all workers, or `none`
     #[arg(long, value_name = "N", value_parser = concurrency)]
-    concurrency: Option<Limit<i64>>,
+    concurrency: Option<OptionalLimit<i64>>,
     /// The most jobs that start in a period, such as 100/1m, or `none`
     #[arg(long, value_name = "N/PERIOD", value_parser = rate)]
-    rate: Option<Limit<Rate>>,
+    rate: Option<OptionalLimit<Rate>>,
     /// Let tenants and serial keys take turns, so that one's backlog does not hold up another [possible values: true, false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     fair: Option<String>,
@@ -40,35 +40,35 @@ pub(super) struct Configure {
     isolate: Option<String>,
     /// How long to keep done jobs for the dashboard, or `none`
     #[arg(long, value_name = "DURATION", value_parser = retention("none"))]
-    keep_done: Option<Limit<i64>>,
+    keep_done: Option<OptionalLimit<i64>>,
     /// The time after which workers delete dead jobs, or `forever`
     #[arg(long, value_name = "DURATION", value_parser = retention("forever"))]
-    keep_dead: Option<Limit<i64>>,
+    keep_dead: Option<OptionalLimit<i64>>,
     /// The time after which workers trim the journal, or `forever`
     #[arg(long, value_name = "DURATION", value_parser = retention("forever"))]
-    keep_journal: Option<Limit<i64>>,
+    keep_journal: Option<OptionalLimit<i64>>,
 }
 
-/// A limit, or none.
+/// The value of a flag that sets a limit, or removes it with a word such as `none`.
 #[derive(Debug, Clone, Copy)]
-struct Limit<T>(Option<T>);
+struct OptionalLimit<T>(Option<T>);
 
-fn concurrency(text: &str) -> Result<Limit<i64>, &'static str> {
+fn concurrency(text: &str) -> Result<OptionalLimit<i64>, &'static str> {
     let jobs = (text != "none").then(|| text.parse()).transpose();
-    jobs.map(Limit).map_err(|_| "use a number, or `none`")
+    jobs.map(OptionalLimit).map_err(|_| "use a number, or `none`")
 }
 
 /// Parses a duration, or the word for the default.
-fn retention(default: &'static str) -> impl Fn(&str) -> Result<Limit<i64>, String> + Clone {
+fn retention(default: &'static str) -> impl Fn(&str) -> Result<OptionalLimit<i64>, String> + Clone {
     move |text| {
         let seconds = (text != default).then(|| parse_seconds(text)).transpose();
         seconds
-            .map(Limit)
+            .map(OptionalLimit)
             .map_err(|_| format!("use a duration such as 7d, or `{default}`"))
     }
 }
 
-fn rate(text: &str) -> Result<Limit<Rate>, &'static str> {
+fn rate(text: &str) -> Result<OptionalLimit<Rate>, &'static str> {
     let read = || {
         let (jobs, period) = text.split_once('/')?;
         // `100/60` has seconds, and `100/m` one minute.
@@ -79,15 +79,17 @@ fn rate(text: &str) -> Result<Limit<Rate>, &'static str> {
             .filter(|period| period.subsec_nanos() == 0)?;
         Some(Rate::new(jobs.parse().ok()?, period.as_secs().try_into().ok()?))
     };
+
     let rate = (text != "none")
         .then(|| read().ok_or("use jobs per whole seconds, such as 100/1m or 5/s, or `none`"));
-    rate.transpose().map(Limit)
+    rate.transpose().map(OptionalLimit)
 }
 
 impl Configure {
     /// The queue, and the change of its settings.
     pub(super) fn read(self) -> Result<(String, SettingsChange), Usage> {
         let mut queue = self.queue;
+
         // In `--fair QUEUE`, the parser takes the queue for the optional value.
         let mut switch = |flag: &str, word: String| match word.parse::<bool>() {
             Ok(value) => Ok(value),
@@ -100,28 +102,31 @@ impl Configure {
                 printable(&word)
             ))),
         };
+
         let mut change = SettingsChange::new();
         change = self
             .concurrency
-            .map_or(change, |Limit(jobs)| change.concurrency(jobs));
-        change = self.rate.map_or(change, |Limit(rate)| {
+            .map_or(change, |OptionalLimit(jobs)| change.concurrency(jobs));
+        change = self.rate.map_or(change, |OptionalLimit(rate)| {
             rate.map_or(change.no_rate(), |rate| change.rate(rate.jobs, rate.seconds))
         });
         change = self
             .keep_done
-            .map_or(change, |Limit(seconds)| change.keep_done_for(seconds));
+            .map_or(change, |OptionalLimit(seconds)| change.keep_done_for(seconds));
         change = self
             .keep_dead
-            .map_or(change, |Limit(seconds)| change.keep_dead_for(seconds));
+            .map_or(change, |OptionalLimit(seconds)| change.keep_dead_for(seconds));
         change = self
             .keep_journal
-            .map_or(change, |Limit(seconds)| change.keep_journal_for(seconds));
+            .map_or(change, |OptionalLimit(seconds)| change.keep_journal_for(seconds));
+
         if let Some(word) = self.fair {
             change = change.fair(switch("--fair", word)?);
         }
         if let Some(word) = self.isolate {
             change = change.isolate(switch("--isolate", word)?);
         }
+
         let missing = || Usage("the queue is missing; run `esker queue configure QUEUE`".into());
         Ok((queue.ok_or_else(missing)?, change))
     }
@@ -134,18 +139,22 @@ pub(super) async fn change(
     change: SettingsChange,
     context: &Context,
 ) -> anyhow::Result<()> {
-    let (queue, nothing) = (store.inspected_queue(name)?, SettingsChange::new());
-    // A mistyped name must not look like a pause.
+    let queue = store.inspected_queue(name)?;
+    let nothing = SettingsChange::new();
+
+    // Only new limits may name a queue that does not exist yet. A pause with a typo must not seem to succeed.
     if [nothing, nothing.paused(true), nothing.paused(false)].contains(&change)
         && !context.relay.as_ref().is_some_and(|relay| relay.has_queue(name))
     {
         ensure_queue_exists(store, name).await?;
     }
+
     let settings = if change == nothing {
         queue.settings().await?
     } else {
         queue.configure(change).await?
     };
+
     if context.json {
         output::line(json!(settings))?;
     } else if settings == QueueSettings::default() {

@@ -22,11 +22,12 @@ const SHOWN_CHILDREN: usize = 10;
 
 pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyhow::Result<()> {
     let queue = store.inspected_queue(name)?;
-    let (engine, of) = engine_of(&queue);
-    let Some(details) = engine.job_details(of, id).await? else {
+    let (engine, queue_name) = engine_of(&queue);
+    let Some(details) = engine.job_details(queue_name, id).await? else {
         ensure_queue_exists(store, name).await?;
         anyhow::bail!("no job {id} in `{}`", printable(name));
     };
+
     let steps = queue.steps(id).await?;
     let reasons = details.reasons(&steps, &queue_reasons(&queue).await?);
     let replay_warnings: Vec<_> = steps.iter().filter_map(replay_warning).collect();
@@ -34,6 +35,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
     for step in steps.iter().filter(|step| step.children.is_some()) {
         children.insert(step.name.clone(), queue.children(id, &step.name).await?);
     }
+
     if json {
         let mut all = details_to_json(&details);
         all["steps"] = steps
@@ -44,6 +46,7 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
         all["replay_warnings"] = json!(replay_warnings);
         return Ok(output::line(format_args!("{all:#}"))?);
     }
+
     print_fields(&details, &reasons)?;
 
     let mut steps = StepHistory::group(steps);
@@ -68,10 +71,11 @@ pub(super) async fn show(store: &Store, name: &str, id: i64, json: bool) -> anyh
 }
 
 fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> {
-    let (job, facts) = (&details.job, &details.facts);
+    let JobDetails { job, facts, .. } = details;
     let options = facts.options.clone().unwrap_or_default();
     let why: Vec<_> = reasons.iter().map(Reason::sentence).collect();
     let time = |time: Option<i64>| time.map(table::time);
+
     let lines = [
         ("id", Some(job.id.to_string())),
         ("queue", Some(job.queue.to_string())),
@@ -103,14 +107,16 @@ fn print_fields(details: &JobDetails, reasons: &[Reason]) -> anyhow::Result<()> 
         ("done", time(facts.done_at)),
         ("payload", Some(payloads::text(&job.payload))),
     ];
+
     for (name, value) in lines {
         let Some(value) = value else { continue };
-        let parts = if ["why", "last error"].contains(&name) {
+        // Other values stay on one line, with their line breaks escaped.
+        let max_lines = if ["why", "last error"].contains(&name) {
             usize::MAX
         } else {
             1
         };
-        for (number, line) in value.splitn(parts, '\n').enumerate() {
+        for (number, line) in value.splitn(max_lines, '\n').enumerate() {
             let name = if number == 0 { name } else { "" };
             output::line(format_args!("{name:<14}{}", printable(line)))?;
         }
@@ -156,6 +162,7 @@ fn print_children(children: &[Child]) -> anyhow::Result<()> {
         .iter()
         .filter(|child| matches!(child.ended, None | Some(ChangedTo::Dead)))
         .collect();
+
     for child in unfinished.iter().take(SHOWN_CHILDREN) {
         let queue = child
             .queue
@@ -169,6 +176,7 @@ fn print_children(children: &[Child]) -> anyhow::Result<()> {
             child.state()
         ))?;
     }
+
     if unfinished.len() > SHOWN_CHILDREN {
         output::line(format_args!(
             "{:<16}and {} more; --json lists all",
@@ -188,12 +196,14 @@ fn state_of(details: &JobDetails) -> &'static str {
 }
 
 pub(super) fn details_to_json(details: &JobDetails) -> Value {
-    let (mut all, facts) = (to_json(&details.job), &details.facts);
+    let facts = &details.facts;
     let options = facts.options.clone().unwrap_or_default();
     let progress = facts
         .progress
         .as_ref()
         .and_then(|json| json.parse::<Value>().ok());
+
+    let mut all = to_json(&details.job);
     for (name, value) in [
         ("state", json!(state_of(details))),
         ("done_at", json!(facts.done_at)),
@@ -216,7 +226,18 @@ pub(super) fn details_to_json(details: &JobDetails) -> Value {
 }
 
 fn step_to_json(step: &Step, children: Option<&Vec<Child>>) -> Value {
-    let child = |child: &Child| json!({ "id": child.id, "queue": child.queue, "state": child.state(), "result": child.result_as::<Value>().ok().flatten() });
+    let child = |child: &Child| {
+        json!({
+            "id": child.id,
+            "queue": child.queue,
+            "state": child.state(),
+            "result": child.result_as::<Value>().ok().flatten(),
+        })
+    };
+    let counts = step.children.map(|(ended, live)| {
+        json!({ "live": live, "done": ended.done, "dead": ended.dead, "cancelled": ended.cancelled })
+    });
+
     json!({
         "name": step.name,
         "created_at": step.created_at,
@@ -226,6 +247,6 @@ fn step_to_json(step: &Step, children: Option<&Vec<Child>>) -> Value {
         "waiting": step.value.is_none(),
         "value": step.value.as_ref().and_then(|value| value.decode::<Value>().ok()),
         "deadline": step.deadline.filter(|_| step.children.is_none()),
-        "children": step.children.map(|(ended, live)| json!({ "live": live, "done": ended.done, "dead": ended.dead, "cancelled": ended.cancelled })),
+        "children": counts,
     })
 }

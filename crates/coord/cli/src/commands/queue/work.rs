@@ -1,4 +1,7 @@
 //! `esker queue work`: runs a program for each job (CJ-23).
+//!
+//! This is an ordinary worker, whose handler starts the program and turns its exit code into the job's result. Each
+//! job has its own process, so no job needs to run alone after a crash (CJ-21).
 
 use std::{
     ffi::OsString,
@@ -10,7 +13,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use esker_coord::{Attempt, CancellationToken, JobError, Store, WorkOptions};
+use esker_coord::{Attempt, CancellationToken, JobError, Store, WorkOptions, WorkReport};
 use esker_coord_api::internal::{Execution, Observers, Remote, dispatch, without_isolation};
 use esker_dashboard::internal::Metrics;
 use esker_db_api::internal::parse_seconds;
@@ -84,9 +87,10 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
     let worker = ExecWorker {
         args,
         stop: context.interrupt.token(),
-        cannot_start: Mutex::default(),
+        start_error: Mutex::default(),
     };
     stop_at_hangup(worker.stop.clone())?;
+
     let service = WorkerService::new(worker.stop.clone());
     let work = async |store: &Store, metrics: &Metrics| {
         service.set_working();
@@ -98,7 +102,8 @@ pub(super) async fn run(context: &Context, args: Work) -> anyhow::Result<Exit> {
 struct ExecWorker {
     args: Work,
     stop: CancellationToken,
-    cannot_start: Mutex<Option<io::Error>>,
+    /// Set if the program could not be started, which stops the worker.
+    start_error: Mutex<Option<io::Error>>,
 }
 
 impl ExecWorker {
@@ -115,15 +120,19 @@ impl ExecWorker {
             grace: Duration::from_secs(grace.saturating_add(self.args.drain.unwrap_or(0))),
             ..WorkOptions::default()
         };
+
         let queue = without_isolation(store.inspected_queue(queue)?);
         let handler = async |job: &Attempt| self.handle(job).await;
         let execution = Execution::default().observed_by(Observers {
             failures: None,
             metrics: Some(Arc::new(metrics.clone())),
         });
+
         if !json {
             eprintln!("working on `{}`", output::printable(queue.name()));
         }
+
+        // If either the worker or the runner of schedules ends, it stops the other.
         let working = Box::pin(async {
             let _stop = self.stop.drop_guard_ref();
             let queues = vec![(queue, options.prefetch)];
@@ -132,7 +141,8 @@ impl ExecWorker {
         let (report, scheduled) = tokio::join!(working, self.run_schedules(store));
         let report = report?;
         scheduled?;
-        if let Some(error) = self.cannot_start.lock().take() {
+
+        if let Some(error) = self.start_error.lock().take() {
             let program = exec[0].to_string_lossy();
             let hint = if program.contains(' ') {
                 " (--exec uses no shell here, so leave out the quotes around the program and its arguments)"
@@ -141,22 +151,8 @@ impl ExecWorker {
             };
             return Err(error).with_context(|| format!("cannot start `{program}`{hint}"));
         }
-        if json {
-            output::line(json!(report))?;
-        } else {
-            let esker_coord::WorkReport {
-                acked,
-                retried,
-                failed,
-                released,
-                lost,
-                ..
-            } = report;
-            let _hung_up = writeln!(
-                io::stderr(),
-                "{acked} done, {retried} to be retried, {failed} dead, {released} given back, {lost} lost"
-            );
-        }
+
+        print_report(report, json)?;
         Ok(Exit::Done)
     }
 
@@ -170,14 +166,15 @@ impl ExecWorker {
 
     async fn handle(&self, job: &Attempt) -> Result<(), JobError> {
         let program = self.start(job).map_err(|error| {
-            *self.cannot_start.lock() = Some(error);
+            *self.start_error.lock() = Some(error);
             self.stop.cancel();
             JobError::release()
         })?;
         if self.args.ack_in_sql {
             Remote::leave_ack_to_process(job);
         }
-        // The worker's own timeout would replace the job's error, and lose the program's standard error.
+
+        // This handler times the program itself, because `set_timeout` would drop its standard error from the job's error.
         let limit = self.args.timeout.map_or(Duration::MAX, Duration::from_secs);
         let stopped = async {
             job.stopping().cancelled().await;
@@ -185,6 +182,7 @@ impl ExecWorker {
                 sleep(Duration::from_secs(seconds)).await;
             }
         };
+        // Resolves when the program must be stopped, and says whether the timeout is the reason.
         let has_timed_out = async {
             tokio::select! {
                 () = stopped => false,
@@ -192,6 +190,7 @@ impl ExecWorker {
                 () = sleep(limit) => true,
             }
         };
+
         let exchange = Exchange {
             input: job.payload.as_bytes(),
             echo_errors: true,
@@ -199,12 +198,14 @@ impl ExecWorker {
             ..Exchange::default()
         };
         let finished = program.finish(exchange, has_timed_out).await?;
+
         let errors = finished.errors;
         if finished.stopped == Some(true) {
             let colon = if errors.is_empty() { "" } else { ": " };
             return Err(JobError::retry(format!("timed out{colon}{errors}")));
         }
-        // While programs may finish, one that exits by itself has failed.
+
+        // During a stop, a failure only releases the job. But under --drain, a program that exits by itself has really failed.
         let has_finished =
             self.args.drain.is_some() && finished.stopped.is_none() && finished.status.code().is_some();
         verdict(
@@ -227,6 +228,27 @@ impl ExecWorker {
     }
 }
 
+fn print_report(report: WorkReport, json: bool) -> io::Result<()> {
+    if json {
+        return output::line(json!(report));
+    }
+
+    let WorkReport {
+        acked,
+        retried,
+        failed,
+        released,
+        lost,
+        ..
+    } = report;
+    let _hung_up = writeln!(
+        io::stderr(),
+        "{acked} done, {retried} to be retried, {failed} dead, {released} given back, {lost} lost"
+    );
+    Ok(())
+}
+
+/// Turns the exit of a program into its job's result. `errors` is the end of its standard error.
 fn verdict(job: &Attempt, status: ExitStatus, errors: &str, is_interrupted: bool) -> Result<(), JobError> {
     let error = if errors.is_empty() {
         status.to_string()

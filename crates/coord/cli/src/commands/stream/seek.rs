@@ -93,14 +93,18 @@ pub(super) async fn run(store: &Store, args: Seek, json: bool) -> anyhow::Result
     {
         anyhow::bail!("{unknown}\nif this consumer has not saved an offset yet, add --new");
     }
+
     let to = args.to.offset(&stream, &found).await?;
     let from = stream.seek(&args.consumer, to).await?;
-    let (again, skipped) = (between(&found, to, from), between(&found, from, to));
+
+    let again = events_between(&found, to, from);
+    let skipped = events_between(&found, from, to);
     let effect = match (again, skipped) {
         (0, 0) => "no events are replayed or skipped".to_owned(),
         (0, skipped) => format!("events skipped: {}", table::number(skipped)),
         (again, _) => format!("events to replay: {}", table::number(again)),
     };
+
     let start = found.first.map_or(found.last, |first| first - 1);
     if to < start.min(from) {
         eprintln!(
@@ -130,10 +134,11 @@ impl SeekTarget {
     }
 }
 
-/// The offset of the last event before a time, found in a few reads because events are almost in the order of their
-/// times. Where a clock was set back, this is one of several possible offsets.
+/// Finds the offset of the last event before a time, by binary search. Events are in the order of their times, except
+/// where a clock was set back. The result is then one of several possible offsets.
 async fn last_before(stream: &Stream, time: i64, newest: i64) -> anyhow::Result<i64> {
-    let (mut before, mut since) = (0, newest);
+    let mut before = 0;
+    let mut since = newest;
     while before < since {
         let middle = before + (since - before) / 2;
         match stream.read_since(middle, 1).await?.first() {
@@ -145,7 +150,7 @@ async fn last_before(stream: &Stream, time: i64, newest: i64) -> anyhow::Result<
 }
 
 /// The number of events after one offset and up to another. The only missing events are the oldest, which were trimmed.
-fn between(stream: &StreamInspection, after: i64, to: i64) -> u64 {
+fn events_between(stream: &StreamInspection, after: i64, to: i64) -> u64 {
     let oldest = stream.first.unwrap_or(stream.last + 1);
     u64::try_from(to - after.max(oldest - 1)).unwrap_or(0)
 }
