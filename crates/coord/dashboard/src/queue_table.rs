@@ -31,6 +31,10 @@ const HEADINGS: [&str; 9] = [
     "",
 ];
 
+/// Explains why the column can be empty beside a chart of done jobs.
+const DONE_LEGEND: &str = "The column Done counts the done jobs that a queue keeps. \
+    It is empty unless the queue has a retention for them.";
+
 /// A reason why a queue needs attention. The most urgent comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Concern {
@@ -103,7 +107,13 @@ pub(crate) async fn queue_table(
     // No count takes part in the order, so that the rows stay in place while the page refreshes.
     rows.sort_by_key(|(worst, _)| (worst.is_none(), *worst));
     let rows = html! { @for (_, row) in &rows { (row) } };
-    Ok(html! { div.queues { (table(&HEADINGS, &rows, "No queues.")) } })
+    let discards_done_jobs = |name| controls.of_queue(name).keep_done_s.is_none();
+    Ok(html! {
+        div.queues {
+            (table(&HEADINGS, &rows, "No queues."))
+            @if found.queues.iter().any(|queue| discards_done_jobs(&queue.name)) { p.small.legend { (DONE_LEGEND) } }
+        }
+    })
 }
 
 struct QueueSummary<'a> {

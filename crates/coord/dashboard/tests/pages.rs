@@ -389,6 +389,20 @@ async fn ci_04_saving_the_form_as_it_is_changes_no_setting() {
 }
 
 #[tokio::test]
+async fn ci_04_the_overview_explains_an_empty_column_of_done_jobs() {
+    const LEGEND: &str = "counts the done jobs that a queue keeps";
+    let (_store, queue, mut browser) = open("mails").await;
+    queue.enqueue("x").await.unwrap();
+    browser.sees("", &[LEGEND]).await;
+
+    queue
+        .configure(SettingsChange::new().keep_done_for(60))
+        .await
+        .unwrap();
+    assert!(!browser.sees("", &["state=done"]).await.contains(LEGEND));
+}
+
+#[tokio::test]
 async fn ci_12_the_pages_list_workers_and_warn_of_a_queue_without_one() {
     const WARNING: &str = "No known worker serves";
     let (store, queue, mut browser) = open("mails").await;
