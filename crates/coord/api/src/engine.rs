@@ -39,6 +39,8 @@ pub(crate) fn lacking<T>(what: &str) -> BoxFuture<'static, Result<T>> {
 /// - A worker makes one call for each of its queues, and they take turns whatever their priorities are (CQ-20).
 /// - If the answer to a claim is lost, its jobs wait for their visibility timeout, and lose an attempt (CQ-03).
 /// - Crashes of processes are not stored (CJ-21), and a clock that is set back is not noticed (CX-14).
+/// - A job that a claim marks as dead reaches neither the log nor the error hooks (CJ-46), and a last attempt that
+///   ends in a crash is not repeated (CJ-47).
 /// - The waiters for a lock poll, and get it in no particular order (CL-05).
 /// - Bulk operations are one transaction each (CX-16), and the store cannot be copied (CX-15).
 pub trait Engine: Any + Send + Sync {

@@ -164,8 +164,11 @@ impl WorkReport {
 }
 
 impl Store {
-    /// Works on several queues, which share the worker's [slots](WorkOptions::concurrency) (CQ-18). Otherwise it is like [`Queue::work`].
-    /// A [`Worker`](crate::Worker) does the same with a typed handler for each queue.
+    /// Works on several queues with one untyped handler, like [`Queue::work`].
+    ///
+    /// Prefer a [`Worker`](crate::Worker). Use this if the payloads are not JSON, the handler borrows or is not `Send`,
+    /// or the names of the queues are known only at run time. The queues share the
+    /// [slots](WorkOptions::concurrency) (CQ-18).
     ///
     /// A free slot gets the ready job with the highest priority in any of the queues. Queues with equally urgent jobs take turns, and
     /// none starves (CQ-19). The handler tells the jobs apart by their [queue](crate::Job::queue).
@@ -207,8 +210,10 @@ impl Store {
 }
 
 impl Queue {
-    /// Claims jobs from the queue and runs `handler` for each, until `stop` is cancelled (CQ-07). For several queues, use
-    /// [`Store::work`].
+    /// Claims jobs from the queue and runs `handler` for each, until `stop` is cancelled (CQ-07).
+    ///
+    /// Prefer a [`Worker`](crate::Worker). Use this if the payloads are not JSON, or the handler borrows or is not
+    /// `Send`. [`Store::work`] does the same for several queues.
     ///
     /// - Returning `Ok` acknowledges the job. After an error or a panic, the job is retried with the default
     ///   back-off, unless a [`JobError`] says otherwise.
@@ -271,8 +276,11 @@ impl Queue {
     /// Runs `handler` for each ready job, one at a time, until none are left. This includes ready jobs that a
     /// handler adds to this queue (CJ-17).
     ///
-    /// This is meant for tests that control time: with a manual [`Clock`](crate::Clock), days of delays, retries
-    /// and schedules pass instantly. Results are handled as in [`work`](Self::work), except that a handler that
+    /// This is for tests of a handler of [`work`](Self::work). To test a [`Worker`](crate::Worker), use its
+    /// [`run_ready`](crate::Worker::run_ready).
+    ///
+    /// With a manual [`Clock`](crate::Clock), days of delays, retries and schedules pass instantly.
+    /// Results are handled as in [`work`](Self::work), except that a handler that
     /// releases its job ends the run, because the job would be ready again.
     pub async fn work_ready(
         &self,

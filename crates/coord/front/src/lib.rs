@@ -4,9 +4,11 @@
 //! (one process, for tests). [`open()`] takes a path or a URL, and the rest of your code is the same for all three.
 //! Jobs and events can commit in the same transaction as writes to your own tables.
 //!
-//! # A first job
+//! # Run jobs
 //!
-//! ```no_run
+//! Declare each kind of job as a [`Task`], and run its jobs with a [`Worker`]:
+//!
+//! ```
 //! use esker_coord::{JobContext, JobError, Task, Worker};
 //!
 //! #[derive(serde::Serialize, serde::Deserialize)]
@@ -23,27 +25,65 @@
 //!     Ok(())
 //! }
 //!
-//! #[tokio::main]
-//! async fn main() -> esker_coord::Result<()> {
-//!     let store = esker_coord::open("app.db").await?; // or "postgres://app@db/app"
-//!     store.tasks::<SendMail>()?.enqueue(SendMail { to: "ada".into() }).await?;
-//!     Worker::new(&store).task(send).run().await?; // until Ctrl-C or SIGTERM
-//!     Ok(())
-//! }
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # let location = folder.path().join("app.db").display().to_string();
+//! let store = esker_coord::open(&location).await?; // "app.db", or "postgres://app@db/app"
+//! store.tasks::<SendMail>()?.enqueue(SendMail { to: "ada".into() }).await?;
+//!
+//! let worker = Worker::new(&store).task(send);
+//! # assert_eq!(worker.run_ready().await?.acked, 1);
+//! # store.close().await;
+//! # let _until_a_signal = async {
+//! worker.run().await?; // until Ctrl-C or SIGTERM
+//! # Ok::<_, esker_coord::Error>(())
+//! # };
+//! # Ok(())
+//! # }
 //! ```
 //!
-//! The guides to retries, schedules and workflows begin at `docs/jobs/rust.md` in the repository.
+//! The guides to retries, schedules and workflows begin at `docs/jobs/rust.md` in the repository. The
+//! [other ways to run jobs](#without-a-worker) are for special cases, such as payloads that are not JSON.
+//!
+//! # Take a lock
+//!
+//! [`Store::hold_lock`] waits for a lock, and returns a [`LockGuard`]. The guard renews the lock, and releases it
+//! when it is dropped. If its process dies, the lock expires.
+//!
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # let store = esker_coord::open(&folder.path().join("app.db").display().to_string()).await?;
+//! # async fn write_report(fence: i64) { assert_eq!(fence, 1) }
+//! let lock = store.hold_lock("report", std::time::Duration::from_secs(30)).await?;
+//! tokio::select! {
+//!     () = write_report(lock.fence()) => {}
+//!     lost = lock.lost() => return Err(lost.into()),
+//! }
+//! lock.release().await?;
+//! # store.close().await;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Stop the work when the lock is [lost](LockGuard::lost), and store its [fence](LockGuard::fence) with your writes.
+//! This fencing token increases with each new holder, so you can reject a late write from a previous one.
+//!
+//! [`Store::try_hold_lock`] does not wait. The store's other lock methods return a plain [`Lock`], which you must
+//! renew and release yourself.
 //!
 //! # Choosing a mechanism
 //!
 //! | Task | Use |
 //! |---|---|
-//! | Do something once, on any free worker, and retry it after a failure | a [`Task`] and a [`Worker`], or a plain [`Queue`] |
+//! | Do something once, on any free worker, and retry it after a failure | a [`Task`] and a [`Worker`] |
 //! | Do something in steps that survive crashes, and can wait for days | [`Worker::workflow`] |
 //! | Call another system if and only if a transaction commits | an [`Outbox`] and [`Worker::outbox`] |
 //! | Let several parts of an application follow the same events, each at its own pace | a [`Stream`] and [`Worker::consumer`] |
 //! | Run a job at fixed intervals or times of day, once across all processes | [`Worker::schedule`] |
-//! | Let only one process do something at a time | a [`LockGuard`] |
+//! | Let only one process do something at a time | [`Store::hold_lock`] |
 //! | Signal other processes to re-read, when a lost message is harmless | [`Store::notify`] and [`Store::listen`] |
 //!
 //! # Guarantees
@@ -229,10 +269,17 @@
 //!
 //! ## Without a `Worker`
 //!
-//! [`Queue::work`] takes payloads that are not JSON, and handlers that borrow or are not `Send`. Its handlers
-//! share one future, so they must not block. [`Store::work`] does the same for several queues, and
-//! [`Outbox::run`] for deliveries. They run until a [`CancellationToken`] is cancelled, and then release
-//! their unfinished jobs. To control each claim yourself, use [`Queue::claim_batch`] and [`JobHandle`].
+//! Use one of these only if a [`Worker`] does not fit:
+//!
+//! | Case | Use |
+//! |---|---|
+//! | The payloads are not JSON, or the handler borrows or is not `Send` | [`Queue::work`], or [`Store::work`] for several queues |
+//! | The handler of a [`Task`] borrows or is not `Send` | [`Tasks::work`] |
+//! | The handler of an [`Outbox`] borrows or is not `Send` | [`Outbox::run`] |
+//! | Your own loop decides when to claim, renew and acknowledge each job | [`Queue::claim_batch`] and [`JobHandle`] |
+//!
+//! `work` and `run` have no middleware and no error hooks. All of their handlers share one future, so one that blocks
+//! stalls the others. They run until a [`CancellationToken`] is cancelled, and then release their unfinished jobs.
 //!
 //! To spawn `work`, make the handler an `async move` closure that owns its data, for example a clone of an `Arc`.
 //! If it borrows instead, the compiler reports that an "implementation of `Send` is not general enough".
@@ -264,19 +311,24 @@
 //! ## Outboxes and schedules
 //!
 //! An outbox is a queue with fixed options, meant for calls to other systems. A schedule enqueues its job as long
-//! as at least one process is running the schedules.
+//! as at least one process is running the schedules. A worker does both beside its tasks:
 //!
 //! ```
-//! # use esker_coord::{Attempt, CancellationToken, Effects, Store, WorkOptions};
-//! # async fn run(store: Store, mut transaction: Effects<'_>, stop: CancellationToken) -> esker_coord::Result<()> {
+//! # use esker_coord::{Effects, Store, Task, Worker};
+//! # #[derive(serde::Serialize, serde::Deserialize)]
+//! # struct Digest;
+//! # impl Task for Digest { const QUEUE: &str = "digests"; }
+//! # async fn run(store: Store, mut transaction: Effects<'_>) -> esker_coord::Result<()> {
 //! // In a transaction:
-//! let hooks = store.outbox("hooks")?;
-//! hooks.enqueue_in(&mut transaction, "order 7").await?;
+//! store.outbox("hooks")?.enqueue_in(&mut transaction, "order 7").await?;
 //!
-//! // At each start:
-//! store.schedule("digest", "0 3 * * * Europe/Berlin", "mails", "the digest").await?;
-//! let call = async |job: &Attempt| Ok(println!("{:?}", job.payload));
-//! tokio::try_join!(hooks.run(WorkOptions::default(), call, stop.clone()), store.run_schedules(stop))?;
+//! // In the worker's process:
+//! Worker::new(&store)
+//!     .outbox("hooks", async |delivery| Ok(println!("{:?}", delivery.payload)))
+//!     .task(async |Digest, _| Ok(()))
+//!     .schedule("digest", "0 3 * * * Europe/Berlin", Digest)
+//!     .run()
+//!     .await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -361,29 +413,6 @@
 //! let event = billing.recv().await.ok_or("the store is closed")??;
 //! assert_eq!(event.payload.as_bytes(), b"ada");
 //! billing.save_offset().await?;
-//! # store.close().await;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Locks
-//!
-//! A [`LockGuard`] renews its lock, and releases it when it is dropped. If its process dies, the lock expires. Stop the
-//! work when the lock is [lost](LockGuard::lost), and store its [fence](LockGuard::fence) with your writes. This
-//! fencing token increases with each new holder, so you can reject a late write from a previous one.
-//!
-//! ```
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let folder = tempfile::tempdir()?;
-//! # let store = esker_coord::open(&folder.path().join("app.db").display().to_string()).await?;
-//! # async fn write_report(fence: i64) -> i64 { fence }
-//! let lock = store.hold_lock("report", std::time::Duration::from_secs(30)).await?;
-//! tokio::select! {
-//!     written = write_report(lock.fence()) => assert_eq!(written, 1),
-//!     lost = lock.lost() => return Err(lost.into()),
-//! }
-//! lock.release().await?;
 //! # store.close().await;
 //! # Ok(())
 //! # }
@@ -501,7 +530,7 @@ pub mod inspection {
 }
 
 /// The interface of engines and of adapters for database libraries, and the rules that engines share. You need it only to write
-/// or wrap one.
+/// or wrap one. [`Engine`](engine::Engine) lists the features that such an engine loses.
 pub mod engine {
     #[doc(inline)]
     pub use esker_coord_api::{

@@ -38,7 +38,7 @@ use crate::location::Location;
 /// Returns [`Error::InvalidOption`] if the URL is malformed, has an unknown option, or names an engine that this build does not
 /// contain.
 pub async fn open(location: &str) -> Result<Store> {
-    open_as(location, Opening::Create).await
+    open_as(location, IfMissing::Create).await
 }
 
 /// Opens a store in your application's own database, like [`open`] with `adopt=true`. The application's tables are
@@ -46,23 +46,23 @@ pub async fn open(location: &str) -> Result<Store> {
 ///
 /// The URL can be the one that your database library uses, such as `sqlite:app.db?mode=rwc` or `postgres://app@localhost/app`.
 pub async fn adopt(location: &str) -> Result<Store> {
-    open_as(location, Opening::Adopt).await
+    open_as(location, IfMissing::Adopt).await
 }
 
 /// Like [`open`], but fails if the store does not exist.
 pub async fn open_existing(location: &str) -> Result<Store> {
-    open_as(location, Opening::Existing).await
+    open_as(location, IfMissing::Fail).await
 }
 
-/// The treatment of a database without a store.
+/// What happens if the database has no store.
 #[derive(Clone, Copy, PartialEq)]
-enum Opening {
+enum IfMissing {
     /// Create the store, unless the database is another program's.
     Create,
-    /// Create it in any database.
+    /// Create the store in any database.
     Adopt,
     /// Refuse the database.
-    Existing,
+    Fail,
 }
 
 #[cfg_attr(
@@ -73,34 +73,34 @@ enum Opening {
         reason = "a store in memory is always new and opens at once"
     )
 )]
-async fn open_as(location: &str, opening: Opening) -> Result<Store> {
+async fn open_as(location: &str, if_missing: IfMissing) -> Result<Store> {
     match Location::of(location)? {
         #[cfg(feature = "sqlite")]
-        Location::Sqlite { path, .. } if opening == Opening::Existing && !path.exists() => Err(
+        Location::Sqlite { path, .. } if if_missing == IfMissing::Fail && !path.exists() => Err(
             crate::location::invalid(format!("names no store: {} does not exist", path.display())),
         ),
         #[cfg(feature = "sqlite")]
         Location::Sqlite { path, options } => {
             let mut settings = crate::sqlite_url::settings(&options)?;
-            settings.database.adopt |= opening == Opening::Adopt;
+            settings.database.adopt |= if_missing == IfMissing::Adopt;
             sqlite(path, options, settings).await
         }
         #[cfg(feature = "postgres")]
-        Location::Postgres(url) => postgres(&url, opening).await,
+        Location::Postgres(url) => postgres(&url, if_missing).await,
         #[cfg(feature = "memory")]
         Location::Memory => Ok(memory()),
         #[cfg(not(feature = "sqlite"))]
-        Location::Sqlite { .. } => Err(left_out("sqlite")),
+        Location::Sqlite { .. } => Err(missing_feature("sqlite")),
         #[cfg(not(feature = "postgres"))]
-        Location::Postgres(_) => Err(left_out("postgres")),
+        Location::Postgres(_) => Err(missing_feature("postgres")),
         #[cfg(not(feature = "memory"))]
-        Location::Memory => Err(left_out("memory")),
+        Location::Memory => Err(missing_feature("memory")),
     }
 }
 
 /// The error for an engine that this build does not contain.
 #[cfg(not(all(feature = "sqlite", feature = "postgres", feature = "memory")))]
-fn left_out(engine: &str) -> Error {
+fn missing_feature(engine: &str) -> Error {
     crate::location::invalid(format!(
         "needs an engine that is not in this build: enable the feature `{engine}`"
     ))
@@ -109,7 +109,7 @@ fn left_out(engine: &str) -> Error {
 #[cfg(feature = "sqlite")]
 async fn sqlite(
     path: std::path::PathBuf,
-    of_url: String,
+    url_options: String,
     settings: esker_coord_sqlite::Settings,
 ) -> Result<Store> {
     let (answer, opened) = tokio::sync::oneshot::channel();
@@ -117,7 +117,9 @@ async fn sqlite(
     std::thread::spawn(move || {
         // Sending fails only if the caller has dropped the future.
         let _ = answer.send(esker_coord_sqlite::SqliteEngine::open_url(
-            &path, &of_url, settings,
+            &path,
+            &url_options,
+            settings,
         ));
     });
     match opened.await {
@@ -127,11 +129,11 @@ async fn sqlite(
 }
 
 #[cfg(feature = "postgres")]
-async fn postgres(url: &str, opening: Opening) -> Result<Store> {
+async fn postgres(url: &str, if_missing: IfMissing) -> Result<Store> {
     use esker_coord_postgres::{Options, PostgresEngine};
 
     let options = Options {
-        create: opening != Opening::Existing,
+        create: if_missing != IfMissing::Fail,
         ..Options::default()
     };
     Ok(Store::new(PostgresEngine::open(url, options).await?))

@@ -74,6 +74,8 @@ impl Outbox {
 
     /// Runs the next delivery, and returns whether there was one (CO-01).
     ///
+    /// Prefer [`Worker::outbox`](crate::Worker::outbox). Use this in a test, or if your own loop decides when to deliver.
+    ///
     /// Returning `Ok` acknowledges the delivery. After an error or a panic, it is retried with the default
     /// back-off, unless a [`JobError`] says otherwise. The claim is renewed while `delivery` runs. If the claim is
     /// lost anyway, the future is dropped.
@@ -87,6 +89,8 @@ impl Outbox {
     }
 
     /// Runs deliveries until `stop` is cancelled, like [`Queue::work`] (CO-02).
+    ///
+    /// Prefer [`Worker::outbox`](crate::Worker::outbox). Use this if the handler borrows or is not `Send`.
     pub async fn run(
         &self,
         options: WorkOptions,

@@ -98,12 +98,18 @@ impl Queue {
     }
 
     /// Claims the next job, or returns `None` if no job is ready (CQ-02).
+    ///
+    /// Prefer a [`Worker`](crate::Worker). Use this in a test, or if your own loop must decide when to claim. You then
+    /// renew and end the claim yourself, through the [`JobHandle`].
     pub async fn claim_one(&self, worker: &str) -> Result<Option<JobHandle>> {
         Ok(self.claim_batch(worker, 1).await?.pop())
     }
 
     /// Claims up to `n` jobs. Returns fewer if fewer are ready (CQ-02) or their payloads are large (CX-05), and
     /// none if `n` is zero or negative.
+    ///
+    /// Prefer a [`Worker`](crate::Worker). Use this to handle several jobs together, such as in one request to another
+    /// system. You then renew and end each claim yourself, through its [`JobHandle`].
     pub async fn claim_batch(&self, worker: &str, n: i64) -> Result<Vec<JobHandle>> {
         let worker = LocalName::new(worker)?;
         let n = clamp_limit(n);

@@ -18,7 +18,7 @@ use crate::{
 /// A typed job. The value is the payload, encoded as JSON, and the type declares the queue and its options.
 ///
 /// ```
-/// # use esker_coord_api::{Attempt, CancellationToken, QueueOptions, Result, Store, Task, WorkOptions};
+/// # use esker_coord_api::{QueueOptions, Result, Store, Task, Worker};
 /// use serde::{Deserialize, Serialize};
 ///
 /// #[derive(Serialize, Deserialize)]
@@ -34,15 +34,15 @@ use crate::{
 ///     }
 /// }
 ///
-/// # async fn run(store: Store, stop: CancellationToken) -> Result<()> {
+/// # async fn run(store: Store) -> Result<()> {
 /// let mails = store.tasks::<SendMail>()?;
 /// mails.enqueue(SendMail { to: "ada".into() }).await?;
 ///
-/// let send = async |mail: SendMail, _: &Attempt| {
+/// let worker = Worker::new(&store).task(async |mail: SendMail, _| {
 ///     println!("to {}", mail.to);
 ///     Ok(())
-/// };
-/// mails.work(WorkOptions::default(), send, stop).await?;
+/// });
+/// worker.run().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -171,6 +171,8 @@ impl<T: Task> Tasks<T> {
 
     /// Claims jobs and runs `handler` for each until `stop` is cancelled, like [`Queue::work`].
     ///
+    /// Prefer [`Worker::task`](crate::Worker::task). Use this if the handler borrows or is not `Send`.
+    ///
     /// A job whose payload cannot be decoded becomes dead, with the reason as its last error, unless the type
     /// [wants a retry](Task::retry_undecodable).
     pub async fn work(
@@ -185,6 +187,9 @@ impl<T: Task> Tasks<T> {
     }
 
     /// Runs `handler` for each ready job, like [`Queue::work_ready`].
+    ///
+    /// This is for tests of a handler of [`work`](Self::work). To test a [`Worker`](crate::Worker), use its
+    /// [`run_ready`](crate::Worker::run_ready).
     pub async fn work_ready(
         &self,
         handler: impl AsyncFn(T, &Attempt) -> Result<(), JobError>,

@@ -48,6 +48,8 @@ type Middleware<S> = Arc<dyn Fn(JobContext<S>, Next) -> RunFuture + Send + Sync>
 /// Runs the jobs of several [`Task`]s, each job as a tokio task of its own (CJ-27). It also runs
 /// [consumers](Self::consumer) of streams and [outboxes](Self::outbox).
 ///
+/// This is the recommended way to run jobs.
+///
 /// ```no_run
 /// # use esker_coord_api::{JobContext, JobError, Result, Store, Task, Worker};
 /// #[derive(serde::Serialize, serde::Deserialize)]
