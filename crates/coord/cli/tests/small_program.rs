@@ -307,7 +307,8 @@ async fn ci_16_a_redrive_warns_on_standard_error_of_each_job_that_it_redrives() 
         let errors = String::from_utf8(command.wait_with_output().unwrap().stderr).unwrap();
 
         let has_warning = |id: &i64| errors.contains(&format!("warning: job {id}:"));
-        assert_eq!(Vec::from_iter((1..=3).filter(has_warning)), warned, "{line}");
+        let found: Vec<i64> = (1..=3).filter(has_warning).collect();
+        assert_eq!(found, warned, "{line}");
     }
 }
 

@@ -83,7 +83,7 @@ pub async fn act(store: &Store, form: &[u8], page: &str) -> Result<String, Probl
             ensure_done(queue()?.cancel_with_children(job).await? > 0, HAS_ENDED)?;
         }
         ("run_now", Some(job)) => {
-            ensure_done(queue()?.run_now(job).await?, "The job is no longer scheduled.")?
+            ensure_done(queue()?.run_now(job).await?, "The job is no longer scheduled.")?;
         }
         ("signal", Some(job)) => {
             let value = form.get("value").unwrap_or_default();

@@ -149,8 +149,10 @@ pub(crate) fn add_report(
     if state.jobs.held(queue, claim, now).is_none() {
         return false;
     }
+
     let report = Payload::new(report.to_owned());
     state.jobs.steps.set_result(claim.id, report.clone());
+
     if let Some(job) = state.jobs.in_journal(claim) {
         let change = JobChange {
             job: job.id,

@@ -1,22 +1,31 @@
-//! The jobs of all queues, dead or not.
+//! The jobs of all queues: their rows, and each change of a row's state.
+//!
+//! This engine is the model for the others, so it keeps no indexes and derives what it needs by scanning all rows.
+//! `claims.rs` chooses the jobs of a claim, `journal.rs` finds the changes for the journals, and `maintenance.rs` has
+//! retention and what operators see.
+//!
+//! Invariants:
+//! - Live and dead jobs are in `rows`. A done job is deleted, or moves to `done` if its queue keeps it.
+//! - At most one live job of a queue has a given unique key (CJ-12).
+//! - While an open transaction holds a row, no claim and no sweep takes it.
 
 mod claims;
 mod engine;
 mod idempotency;
+mod journal;
 mod maintenance;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem::take,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use esker_coord_api::{
-    Budget, ChangedTo, Claim, DeadPage, Gate, Job, JobChange, JobPage, JobState, Name, Phase, Repeat,
-    clamp_limit, death_reason,
-    internal::{Activity, ClaimEnd, Crash, FullJob, ItemSize, JobExtras, SettingOwners, StepReset},
+    Budget, Claim, DeadPage, Gate, Job, JobPage, JobState, Name, Phase, Repeat, clamp_limit, death_reason,
+    internal::{
+        Activity, CLOCK_TOLERANCE, ClaimEnd, Crash, FullJob, ItemSize, JobExtras, SettingOwners, StepReset,
+    },
     is_claim_expired, last_attempt_error, last_error,
 };
 
+use self::journal::JournaledState;
 use crate::workflows::steps::Steps;
 
 #[derive(Clone, Default)]
@@ -33,28 +42,21 @@ pub(crate) struct Jobs {
     journals: BTreeSet<Name>,
     /// The jobs that were cancelled since the journals were written.
     pub(crate) cancelled: Vec<i64>,
-    /// The replaced jobs among them that have a journal. One that was enqueued in the same commit has no entry yet.
-    replaced: Vec<(i64, Noted)>,
+    /// The cancelled jobs that others have replaced, if they are in a journal. One that was enqueued in the same
+    /// commit has no entry there yet.
+    replaced: Vec<(i64, JournaledState)>,
     /// The deadlines of the claims whose jobs were cancelled, by job and token.
     cancelled_claims: BTreeMap<(i64, i64), i64>,
+    /// The settings of each queue, with the state of its rate and its turns.
     pub(crate) gates: BTreeMap<Name, Gate>,
     pub(crate) owners: BTreeMap<Name, SettingOwners>,
     pub(crate) steps: Steps,
     pub(crate) idempotency_keys: idempotency::IdempotencyKeys,
-    /// The queues of the jobs that were woken since the listeners were.
+    /// The queues whose listeners must be woken at the end of this operation, because a job has a new start.
     pub(crate) woken: Vec<Name>,
 }
 
-/// The part of a job whose changes a journal has.
-#[derive(Clone, PartialEq)]
-pub(crate) struct Noted {
-    queue: Name,
-    state: JobState,
-    token: i64,
-    attempts: i64,
-    error: Option<String>,
-}
-
+/// A job with the state that only the engine sees.
 #[derive(Clone)]
 pub(crate) struct Row {
     pub(crate) job: Job,
@@ -64,15 +66,16 @@ pub(crate) struct Row {
     is_held: bool,
     /// The unique key while the job has it, and whether it keeps the key while it runs.
     unique: Option<(String, bool)>,
-    /// The same after the job has given it up.
-    former: Option<(String, bool)>,
+    /// The value of `unique` after the job has given the key up. A release or a redrive may restore it.
+    former_unique: Option<(String, bool)>,
     /// The serial key and its limit.
     serial: Option<(String, i64)>,
     extras: JobExtras,
     in_journal: bool,
-    /// The claim that put it in line in a fair queue, or 0.
+    /// In a fair queue, the number of the claim that has given the job its turn (CQ-14), or 0.
     fair_round: i64,
-    /// The steps that it sleeps on, one in each line. Empty if it sleeps on none, but has snoozed or written a step before.
+    /// The steps that the job sleeps on, one in each line. It is `None` until the job has snoozed or saved a step,
+    /// and from then on the job counts as begun (CJ-12).
     sleeps_on: Option<String>,
     /// Its latest report, as JSON.
     progress: Option<String>,
@@ -102,7 +105,7 @@ impl Jobs {
         self.rows.insert(row.job.id, row);
     }
 
-    /// Stores a job unless its unique key is taken (CJ-12). Returns the id of the job that stands.
+    /// Stores a job unless its unique key is taken (CJ-12). Returns the id of the job that remains.
     pub(crate) fn enqueue(&mut self, queue: &Name, job: FullJob, now: i64) -> i64 {
         if let Some(first) = self.idempotency_keys.first_job(queue, &job, now) {
             return first;
@@ -122,9 +125,13 @@ impl Jobs {
         let Some((key, _)) = job.keys.unique() else {
             return Placement::New(None);
         };
-        let Some(other) = self.holder(queue, key).filter(|other| !other.is_over(now)) else {
+        let Some(other) = self
+            .holder(queue, key)
+            .filter(|other| !other.is_about_to_die(now))
+        else {
             return Placement::New(None);
         };
+
         let waits = other.job.state == JobState::Pending && other.sleeps_on.is_none();
         match job.keys.on_repeat {
             Repeat::Replace if waits => Placement::New(Some(other.job.id)),
@@ -148,7 +155,7 @@ impl Jobs {
     fn free_key(&mut self, queue: &Name, key: &str) {
         let holder = self.holder(queue, key).map(|row| row.job.id);
         if let Some(row) = holder.and_then(|id| self.rows.get_mut(&id)) {
-            row.former = row.unique.take();
+            row.former_unique = row.unique.take();
         }
     }
 
@@ -160,8 +167,10 @@ impl Jobs {
                 let old = replaced.and_then(|id| self.rows.remove(&id));
                 self.replaced.extend(
                     old.filter(|row| row.in_journal)
-                        .map(|row| (row.job.id, row.noted())),
+                        .map(|row| (row.job.id, row.journaled_state())),
                 );
+
+                // A job that is about to die may still have the key.
                 if let Some((key, _)) = &new.unique {
                     self.free_key(&new.job.queue, key);
                 }
@@ -200,17 +209,19 @@ impl Jobs {
         let error = error.unwrap_or_else(|| last_error::FAILED.to_owned());
         self.rows
             .entry(id)
-            .and_modify(|row| die(&mut row.job, error, now));
+            .and_modify(|row| make_dead(&mut row.job, error, now));
     }
 
     /// Ends a valid claim as if it had not been made.
     fn release(&mut self, id: i64) {
         let Some(row) = self.rows.get(&id) else { return };
         let is_first = row.job.attempts == 1 && row.sleeps_on.is_none() && !self.steps.has_begun(id);
+        // A job that has not begun gets its unique key back, unless another job has taken it (CJ-12).
         let key = row
-            .former
+            .former_unique
             .clone()
             .filter(|(key, keeps)| is_first && !keeps && self.holder(&row.job.queue, key).is_none());
+
         if let Some(row) = self.rows.get_mut(&id) {
             row.unique = row.unique.take().or(key);
             row.end_claim(self.steps.has_begun(id));
@@ -223,7 +234,8 @@ impl Jobs {
         if let Some(row) = self.rows.get_mut(&id) {
             row.end_claim(true);
             row.job.attempts -= 1;
-            (row.job.run_at, row.sleeps_on) = (until, Some(step));
+            row.job.run_at = until;
+            row.sleeps_on = Some(step);
             self.woken.push(row.job.queue.clone());
         }
     }
@@ -234,9 +246,10 @@ impl Jobs {
         let job = &mut row.job;
         if job.attempts >= job.options.max_attempts {
             let error = last_attempt_error(error, job.last_error.clone());
-            die(job, error, now);
+            make_dead(job, error, now);
             return;
         }
+
         job.run_at = now.saturating_add(delay);
         job.last_error = error.or(job.last_error.take());
         row.end_claim(self.steps.has_begun(id));
@@ -273,6 +286,7 @@ impl Jobs {
         row.sleeps_on.as_ref()
     }
 
+    /// Makes a sleeping or scheduled job ready now.
     pub(crate) fn wake(&mut self, id: i64, now: i64) {
         if let Some(row) = self.rows.get_mut(&id) {
             row.job.run_at = now;
@@ -288,6 +302,7 @@ impl Jobs {
         Some(self.rows.get(&id)?.serial.clone()?.0)
     }
 
+    /// A page of the jobs that are not dead.
     pub(crate) fn live(&self, queue: &Name, page: JobPage, now: i64) -> Vec<Job> {
         let is_asked = |phase| page.phase.map_or(phase != Phase::Dead, |asked| asked == phase);
         let jobs = self
@@ -315,14 +330,14 @@ impl Jobs {
         is_valid
     }
 
-    /// Keeps a job that nobody has claimed or holds from all workers. Returns whether it did.
+    /// Holds a pending job for a transaction, unless another holds it. Returns whether it did.
     pub(crate) fn hold(&mut self, id: i64) -> bool {
         let row = self.rows.get_mut(&id);
         let free = row.filter(|row| !row.is_held && row.job.state == JobState::Pending);
         free.map(|row| row.is_held = true).is_some()
     }
 
-    /// Keeps a job from all workers, or not any more.
+    /// Sets whether a transaction holds a job, which keeps it from all workers.
     pub(crate) fn set_held(&mut self, id: i64, is_held: bool) {
         if let Some(row) = self.rows.get_mut(&id) {
             row.is_held = is_held;
@@ -335,8 +350,10 @@ impl Jobs {
         if let Some(row) = &row {
             self.idempotency_keys.end(row, now);
         }
+
         if let Some(mut row) = row.filter(|row| self.gate(&row.job.queue).settings.keep_done_s.is_some()) {
-            pend(&mut row.job);
+            make_pending(&mut row.job);
+            // `JobState` has no variant for a done job.
             row.job.state = JobState::Dead;
             self.done.insert(id, (row, now));
         }
@@ -348,8 +365,10 @@ impl Jobs {
         if state == JobState::Dead {
             return None;
         }
+
         let row = self.rows.remove(&id)?;
         if let Some((claimed_at, deadline)) = row.job.claimed_at.zip(row.job.claim_expires_at) {
+            // Claims that had expired before this one began are forgotten.
             self.cancelled_claims.retain(|_, other| *other >= claimed_at);
             self.cancelled_claims.insert((id, row.token), deadline);
         }
@@ -379,87 +398,13 @@ impl Jobs {
         }
     }
 
-    /// Sweeps those jobs of the queue whose id is wanted.
+    /// Sweeps the wanted jobs (CQ-06), and returns how many it has marked as dead.
     pub(crate) fn sweep(&mut self, queue: &Name, now: i64, wanted: impl Fn(i64) -> bool) -> u64 {
         let moved = self.move_to_dead(queue, now, true, usize::MAX, &wanted).len() as u64;
         self.rows.retain(|id, Row { job, .. }| {
             !(job.queue == *queue && wanted(*id) && is_past_retention(job, now))
         });
         moved
-    }
-
-    pub(crate) fn keep_journal(&mut self, queue: Name, keep: bool) {
-        if keep {
-            self.journals.insert(queue);
-        } else {
-            self.journals.remove(&queue);
-        }
-    }
-
-    /// The job of a valid claim, if it is in a journal.
-    pub(crate) fn in_journal(&self, claim: &Claim) -> Option<&Job> {
-        let row = self.rows.get(&claim.id).filter(|row| row.in_journal)?;
-        Some(&row.job)
-    }
-
-    /// The changes of jobs in journals since they were [`noted`](Self::noted), each with its queue (CJ-15).
-    pub(crate) fn changes_since(&mut self, before: &BTreeMap<i64, Noted>) -> Vec<(Name, JobChange)> {
-        let after = self.noted();
-        let (cancelled, replaced) = (take(&mut self.cancelled), take(&mut self.replaced));
-        let rows = &self.rows;
-        let change = |id: i64, noted: &Noted, state| {
-            let job = rows.get(&id).map(|row| &row.job);
-            let change = JobChange {
-                job: id,
-                state,
-                attempts: noted.attempts,
-                worker: job.and_then(|job| job.worker.as_ref()).map(ToString::to_string),
-                error: noted.error.clone(),
-                report: None,
-            };
-            (noted.queue.clone(), change)
-        };
-        let fleeting = replaced
-            .iter()
-            .filter(|(id, _)| !before.contains_key(id))
-            .flat_map(|(id, noted)| {
-                [ChangedTo::Pending, ChangedTo::Cancelled].map(|state| change(*id, noted, state))
-            });
-        let ended = before
-            .iter()
-            .filter(|(id, _)| !after.contains_key(id))
-            .filter_map(|(id, noted)| {
-                let state = if cancelled.contains(id) {
-                    ChangedTo::Cancelled
-                } else {
-                    ChangedTo::Done
-                };
-                // A dead job that was purged ended before.
-                (noted.state != JobState::Dead).then(|| change(*id, noted, state))
-            });
-        let changed = after
-            .iter()
-            // A step that gives the attempts back is no change of state.
-            .filter(|(id, noted)| {
-                before
-                    .get(id)
-                    .is_none_or(|old| (old.state, old.token) != (noted.state, noted.token))
-            })
-            .map(|(id, noted)| {
-                let state = match noted.state {
-                    JobState::Pending => ChangedTo::Pending,
-                    JobState::Processing => ChangedTo::Processing,
-                    JobState::Dead => ChangedTo::Dead,
-                };
-                change(*id, noted, state)
-            });
-        ended.chain(fleeting).chain(changed).collect()
-    }
-
-    /// The jobs in journals.
-    pub(crate) fn noted(&self) -> BTreeMap<i64, Noted> {
-        let rows = self.rows.iter().filter(|(_, row)| row.in_journal);
-        rows.map(|(id, row)| (*id, row.noted())).collect()
     }
 
     /// Returns `true` if other jobs may wait for the end of this one.
@@ -478,7 +423,7 @@ impl Jobs {
             .collect()
     }
 
-    /// Makes those dead jobs of the queue pending again whose id is wanted.
+    /// Makes the wanted dead jobs pending again, and returns their number. A job stays dead if another has its unique key.
     pub(crate) fn redrive(
         &mut self,
         queue: &Name,
@@ -487,22 +432,31 @@ impl Jobs {
         wanted: impl Fn(i64) -> bool,
     ) -> u64 {
         let dead = self
-            .of(queue)
+            .rows_mut(queue)
             .filter(|row| row.job.state == JobState::Dead && wanted(row.job.id));
         let dead: Vec<_> = dead
-            .map(|row| (row.job.id, row.unique.clone().or(row.former.clone())))
+            .map(|row| (row.job.id, row.unique.clone().or(row.former_unique.clone())))
             .collect();
+
         let mut redriven = Vec::new();
         for (id, unique) in dead {
             if let Some((key, _)) = &unique {
-                if self.holder(queue, key).is_some_and(|other| !other.is_over(now)) {
+                if self
+                    .holder(queue, key)
+                    .is_some_and(|other| !other.is_about_to_die(now))
+                {
                     continue;
                 }
                 self.free_key(queue, key);
             }
+
             let row = self.rows.get_mut(&id).expect("it was just found");
-            (row.unique, row.former, row.fair_round, row.sleeps_on) = (unique, None, 0, None);
+            row.unique = unique;
+            row.former_unique = None;
+            row.fair_round = 0;
+            row.sleeps_on = None;
             row.crash = None;
+
             let job = &mut row.job;
             job.state = JobState::Pending;
             job.run_at = now;
@@ -511,6 +465,7 @@ impl Jobs {
             job.died_at = None;
             redriven.push(id);
         }
+
         for id in &redriven {
             self.steps.reset(*id, reset);
             self.steps.note_redrive(*id, now);
@@ -527,8 +482,8 @@ impl Jobs {
             .get_mut(&id)
             .filter(|row| has_begun && row.unique.is_some())
         {
-            row.former = row.unique.take_if(|(_, keeps)| !*keeps);
-            // With a serial key, this would also say that the job has its slot.
+            row.former_unique = row.unique.take_if(|(_, keeps)| !*keeps);
+            // A job with a serial key is not marked as begun, because that would also give it the place of that key.
             row.sleeps_on = row.serial.is_none().then(String::new);
         }
     }
@@ -545,9 +500,9 @@ impl Jobs {
         self.rows.get(&id).is_some_and(is_dead) && self.rows.remove(&id).is_some()
     }
 
+    /// Shortens the claims that began in the future, because the clock was set back (CX-14).
     pub(crate) fn cut_leases(&mut self, queue: &Name, now: i64) {
-        use esker_coord_api::internal::CLOCK_TOLERANCE;
-        for Row { job, .. } in self.of(queue) {
+        for Row { job, .. } in self.rows_mut(queue) {
             if job.claimed_at > Some(now.saturating_add(CLOCK_TOLERANCE)) {
                 let end = now.saturating_add(job.options.visibility_timeout_s);
                 job.claimed_at = Some(now);
@@ -564,7 +519,7 @@ impl Jobs {
         self.rows.values().map(|row| &row.job)
     }
 
-    fn of(&mut self, queue: &Name) -> impl Iterator<Item = &mut Row> {
+    fn rows_mut(&mut self, queue: &Name) -> impl Iterator<Item = &mut Row> {
         self.rows.values_mut().filter(move |row| row.job.queue == *queue)
     }
 
@@ -588,10 +543,12 @@ impl Jobs {
         limit: usize,
         wanted: impl Fn(i64) -> bool,
     ) -> Vec<Job> {
-        let (mut expired, mut exhausted) = (0, 0);
+        let mut expired = 0;
+        let mut exhausted = 0;
         let mut dead = Vec::new();
+
         let live = self
-            .of(queue)
+            .rows_mut(queue)
             .filter(|row| !row.is_held && row.job.state != JobState::Dead && wanted(row.job.id));
         for Row { job, .. } in live {
             let (count, error) = match death_reason(job, now, sweep) {
@@ -605,9 +562,10 @@ impl Jobs {
                 Some(last_error::EXPIRED) => (&mut expired, last_error::EXPIRED.to_owned()),
                 Some(_) => (&mut exhausted, last_attempt_error(None, job.last_error.clone())),
             };
+
             if *count < limit {
                 *count += 1;
-                die(job, error, now);
+                make_dead(job, error, now);
                 dead.push(Job {
                     payload: Vec::new().into(),
                     ..job.clone()
@@ -629,6 +587,7 @@ impl Row {
         let FullJob { job: new, extras, .. } = full;
         let unique = new.keys.unique().map(|(key, keeps)| (key.to_owned(), keeps));
         let serial = new.keys.serial().map(|(key, limit)| (key.to_owned(), limit));
+
         let job = Job {
             id,
             queue,
@@ -648,12 +607,13 @@ impl Row {
             died_at: None,
             trace_context: new.trace_context,
         };
+
         Self {
             job,
             token: 0,
             is_held: false,
             unique,
-            former: None,
+            former_unique: None,
             serial,
             extras,
             in_journal: false,
@@ -664,19 +624,9 @@ impl Row {
         }
     }
 
-    fn noted(&self) -> Noted {
-        Noted {
-            queue: self.job.queue.clone(),
-            state: self.job.state,
-            token: self.token,
-            attempts: self.job.attempts,
-            error: self.job.last_error.clone(),
-        }
-    }
-
     /// Makes the job pending. It gives up a slot of its tenant.
     fn end_claim(&mut self, has_begun: bool) {
-        pend(&mut self.job);
+        make_pending(&mut self.job);
         self.crash = None;
         self.sleeps_on = (has_begun || self.sleeps_on.is_some()).then(String::new);
         if self.extras.tenant.is_some() {
@@ -690,21 +640,21 @@ impl Row {
     }
 
     /// Returns `true` if the next claim marks the job as dead.
-    fn is_over(&self, now: i64) -> bool {
+    fn is_about_to_die(&self, now: i64) -> bool {
         death_reason(&self.job, now, false).is_some()
     }
 }
 
-fn die(job: &mut Job, error: String, now: i64) {
-    pend(job);
+fn make_dead(job: &mut Job, error: String, now: i64) {
+    make_pending(job);
     job.state = JobState::Dead;
     job.trace_context = None;
     job.last_error = Some(error);
     job.died_at = Some(now);
 }
 
-/// Ends the job's claim.
-fn pend(job: &mut Job) {
+/// Makes the job pending, and clears its claim.
+fn make_pending(job: &mut Job) {
     job.state = JobState::Pending;
     job.worker = None;
     job.claimed_at = None;

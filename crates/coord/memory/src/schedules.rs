@@ -75,13 +75,15 @@ impl Schedules {
     /// Enqueues a job for each boundary that fires, and returns the queue of each job. The schedules that have waited
     /// longest come first, and those that do not fit fire later.
     pub(crate) fn fire(&mut self, jobs: &mut Jobs, now: i64) -> Vec<Name> {
-        let (mut fired, mut budget) = (Vec::new(), Budget::new(MAX_FIRED));
         let mut due: Vec<&mut Scheduled> = self
             .0
             .values_mut()
             .filter(|one| one.next <= now && !one.is_paused)
             .collect();
         due.sort_by_key(|one| one.next);
+
+        let mut fired = Vec::new();
+        let mut budget = Budget::new(MAX_FIRED);
         for Scheduled {
             schedule,
             extras,
@@ -92,6 +94,7 @@ impl Schedules {
             if !budget.is_left() {
                 break;
             }
+
             let caught_up = schedule.fire_with(extras, *next, now, &mut budget);
             for boundary in caught_up.fire {
                 jobs.enqueue(

@@ -31,7 +31,7 @@ impl State {
         wakes: &mut Vec<Channel>,
         work: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let before = self.jobs.noted();
+        let before = self.jobs.journal_snapshot();
         let value = work(self);
         self.jobs.settle_steps(now);
         wakes.extend(self.jobs.woken.drain(..).map(|queue| channels::queue(&queue)));

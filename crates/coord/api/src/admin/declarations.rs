@@ -103,6 +103,8 @@ impl Declarations {
         let queue = &declared.queue;
         declared.settings.check()?;
         let edit = SettingsEdit::Declare(self.app.clone(), declared.settings);
+
+        // Apply the edit to a copy first, to learn what it changes.
         let (mut settings, before) = self.stored.queues.get(queue.name()).cloned().unwrap_or_default();
         let mut gate = Gate {
             settings,
@@ -129,6 +131,7 @@ impl Declarations {
         if gate.settings != settings || after != before {
             settings = self.store.0.edit_settings(queue.name.clone(), edit).await?;
         }
+
         for DeclaredSchedule {
             queue,
             name,
@@ -150,6 +153,7 @@ impl Declarations {
     pub fn undeclared(&self, code: &[QueueDeclaration]) -> Vec<Undeclared> {
         let find = |name: &str| code.iter().find(|declared| declared.queue.name() == name);
         let mut entries = Vec::new();
+
         for (name, extras) in &self.stored.schedules {
             if extras.declared_by.contains(&self.app)
                 && code
@@ -160,6 +164,7 @@ impl Declarations {
                 entries.push(Undeclared::Schedule(Name::trusted(name.as_str())));
             }
         }
+
         for (name, (_, owners)) in &self.stored.queues {
             for setting in owners.of_app(&self.app) {
                 if find(name).is_none_or(|declared| !setting.is_named_in(&declared.settings)) {
@@ -178,6 +183,7 @@ impl Declarations {
                 "it needs a name, to tell its entries from those of other apps",
             ));
         }
+
         let engine = &self.store.0;
         let mut removed = Vec::new();
         for entry in self.undeclared(code) {

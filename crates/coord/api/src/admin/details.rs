@@ -87,7 +87,8 @@ impl JobScan {
         }
     }
 
-    /// Takes the jobs of a list from the entries that were read, each an id and a start. Those of ready and scheduled jobs may be mixed.
+    /// Builds a list from the ids and start times that an engine has read. An engine may mix ready and scheduled
+    /// jobs, so this drops those of the other list.
     pub fn of(list: JobList, entries: impl IntoIterator<Item = (i64, i64)>, now: i64) -> Self {
         let mut scan = Self::default();
         for (read, (id, run_at)) in entries.into_iter().enumerate() {
@@ -149,7 +150,7 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// These figures.
+    /// Creates an activity with these figures.
     pub fn new(done: i64, failed: i64, longest_wait_s: i64) -> Self {
         Self {
             done,
@@ -158,7 +159,7 @@ impl Activity {
         }
     }
 
-    /// Adds another time.
+    /// Adds the activity of another period.
     pub fn add(&mut self, other: Self) {
         self.done += other.done;
         self.failed += other.failed;
@@ -205,7 +206,7 @@ pub struct JobFacts {
     pub sleeps_on: Option<String>,
     /// Some jobs that have the places of its serial key, if it has none.
     pub serial_holders: Option<Vec<i64>>,
-    /// The same for its tenant.
+    /// Some jobs that have the places of its tenant, if it has none.
     pub tenant_holders: Option<Vec<i64>>,
     /// Its parent, if that is still stored.
     pub parent: Option<Parent>,
@@ -269,8 +270,10 @@ impl Reason {
 
     /// Why a job sleeps on a step, unless the step has its answer.
     fn of_step(step: &Step, histories: &[StepHistory]) -> Option<Self> {
-        let (name, until) = (&step.name, step.deadline.and_then(time));
+        let name = &step.name;
+        let until = step.deadline.and_then(time);
         let until = until.map(|time| format!(" until {time}")).unwrap_or_default();
+
         let (kind, text) = match (&step.value, step.children, step.timer) {
             (Some(_), ..) | (_, Some((_, 0)), _) => return None,
             (_, Some((_, 1)), _) => ("children", format!("Waits for 1 child of {name:?}.")),
@@ -323,7 +326,8 @@ impl JobDetails {
 
     /// Describes the attempts that the job has used, such as `2 of 3 for each step`.
     pub fn describe_attempts(&self) -> String {
-        let (used, allowed) = (self.job.attempts, self.job.options.max_attempts);
+        let used = self.job.attempts;
+        let allowed = self.job.options.max_attempts;
         match &self.facts.options {
             Some(options) if options.attempts_per_step => format!("{used} of {allowed} for each step"),
             _ => format!("{used} of {allowed}"),
@@ -365,7 +369,7 @@ impl JobDetails {
 
     /// Why the job waits. `of_queue` is the result of [`queue_reasons`].
     pub fn reasons(&self, steps: &[Step], of_queue: &[Reason]) -> Vec<Reason> {
-        let (job, facts) = (&self.job, &self.facts);
+        let Self { job, facts } = self;
         if job.state != JobState::Pending {
             let is_lost = crate::is_claim_expired(job, facts.now);
             let lost = Reason::new(
@@ -378,13 +382,18 @@ impl JobDetails {
                 .chain(of_queue.iter().filter(|_| is_lost).cloned())
                 .collect();
         }
+
         if job.expires_at.is_some_and(|at| at <= facts.now) {
             return vec![Reason::new(
                 "expired",
                 "Has expired, so the next claim makes it dead.",
             )];
         }
+
+        // Keys and limits matter only once the start of the job has come. A pause always does.
         let mut reasons = self.own_reasons(steps);
+        let is_due = reasons.is_empty();
+
         let tenant = facts.options.as_ref().and_then(|options| options.tenant.as_ref());
         let keys = [
             (
@@ -395,7 +404,6 @@ impl JobDetails {
             ),
             ("tenant", "tenant", tenant, &facts.tenant_holders),
         ];
-        let is_due = reasons.is_empty();
         for (kind, noun, key, holders) in keys {
             if let (true, Some(key), Some(holders)) = (is_due, key, holders) {
                 let behind = [".", ", behind job", ", behind jobs"][holders.len().min(2)];
@@ -406,12 +414,14 @@ impl JobDetails {
                 });
             }
         }
+
         reasons.extend(
             of_queue
                 .iter()
                 .filter(|reason| is_due || reason.kind == "paused")
                 .cloned(),
         );
+
         if reasons.is_empty() {
             reasons.push(Reason::new("worker", "Waits for a free worker."));
         }
@@ -424,6 +434,7 @@ impl JobDetails {
         if job.run_at <= self.facts.now {
             return Vec::new();
         }
+
         let awaited: Vec<_> = steps.iter().filter(|step| self.sleeps_on(&step.name)).collect();
         if !awaited.is_empty() {
             let histories = StepHistory::group(steps.to_vec());
@@ -434,6 +445,7 @@ impl JobDetails {
                 .collect();
             return reasons.unwrap_or_default();
         }
+
         let at = time(job.run_at).unwrap_or_else(|| "the end of time".to_owned());
         vec![if job.attempts > 0 {
             Reason::new("retry", format!("Has failed, and runs again at {at}."))
@@ -449,6 +461,7 @@ pub async fn queue_reasons(queue: &Queue) -> Result<Vec<Reason>> {
     if settings.paused {
         return Ok(vec![Reason::new("paused", "The queue is paused.")]);
     }
+
     let mut reasons = Vec::new();
     if let Some(most) = settings.concurrency {
         let running = queue

@@ -36,7 +36,7 @@ pub struct BulkOperation {
     engine: Arc<dyn FullEngine>,
     /// The queue or the stream.
     name: Name,
-    target: Target,
+    unmeasured: Unmeasured,
     /// The next jobs or events, whose sizes are known.
     measured: VecDeque<ItemSize>,
     pacer: Pacer,
@@ -46,7 +46,7 @@ pub struct BulkOperation {
 }
 
 /// What an operation has not measured yet.
-enum Target {
+enum Unmeasured {
     Jobs {
         action: BulkAction,
         ids: VecDeque<i64>,
@@ -94,12 +94,12 @@ impl Queue {
         ids.sort_unstable();
         ids.dedup();
 
-        let target = Target::Jobs {
+        let unmeasured = Unmeasured::Jobs {
             action,
             ids: ids.into(),
             selected_at,
         };
-        Ok(BulkOperation::new(&self.engine, &self.name, target))
+        Ok(BulkOperation::new(&self.engine, &self.name, unmeasured))
     }
 }
 
@@ -121,20 +121,20 @@ pub async fn prepare_trim(stream: &Stream, trim: Trim) -> Result<BulkOperation> 
         horizon = horizon.min(stream.newest_offset().await?);
     }
 
-    let target = Target::Events {
+    let unmeasured = Unmeasured::Events {
         after: 0,
         horizon,
         trim,
     };
-    Ok(BulkOperation::new(&stream.engine, &stream.name, target))
+    Ok(BulkOperation::new(&stream.engine, &stream.name, unmeasured))
 }
 
 impl BulkOperation {
-    fn new(engine: &Arc<dyn FullEngine>, name: &Name, target: Target) -> Self {
+    fn new(engine: &Arc<dyn FullEngine>, name: &Name, unmeasured: Unmeasured) -> Self {
         Self {
             engine: Arc::clone(engine),
             name: name.clone(),
-            target,
+            unmeasured,
             measured: VecDeque::new(),
             pacer: Pacer::default(),
             changed: 0,
@@ -169,10 +169,10 @@ impl BulkOperation {
         }
         let keys = fitting_keys(&self.measured);
         if keys.is_empty() {
-            if let Target::Events {
+            if let Unmeasured::Events {
                 trim: Trim::WholeStream,
                 ..
-            } = self.target
+            } = self.unmeasured
             {
                 // The consumers go together with the last events. Otherwise one could read an event again.
                 self.changed += self.engine.delete_stream(self.name.clone()).await?;
@@ -187,7 +187,7 @@ impl BulkOperation {
         let length = keys.len();
         self.commit(engine, keys).await?;
         self.measured.drain(..length);
-        if let Target::Events { horizon, .. } = self.target {
+        if let Unmeasured::Events { horizon, .. } = self.unmeasured {
             self.measured.retain(|event| event.key <= horizon);
         }
         Ok(true)
@@ -207,22 +207,22 @@ impl BulkOperation {
     /// The number of jobs that are still to be handled. It is `None` if unknown, as it is for a trim.
     pub fn remaining(&self) -> Option<u64> {
         self.engine.slices()?;
-        match &self.target {
-            Target::Jobs { ids, .. } => Some((ids.len() + self.measured.len()) as u64),
-            Target::Events { .. } => None,
+        match &self.unmeasured {
+            Unmeasured::Jobs { ids, .. } => Some((ids.len() + self.measured.len()) as u64),
+            Unmeasured::Events { .. } => None,
         }
     }
 
     async fn measure_next(&mut self, engine: &dyn SliceEngine) -> Result<Vec<ItemSize>> {
-        match &mut self.target {
-            Target::Jobs { ids, .. } if ids.is_empty() => Ok(Vec::new()),
-            Target::Jobs { action, ids, .. } => {
+        match &mut self.unmeasured {
+            Unmeasured::Jobs { ids, .. } if ids.is_empty() => Ok(Vec::new()),
+            Unmeasured::Jobs { action, ids, .. } => {
                 let next = ids.iter().copied().take(MAX_JOBS).collect();
                 let sizes = engine.job_sizes(*action, next).await?;
                 ids.drain(..sizes.len());
                 Ok(sizes)
             }
-            Target::Events { after, horizon, .. } => {
+            Unmeasured::Events { after, horizon, .. } => {
                 let stream = self.name.clone();
                 let sizes = engine.event_sizes(stream, *after, *horizon, MAX_ROWS).await?;
                 *after = sizes.last().map_or(*after, |last| last.key);
@@ -233,8 +233,8 @@ impl BulkOperation {
 
     async fn commit(&mut self, engine: &dyn SliceEngine, keys: Vec<i64>) -> Result<()> {
         let offsets = keys[0]..=keys[keys.len() - 1];
-        match self.target {
-            Target::Jobs {
+        match self.unmeasured {
+            Unmeasured::Jobs {
                 action, selected_at, ..
             } => {
                 let slice = JobSlice {
@@ -247,7 +247,7 @@ impl BulkOperation {
                 self.changed += counts.changed;
                 self.blocked += counts.blocked;
             }
-            Target::Events {
+            Unmeasured::Events {
                 ref mut horizon,
                 trim: Trim::Consumed,
                 ..
@@ -257,7 +257,9 @@ impl BulkOperation {
                 self.changed += deleted;
                 *horizon = consumed.min(*horizon);
             }
-            Target::Events { .. } => self.changed += engine.trim_slice(self.name.clone(), offsets).await?,
+            Unmeasured::Events { .. } => {
+                self.changed += engine.trim_slice(self.name.clone(), offsets).await?;
+            }
         }
         Ok(())
     }
@@ -265,13 +267,13 @@ impl BulkOperation {
     /// An application's own engine has only the atomic calls.
     async fn run_atomically(&self) -> Result<u64> {
         let name = self.name.clone();
-        match self.target {
-            Target::Jobs { action, .. } => match action {
+        match self.unmeasured {
+            Unmeasured::Jobs { action, .. } => match action {
                 BulkAction::Redrive => self.engine.redrive_all(name).await,
                 BulkAction::Purge => self.engine.purge_dead(name).await,
                 BulkAction::Sweep => self.engine.sweep_expired(name).await,
             },
-            Target::Events { trim, .. } => match trim {
+            Unmeasured::Events { trim, .. } => match trim {
                 Trim::UpTo(horizon) => self.engine.trim_to(name, horizon).await,
                 Trim::Consumed => lacking("trim what its consumers have read").await,
                 Trim::WholeStream => self.engine.delete_stream(name).await,

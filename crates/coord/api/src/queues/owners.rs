@@ -12,7 +12,8 @@ use crate::{Gate, QueueSettings, SettingsChange};
 /// Stands for all apps that have no name. It gets warnings, but can remove nothing.
 pub(crate) const UNNAMED: &str = "";
 
-/// Adds an app to the owners of an entry. One that has just been given a name must not share with its former self.
+/// Adds an app to the owners of an entry. It takes the place of the unnamed app, which may be the same app
+/// before it was given a name.
 pub(crate) fn add_owner(owners: &mut BTreeSet<String>, app: &str) {
     owners.remove(UNNAMED);
     owners.insert(app.to_owned());
@@ -169,10 +170,13 @@ impl SettingOwners {
             }
             SettingsEdit::Declare(app, change) => {
                 gate.change(change);
+
+                // The app's declaration ends the overrides that an operator has made of it.
                 self.overridden.retain(|setting, declared| {
                     declared.apps.remove(app);
                     !declared.apps.is_empty() && !setting.is_named_in(change)
                 });
+
                 for setting in Setting::named_in(change) {
                     let owned = self.owned.entry(setting).or_default();
                     owned.value = setting.value(&gate.settings);

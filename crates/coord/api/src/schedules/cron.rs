@@ -12,7 +12,7 @@ pub(crate) struct Cron {
     zone: TimeZone,
 }
 
-/// The five fields, and the values that each may have.
+/// The error for each of the five fields.
 const FIELDS: [&str; 5] = [
     "its first field must be a minute, from 0 to 59",
     "its second field must be an hour, from 0 to 23",
@@ -39,6 +39,7 @@ impl Cron {
                 "a cron expression has five fields, without seconds or years; for seconds, use an interval such as \"@every 30s\"",
             );
         }
+
         let (pattern, zone) = match words.len().checked_sub(fields) {
             Some(0) => (&words[..], "UTC"),
             Some(1) => (&words[..fields], words[fields]),
@@ -47,6 +48,7 @@ impl Cron {
         let pattern = parse_fields(&pattern.join(" ")).ok_or_else(|| broken_rule(pattern))?;
         let zone = TimeZone::get(zone)
             .map_err(|_| "the last field must be a known time zone, such as Europe/Berlin")?;
+
         let cron = Self { pattern, zone };
         match cron.after(SEARCHED.0) {
             i64::MAX => Err("no date matches it"),
@@ -88,7 +90,7 @@ fn parse_fields(pattern: &str) -> Option<croner::Cron> {
         .ok()
 }
 
-/// The rule that one of the fields breaks.
+/// Finds the field that cannot be parsed by itself, and returns its error.
 fn broken_rule(fields: &[&str]) -> &'static str {
     let is_broken = |(position, field): (usize, &&str)| {
         let mut alone = ["*"; FIELDS.len()];

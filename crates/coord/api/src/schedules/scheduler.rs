@@ -1,4 +1,8 @@
 //! The runner of the schedules (CD-02).
+//!
+//! Any number of runners compete for one lock, and its holder is the *leader*. The leader fires the schedules that are
+//! due, and sleeps until the next boundary or a change of the schedules. Each firing checks the lock's fence in its own
+//! transaction, so a leader that has lost the lock fires nothing (CD-03).
 
 use std::{convert::Infallible, pin::pin, process, time::Duration};
 
@@ -190,6 +194,7 @@ impl Store {
     ) -> Result<Option<Lock>> {
         let name = Name::scheduler();
         let mut backoff = Backoff::default();
+
         while !stop.is_cancelled() {
             let requested_at = Instant::now();
             // `stop` must not interrupt this call, or the lock could be taken and never released.

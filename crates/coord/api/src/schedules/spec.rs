@@ -12,10 +12,10 @@ pub const MAX_REPLAYED: i64 = 64;
 
 /// The specification of a schedule's boundaries (CD-01). Engines store it as text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Spec(Kind);
+pub struct Spec(Recurrence);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Kind {
+enum Recurrence {
     /// Seconds from one boundary to the next.
     Every(i64),
     Cron(Box<Cron>),
@@ -36,7 +36,7 @@ impl Spec {
         if seconds <= 0 {
             return Err(invalid(&format!("@every {seconds}s"), NOT_POSITIVE));
         }
-        Ok(Self(Kind::Every(seconds)))
+        Ok(Self(Recurrence::Every(seconds)))
     }
 
     /// The interval in seconds, or 0 for a cron expression.
@@ -44,8 +44,8 @@ impl Spec {
     #[deprecated(note = "a cron expression has no interval; use `first` and `catch_up`")]
     pub fn seconds(&self) -> i64 {
         match self.0 {
-            Kind::Every(seconds) => seconds,
-            Kind::Cron(_) => 0,
+            Recurrence::Every(seconds) => seconds,
+            Recurrence::Cron(_) => 0,
         }
     }
 
@@ -53,8 +53,8 @@ impl Spec {
     /// the cron expression.
     pub fn first(&self, now: i64) -> i64 {
         match &self.0 {
-            Kind::Every(seconds) => now.saturating_add(*seconds),
-            Kind::Cron(cron) => cron.after(now),
+            Recurrence::Every(seconds) => now.saturating_add(*seconds),
+            Recurrence::Cron(cron) => cron.after(now),
         }
     }
 
@@ -67,8 +67,8 @@ impl Spec {
             };
         }
         match &self.0 {
-            Kind::Every(seconds) => on_grid(*seconds, next, now),
-            Kind::Cron(cron) => {
+            Recurrence::Every(seconds) => on_grid(*seconds, next, now),
+            Recurrence::Cron(cron) => {
                 // `next` fires even if the rules of the time zone have changed since it was stored.
                 let passed = cron.back_from(now).take_while(|boundary| *boundary > next);
                 let newest = passed.chain([next]).take(clamp_limit(MAX_REPLAYED));
@@ -86,7 +86,8 @@ impl Spec {
 /// The boundaries from `next` to `now`, and the one after, `every` seconds apart.
 fn on_grid(every: i64, next: i64, now: i64) -> CatchUp {
     // An `i128` holds the difference of any two times.
-    let (every, first) = (i128::from(every), i128::from(next));
+    let every = i128::from(every);
+    let first = i128::from(next);
     let newest = (i128::from(now) - first) / every;
     let oldest = (newest + 1 - i128::from(MAX_REPLAYED)).max(0);
     let boundary = |n: i128| i64::try_from(first + n * every).unwrap_or(i64::MAX);
@@ -111,8 +112,8 @@ impl FromStr for Spec {
 
     fn from_str(spec: &str) -> Result<Self> {
         let kind = match spec.strip_prefix("@every ") {
-            Some(interval) => seconds(interval).map(Kind::Every),
-            None => Cron::parse(spec).map(|cron| Kind::Cron(Box::new(cron))),
+            Some(interval) => seconds(interval).map(Recurrence::Every),
+            None => Cron::parse(spec).map(|cron| Recurrence::Cron(Box::new(cron))),
         };
         kind.map(Self).map_err(|reason| invalid(spec, reason))
     }
@@ -136,8 +137,8 @@ fn seconds(interval: &str) -> Result<i64, &'static str> {
 impl fmt::Display for Spec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let every = match &self.0 {
-            Kind::Every(seconds) => seconds,
-            Kind::Cron(cron) => return cron.fmt(f),
+            Recurrence::Every(seconds) => seconds,
+            Recurrence::Cron(cron) => return cron.fmt(f),
         };
         let units = [(86_400, 'd'), (3600, 'h'), (60, 'm'), (1, 's')];
         let (unit, letter) = units

@@ -153,7 +153,7 @@ pub async fn dispatch(
         .then(|| dispatcher.executors.add(dispatcher.options.concurrency));
 
     let (sender, claimed) = mpsc::unbounded_channel();
-    let mut tally = Tally::default();
+    let mut tally = JobTally::default();
     let mut claiming = Ok(());
     {
         // Handlers are polled first, so that all jobs that have finished share the next claim's commit.
@@ -175,12 +175,12 @@ pub async fn dispatch(
 
 /// The jobs that a dispatcher has received.
 #[derive(Default)]
-struct Tally {
+struct JobTally {
     ended: WorkReport,
     received: u64,
 }
 
-impl Tally {
+impl JobTally {
     /// A job whose outcome the stop has not waited for counts as lost.
     fn into_report(mut self) -> WorkReport {
         for _ in self.ended.claimed..self.received {
@@ -292,7 +292,7 @@ impl Dispatcher {
         &self,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
         claimed: mpsc::UnboundedReceiver<Vec<ClaimedJob>>,
-        tally: &mut Tally,
+        tally: &mut JobTally,
     ) {
         let running = self.run_handlers(handler, claimed, tally);
         self.deaths.report_during(running, &self.grace_expired).await;
@@ -303,7 +303,7 @@ impl Dispatcher {
         &self,
         handler: &impl AsyncFn(&Attempt) -> Result<(), JobError>,
         mut claimed: mpsc::UnboundedReceiver<Vec<ClaimedJob>>,
-        tally: &mut Tally,
+        tally: &mut JobTally,
     ) {
         let mut running = FuturesUnordered::new();
         let mut claimed = stream::poll_fn(move |cx| claimed.poll_recv(cx)).fuse();

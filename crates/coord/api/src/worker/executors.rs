@@ -11,7 +11,7 @@ use std::{
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::slots::Message;
+use super::slots::SlotMessage;
 
 /// Identifies an executor within its dispatcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -19,27 +19,27 @@ pub struct ExecutorId(u64);
 
 /// The executors of one dispatcher.
 pub struct Executors {
-    state: Mutex<State>,
-    claim_loop: mpsc::UnboundedSender<Message>,
+    state: Mutex<ExecutorPool>,
+    claim_loop: mpsc::UnboundedSender<SlotMessage>,
 }
 
-/// A job waits only while no executor has a free slot.
+/// The load of each executor, and the jobs that wait for a slot. A job waits only while no executor has a free one.
 #[derive(Default)]
-struct State {
+struct ExecutorPool {
     last_id: u64,
-    loads: BTreeMap<ExecutorId, Load>,
+    loads: BTreeMap<ExecutorId, ExecutorLoad>,
     /// The claimed jobs that wait for a slot, in claim order.
     waiting: VecDeque<oneshot::Sender<ExecutorSlot>>,
 }
 
-struct Load {
+struct ExecutorLoad {
     capacity: usize,
     running: usize,
     /// The running handlers whose jobs the dispatcher has given up, for example after a timeout.
     abandoned: usize,
 }
 
-impl State {
+impl ExecutorPool {
     fn occupy_least_busy(&mut self) -> Option<ExecutorId> {
         let with_free_slots = self
             .loads
@@ -52,7 +52,7 @@ impl State {
 }
 
 impl Executors {
-    pub(super) fn new(claim_loop: mpsc::UnboundedSender<Message>) -> Arc<Self> {
+    pub(super) fn new(claim_loop: mpsc::UnboundedSender<SlotMessage>) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::default(),
             claim_loop,
@@ -61,7 +61,7 @@ impl Executors {
 
     /// Adds an executor that runs `capacity` jobs at a time. It gets jobs until the result is dropped.
     pub fn add(self: &Arc<Self>, capacity: usize) -> Executor {
-        let load = Load {
+        let load = ExecutorLoad {
             capacity,
             running: 0,
             abandoned: 0,
@@ -101,7 +101,7 @@ impl Executors {
         Err(receiver)
     }
 
-    fn start_waiting_jobs(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    fn start_waiting_jobs(self: &Arc<Self>, mut state: MutexGuard<'_, ExecutorPool>) {
         let mut starting = Vec::new();
         while let Some(job) = state.waiting.pop_front() {
             if job.is_closed() {
@@ -130,10 +130,10 @@ impl Executors {
     }
 
     fn announce_capacity(&self) {
-        let _stopped = self.claim_loop.send(Message::CapacityChanged);
+        let _stopped = self.claim_loop.send(SlotMessage::CapacityChanged);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ExecutorPool> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -23,7 +23,8 @@ const SMALL_CLAIM: usize = 16;
 /// The longest time for which finished jobs wait for others to share their commit.
 const MAX_GATHERING: Duration = Duration::from_millis(5);
 
-pub(super) enum Message {
+/// What jobs and executors tell the claim loop.
+pub(super) enum SlotMessage {
     Ack(PendingAck),
     /// A job has ended its claim by itself.
     Ended,
@@ -47,9 +48,9 @@ pub(super) struct PendingAck {
 pub(super) struct Slot {
     /// The position of the job's queue in the dispatcher.
     position: usize,
-    /// The start of its [`Batch`].
+    /// The start of its [`ClaimBatch`].
     began: Instant,
-    messages: mpsc::UnboundedSender<Message>,
+    messages: mpsc::UnboundedSender<SlotMessage>,
     /// True once the acknowledgement was offered to the dispatcher. A retry does not depend on the dispatcher's claims.
     is_ack_sent: AtomicBool,
     /// True once the dispatcher has acknowledged the job, and so has freed the slot.
@@ -71,7 +72,7 @@ impl Slot {
                 reply,
             };
 
-            drop(self.messages.send(Message::Ack(ack)));
+            drop(self.messages.send(SlotMessage::Ack(ack)));
             if let Ok(answer) = answer.await {
                 self.is_freed.store(answer.is_ok(), Relaxed);
                 return answer;
@@ -86,20 +87,20 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         if !*self.is_freed.get_mut() {
-            let _stopped = self.messages.send(Message::Ended);
+            let _stopped = self.messages.send(SlotMessage::Ended);
         }
     }
 }
 
 /// The jobs of one claim.
-struct Batch {
+struct ClaimBatch {
     began: Instant,
     /// The time that the claim has taken.
     cost: Duration,
     unfinished: usize,
 }
 
-impl Batch {
+impl ClaimBatch {
     fn new(cost: Duration) -> Self {
         Self {
             began: Instant::now(),
@@ -112,14 +113,14 @@ impl Batch {
 /// The dispatcher's side of its slots.
 pub(super) struct Slots {
     pub(super) executors: Arc<Executors>,
-    sender: mpsc::UnboundedSender<Message>,
-    messages: mpsc::UnboundedReceiver<Message>,
+    sender: mpsc::UnboundedSender<SlotMessage>,
+    messages: mpsc::UnboundedReceiver<SlotMessage>,
     /// The claims that have not ended, which includes those of `acks`.
     held: usize,
     /// The capacity of the executors, as of their last message.
     capacity: usize,
     acks: Vec<PendingAck>,
-    latest: Batch,
+    latest: ClaimBatch,
 }
 
 impl Default for Slots {
@@ -132,7 +133,7 @@ impl Default for Slots {
             held: 0,
             capacity: 0,
             acks: Vec::new(),
-            latest: Batch::new(Duration::ZERO),
+            latest: ClaimBatch::new(Duration::ZERO),
         }
     }
 }
@@ -140,7 +141,7 @@ impl Default for Slots {
 impl Slots {
     /// Notes the end of a claim that has taken so long. Its jobs then occupy their slots.
     pub(super) fn begin_batch(&mut self, cost: Duration) {
-        self.latest = Batch::new(cost);
+        self.latest = ClaimBatch::new(cost);
     }
 
     pub(super) fn occupy(&mut self, position: usize) -> Slot {
@@ -242,14 +243,14 @@ impl Slots {
 
         for message in messages {
             match message {
-                Message::Ack(ack) => {
+                SlotMessage::Ack(ack) => {
                     if ack.began == self.latest.began {
                         self.latest.unfinished = self.latest.unfinished.saturating_sub(1);
                     }
                     self.acks.push(ack);
                 }
-                Message::Ended => self.held -= 1,
-                Message::CapacityChanged => self.capacity = self.executors.capacity(),
+                SlotMessage::Ended => self.held -= 1,
+                SlotMessage::CapacityChanged => self.capacity = self.executors.capacity(),
             }
         }
         has_any

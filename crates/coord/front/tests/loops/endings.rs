@@ -12,7 +12,7 @@ use esker_testing::log::Log;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::sleep};
 
-use crate::world::{Running, job_gone, run};
+use crate::world::{RunningWorker, job_gone, run};
 
 #[derive(Serialize, Deserialize)]
 struct Mail(String);
@@ -316,7 +316,7 @@ fn cj_36_a_worker_logs_its_grace_period_and_a_plain_one_only_if_a_job_is_running
 
         for (jobs, total) in [(0, 1), (2, 2)] {
             world.queue.enqueue_batch(vec!["x"; jobs]).await.unwrap();
-            let plain = Running::start(&world.queue, WorkOptions::default(), async |_| {
+            let plain = RunningWorker::start(&world.queue, WorkOptions::default(), async |_| {
                 sleep(Duration::from_secs(2)).await;
                 Ok(())
             });

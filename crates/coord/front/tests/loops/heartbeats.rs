@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     time::block_thread,
-    world::{Running, START, World, job_gone, job_in, job_when, quick, run},
+    world::{RunningWorker, START, World, job_gone, job_in, job_when, quick, run},
 };
 
 /// Options with a short timeout, so that heartbeats come every millisecond or so.
@@ -42,7 +42,7 @@ fn cq_03_a_claim_is_renewed_for_as_long_as_its_handler_runs() {
         let id = queue.enqueue("x").await.unwrap();
         let gate = Arc::new(Semaphore::new(0));
         let opened = gate.clone();
-        let worker = Running::start(&queue, quick(), async move |_| {
+        let worker = RunningWorker::start(&queue, quick(), async move |_| {
             opened.acquire().await.unwrap().forget();
             Ok(())
         });
@@ -72,7 +72,7 @@ fn cq_06_the_handler_of_a_cancelled_job_is_dropped() {
         let id = queue.enqueue("x").await.unwrap();
         let dropped = Arc::new(Semaphore::new(0));
         let counted = dropped.clone();
-        let worker = Running::start(&queue, quick(), async move |_| {
+        let worker = RunningWorker::start(&queue, quick(), async move |_| {
             let _dropped = Dropped(counted.clone());
             pending().await
         });
@@ -96,7 +96,7 @@ fn cq_03_an_expired_claim_is_not_acknowledged_and_its_job_is_claimed_again() {
             heartbeats: 2,
             ..quick()
         };
-        let worker = Running::start(&queue, seldom, async move |_| {
+        let worker = RunningWorker::start(&queue, seldom, async move |_| {
             opened.acquire().await.unwrap().forget();
             Ok(())
         });
@@ -122,7 +122,7 @@ fn cq_03_no_handler_starts_under_an_expired_claim() {
         });
         queue.enqueue("blocks").await.unwrap();
         let second = queue.enqueue("waits").await.unwrap();
-        let worker = Running::start(&queue, quick(), async move |job| {
+        let worker = RunningWorker::start(&queue, quick(), async move |job| {
             assert_eq!(job.attempts, 1);
             // The handler blocks the thread for longer than a claim of one second is valid.
             block_thread(Duration::from_secs(2));
@@ -148,7 +148,7 @@ fn cq_03_a_handler_does_not_go_on_when_a_suspended_process_wakes_after_its_claim
         queue.enqueue("suspends").await.unwrap();
         let (steps, before) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let (taken, noted) = (steps.clone(), before.clone());
-        let worker = Running::start(&queue, quick(), async move |job| {
+        let worker = RunningWorker::start(&queue, quick(), async move |job| {
             while job.payload.as_bytes() == b"goes on" {
                 taken.fetch_add(1, SeqCst);
                 tokio::task::yield_now().await;

@@ -6,7 +6,7 @@ use esker_coord::{JobError, JobState, NewJob, Queue, QueueOptions, WorkOptions};
 use esker_testing::log::Log;
 use tokio::time::sleep;
 
-use crate::world::{Running, World, job_gone, job_in, run};
+use crate::world::{RunningWorker, World, job_gone, job_in, run};
 
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -32,7 +32,7 @@ fn cj_21_a_suspect_that_is_released_runs_alone_again() {
         let id = add_suspect(&world, &queue).await;
 
         let script = world.script.clone();
-        let worker = Running::start(&queue, WorkOptions::default(), async move |_| {
+        let worker = RunningWorker::start(&queue, WorkOptions::default(), async move |_| {
             match script.calls("end_claim") {
                 0 => Err(JobError::release()),
                 _ => Ok(()),
@@ -60,9 +60,9 @@ fn cj_21_a_suspect_and_another_workers_last_attempt_wait_for_each_other_for_a_vi
                 (&others, &suspects, suspect)
             };
 
-            let _hanging = Running::start(first, WorkOptions::default(), async |_| pending().await);
+            let _hanging = RunningWorker::start(first, WorkOptions::default(), async |_| pending().await);
             sleep(Duration::from_secs(1)).await;
-            let worker = Running::start(second, WorkOptions::default(), async |_| Ok(()));
+            let worker = RunningWorker::start(second, WorkOptions::default(), async |_| Ok(()));
 
             sleep(VISIBILITY_TIMEOUT.saturating_sub(Duration::from_millis(100))).await;
             let unclaimed = second.get_job(waiting).await.unwrap().unwrap();

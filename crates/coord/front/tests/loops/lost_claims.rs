@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::{
     time::run_within,
-    world::{Running, World, job_gone, job_in, quick, run, run_ready_tasks},
+    world::{RunningWorker, World, job_gone, job_in, quick, run, run_ready_tasks},
 };
 
 const WARNING: &str = "the answer to a claim was lost";
@@ -42,7 +42,7 @@ fn cq_03_the_jobs_of_a_claim_without_an_answer_lose_no_attempt() {
         world.script.fail("find_claims", [Fault::Aborted, Fault::Unknown]);
         world.script.fail("end_claim", [Fault::Aborted]);
 
-        let worker = Running::start(&queue, quick(), async |job| {
+        let worker = RunningWorker::start(&queue, quick(), async |job| {
             assert_eq!(job.attempts, 1);
             Ok(())
         });
@@ -66,7 +66,7 @@ fn cq_03_a_claim_whose_answer_takes_longer_than_its_timeout_is_renewed() {
         let id = enqueue_with_one_attempt(&queue).await;
         let answer = CancellationToken::new();
         world.script.fail("exchange", [Fault::Halted(answer.clone())]);
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, quick(), async |_| Ok(()));
 
         sleep(Duration::from_millis(900)).await;
         assert_eq!(world.script.calls("find_claims"), 0);
@@ -96,7 +96,7 @@ fn cq_03_a_lost_answer_to_an_acknowledgement_and_a_claim_together_repeats_no_job
             concurrency: 1,
             ..quick()
         };
-        let worker = Running::start(&queue, one, async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, one, async |_| Ok(()));
         job_gone(&queue, second).await;
 
         let report = worker.stop().await;
@@ -113,7 +113,7 @@ fn cq_03_a_worker_does_not_look_for_a_claim_that_was_rolled_back() {
         let id = queue.enqueue("x").await.unwrap();
         world.script.fail("exchange", [Fault::Aborted]);
 
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, quick(), async |_| Ok(()));
         job_gone(&queue, id).await;
         worker.stop().await;
         assert_eq!(world.script.calls("find_claims"), 0);
@@ -132,11 +132,11 @@ fn cq_03_a_lost_answer_releases_no_job_of_another_call_with_the_same_name() {
             concurrency: 1,
             ..quick()
         };
-        let _namesake = Running::start(&namesakes_queue, one, async |_| pending().await);
+        let _namesake = RunningWorker::start(&namesakes_queue, one, async |_| pending().await);
         job_in(&queue, namesakes_job, JobState::Processing).await;
 
         let own_job = queue.enqueue("hangs").await.unwrap();
-        let _worker = Running::start(&queue, quick(), async |job| match job.payload.as_bytes() {
+        let _worker = RunningWorker::start(&queue, quick(), async |job| match job.payload.as_bytes() {
             b"hangs" => pending().await,
             _ => Ok(()),
         });
@@ -166,7 +166,7 @@ fn cq_03_a_suspect_still_runs_alone_after_its_claim_has_lost_its_answer() {
         world.script.fail("exchange", [Fault::Unknown]);
         let other = queue.enqueue(NewJob::new("x").priority(-1)).await.unwrap();
         let running = AtomicUsize::new(0);
-        let worker = Running::start(&queue, quick(), async move |_| {
+        let worker = RunningWorker::start(&queue, quick(), async move |_| {
             assert_eq!(running.fetch_add(1, SeqCst), 0);
             run_ready_tasks().await;
             running.fetch_sub(1, SeqCst);
@@ -181,12 +181,12 @@ fn cq_03_a_suspect_still_runs_alone_after_its_claim_has_lost_its_answer() {
 }
 
 /// Starts a worker whose first claim fails, and commits so much later. The worker has no other job then.
-async fn start_with_late_claim(world: &World, delay: Duration) -> Running {
+async fn start_with_late_claim(world: &World, delay: Duration) -> RunningWorker {
     let queue = world.queue();
     let first = queue.enqueue("x").await.unwrap();
     world.script.fail("exchange", [Fault::Late(delay)]);
 
-    let worker = Running::start(&queue, quick(), async |_| Ok(()));
+    let worker = RunningWorker::start(&queue, quick(), async |_| Ok(()));
     job_gone(&queue, first).await;
     worker
 }
@@ -241,7 +241,7 @@ fn cq_03_a_worker_releases_the_jobs_of_a_claim_that_loses_its_answer_at_the_stop
             world.script.fail("exchange", [Fault::Late(Duration::ZERO)]);
             world.script.fail("find_claims", vec![Fault::Aborted; failures]);
 
-            let worker = Running::start(&queue, quick(), async |_| unreachable!("it was stopped"));
+            let worker = RunningWorker::start(&queue, quick(), async |_| unreachable!("it was stopped"));
             world.script.called("exchange", 1).await;
             assert_eq!(worker.stop().await, WorkReport::default());
 

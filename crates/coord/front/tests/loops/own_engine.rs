@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::{
     worker::Log,
-    world::{Running, World, job_gone, job_in, quick, run, run_ready_tasks},
+    world::{RunningWorker, World, job_gone, job_in, quick, run, run_ready_tasks},
 };
 
 /// Passes the public operations to another store.
@@ -183,7 +183,7 @@ fn cq_03_a_claim_without_an_answer_expires_on_an_engine_with_only_the_public_ope
         let queue = world.queue();
         let id = queue.enqueue("x").await.unwrap();
         world.script.fail("exchange", [Fault::Unknown]);
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, quick(), async |_| Ok(()));
         job_in(&queue, id, JobState::Processing).await;
         sleep(Duration::from_secs(10)).await;
         assert_eq!(queue.get_job(id).await.unwrap().unwrap().attempts, 1);
@@ -211,7 +211,7 @@ fn cj_21_a_suspect_runs_alone_on_an_engine_with_only_the_public_operations() {
             .await
             .unwrap();
         let running = AtomicUsize::new(0);
-        let worker = Running::start(&queue, quick(), async move |_| {
+        let worker = RunningWorker::start(&queue, quick(), async move |_| {
             assert_eq!(running.fetch_add(1, SeqCst), 0);
             run_ready_tasks().await;
             running.fetch_sub(1, SeqCst);

@@ -8,7 +8,7 @@ use crate::world::{World, run};
 
 fn saved(name: &str, value: &'static str) -> Step {
     let mut step = Step::default();
-    step.name = name.to_owned();
+    step.name = name.into();
     step.value = Some(value.into());
     step
 }

@@ -6,7 +6,7 @@ use esker_coord::{CancellationToken, JobState, WorkOptions, WorkReport};
 use esker_coord_simulation::Fault;
 use tokio::sync::Semaphore;
 
-use crate::world::{Running, World, job_in, quick, run, run_ready_tasks};
+use crate::world::{RunningWorker, World, job_in, quick, run, run_ready_tasks};
 
 #[test]
 fn cq_07_at_the_stop_running_handlers_finish_and_nothing_more_is_claimed() {
@@ -15,20 +15,23 @@ fn cq_07_at_the_stop_running_handlers_finish_and_nothing_more_is_claimed() {
         let queue = world.queue();
         let running = queue.enqueue("running").await.unwrap();
         let waiting = queue.enqueue("waiting").await.unwrap();
+
         let gate = Arc::new(Semaphore::new(0));
         let opened = gate.clone();
         let one = WorkOptions {
             concurrency: 1,
             ..quick()
         };
-        let worker = Running::start(&queue, one, async move |_| {
+        let worker = RunningWorker::start(&queue, one, async move |_| {
             opened.acquire().await.unwrap().forget();
             Ok(())
         });
         job_in(&queue, running, JobState::Processing).await;
+
         worker.stop.cancel();
         run_ready_tasks().await;
         assert!(queue.get_job(running).await.unwrap().is_some());
+
         gate.add_permits(2);
         let report = worker.end().await.unwrap();
         assert_eq!((report.claimed, report.acked), (1, 1));
@@ -47,8 +50,9 @@ fn cq_07_after_the_grace_period_jobs_are_given_back_without_counting_the_attempt
             grace: Duration::ZERO,
             ..quick()
         };
-        let worker = Running::start(&queue, hasty, async |_| pending().await);
+        let worker = RunningWorker::start(&queue, hasty, async |_| pending().await);
         job_in(&queue, id, JobState::Processing).await;
+
         let report = worker.stop().await;
         let expected = WorkReport {
             claimed: 1,
@@ -69,11 +73,13 @@ fn cq_07_a_claim_that_the_stop_meets_is_given_back_unhandled() {
         let id = queue.enqueue("x").await.unwrap();
         let answered = CancellationToken::new();
         world.script.fail("exchange", [Fault::Halted(answered.clone())]);
-        let worker = Running::start(&queue, quick(), async |_| unreachable!("it was stopped"));
+        let worker = RunningWorker::start(&queue, quick(), async |_| unreachable!("it was stopped"));
         job_in(&queue, id, JobState::Processing).await;
+
         worker.stop.cancel();
         run_ready_tasks().await;
         answered.cancel();
+
         let report = worker.end().await.unwrap();
         assert_eq!((report.claimed, report.released), (1, 1));
         let job = queue.get_job(id).await.unwrap().unwrap();
@@ -137,7 +143,7 @@ fn cq_07_a_handler_that_panics_when_it_is_dropped_harms_nothing_else() {
             grace: Duration::ZERO,
             ..quick()
         };
-        let worker = Running::start(&queue, hasty, async |_| {
+        let worker = RunningWorker::start(&queue, hasty, async |_| {
             let _held = PanicsWhenDropped;
             pending::<()>().await;
             Ok(())

@@ -6,7 +6,7 @@ use esker_coord::{CancellationToken, Error, JobError, JobState, WorkReport};
 use esker_coord_simulation::Fault;
 use tokio::sync::Semaphore;
 
-use crate::world::{Running, World, job_gone, job_in, job_when, quick, run};
+use crate::world::{RunningWorker, World, job_gone, job_in, job_when, quick, run};
 
 #[test]
 fn cq_09_the_end_of_a_job_is_stored_when_the_storage_works_again() {
@@ -18,7 +18,7 @@ fn cq_09_the_end_of_a_job_is_stored_when_the_storage_works_again() {
         world.script.fail("ack", vec![Fault::Aborted; 2]);
         world.script.fail("end_claim", vec![Fault::Aborted; 4]);
         let counted = handled.clone();
-        let worker = Running::start(&queue, quick(), async move |job| {
+        let worker = RunningWorker::start(&queue, quick(), async move |job| {
             counted.add_permits(1);
             match job.payload.as_bytes() {
                 b"done" => Ok(()),
@@ -47,7 +47,7 @@ fn cx_07_an_acknowledgement_that_lost_its_answer_counts_as_done_when_the_claim_i
         let queue = world.queue();
         let id = queue.enqueue("x").await.unwrap();
         world.script.fail("ack", [Fault::Unknown]);
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, quick(), async |_| Ok(()));
         world.script.called("ack", 2).await;
         job_gone(&queue, id).await;
         let report = worker.stop().await;
@@ -66,7 +66,7 @@ fn cq_09_after_the_grace_period_the_database_is_called_once_more_and_the_claim_e
             grace: std::time::Duration::ZERO,
             ..quick()
         };
-        let worker = Running::start(&queue, hasty, async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, hasty, async |_| Ok(()));
         world.script.called("ack", 1).await;
         let report = worker.stop().await;
         assert_eq!((report.claimed, report.lost), (1, 1));
@@ -82,7 +82,7 @@ fn cw_03_a_worker_ends_with_its_store() {
     run(async {
         let world = World::new();
         let queue = world.queue();
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, quick(), async |_| Ok(()));
         world.script.called("poll_queues", 1).await;
         world.store.close().await;
         assert!(matches!(worker.end().await, Err(Error::Closed)));
@@ -101,7 +101,7 @@ fn cq_09_handlers_finish_when_the_store_ends_under_them() {
         let id = queue.enqueue("x").await.unwrap();
         let (gate, finished) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
         let (opened, counted) = (gate.clone(), finished.clone());
-        let worker = Running::start(&queue, quick(), async move |_| {
+        let worker = RunningWorker::start(&queue, quick(), async move |_| {
             opened.acquire().await.unwrap().forget();
             counted.add_permits(1);
             Ok(())

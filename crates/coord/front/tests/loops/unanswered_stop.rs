@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     time::run_within,
-    world::{Running, World, job_in, quick, run},
+    world::{RunningWorker, World, job_in, quick, run},
 };
 
 const GRACE: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ fn cj_39_a_worker_warns_and_counts_the_jobs_without_a_stored_outcome_as_lost() {
             .enqueue_batch(["early", "succeeds", "fails", "hangs"])
             .await
             .unwrap();
-        let worker = Running::start(&queue, options(), async |job| {
+        let worker = RunningWorker::start(&queue, options(), async |job| {
             if job.payload.as_bytes() == b"early" {
                 return Ok(());
             }
@@ -103,7 +103,7 @@ fn cj_39_a_worker_waits_five_seconds_after_the_grace_period_for_a_claim_or_an_ou
             queue.enqueue("x").await.unwrap();
             let answer = CancellationToken::new();
             world.script.fail(call, [Fault::Halted(answer.clone())]);
-            let worker = Running::start(&queue, options(), async |_| Ok(()));
+            let worker = RunningWorker::start(&queue, options(), async |_| Ok(()));
             world.script.called(call, 1).await;
 
             worker.stop.cancel();
@@ -125,7 +125,7 @@ fn cj_39_a_worker_that_stops_waiting_still_returns_its_error() {
         let queue = world.queue();
         queue.enqueue("x").await.unwrap();
         world.script.fail("ack", [Fault::Unanswered]);
-        let worker = Running::start(&queue, options(), async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, options(), async |_| Ok(()));
         world.script.called("ack", 1).await;
 
         world.store.close().await;
@@ -186,7 +186,7 @@ fn cj_39_a_worker_whose_database_answers_stops_at_once_and_without_the_warning()
         let world = World::new();
         let queue = world.queue();
         let id = queue.enqueue("x").await.unwrap();
-        let worker = Running::start(&queue, options(), async |job| {
+        let worker = RunningWorker::start(&queue, options(), async |job| {
             job.stopping().cancelled().await;
             Ok(())
         });

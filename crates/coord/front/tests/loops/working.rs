@@ -17,7 +17,7 @@ use tokio::{sync::Semaphore, time::sleep};
 use crate::{
     time::run_within,
     worker::Log,
-    world::{Running, START, World, job_gone, job_in, quick, run, run_ready_tasks},
+    world::{RunningWorker, START, World, job_gone, job_in, quick, run, run_ready_tasks},
 };
 
 #[test]
@@ -25,7 +25,7 @@ fn cq_07_a_worker_reads_only_after_a_wake_or_at_a_due_time() {
     run(async {
         let world = World::new();
         let queue = world.queue();
-        let worker = Running::start(&queue, quick(), async |_| Ok(()));
+        let worker = RunningWorker::start(&queue, quick(), async |_| Ok(()));
         world.script.called("poll_queues", 1).await;
         run_ready_tasks().await;
         assert_eq!(world.script.calls("exchange"), 1);
@@ -41,6 +41,7 @@ fn cq_07_a_worker_reads_only_after_a_wake_or_at_a_due_time() {
         assert_eq!(world.script.calls("exchange"), looked);
         world.clock.advance(1);
         job_gone(&queue, delayed).await;
+
         // Jobs of other queues do not wake the worker.
         run_ready_tasks().await;
         let looked = world.script.calls("exchange");
@@ -48,6 +49,7 @@ fn cq_07_a_worker_reads_only_after_a_wake_or_at_a_due_time() {
         other.enqueue("x").await.unwrap();
         run_ready_tasks().await;
         assert_eq!(world.script.calls("exchange"), looked);
+
         let report = worker.stop().await;
         assert_eq!((report.claimed, report.acked), (2, 2));
     });
@@ -62,19 +64,22 @@ fn cq_07_no_more_handlers_run_than_the_options_say_and_a_free_one_gets_the_next_
         for _ in 0..7 {
             ids.push(queue.enqueue("x").await.unwrap());
         }
-        let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+
+        let running = Arc::new(AtomicUsize::new(0));
+        let most = Arc::new(AtomicUsize::new(0));
         let gate = Arc::new(Semaphore::new(0));
         let options = WorkOptions {
             concurrency: 3,
             ..quick()
         };
         let (in_handler, counted, opened) = (running.clone(), most.clone(), gate.clone());
-        let worker = Running::start(&queue, options, async move |_| {
+        let worker = RunningWorker::start(&queue, options, async move |_| {
             counted.fetch_max(in_handler.fetch_add(1, SeqCst) + 1, SeqCst);
             opened.acquire().await.unwrap().forget();
             in_handler.fetch_sub(1, SeqCst);
             Ok(())
         });
+
         job_in(&queue, ids[2], JobState::Processing).await;
         run_ready_tasks().await;
         assert_eq!(running.load(SeqCst), 3);
@@ -82,6 +87,7 @@ fn cq_07_no_more_handlers_run_than_the_options_say_and_a_free_one_gets_the_next_
             queue.get_job(ids[3]).await.unwrap().unwrap().state,
             JobState::Pending
         );
+
         gate.add_permits(1);
         job_in(&queue, ids[3], JobState::Processing).await;
         gate.add_permits(6);
@@ -109,7 +115,8 @@ fn cq_03_the_handlers_result_decides_about_the_job() {
                     .unwrap(),
             );
         }
-        let worker = Running::start(&queue, quick(), async |job| match job.payload.as_bytes() {
+
+        let worker = RunningWorker::start(&queue, quick(), async |job| match job.payload.as_bytes() {
             b"done" => Ok(()),
             b"later" => Err(JobError::retry_after("not now", 77)),
             b"never" => Err(JobError::fail("no such customer")),
@@ -120,6 +127,7 @@ fn cq_03_the_handlers_result_decides_about_the_job() {
             }
             _ => Err(std::io::Error::other("host is down").into()),
         });
+
         job_gone(&queue, ids[0]).await;
         for (index, state, error, delay) in [
             (1, JobState::Pending, "host is down", 3..=5),
@@ -138,12 +146,14 @@ fn cq_03_the_handlers_result_decides_about_the_job() {
             );
             assert_eq!(job.attempts, 1);
         }
+
         let undecodable = job_in(&queue, ids[5], JobState::Dead).await;
         let error = undecodable.last_error.unwrap();
         assert!(
             error.starts_with("the payload cannot be encoded or decoded: "),
             "{error}"
         );
+
         let expected = WorkReport {
             claimed: 7,
             acked: 1,
@@ -162,7 +172,7 @@ fn cq_10_a_payload_that_cannot_be_decoded_is_claimed_once() {
         let world = World::new();
         let queue = world.queue();
         let id = queue.enqueue("{").await.unwrap();
-        let worker = Running::start(&queue, quick(), async |job| {
+        let worker = RunningWorker::start(&queue, quick(), async |job| {
             job.payload_as::<Vec<u8>>()?;
             Ok(())
         });
@@ -178,15 +188,17 @@ fn cq_02_two_workers_share_a_queue_and_no_job_is_done_twice() {
         let queue = world.queue();
         let jobs = (0..200_u32).map(|n| Payload::json(&n).unwrap());
         queue.enqueue_batch(jobs).await.unwrap();
+
         let done = Arc::new(Semaphore::new(0));
         let workers = [(); 2].map(|()| {
             let done = done.clone();
-            Running::start(&queue, quick(), async move |_| {
+            RunningWorker::start(&queue, quick(), async move |_| {
                 tokio::task::yield_now().await;
                 done.add_permits(1);
                 Ok(())
             })
         });
+
         done.acquire_many(200).await.unwrap().forget();
         let mut acked = 0;
         for worker in workers {
@@ -209,6 +221,7 @@ fn cx_05_options_that_cannot_work_are_refused_before_anything_is_asked() {
                 .await;
             worked.unwrap_err()
         };
+
         for (concurrency, prefetch, heartbeats, named) in [
             (0, 0, 3, "concurrency"),
             (65_537, 0, 3, "concurrency"),
@@ -227,6 +240,7 @@ fn cx_05_options_that_cannot_work_are_refused_before_anything_is_asked() {
                 other => panic!("{other}"),
             }
         }
+
         let nobody = WorkOptions {
             worker: " ".into(),
             ..WorkOptions::default()
@@ -262,6 +276,7 @@ fn co_02_an_outbox_makes_several_deliveries_at_once_until_it_is_stopped() {
         for _ in 0..4 {
             ids.push(outbox.enqueue("x").await.unwrap());
         }
+
         let together = Arc::new(tokio::sync::Barrier::new(4));
         let stop = CancellationToken::new();
         let (running, stopped) = (outbox.clone(), stop.clone());
@@ -272,6 +287,7 @@ fn co_02_an_outbox_makes_several_deliveries_at_once_until_it_is_stopped() {
             };
             running.run(WorkOptions::default(), delivery, stopped).await
         });
+
         for id in ids {
             job_gone(outbox.queue(), id).await;
         }
@@ -296,7 +312,7 @@ fn cj_21_a_suspect_holds_up_only_one_busy_worker() {
         let starts = Log::default();
         let long_may_end = CancellationToken::new();
         let (log, may_end, jobs) = (starts.clone(), long_may_end.clone(), queue.clone());
-        let worker = Running::start(&queue, quick(), async move |job| {
+        let worker = RunningWorker::start(&queue, quick(), async move |job| {
             let name = std::str::from_utf8(job.payload.as_bytes())?;
             let stored = jobs.get_job(job.id).await?.unwrap();
             log.add(format!("{name} {}", stored.attempts));

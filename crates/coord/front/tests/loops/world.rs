@@ -68,12 +68,12 @@ pub(crate) fn quick() -> WorkOptions {
 }
 
 /// A worker that runs in the background until it is stopped.
-pub(crate) struct Running {
+pub(crate) struct RunningWorker {
     pub(crate) stop: CancellationToken,
     work: JoinHandle<Result<WorkReport>>,
 }
 
-impl Running {
+impl RunningWorker {
     pub(crate) fn start(
         queue: &Queue,
         options: WorkOptions,

@@ -23,6 +23,7 @@ pub(crate) fn inspect(state: &State, now: i64) -> Inspection {
             queue: schedule.queue.to_string(),
             next: *next,
         });
+
     Inspection {
         queues: state
             .jobs

@@ -1,4 +1,7 @@
-//! Which jobs a claim gets under the queue's settings, and from when.
+//! Which jobs a claim gets under the queue's settings, and from when (CQ-02).
+//!
+//! A queue's *gate* is its settings together with the state of its rate and its turns. A job with a serial key or a
+//! tenant also needs a *slot*: only as many of those jobs as their limit allows may start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,39 +30,45 @@ impl Jobs {
         let dead = self.move_to_dead(queue, now, false, MAX_EXPIRED_PER_CLAIM, |_| true);
         self.settle_steps(now);
         self.rewind(queue, now);
+
         let gate = self.gate(queue);
-        let (n, waiting) = (
-            gate.room(request.count, self.valid_claims(queue, now).0, now),
-            self.waiting_for_others(queue),
-        );
+        let (valid_claims, _) = self.valid_claims(queue, now);
+        let room = gate.room(request.count, valid_claims, now);
+        let waiting = self.waiting_for_others(queue);
         let mut claimable: Vec<&mut Row> = self
-            .of(queue)
+            .rows_mut(queue)
             .filter(|row| {
-                n > 0 && !row.is_held && is_claimable(&row.job, now) && !waiting.contains(&row.job.id)
+                room > 0 && !row.is_held && is_claimable(&row.job, now) && !waiting.contains(&row.job.id)
             })
             .collect();
+
+        // A job that has gained its slot goes behind the jobs that were ready before (CQ-14).
         if gate.settings.fair {
             claimable.sort_by_key(|row| row.job.run_at);
             let new = claimable
                 .iter_mut()
                 .filter(|row| row.needs_slot() && row.fair_round == 0 && row.job.state == JobState::Pending);
-            new.take(MAX_TURNS_PER_CLAIM)
-                .for_each(|row| (row.job.run_at, row.fair_round) = (now, gate.round + 1));
+            for row in new.take(MAX_TURNS_PER_CLAIM) {
+                row.job.run_at = now;
+                row.fair_round = gate.round + 1;
+            }
         }
+
         claimable.sort_by_key(|row| {
             let (priority, run_at, id) = claim_sort_key(&row.job);
             (priority, run_at, row.fair_round, id)
         });
-        let ready = Budget::new(n)
+        let ready = Budget::new(room)
             .take(claimable.iter().map(|row| (&row.job, row.crash)), |(job, _)| {
                 job.payload.as_bytes().len()
             })
             .collect::<Vec<_>>();
         let (count, risky) = request.select(ready.into_iter(), gate.settings.isolate);
+
         let claim = |row: &mut Row| {
             row.token = token;
             if let Some(key) = row.unique.take_if(|(_, keeps)| !*keeps) {
-                row.former = Some(key);
+                row.former_unique = Some(key);
             }
             let job = &mut row.job;
             job.state = JobState::Processing;
@@ -73,6 +82,7 @@ impl Jobs {
             }
         };
         let claimed: Vec<_> = claimable.into_iter().take(count).map(claim).collect();
+
         if !claimed.is_empty() && gate.counts_claims() {
             self.gates
                 .entry(queue.clone())
@@ -93,7 +103,7 @@ impl Jobs {
 
     /// Gives jobs their last attempts back, which they have lost beside others (CJ-47).
     fn spare_last_attempts(&mut self, queue: &Name, now: i64) {
-        for row in self.of(queue) {
+        for row in self.rows_mut(queue) {
             if !row.is_held && is_spared(&row.job, row.crash, now) {
                 row.job.attempts = row.job.options.max_attempts - 1;
                 row.crash = Some(Crash::Worker);
@@ -144,8 +154,9 @@ impl Jobs {
             return;
         };
         (gate.slot_second, gate.slot_part) = (0, 0);
+
         for row in self
-            .of(queue)
+            .rows_mut(queue)
             .filter(|row| row.fair_round != 0 && row.job.state == JobState::Pending)
         {
             if row.extras.tenant.is_some() || row.job.attempts == 0 && row.sleeps_on.is_none() {
@@ -182,6 +193,7 @@ impl Jobs {
         if is_ahead(&self.gate(queue), now) {
             return Some(now);
         }
+
         let waiting = self.waiting_for_others(queue);
         let claimable_from = |row: &Row| {
             let job = &row.job;
@@ -194,11 +206,13 @@ impl Jobs {
             // The claim that moves a job with a serial key or a tenant to dead finds the next one.
             (is_claimable(job, time) || row.needs_slot()).then_some(time)
         };
+
         let rows = self.rows.values().filter(|row| row.job.queue == *queue);
         let ready = rows
             .filter(|row| !waiting.contains(&row.job.id))
             .filter_map(claimable_from)
             .min()?;
+
         let (held, deadline) = self.valid_claims(queue, now);
         self.gate(queue).allows_from(ready, held, deadline)
     }
@@ -230,7 +244,8 @@ impl Jobs {
 
     /// The other jobs that lack a slot of their tenant (CQ-16).
     pub(super) fn behind_tenant(&self, queue: &Name, behind_key: &BTreeSet<i64>) -> BTreeSet<i64> {
-        let is_free = |row: &Row| row.job.state == JobState::Pending && row.fair_round == 0;
+        let has_no_turn = |row: &Row| row.job.state == JobState::Pending && row.fair_round == 0;
+
         let mut tenants: BTreeMap<&String, Vec<&Row>> = BTreeMap::new();
         for row in self
             .rows
@@ -246,13 +261,15 @@ impl Jobs {
                 tenants.entry(tenant).or_default().push(row);
             }
         }
+
+        // Jobs get slots in this order. The lowest limit of a job and those before it applies.
         let mut waiting = BTreeSet::new();
         for mut rows in tenants.into_values() {
-            rows.sort_by_key(|row| (is_free(row), row.job.run_at, row.job.id));
+            rows.sort_by_key(|row| (has_no_turn(row), row.job.run_at, row.job.id));
             let mut most = i64::MAX;
             for (position, row) in (1..).zip(rows) {
                 most = most.min(row.extras.tenant_limit.unwrap_or(1));
-                waiting.extend((position > most && is_free(row)).then_some(row.job.id));
+                waiting.extend((position > most && has_no_turn(row)).then_some(row.job.id));
             }
         }
         waiting
@@ -260,6 +277,7 @@ impl Jobs {
 
     /// The jobs that cannot be claimed before others with their serial key have ended (CJ-12).
     pub(super) fn behind_serial_key(&self, queue: &Name) -> BTreeSet<i64> {
+        // For each key and limit: the number of jobs that have begun, and the jobs that have not.
         let mut keys: BTreeMap<&(String, i64), (usize, Vec<&Job>)> = BTreeMap::new();
         for row in self.rows.values().filter(|row| row.job.queue == *queue) {
             let Some(key) = &row.serial else { continue };
@@ -274,6 +292,7 @@ impl Jobs {
                 _ => *started += 1,
             }
         }
+
         let waiting = keys.into_iter().flat_map(|((_, limit), (started, mut open))| {
             open.sort_by_key(|job| (job.run_at, job.id));
             let free = usize::try_from(*limit)

@@ -35,6 +35,7 @@ impl Jobs {
         {
             return false;
         }
+
         let names = self.sleeps_on(id, now).cloned().unwrap_or_default();
         self.steps.end_sleeps(id, &names, now);
         self.wake(id, now);
@@ -43,10 +44,8 @@ impl Jobs {
 
     /// A job and its descendants, each with its queue.
     pub(crate) fn family(&self, queue: &Name, id: i64) -> Vec<(Name, i64)> {
-        let (mut left, mut family) = (
-            Vec::from_iter(self.has_steps(queue, id).then_some(id)),
-            Vec::new(),
-        );
+        let mut left = Vec::from_iter(self.has_steps(queue, id).then_some(id));
+        let mut family = Vec::new();
         while let Some(id) = left.pop() {
             left.extend(self.steps.children_of(id));
             family.extend(self.queue_of(id).map(|queue| (queue.clone(), id)));
@@ -54,7 +53,7 @@ impl Jobs {
         family
     }
 
-    /// Deletes old done jobs, dead jobs and idempotency keys, and returns the greatest number.
+    /// Deletes old done jobs, dead jobs and idempotency keys, and returns the greatest number of one kind.
     pub(crate) fn prune(&mut self, queue: &Name, now: i64) -> usize {
         let settings = self.gate(queue).settings;
         let is_over = |ended: i64, kept: i64| ended.saturating_add(kept) <= now;
@@ -71,6 +70,7 @@ impl Jobs {
                     .zip(kept)
                     .is_some_and(|(died_at, kept)| is_over(died_at, kept))
         };
+
         let done = self.done.extract_if(.., is_old_done).take(MAX_PRUNED).count();
         let dead = self.rows.extract_if(.., is_old_dead).take(MAX_PRUNED).count();
         let keys = self.idempotency_keys.sweep(queue, &self.rows, now);
@@ -96,16 +96,23 @@ impl Jobs {
 
     pub(crate) fn details(&self, queue: &Name, id: i64, now: i64) -> Option<JobDetails> {
         let row = self.stored(id).filter(|row| row.job.queue == *queue)?;
+
         let mut facts = JobFacts::default();
         facts.now = now;
         facts.done_at = self.done.get(&id).map(|(_, done_at)| *done_at);
-        facts.unique_key = row.unique.clone().or(row.former.clone()).map(|(key, _)| key);
+        facts.unique_key = row
+            .unique
+            .clone()
+            .or(row.former_unique.clone())
+            .map(|(key, _)| key);
         (facts.serial_key, facts.serial_limit) = row.serial.clone().unzip();
         facts.options = Some(row.extras.clone());
         facts.in_journal = row.in_journal && facts.done_at.is_none();
         facts.sleeps_on.clone_from(&row.sleeps_on);
         facts.progress.clone_from(&row.progress);
         facts.crash = row.crash.filter(|_| row.job.state != JobState::Dead);
+
+        // If the job lacks a slot, name up to ten jobs that have one.
         let behind_key = self.behind_serial_key(queue);
         let behind_tenant = self.behind_tenant(queue, &behind_key);
         let holders = |is_holder: &dyn Fn(&Row) -> bool| {
@@ -122,9 +129,12 @@ impl Jobs {
         let of_tenant =
             |other: &Row| other.extras.tenant == row.extras.tenant && !behind_tenant.contains(&other.job.id);
         facts.tenant_holders = behind_tenant.contains(&id).then(|| holders(&of_tenant));
+
         facts.parent = self.steps.parent(id).and_then(|(job, step)| {
             let mut parent = Parent::default();
-            (parent.queue, parent.id, parent.step) = (self.queue_of(*job)?.to_string(), *job, step.clone());
+            parent.queue = self.queue_of(*job)?.to_string();
+            parent.id = *job;
+            parent.step.clone_from(step);
             Some(parent)
         });
         Some(JobDetails::new(row.job.clone(), facts))
@@ -137,12 +147,14 @@ impl Jobs {
             done.sort_by_key(|(id, done_at)| Reverse((*done_at, *id)));
             return JobScan::of(list, done, now);
         };
+
         let jobs = self
             .all()
             .filter(|job| job.queue == *queue && Phase::of(job, now) == phase);
         JobScan::of(list, jobs.map(|job| (job.id, job.run_at)), now)
     }
 
+    /// The scheduled jobs that workers have refused, and that are soon offered again (CI-21).
     pub(crate) fn declined(&self, queue: &Name, now: i64) -> Vec<DeclinedJob> {
         let declined = |id| {
             let job = &self.rows[&id].job;
@@ -156,6 +168,7 @@ impl Jobs {
                 now,
             })
         };
+
         let scheduled = self.scan(queue, JobList::In(Phase::Scheduled), now).ids;
         scheduled
             .into_iter()
@@ -166,7 +179,7 @@ impl Jobs {
 
     pub(crate) fn search(&self, text: &str) -> FoundJobs {
         let is_found = |row: &&Row| {
-            let unique = [&row.unique, &row.former]
+            let unique = [&row.unique, &row.former_unique]
                 .into_iter()
                 .flatten()
                 .map(|(key, _)| key);
@@ -182,6 +195,7 @@ impl Jobs {
                     .as_ref()
                     .is_some_and(|error| error.contains(text))
         };
+
         let rows = self
             .rows
             .values()

@@ -70,6 +70,7 @@ fn source(table: Table) -> &'static str {
     }
 }
 
+/// The end of the statement that writes the rows `r`.
 fn insert(table: Table) -> &'static str {
     match table {
         Table::Queue => {
@@ -185,8 +186,11 @@ fn select_sql(table: Table) -> String {
             format!("{column}{cast} AS {column}")
         }
     });
+
     let rows = source(table).replace("{in_queue}", IN_QUEUE);
     let page = format!("SELECT {values} FROM {rows} LIMIT {PAGE_ROWS}");
+
+    // If the table has a column of bytes, a page also ends with the row that fills its size.
     let mut columns = table.columns().zip(table.types());
     match columns.find(|(_, of)| *of == ColumnType::Bytes) {
         None => page,
@@ -233,9 +237,11 @@ async fn read(database: &Database, table: Table, name: String, after: [Cell; 2])
             None => (Box::new(text(&cell, ColumnType::Text)), Type::TEXT),
         }
     });
+
     let sql = select_sql(table);
     let parameters = parameters(&name, &cursor);
     let rows = database.read_planned(Planner::ByIndex, Duration::MAX, &sql, &parameters);
+
     let cells = |row: &tokio_postgres::Row| {
         let cell = |(index, of)| match of {
             ColumnType::Integer => row.get::<_, Option<_>>(index).map(Cell::Integer),
@@ -268,11 +274,14 @@ async fn write(database: &Database, table: Table, name: String, rows: Vec<Row>) 
         }
     };
     let mut arrays: Vec<_> = table.types().enumerate().map(array).collect();
+
+    // A consumer is stored under a key, which differs from its name if that is too long for an index.
     if table == Table::Consumers {
         let names = rows.iter().map(|row| String::from_utf8_lossy(row[0].bytes()));
         let keys: Vec<_> = names.map(|name| key(&name).0.into_owned()).collect();
         arrays.push((Box::new(keys), Type::TEXT_ARRAY));
     }
+
     database
         .write_waiting(&insert_sql(table), &parameters(&name, &arrays))
         .await?;

@@ -59,6 +59,7 @@ pub(crate) fn state(name: &str) -> JobState {
 /// Reads a job from a row whose first column of the job is `from`.
 pub(crate) fn read(row: &impl Columns, from: usize, queue: &Name) -> Job {
     let text = |column| row.get::<Option<String>>(from + column).map(unescape);
+
     Job {
         id: row.get(from),
         queue: queue.clone(),

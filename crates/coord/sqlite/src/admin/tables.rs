@@ -29,6 +29,7 @@ const IN_QUEUE: &str = "(EXISTS (SELECT 1 FROM esker_jobs WHERE id = job_id AND 
 const JOB: &str = "id, priority, run_at, attempts, max_attempts, visibility_timeout_s, backoff_base_s, \
     dead_letter_retention_s, created_at, expires_at, boundary";
 
+/// The statement that reads the rows after the cursor `:first`, `:second`, in order.
 fn select(table: Table) -> &'static str {
     match table {
         Table::Queue => {
@@ -145,7 +146,7 @@ fn inserts(table: Table) -> &'static [&'static str] {
     }
 }
 
-/// The rows of names stay, since other handles know their ids.
+/// The statements that delete an object's rows. The row with its name stays, because other handles know its id.
 fn deletes(kind: ObjectKind) -> &'static [&'static str] {
     match kind {
         ObjectKind::Queue => &[
@@ -249,6 +250,7 @@ fn read(conn: &Connection, table: Table, object: &str, after: &[Cell; 2]) -> Res
     let sql = expand(select(table), &columns.join(", "));
     let mut prepared = Prepared::new(conn, &sql, &["first", "second"])?;
     let mut rows = prepared.bind(object, after)?.raw_query();
+
     let mut page = Vec::new();
     let mut bytes = 0;
     while page.len() < PAGE_ROWS
@@ -265,10 +267,13 @@ fn read(conn: &Connection, table: Table, object: &str, after: &[Cell; 2]) -> Res
 
 fn write(conn: &Connection, table: Table, object: &str, rows: &[Row]) -> Result<(), Error> {
     let columns: Vec<_> = table.columns().collect();
+
+    // A journal needs its triggers, which a store gets only when it first keeps one.
     let flag = columns.iter().position(|name| name.ends_with("_journal"));
     if flag.is_some_and(|flag| rows.iter().any(|row| row[flag] == Cell::Integer(1))) {
         journal::add_triggers(conn)?;
     }
+
     for template in inserts(table) {
         let mut prepared = Prepared::new(conn, &expand(template, &columns.join(", ")), &columns)?;
         for row in rows {

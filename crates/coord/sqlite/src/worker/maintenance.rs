@@ -122,6 +122,7 @@ pub(crate) fn add_activity(
         longest_wait_s,
         ..
     } = activity;
+
     conn.execute(
         ADD_ACTIVITY,
         params![
