@@ -5,8 +5,8 @@ pub mod cost;
 use std::collections::BTreeSet;
 
 use esker_coord_api::{
-    NewJob, Queue, Repeat,
-    internal::{MIN_KEY_CHECK_INTERVAL_S, ObjectKind},
+    Attempt, NewJob, Queue, Repeat, Start,
+    internal::{JobDetails, MIN_KEY_CHECK_INTERVAL_S, ObjectKind},
 };
 use tokio::task::JoinSet;
 
@@ -77,6 +77,11 @@ pub async fn cj_32_an_idempotency_key_that_cannot_work_is_refused(world: World) 
     }
     assert!(queue.schedule("s", "@every 1h", keyed("key")).await.is_err());
     assert!(queue.claim_one("w").await.unwrap().is_none());
+
+    let parents = world.queue("parents");
+    parents.enqueue("x").await.unwrap();
+    let spawn = async |job: &Attempt| job.spawn("all", &queue, [NewJob::new("x"), keyed("key")]).await;
+    assert_eq!(parents.work_ready(spawn).await.unwrap().failed, 1);
 
     let longest = "x".repeat(2048);
     assert_eq!(enqueue(&queue, &longest).await, enqueue(&queue, &longest).await);
@@ -207,6 +212,39 @@ pub async fn cj_34_a_batch_skips_stored_keys_and_its_own_repeats(world: World) {
     assert_eq!(enqueue(&queue, "a").await, found[4]);
     let claimed = queue.claim_batch("w", 100).await.unwrap();
     assert_eq!(ids(&claimed), [stored, found[0], found[2], found[4], found[6]]);
+}
+
+pub async fn cj_34_a_job_behind_a_repeat_in_its_batch_keeps_its_options(world: World) {
+    let queue = world.queue("q");
+    enqueue(&queue, "stored").await;
+
+    for (key, start) in [
+        ("delayed", Start::After(7)),
+        ("dated", Start::At(world.now() + 7)),
+    ] {
+        let with_options = keyed(key)
+            .start(start)
+            .priority(2)
+            .expires_after(3)
+            .max_attempts(4)
+            .serial("serial", 5);
+        let found = queue
+            .enqueue_batch([keyed("stored"), with_options])
+            .await
+            .unwrap();
+
+        let JobDetails { job, facts, .. } = world.job_details("q", found[1]).await;
+        assert_eq!(
+            (job.run_at, job.expires_at),
+            (world.now() + 7, Some(world.now() + 10))
+        );
+        assert_eq!((job.priority, job.options.max_attempts), (2, 4));
+        assert_eq!(
+            (facts.serial_key.as_deref(), facts.serial_limit),
+            (Some("serial"), Some(5))
+        );
+        assert_eq!(facts.options.unwrap().idempotency(), Some((key, TTL_S)));
+    }
 }
 
 pub async fn cj_34_a_key_commits_and_rolls_back_with_its_transaction(world: World) {

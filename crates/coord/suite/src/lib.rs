@@ -327,6 +327,7 @@ macro_rules! all_rules {
                 cj_33_a_key_is_checked_once_in_its_time_but_at_most_once_an_hour,
                 cj_33_keys_are_swept_in_slices,
                 cj_34_a_batch_skips_stored_keys_and_its_own_repeats,
+                cj_34_a_job_behind_a_repeat_in_its_batch_keeps_its_options,
                 cj_34_a_key_commits_and_rolls_back_with_its_transaction,
                 cj_35_keys_are_among_the_rows_of_their_queue,
             ],

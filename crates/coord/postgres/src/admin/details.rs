@@ -56,7 +56,8 @@ pub(crate) async fn scan(database: &Database, queue: &Name, list: JobList) -> Re
     ];
     let rows = database.read(SCAN, &parameters).await?;
     let now = one(&rows)?;
-    let (ids, starts): (Vec<i64>, Vec<i64>) = (rows[0].get(1), rows[0].get(2));
+    let ids: Vec<i64> = rows[0].get(1);
+    let starts: Vec<i64> = rows[0].get(2);
     Ok(JobScan::of(list, ids.into_iter().zip(starts), now))
 }
 
@@ -143,6 +144,7 @@ pub(crate) async fn search(database: &Database, text: &str, is_thorough: bool) -
         ("dead_jobs", "NULL"),
         ("done_jobs", "NULL"),
     ] {
+        // A quick search ends at the id that has `MAX_SCANNED` newer jobs, if the table has that many.
         let cut = format!("SELECT id FROM {{schema}}.{table} ORDER BY id DESC LIMIT 1 OFFSET {MAX_SCANNED}");
         let cut = database
             .read_planned(Planner::ByIndex, Duration::MAX, &cut, &[])

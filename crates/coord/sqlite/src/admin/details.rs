@@ -93,17 +93,17 @@ pub(crate) fn details(
     id: i64,
     now: i64,
 ) -> Result<Option<JobDetails>, Error> {
-    let Some(of) = find_queue(conn, queue)? else {
+    let Some(queue_id) = find_queue(conn, queue)? else {
         return Ok(None);
     };
 
-    let (job, facts) = if let Some(job) = find_live(conn, of, queue, id)? {
+    let (job, facts) = if let Some(job) = find_live(conn, queue_id, queue, id)? {
         (job, LIVE_FACTS)
-    } else if let Some(job) = find_dead(conn, of, queue, id)? {
+    } else if let Some(job) = find_dead(conn, queue_id, queue, id)? {
         (job, DEAD_FACTS)
     } else if let Some(job) = conn
         .prepare_cached(DONE)?
-        .query_one([id, of], |row| read_dead(row, queue))
+        .query_one([id, queue_id], |row| read_dead(row, queue))
         .optional()?
     {
         (job, DONE_FACTS)

@@ -83,13 +83,16 @@ impl Backlog {
             claims::FIRST_READY,
             claims::FIRST_DEADLINE,
         ];
+
         // This prepares the statements, so that the first use costs nothing more.
         self.steps(&claim);
         assert_eq!(self.claim(8), 8);
         let claimed = self.steps(&claim);
+
         self.steps(&check);
         assert!(claims::has_work(&self.conn, &self.queue, NOW).unwrap());
         let checked = self.steps(&check);
+
         assert_eq!(
             claims::next_ready(&self.conn, &self.queue, NOW).unwrap(),
             Some(NOW)
@@ -179,10 +182,12 @@ fn cq_08_expired_claims_cost_a_claim_the_same_at_any_number() {
         claims::DUE,
         claims::CLAIM,
     ];
+
     let [few, many] = [22_000, 66_000].map(|count| {
         let backlog = Backlog::new();
         backlog.enqueue(count, "x");
         backlog.enqueue(1, NewJob::new("urgent").priority(9));
+
         // The urgent job is claimed first, and its claim is renewed until the last second.
         let urgent = backlog.claim_at(1, NOW)[0].job.id;
         for second in 1..=SECONDS {
@@ -190,6 +195,7 @@ fn cq_08_expired_claims_cost_a_claim_the_same_at_any_number() {
         }
         let renew = "UPDATE esker_jobs SET claim_expires_at = claim_expires_at + ?1 WHERE id = ?2";
         backlog.conn.execute(renew, [SECONDS, urgent]).unwrap();
+
         backlog.steps(&statements);
         let claimed = backlog.claim_at(8, NOW + 1000);
         assert_eq!((claimed.len(), claimed[0].job.id), (8, urgent));
@@ -214,6 +220,7 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
         queues::ACK,
         jobs::DELETE_PAYLOAD,
     ];
+
     backlog.counts(&statements, StatementStatus::Run);
     let claimed = claims::claim(
         &backlog.conn,
@@ -226,6 +233,7 @@ fn cq_08_a_claim_and_its_acks_run_one_statement_for_each_job_and_a_few_more() {
     .jobs;
     let runs = backlog.counts(&statements, StatementStatus::Run);
     assert_eq!(runs, [1, 2, 1, 1, 0, 1, 8, 1, 0, 0]);
+
     let claims: Vec<_> = claimed
         .iter()
         .map(|claimed| esker_coord_api::Claim {
@@ -276,6 +284,7 @@ fn cq_03_an_expired_claim_is_valid_again_after_the_clock_is_set_back() {
     )
     .unwrap()
     .jobs;
+
     let later = NOW + 1000;
     let taken = claims::claim(
         &backlog.conn,
@@ -287,8 +296,10 @@ fn cq_03_an_expired_claim_is_valid_again_after_the_clock_is_set_back() {
     .unwrap()
     .jobs;
     assert_eq!(taken[0].job.id, held[0].job.id);
+
     // The other job was marked as expired too, but at this time its claim has not expired.
     assert_eq!(backlog.claim(2), 0);
+
     let claim = |token, id| esker_coord_api::Claim {
         id,
         worker: backlog.worker.clone(),

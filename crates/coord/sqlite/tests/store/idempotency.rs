@@ -37,6 +37,29 @@ async fn cj_33_the_views_remember_a_key_for_its_time() {
     assert_eq!([209, 210, 1_000_000].map(enqueue_at), [1, 2, 2]);
 }
 
+#[tokio::test]
+async fn cj_33_a_key_from_the_view_belongs_to_its_queue_and_lasts_a_day_after_a_worker_in_rust() {
+    const KEY: &str = r#"a"\b"#;
+    let clock = Clock::manual(100);
+    let fixture = Fixture::with(Settings {
+        clock: clock.clone(),
+        ..Settings::default()
+    });
+    let insert = "INSERT INTO esker_enqueue_job (queue, payload, priority, idempotency_key, created_at) \
+        VALUES ('other', 'x', 0, ?1, 100), ('jobs', 'x', 7, ?1, 100)";
+    connect(&fixture).execute(insert, [KEY]).unwrap();
+
+    let queue = fixture.queue();
+    let claimed = queue.claim_one("w").await.unwrap().unwrap();
+    assert_eq!((claimed.job().id, claimed.job().priority), (2, 7));
+    assert!(claimed.ack().await.unwrap());
+
+    for (seconds, expected) in [(86_399, Some(2)), (1, None)] {
+        clock.advance(seconds);
+        assert_eq!(queue.find_by_idempotency_key(KEY).await.unwrap(), expected);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cj_34_a_joined_batch_gets_the_ids_of_the_first_jobs() {
     let fixture = Fixture::new();
