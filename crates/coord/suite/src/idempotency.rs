@@ -110,6 +110,20 @@ pub async fn cj_33_a_key_is_remembered_for_its_time_after_the_job_is_done(world:
     assert_eq!(enqueue(&queue, "key").await, forever);
 }
 
+pub async fn cj_33_a_done_job_starts_the_time_of_only_its_own_key(world: World) {
+    let queue = world.queue("q");
+    let other = world.queue("other");
+    enqueue(&queue, "key").await;
+    let live = [enqueue(&queue, "second").await, enqueue(&other, "key").await];
+
+    finish(&queue).await;
+    world.advance(TTL_S).await;
+    assert_eq!(
+        [enqueue(&queue, "second").await, enqueue(&other, "key").await],
+        live
+    );
+}
+
 pub async fn cj_33_a_dead_job_keeps_its_key_for_a_redrive(world: World) {
     let queue = world.queue("q");
     let first = enqueue(&queue, "key").await;
@@ -245,6 +259,14 @@ pub async fn cj_34_a_job_behind_a_repeat_in_its_batch_keeps_its_options(world: W
         );
         assert_eq!(facts.options.unwrap().idempotency(), Some((key, TTL_S)));
     }
+
+    let unique = |repeat| NewJob::new("x").unique("unique", repeat);
+    let replaced = queue.enqueue(unique(Repeat::Skip)).await.unwrap();
+    let found = queue
+        .enqueue_batch([keyed("stored"), unique(Repeat::Replace)])
+        .await
+        .unwrap();
+    assert!(found[1] > replaced && queue.get_job(replaced).await.unwrap().is_none());
 }
 
 pub async fn cj_34_a_key_commits_and_rolls_back_with_its_transaction(world: World) {

@@ -1,8 +1,8 @@
 //! CQ-03, CJ-21, CP-11 and CP-15: what a store remembers of claims, crashes and redrives.
 
 use esker_coord_api::{
-    Claim, Job, JobError, JobState, NewJob, Payload, SettingsChange, Start, Step, StepAction, StepCall,
-    StepReply,
+    Claim, Job, JobError, JobState, NewJob, Payload, Repeat, SettingsChange, Start, Step, StepAction,
+    StepCall, StepReply,
     internal::{
         Admission, ClaimEnd, ClaimReply, Crash, Exchange, JobExtras, JobFacts, ObjectKind, decline,
         worker_waits,
@@ -445,6 +445,24 @@ pub async fn cp_15_a_redrive_notes_each_fatal_error_once(world: World) {
         redrive_notes(&world, ids[1]).await,
         [redrive_note("a", 2, world.now())]
     );
+}
+
+pub async fn cx_16_a_redrive_in_slices_treats_steps_as_the_atomic_call_does(world: World) {
+    let jobs = world.queue("q");
+    let id = jobs
+        .enqueue(NewJob::new("x").unique("key", Repeat::Skip))
+        .await
+        .unwrap();
+    die_after(&world, &["a (fatal)"]).await;
+
+    let mut redrive = jobs.redrive_in_slices().await.unwrap();
+    assert_eq!(redrive.finish().await.unwrap(), 1);
+    assert_eq!(
+        redrive_notes(&world, id).await,
+        [redrive_note("a", 2, world.now())]
+    );
+    // A job with steps counts as begun, so it frees its unique key at once (CI-02).
+    assert_eq!(jobs.find_by_unique_key("key").await.unwrap(), None);
 }
 
 pub async fn cp_15_a_redrive_from_a_step_notes_only_the_errors_that_stay(world: World) {

@@ -191,6 +191,23 @@ pub async fn cx_16_a_sweep_takes_only_jobs_that_were_due_and_still_are(world: Wo
     assert!(jobs.get_job(retained[2]).await.unwrap().is_none());
 }
 
+pub async fn cx_16_a_sweep_leaves_a_job_whose_claim_is_valid_again_at_its_slice(world: World) {
+    let jobs = world.queue_with("q", options(10, 1));
+    let id = jobs.enqueue("x").await.unwrap();
+    claim(&jobs, "dies").await;
+    world.advance(11).await;
+    let mut sweep = jobs.sweep_in_slices().await.unwrap();
+
+    // The job dies, is redriven, and reaches the last second of its new claim.
+    assert_eq!(jobs.sweep_expired().await.unwrap(), 1);
+    assert!(jobs.redrive(id).await.unwrap());
+    let held = claim(&jobs, "w").await;
+    world.advance(10).await;
+
+    assert_eq!((sweep.remaining(), sweep.finish().await.unwrap()), (Some(1), 0));
+    assert!(held.ack().await.unwrap());
+}
+
 pub async fn cx_16_a_trim_keeps_later_events(world: World) {
     let stream = world.stream("s");
     let other = world.stream("t");

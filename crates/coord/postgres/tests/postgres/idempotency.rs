@@ -109,6 +109,24 @@ async fn cj_34_a_key_that_is_newer_than_the_snapshot_is_a_conflict() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn cj_40_each_enqueue_notes_its_own_repeats_of_both_kinds_of_keys() {
+    let database = Database::with_tables();
+    let client = begin(&database).await;
+    let batch = r#"SELECT esker.enqueue_jobs('q', '{x,x,x,x}',
+        '[{"idempotency_key":"a"}, {"idempotency_key":"a"}, {"unique_key":"a"}, {"unique_key":"a"}]')"#;
+    client.batch_execute(batch).await.unwrap();
+    let noted = client
+        .query_one("SELECT esker.noted_repeats()", &[])
+        .await
+        .unwrap();
+    assert_eq!(noted.get::<_, Vec<bool>>(0), [false, true, false, true]);
+
+    let next = "SELECT is_repeat FROM esker.enqueue_or_find_job('q', 'x', '{}')";
+    assert!(!client.query_one(next, &[]).await.unwrap().get::<_, bool>(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cj_35_jobs_without_a_key_run_no_statement_on_keys() {
     let database = Database::with_tables();
     let store = database.open().await;
