@@ -112,7 +112,7 @@ async fn cj_34_a_key_that_is_newer_than_the_snapshot_is_a_conflict() {
 async fn cj_40_each_enqueue_notes_its_own_repeats_of_both_kinds_of_keys() {
     let database = Database::with_tables();
     let client = begin(&database).await;
-    let batch = r#"SELECT esker.enqueue_jobs('q', '{x,x,x,x}',
+    let batch = r#"SELECT esker.enqueue_jobs('q', ARRAY['x', 'x', 'x', 'x'],
         '[{"idempotency_key":"a"}, {"idempotency_key":"a"}, {"unique_key":"a"}, {"unique_key":"a"}]')"#;
     client.batch_execute(batch).await.unwrap();
     let noted = client

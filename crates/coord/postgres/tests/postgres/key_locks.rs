@@ -129,6 +129,18 @@ async fn cj_37_large_and_small_batches_in_opposite_orders_do_not_deadlock() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn cj_37_a_large_batch_waits_for_a_key_that_is_locked_but_has_no_job_yet() {
+    let database = Database::with_tables();
+    let holder = begin(&database, "").await;
+    assert!(are_free(&holder, 50..=50).await);
+
+    let caller = begin(&database, "SET LOCAL lock_timeout = '50ms'").await;
+    let error = caller.batch_execute(&batch(1, 100)).await.unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::LOCK_NOT_AVAILABLE));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn cx_13_a_large_batch_conflicts_only_with_a_job_outside_its_snapshot() {
     let database = Database::with_tables();
     let strict = begin(

@@ -536,3 +536,21 @@ async fn cq_02_lost_connections_strand_no_job() {
     assert_eq!(queue.ack_batch(&left).await.unwrap(), left.len());
     assert_eq!(queue.next_ready_at().await.unwrap(), None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn cx_16_a_purge_in_slices_leaves_no_steps_behind() {
+    let database = Database::with_tables();
+    let jobs = database.open().await.inspected_queue("q").unwrap();
+    let id = jobs.enqueue("x").await.unwrap();
+    assert!(jobs.signal(id, "go", &true).await.unwrap());
+    let held = jobs.claim_one("w").await.unwrap().unwrap();
+    assert!(held.fail(None).await.unwrap());
+
+    jobs.purge_in_slices().await.unwrap().finish().await.unwrap();
+    let client = database.client().await;
+    assert_eq!(
+        client.execute("SELECT FROM esker.job_steps", &[]).await.unwrap(),
+        0
+    );
+}
