@@ -3,7 +3,7 @@
 use esker_db_api::internal::random;
 
 /// The longest delay, in seconds.
-const LONGEST: i64 = 3600;
+const MAX_DELAY_S: i64 = 3600;
 
 /// Returns a random delay, in seconds, before retrying a job that has been claimed `attempts` times.
 ///
@@ -17,7 +17,7 @@ pub fn backoff(attempts: i64, base: i64) -> i64 {
 /// The shortest and the longest possible delay.
 fn bounds(attempts: i64, base: i64) -> (i64, i64) {
     let doublings = u32::try_from(attempts.saturating_sub(1).clamp(0, 62)).unwrap_or(0);
-    let step = base.max(0).saturating_mul(1 << doublings).min(LONGEST);
+    let step = base.max(0).saturating_mul(1 << doublings).min(MAX_DELAY_S);
     ((step - step / 2).max(1), step.max(1))
 }
 

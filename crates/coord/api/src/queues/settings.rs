@@ -14,9 +14,9 @@ use crate::{Error, Name, Queue, Result, Store};
 pub const MAX_TURNS_PER_CLAIM: usize = 1000;
 
 /// The most jobs of a limit or a rate.
-const MOST_JOBS: i64 = 1_000_000_000;
+const MAX_JOBS: i64 = 1_000_000_000;
 /// The longest period of a rate: a year.
-const LONGEST_PERIOD: i64 = 366 * 86_400;
+const MAX_PERIOD_S: i64 = 366 * 86_400;
 
 /// The settings of a queue. They are stored in the database, so they bind the workers of all hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +75,7 @@ impl fmt::Display for QueueSettings {
                 _ => format!("keeps {what} {span:#}"),
             })
         };
+
         let parts = [
             self.paused.then(|| "paused".to_owned()),
             self.concurrency.map(|jobs| format!("{jobs} at a time")),
@@ -216,13 +217,15 @@ impl SettingsChange {
             let reason = || Error::option(option, format!("it must be from 1 to {most}, not {value}"));
             (1..=most).contains(&value).then_some(()).ok_or_else(reason)
         };
+
         if let Some(jobs) = self.concurrency.flatten() {
-            within("concurrency", jobs, MOST_JOBS)?;
+            within("concurrency", jobs, MAX_JOBS)?;
         }
         if let Some(rate) = self.rate.flatten() {
-            within("the rate's jobs", rate.jobs, MOST_JOBS)?;
-            within("the rate's seconds", rate.seconds, LONGEST_PERIOD)?;
+            within("the rate's jobs", rate.jobs, MAX_JOBS)?;
+            within("the rate's seconds", rate.seconds, MAX_PERIOD_S)?;
         }
+
         let retentions = [
             ("the retention of done jobs", self.keep_done_s),
             ("the retention of dead jobs", self.keep_dead_s),
@@ -231,7 +234,7 @@ impl SettingsChange {
         for (option, seconds) in retentions {
             seconds
                 .flatten()
-                .map_or(Ok(()), |seconds| within(option, seconds, 100 * LONGEST_PERIOD))?;
+                .map_or(Ok(()), |seconds| within(option, seconds, 100 * MAX_PERIOD_S))?;
         }
         Ok(())
     }
@@ -255,6 +258,9 @@ impl Controls {
 }
 
 /// A queue's settings with what they must remember, as an engine stores them. It decides how many jobs a claim gets.
+///
+/// A rate of `jobs` in `seconds` is counted in whole numbers: each second has `jobs` places, and each claimed job uses
+/// `seconds` of them. A job may be claimed if its first place is in the current second. Unused places are not saved up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -280,7 +286,7 @@ impl Gate {
         serde_json::from_str(json).map_err(|error| Error::database(error, crate::Outcome::Aborted))
     }
 
-    /// Changes the settings. Only another rate starts anew.
+    /// Changes the settings. The places that were used are forgotten only if the rate changes.
     pub fn change(&mut self, change: &SettingsChange) {
         let old = self.settings;
         self.settings = QueueSettings {
@@ -293,8 +299,10 @@ impl Gate {
             keep_dead_s: change.keep_dead_s.unwrap_or(old.keep_dead_s),
             keep_journal_s: change.keep_journal_s.unwrap_or(old.keep_journal_s),
         };
+
         if self.settings.rate != old.rate {
-            (self.slot_second, self.slot_part) = (0, 0);
+            self.slot_second = 0;
+            self.slot_part = 0;
         }
     }
 
@@ -308,6 +316,7 @@ impl Gate {
         if self.settings.paused || self.slot_second > now && self.settings.rate.is_some() {
             return 0;
         }
+
         let free = self.settings.concurrency.map(|most| most - held);
         let slots = self
             .settings
@@ -324,12 +333,14 @@ impl Gate {
         self.round += 1;
         if let Some(Rate { jobs, seconds }) = self.settings.rate {
             let place = self.first_place(now) + i64::try_from(claimed).unwrap_or(jobs) * seconds;
-            (self.slot_second, self.slot_part) = (now.saturating_add(place / jobs), place % jobs);
+            self.slot_second = now.saturating_add(place / jobs);
+            self.slot_part = place % jobs;
         } else {
             self.slot_second = now;
         }
     }
 
+    /// The first unused place of the current second.
     fn first_place(&self, now: i64) -> i64 {
         if self.slot_second < now { 0 } else { self.slot_part }
     }
@@ -408,10 +419,11 @@ mod tests {
             (7, 3),
             (3, 7),
             (1, 3600),
-            (MOST_JOBS, LONGEST_PERIOD),
+            (MAX_JOBS, MAX_PERIOD_S),
         ] {
             let mut gate = Gate::default();
             gate.change(&SettingsChange::new().rate(jobs, seconds));
+
             let period = usize::try_from(seconds.min(3600)).unwrap();
             let claim = |now| {
                 let mut claimed = 0;
@@ -421,6 +433,7 @@ mod tests {
                 }
                 claimed
             };
+
             let each: Vec<i64> = (1000..).take(period + 50).map(claim).collect();
             assert!(
                 each.iter()

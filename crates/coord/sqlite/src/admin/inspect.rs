@@ -122,6 +122,7 @@ fn queues(conn: &Connection, now: i64) -> Result<Vec<QueueInspection>, Error> {
             next = claims::next_priority(conn, id, priority)?;
         }
 
+        // A job whose claim has expired counts as running, although it can be claimed.
         let (ready, scheduled): (u64, u64) = conn
             .prepare_cached(EXPIRED_CLAIMS)?
             .query_one([id, now], |row| Ok((row.get(0)?, row.get(1)?)))?;

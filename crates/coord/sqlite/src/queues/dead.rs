@@ -61,8 +61,8 @@ const MARK_BEGUN: [&str; 2] = [
 ];
 pub(crate) const DELETE: &str = "DELETE FROM esker_dead_jobs WHERE queue_id = ?1 AND id BETWEEN ?2 AND ?3";
 
-/// The number of jobs that are loaded at once.
-const SLICE: i64 = 256;
+/// The number of jobs that a sweep loads at once.
+const SWEEP_BATCH: i64 = 256;
 
 /// The ids of all jobs.
 pub(crate) const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
@@ -79,13 +79,20 @@ pub(crate) fn sweep_expired(conn: &Connection, queue: &Name, now: i64) -> Result
         moved += move_all(
             conn,
             EXPIRED,
-            params![id, state.text(), now, SLICE],
+            params![id, state.text(), now, SWEEP_BATCH],
             id,
             queue,
             now,
         )?;
     }
-    moved += move_all(conn, OUT_OF_ATTEMPTS, params![id, now, SLICE], id, queue, now)?;
+    moved += move_all(
+        conn,
+        OUT_OF_ATTEMPTS,
+        params![id, now, SWEEP_BATCH],
+        id,
+        queue,
+        now,
+    )?;
 
     conn.prepare_cached(DELETE_OLD)?.execute([id, now])?;
     Ok(moved)
