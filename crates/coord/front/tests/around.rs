@@ -159,6 +159,7 @@ mod measuring {
                 queue.work_ready(handler).await.unwrap();
             });
         });
+
         let recorded = recorded.0.into_inner().unwrap();
         let recorded: Vec<_> = recorded
             .iter()

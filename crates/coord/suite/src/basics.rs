@@ -59,6 +59,7 @@ pub async fn cx_03_payloads_are_kept_byte_for_byte(mut world: World) {
         jobs.push(world.queue("q").enqueue(payload.clone()).await.unwrap());
         world.stream("s").publish(payload).await.unwrap();
     }
+
     for reopened in [false, true] {
         if reopened {
             world = world.reopen().await;
@@ -70,6 +71,7 @@ pub async fn cx_03_payloads_are_kept_byte_for_byte(mut world: World) {
             assert_eq!(job(&world.queue("q"), *id).await.payload, payload);
         }
     }
+
     // The bytes survive a claim, a death and a redrive.
     let queue = world.queue("q");
     for claimed in queue.claim_batch("w", 99).await.unwrap() {
@@ -132,15 +134,19 @@ fn closed<T>(what: &str, result: Result<T, Error>) {
 
 pub async fn cx_07_a_closed_store_says_so_and_does_nothing(world: World) {
     let second = world.second().await;
-    let (queue_1, stream_1, store) = (world.queue("q"), world.stream("s"), world.store());
+    let queue_1 = world.queue("q");
+    let stream_1 = world.stream("s");
+    let store = world.store();
     let id = queue_1.enqueue("x").await.unwrap();
     let held = claim(&queue_1, "w").await;
     let lock = store.try_lock("l", "me", 60).await.unwrap().expect("a free lock");
     assert!(!store.is_closed());
+
     store.close().await;
     // Closing a closed store does nothing.
     store.close().await;
     assert!(store.is_closed() && !second.is_closed());
+
     closed("enqueue", queue_1.enqueue("y").await);
     closed("claim", queue_1.claim_one("w").await);
     closed("get_job", queue_1.get_job(id).await);
@@ -155,6 +161,7 @@ pub async fn cx_07_a_closed_store_says_so_and_does_nothing(world: World) {
     closed("redrive_all", queue_1.redrive_all().await);
     closed("purge_dead", queue_1.purge_dead().await);
     closed("queue listen", queue_1.listen().await);
+
     // CQ-09: a failure is an error, not "this claim is not valid".
     closed("ack", held.ack().await);
     closed("ack_batch", queue_1.ack_batch([&held]).await);
@@ -162,6 +169,7 @@ pub async fn cx_07_a_closed_store_says_so_and_does_nothing(world: World) {
     closed("fail", held.fail(None).await);
     closed("release", held.release().await);
     closed("heartbeat", held.heartbeat(9).await);
+
     closed("publish", stream_1.publish("y").await);
     closed("read_since", stream_1.read_since(0, 9).await);
     closed("read_from_consumer", stream_1.read_from_consumer("c", 9).await);
@@ -170,6 +178,7 @@ pub async fn cx_07_a_closed_store_says_so_and_does_nothing(world: World) {
     closed("trim_to", stream_1.trim_to(9).await);
     closed("subscribe", stream_1.subscribe("c").await);
     closed("stream listen", stream_1.listen().await);
+
     closed("begin", store.begin().await);
     closed("notify", store.notify("n", "x").await);
     closed("listen", store.listen("n").await);
@@ -179,6 +188,7 @@ pub async fn cx_07_a_closed_store_says_so_and_does_nothing(world: World) {
     closed("schedule", store.schedule("d", "@every 1s", "q", "x").await);
     closed("unschedule", store.unschedule("d").await);
     closed("inspect", store.inspect().await);
+
     // The other handle is still open, and the data is unchanged.
     assert_eq!(job(&queue(&second, "q"), id).await, *held.job());
     assert_eq!(second.inspect().await.unwrap().locks.len(), 1);
@@ -304,24 +314,28 @@ pub async fn cx_10_a_dropped_claim_or_ack_continues(world: World) {
     let id = queue.enqueue("x").await.unwrap();
     wakes.recv().await.expect("a store that lives");
     let held = claim(&queue, "w").await;
+
     // A retry wakes the queue, so the test can wait for its end.
     submit_and_drop(held.retry(Some("dropped"), Some(0))).await;
     while job(&queue, id).await.state != JobState::Pending {
         wakes.recv().await.expect("a store that lives");
     }
     assert_eq!(job(&queue, id).await.last_error.as_deref(), Some("dropped"));
+
     // Work that was submitted before the drop is done. A claim that found a job reads again at once.
     let next = queue.enqueue("next").await.unwrap();
     let held = claim(&queue, "w").await;
     assert_eq!(held.job().id, id);
     submit_and_drop(queue.claim_one("gone")).await;
     submit_and_drop(held.ack()).await;
+
     let world = world.reopen().await;
     let queue = world.queue("q");
     assert_eq!(queue.get_job(id).await.unwrap(), None);
     let claimed = job(&queue, next).await;
     assert_eq!((claimed.state, claimed.attempts), (JobState::Processing, 1));
     assert_eq!(claimed.worker.as_ref().map(LocalName::as_str), Some("gone"));
+
     // No handle has this claim, so the job can be claimed again after its expiry.
     assert!(queue.claim_one("w").await.unwrap().is_none());
     world.advance(301).await;

@@ -36,8 +36,10 @@ pub async fn cq_03_retry_puts_back_and_keeps_the_error(world: World) {
     let queue = world.queue("q");
     let id = queue.enqueue("work").await.unwrap();
     world.advance(2).await;
+
     let claimed = claim(&queue, "w").await;
     assert!(claimed.retry(Some("boom"), Some(30)).await.unwrap());
+
     let back = job(&queue, id).await;
     assert_eq!(
         (back.state, back.run_at, back.attempts),
@@ -49,12 +51,14 @@ pub async fn cq_03_retry_puts_back_and_keeps_the_error(world: World) {
     );
     assert_eq!((back.last_error.as_deref(), back.created_at), (Some("boom"), NOW));
     can_do_nothing(&queue, &claimed).await;
+
     world.advance(30).await;
     let again = claim(&queue, "w").await;
     assert_eq!(
         (again.job().attempts, again.job().last_error.as_deref()),
         (2, Some("boom"))
     );
+
     // A retry without an error keeps the last one.
     assert!(again.retry(None, Some(0)).await.unwrap());
     assert_eq!(job(&queue, id).await.last_error.as_deref(), Some("boom"));
@@ -195,10 +199,12 @@ pub async fn cq_03_concurrent_ends_of_one_claim_succeed_once(world: World) {
     for round in 0..8 {
         queues[0].enqueue("work").await.unwrap();
         let claimed = Arc::new(claim(&queues[round % 2], "w").await);
+
         let barrier = Arc::new(Barrier::new(6));
         let mut ends = Vec::new();
         for end in 0..6 {
-            let (claimed, barrier) = (claimed.clone(), barrier.clone());
+            let claimed = claimed.clone();
+            let barrier = barrier.clone();
             ends.push(tokio::spawn(async move {
                 barrier.wait().await;
                 match end % 3 {
@@ -208,6 +214,7 @@ pub async fn cq_03_concurrent_ends_of_one_claim_succeed_once(world: World) {
                 }
             }));
         }
+
         let mut succeeded = 0;
         for end in ends {
             succeeded += u32::from(end.await.unwrap());
@@ -246,6 +253,7 @@ pub async fn cq_04_a_retry_without_a_delay_is_on_the_curve(world: World) {
         ..QueueOptions::default()
     };
     let id = world.queue_with("q", given).enqueue("work").await.unwrap();
+
     // The options of the job count, not those of the `Queue` that retries it.
     let queue = world.queue("q");
     for range in [

@@ -23,15 +23,18 @@ pub async fn cx_04_all_operations_use_one_clock(world: World) {
         .unwrap()
         .expect("a free lock");
     world.store().schedule("d", "@every 1m", "q", "x").await.unwrap();
+
     let stored = job(&world.queue("q"), id).await;
     assert_eq!((stored.created_at, stored.run_at), (now, now));
     assert_eq!(events(&world.stream("s")).await[0].created_at, now);
+
     // The other handle reads the same clock.
     let seen = world.second().await.inspect().await.unwrap();
     assert_eq!(
         (seen.locks[0].expires_in_s, seen.schedules[0].next),
         (60, now + 60)
     );
+
     let claimed = claim(&world.queue("q"), "w").await;
     assert_eq!(claimed.job().claimed_at, Some(now));
     world.advance(7).await;
@@ -51,16 +54,19 @@ pub async fn cx_04_a_clock_that_is_set_back_breaks_nothing(world: World) {
         .unwrap()
         .expect("a free lock");
     let waits = queue.enqueue("waits").await.unwrap();
+
     world.set(NOW - 10_000).await;
     assert_eq!(world.stream("s").publish("2").await.unwrap(), 2);
     assert!(queue.claim_one("x").await.unwrap().is_none());
     assert!(world.store().try_lock("l", "other", 60).await.unwrap().is_none());
+
     let at_once = queue.enqueue("at once").await.unwrap();
     assert!(at_once > waits && waits > held);
     let claimed = claim(&queue, "x").await;
     assert_eq!(claimed.job().id, at_once);
     assert!(claimed.ack().await.unwrap());
     assert!(holder.ack().await.unwrap());
+
     world.set(NOW).await;
     assert_eq!(claim(&queue, "x").await.job().id, waits);
 }
@@ -258,11 +264,13 @@ pub async fn cx_14_claims_and_rates_from_the_future_are_cut_to_their_lengths(wor
         claimed.enqueue("far").await.unwrap(),
     );
     limited.enqueue_batch(batch(2)).await.unwrap();
+
     world.set(NOW + 2).await;
     claim(&claimed, "w").await.heartbeat(9000).await.unwrap();
     world.set(NOW + 3600).await;
     claim(&claimed, "w").await;
     claim(&limited, "w").await.ack().await.unwrap();
+
     world.set(NOW).await;
     for queue in ["claimed", "limited", "unknown"] {
         world.inner().cut_leases(name(queue)).await.unwrap();
@@ -273,12 +281,14 @@ pub async fn cx_14_claims_and_rates_from_the_future_are_cut_to_their_lengths(wor
 }
 
 pub async fn cx_14_one_claim_with_the_clock_ahead_stalls_neither_a_rate_nor_the_turns(world: World) {
-    let (limited, fair) = (world.queue("limited"), world.queue("fair"));
+    let limited = world.queue("limited");
+    let fair = world.queue("fair");
     limited
         .configure(SettingsChange::new().rate(1, 10))
         .await
         .unwrap();
     limited.enqueue_batch(batch(3)).await.unwrap();
+
     fair.configure(SettingsChange::new().fair(true)).await.unwrap();
     let keyed = [
         NewJob::new("a").serial("a", 1),
@@ -286,13 +296,16 @@ pub async fn cx_14_one_claim_with_the_clock_ahead_stalls_neither_a_rate_nor_the_
         NewJob::new("c").tenant("c", 1),
     ];
     fair.enqueue_batch(keyed).await.unwrap();
+
     world.set(NOW + 86_400).await;
     for queue in [&limited, &fair] {
         assert!(claim(queue, "w").await.ack().await.unwrap());
     }
+
     // A step back within the tolerance changes nothing.
     world.advance(-2).await;
     assert!(limited.claim_one("w").await.unwrap().is_none());
+
     world.set(NOW).await;
     for (queue, claimed) in [(&limited, 1), (&fair, 2)] {
         assert_eq!(queue.next_ready_at().await.unwrap(), Some(NOW));
@@ -322,6 +335,7 @@ pub async fn cx_14_a_worker_and_a_runner_notice_a_clock_that_was_set_back(world:
     claim(&queue, "crashed").await;
     store.schedule("s", "@every 1m", "other", "x").await.unwrap();
     world.set(NOW).await;
+
     let stop = CancellationToken::new();
     let watch = async {
         while job(&queue, id).await.claim_expires_at != Some(NOW + 30)
@@ -330,6 +344,7 @@ pub async fn cx_14_a_worker_and_a_runner_notice_a_clock_that_was_set_back(world:
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
+
     let (worked, ran, watched) = tokio::join!(
         queue.work(WorkOptions::default(), async |_: &Attempt| Ok(()), stop.clone()),
         store.run_schedules(stop.clone()),

@@ -42,6 +42,7 @@ async fn starts(
         during(number).await;
         Ok(())
     };
+
     let report = world
         .store()
         .work(queues, options, handler, stop.clone())
@@ -152,6 +153,7 @@ pub async fn cq_20_one_poll_gives_the_priority_or_the_next_time_of_each_queue(wo
         .configure(SettingsChange::new().paused(true))
         .await
         .unwrap();
+
     let queues = ["ready", "later", "paused", "unknown"].map(name);
     let polls = world.inner().poll_queues(queues.to_vec()).await.unwrap();
     assert_eq!(
@@ -172,6 +174,7 @@ pub async fn cq_20_a_claim_gets_the_place_of_the_job_that_its_commit_acknowledge
         .unwrap();
     let ids = jobs.enqueue_batch(batch(3)).await.unwrap();
     let token = claim(&jobs, "w").await.token();
+
     let mut exchange = Exchange::claim(name("q"), local("w"), 1, 5, Admission::All);
     exchange
         .claims
@@ -188,6 +191,7 @@ pub async fn cq_20_a_claim_gets_the_place_of_the_job_that_its_commit_acknowledge
             )
         })
         .to_vec();
+
     let reply = world.inner().exchange(exchange).await.unwrap();
     assert_eq!(reply.acked, [false, true]);
     assert_eq!((reply.claims[0].jobs.len(), reply.claims[1].jobs.len()), (1, 0));
@@ -228,6 +232,7 @@ pub async fn cj_21_only_the_culprit_dies_with_a_worker_of_two_queues(world: Worl
         let id = good.enqueue("x").await.unwrap();
         claim(&bad, "dies").await;
         claim(&good, "dies").await;
+
         for _ in 1..=attempts {
             world.advance(1001).await;
             let crash = CancellationToken::new();
@@ -251,6 +256,7 @@ pub async fn cj_21_only_the_culprit_dies_with_a_worker_of_two_queues(world: Worl
                 () = has_ended => {}
             }
         }
+
         assert_eq!(
             (dead(&bad).await.len(), good.get_job(id).await.unwrap()),
             (1, None)
@@ -279,6 +285,7 @@ pub async fn cq_19_an_urgent_job_gets_the_slot_of_the_job_that_it_has_waited_for
     let serial = vec![important("x", 1).serial("key", 1); 3];
     urgent.enqueue_batch(serial.clone()).await.unwrap();
     world.queue("b").enqueue_batch(batch(5)).await.unwrap();
+
     let is_over = CancellationToken::new();
     // The second job keeps the other slot.
     let during = async |number| match number {
@@ -298,6 +305,7 @@ pub async fn cq_19_an_urgent_job_gets_the_slot_of_the_job_that_it_has_waited_for
         _ => {}
     };
     assert_eq!(starts(&world, &["b", "u"], slots(2), 4, during).await, "ubuu");
+
     let other = urgent.enqueue("x").await.unwrap();
     urgent.enqueue_batch(serial).await.unwrap();
     starts(&world, &["u"], slots(1), 3, async |_| {}).await;

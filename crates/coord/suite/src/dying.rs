@@ -51,6 +51,7 @@ pub async fn cq_05_a_spent_job_keeps_the_error_that_a_worker_gave(world: World) 
                 .await
                 .unwrap()
         );
+
         let _lost = claim(&queue, "w").await;
         world.advance(61).await;
         if sweep {
@@ -60,6 +61,7 @@ pub async fn cq_05_a_spent_job_keeps_the_error_that_a_worker_gave(world: World) 
         }
         assert_eq!(job(&queue, id).await.last_error.as_deref(), Some("boom"));
     }
+
     let id = queue.enqueue("x").await.unwrap();
     assert!(
         claim(&queue, "w")
@@ -85,6 +87,7 @@ pub async fn cq_05_a_dead_job_keeps_its_data(world: World) {
     let given = NewJob::new("payload").start(Start::At(NOW - 5)).priority(7);
     let id = queue.enqueue(given.expires_after(500)).await.unwrap();
     let before = job(&queue, id).await;
+
     assert!(claim(&queue, "w").await.fail(Some("why")).await.unwrap());
     let died = job(&queue, id).await;
     assert_eq!(
@@ -168,7 +171,8 @@ pub async fn cq_05_one_claim_moves_a_bounded_number_to_dead(world: World) {
 }
 
 pub async fn cq_06_a_sweep_moves_expired_jobs_in_any_state(world: World) {
-    let (queue, other) = (world.queue_with("q", options(60, 3)), world.queue("other"));
+    let queue = world.queue_with("q", options(60, 3));
+    let other = world.queue("other");
     let [held, late, ready, later, keeps] = queue
         .enqueue_batch([
             expiring("held", 100),
@@ -183,15 +187,18 @@ pub async fn cq_06_a_sweep_moves_expired_jobs_in_any_state(world: World) {
         panic!("five ids");
     };
     let elsewhere = other.enqueue(expiring("elsewhere", 1)).await.unwrap();
+
     let claims = queue.claim_batch("w", 2).await.unwrap();
     assert_eq!(ids(&claims), [held, late]);
     world.advance(60).await;
     assert!(claims[0].heartbeat(1000).await.unwrap());
+
     world.advance(39).await;
     assert_eq!(queue.sweep_expired().await.unwrap(), 0);
     world.advance(1).await;
     assert_eq!(queue.sweep_expired().await.unwrap(), 4);
     assert_eq!(queue.sweep_expired().await.unwrap(), 0);
+
     let died = dead(&queue).await;
     assert_eq!(
         died.iter().map(|job| job.id).collect::<Vec<_>>(),
@@ -207,6 +214,7 @@ pub async fn cq_06_a_sweep_moves_expired_jobs_in_any_state(world: World) {
             (&None, None, None)
         );
     }
+
     // The worker has lost its claim. Other queues are unchanged.
     assert!(!claims[0].heartbeat(9).await.unwrap() && !claims[0].ack().await.unwrap());
     assert_eq!(job(&queue, keeps).await.state, JobState::Pending);
@@ -307,10 +315,12 @@ pub async fn ci_02_a_redriven_job_begins_anew(world: World) {
     let id = queue.enqueue(expiring("x", 500).priority(3)).await.unwrap();
     let before = job(&queue, id).await;
     assert!(!queue.redrive(id).await.unwrap());
+
     assert!(claim(&queue, "w").await.fail(Some("boom")).await.unwrap());
     world.advance(1000).await;
     assert!(!world.queue("other").redrive(id).await.unwrap());
     assert!(queue.redrive(id).await.unwrap() && !queue.redrive(id).await.unwrap());
+
     let again = job(&queue, id).await;
     assert_eq!(
         (again.state, again.run_at, again.attempts),
@@ -326,6 +336,7 @@ pub async fn ci_02_a_redriven_job_begins_anew(world: World) {
         (before.created_at, before.payload)
     );
     assert!(dead(&queue).await.is_empty());
+
     // The redriven job has all its attempts again.
     for attempt in 1..=2 {
         let claimed = claim(&queue, "w").await;
@@ -336,21 +347,26 @@ pub async fn ci_02_a_redriven_job_begins_anew(world: World) {
 }
 
 pub async fn ci_02_all_of_a_queue_are_redriven_or_purged(world: World) {
-    let (queue, other) = (world.queue("q"), world.queue("other"));
+    let queue = world.queue("q");
+    let other = world.queue("other");
     let kept = other.enqueue("x").await.unwrap();
     assert!(claim(&other, "w").await.fail(None).await.unwrap());
+
     let enqueued = queue.enqueue_batch(batch(5)).await.unwrap();
     for claimed in &queue.claim_batch("w", 3).await.unwrap() {
         assert!(claimed.fail(None).await.unwrap());
     }
+
     assert_eq!(queue.redrive_all().await.unwrap(), 3);
     assert_eq!(queue.redrive_all().await.unwrap(), 0);
     assert_eq!(queue.purge_dead().await.unwrap(), 0);
+
     let again = queue.claim_batch("w", 9).await.unwrap();
     assert_eq!(ids(&again), enqueued);
     for claimed in &again[..2] {
         assert!(claimed.fail(None).await.unwrap());
     }
+
     assert_eq!(queue.purge_dead().await.unwrap(), 2);
     assert_eq!(
         (

@@ -28,13 +28,16 @@ pub async fn cq_15_a_snooze_uses_no_attempt_and_keeps_the_error_and_the_place(wo
         .await
         .unwrap();
     jobs.enqueue(new()).await.unwrap();
+
     let report = jobs.work_ready(async |_| Err(JobError::snooze(0))).await.unwrap();
     assert_eq!((report.claimed, report.released), (1, 1));
+
     // It has begun, so nothing replaces it.
     assert_eq!(
         jobs.enqueue(new().unique("k", Repeat::Replace)).await.unwrap(),
         id
     );
+
     world.advance(1).await;
     assert!(
         claim(&jobs, "w")
@@ -43,12 +46,14 @@ pub async fn cq_15_a_snooze_uses_no_attempt_and_keeps_the_error_and_the_place(wo
             .await
             .unwrap()
     );
+
     for _ in 0..3 {
         let held = claim(&jobs, "w").await;
         assert!(held.snooze(30).await.unwrap() && !held.snooze(30).await.unwrap());
         assert!(jobs.claim_one("w").await.unwrap().is_none());
         world.advance(30).await;
     }
+
     let found = job(&jobs, id).await;
     assert_eq!(
         (found.attempts, found.run_at, found.last_error.as_deref()),
@@ -75,11 +80,13 @@ impl Task for Slow {
 }
 
 pub async fn cj_19_a_handler_is_ended_at_its_timeout_and_its_job_is_retried(world: World) {
-    let (slow, has_cleaned) = (world.store().tasks::<Slow>().unwrap(), AtomicBool::new(false));
+    let slow = world.store().tasks::<Slow>().unwrap();
+    let has_cleaned = AtomicBool::new(false);
     let ids = [
         slow.enqueue(Slow::Hangs).await.unwrap(),
         slow.enqueue(Slow::CleansUp).await.unwrap(),
     ];
+
     let handler = async |task: Slow, job: &Attempt| {
         if matches!(task, Slow::Hangs) {
             return pending().await;
@@ -89,6 +96,7 @@ pub async fn cj_19_a_handler_is_ended_at_its_timeout_and_its_job_is_retried(worl
         has_cleaned.store(true, SeqCst);
         Ok(())
     };
+
     assert_eq!(slow.work_ready(handler).await.unwrap().retried, 2);
     assert!(has_cleaned.into_inner());
     for id in ids {
@@ -108,7 +116,8 @@ pub async fn cj_10_a_type_may_leave_a_payload_that_it_cannot_decode_to_a_newer_w
 }
 
 pub async fn cj_20_a_handler_learns_of_the_stop_and_begins_no_further_step(world: World) {
-    let (jobs, stop) = (world.queue("q"), CancellationToken::new());
+    let jobs = world.queue("q");
+    let stop = CancellationToken::new();
     let id = jobs.enqueue("x").await.unwrap();
     let handler = async |job: &Attempt| {
         let first = async || {
@@ -120,6 +129,7 @@ pub async fn cj_20_a_handler_learns_of_the_stop_and_begins_no_further_step(world
         job.step("first", first).await?;
         job.step("second", async || Ok(())).await
     };
+
     assert_eq!(
         jobs.work(WorkOptions::default(), handler, stop.clone())
             .await
@@ -137,14 +147,18 @@ pub async fn cj_20_a_handler_learns_of_the_stop_and_begins_no_further_step(world
 pub async fn cj_21_a_job_that_kills_its_process_takes_no_neighbour_with_it(world: World) {
     let jobs = world.queue("q");
     let all = jobs.enqueue_batch(batch(6)).await.unwrap();
-    let (killer, running) = (all[2], Mutex::new(Vec::new()));
+    let killer = all[2];
+    let running = Mutex::new(Vec::new());
+
     // Two processes have died with all six.
     for _ in 0..2 {
         assert_eq!(ids(&jobs.claim_batch("w", 9).await.unwrap()), all);
         world.advance(301).await;
     }
+
     for left in [4, 1] {
-        let (crash, stop) = (CancellationToken::new(), CancellationToken::new());
+        let crash = CancellationToken::new();
+        let stop = CancellationToken::new();
         let handler = async |job: &Attempt| {
             running.lock().unwrap().push(job.id);
             if job.id == killer {
@@ -164,6 +178,7 @@ pub async fn cj_21_a_job_that_kills_its_process_takes_no_neighbour_with_it(world
             );
             Ok(())
         };
+
         crash
             .run_until_cancelled(jobs.work(WorkOptions::default(), handler, stop.clone()))
             .await;
@@ -175,6 +190,7 @@ pub async fn cj_21_a_job_that_kills_its_process_takes_no_neighbour_with_it(world
             left
         );
     }
+
     assert_eq!(running.into_inner().unwrap(), all);
 }
 
@@ -198,7 +214,8 @@ pub async fn cj_21_a_claim_ends_with_the_job_that_must_run_alone_unless_that_is_
 }
 
 pub async fn cq_07_an_idle_worker_marks_a_job_as_dead_at_its_deadline(world: World) {
-    let (jobs, stop) = (world.queue_with("q", options(10, 1)), CancellationToken::new());
+    let jobs = world.queue_with("q", options(10, 1));
+    let stop = CancellationToken::new();
     jobs.keep_journal(true).await.unwrap();
     let last = jobs.enqueue("its worker dies").await.unwrap();
     claim(&jobs, "dies").await;
@@ -206,6 +223,7 @@ pub async fn cq_07_an_idle_worker_marks_a_job_as_dead_at_its_deadline(world: Wor
         .enqueue(delayed("never", 100).expires_after(-50))
         .await
         .unwrap();
+
     let watch = async {
         for (id, at, error) in [(last, 11, "max attempts exceeded"), (expiring, 50, "expired")] {
             assert_eq!(
@@ -220,6 +238,7 @@ pub async fn cq_07_an_idle_worker_marks_a_job_as_dead_at_its_deadline(world: Wor
         }
         stop.cancel();
     };
+
     let (report, ()) = tokio::join!(
         jobs.work(WorkOptions::default(), async |_| Ok(()), stop.clone()),
         watch
@@ -243,20 +262,16 @@ pub async fn cj_15_the_journal_has_any_error_and_worker_byte_for_byte(world: Wor
 }
 
 pub async fn cj_21_a_job_that_kills_its_process_takes_no_last_attempt_of_another_queue(world: World) {
-    let (killers, others) = (
-        world.queue_with("killers", options(1000, 2)),
-        world.queue_with("others", options(1000, 2)),
-    );
+    let killers = world.queue_with("killers", options(1000, 2));
+    let others = world.queue_with("others", options(1000, 2));
     for jobs in [&killers, &others] {
         jobs.enqueue("x").await.unwrap();
         claim(jobs, "dies").await;
     }
     world.advance(1001).await;
-    let (stop, running, done) = (
-        CancellationToken::new(),
-        AtomicBool::new(false),
-        AtomicBool::new(false),
-    );
+    let stop = CancellationToken::new();
+    let running = AtomicBool::new(false);
+    let done = AtomicBool::new(false);
     let handler = async |_: &Attempt| {
         assert!(!running.swap(true, SeqCst));
         for _ in 0..20 {
@@ -273,12 +288,14 @@ pub async fn cj_21_a_job_that_kills_its_process_takes_no_last_attempt_of_another
         }
         Ok(())
     };
+
     let handler = async |job: &Attempt| {
         let stop_at_panic = stop.clone().drop_guard();
         let result: Result<(), JobError> = handler(job).await;
         stop_at_panic.disarm();
         result
     };
+
     let (one, other) = tokio::join!(
         killers.work(WorkOptions::default(), handler, stop.clone()),
         others.work(WorkOptions::default(), handler, stop.clone())
@@ -287,18 +304,18 @@ pub async fn cj_21_a_job_that_kills_its_process_takes_no_last_attempt_of_another
 }
 
 pub async fn cj_18_a_rate_binds_the_starts_of_a_worker_that_prefetches(world: World) {
-    let (jobs, stop, open) = (
-        world.queue("q"),
-        CancellationToken::new(),
-        CancellationToken::new(),
-    );
+    let jobs = world.queue("q");
+    let stop = CancellationToken::new();
+    let open = CancellationToken::new();
     jobs.enqueue_batch(batch(30)).await.unwrap();
+
     let starts = Mutex::new(Vec::new());
     let handler = async |_: &Attempt| {
         starts.lock().unwrap().push(world.now());
         open.cancelled().await;
         Ok(())
     };
+
     let until = async |running: u64, ready: u64| {
         while world
             .store()
@@ -312,6 +329,7 @@ pub async fn cj_18_a_rate_binds_the_starts_of_a_worker_that_prefetches(world: Wo
             tokio::task::yield_now().await;
         }
     };
+
     let operate = async {
         until(22, 8).await;
         // The prefetched jobs go back, and none gather while the handlers are busy.
@@ -325,6 +343,7 @@ pub async fn cj_18_a_rate_binds_the_starts_of_a_worker_that_prefetches(world: Wo
         until(0, 23).await;
         stop.cancel();
     };
+
     let options = WorkOptions {
         concurrency: 2,
         prefetch: 20,

@@ -19,7 +19,8 @@ pub async fn ci_01_an_empty_store_holds_nothing(world: World) {
 }
 
 pub async fn ci_01_queues_are_counted_by_state(world: World) {
-    let (b, a) = (world.queue("b"), world.queue("B"));
+    let b = world.queue("b");
+    let a = world.queue("B");
     b.enqueue_batch(batch(5)).await.unwrap();
     let claims = b.claim_batch("w", 3).await.unwrap();
     assert!(claims[0].fail(None).await.unwrap());
@@ -34,6 +35,7 @@ pub async fn ci_01_queues_are_counted_by_state(world: World) {
         .enqueue("delivery")
         .await
         .unwrap();
+
     let seen = world.store().inspect().await.unwrap();
     let queue = |name: &str, [ready, scheduled, running, dead]: [u64; 4], oldest_ready_s| QueueInspection {
         name: name.to_owned(),
@@ -49,6 +51,7 @@ pub async fn ci_01_queues_are_counted_by_state(world: World) {
         queue("b", [3, 1, 2, 1], Some(7)),
     ];
     assert_eq!(seen.queues, expected);
+
     // Jobs with an expired claim count as running until a claim or a sweep finds them.
     world.advance(301).await;
     let seen = world.store().inspect().await.unwrap();
@@ -63,6 +66,7 @@ pub async fn ci_01_queues_are_counted_right_after_the_clock_was_set_back(world: 
     queue.enqueue("waits").await.unwrap();
     // The claim finds three jobs with an expired claim, and takes one.
     claim(&queue, "second").await;
+
     let counted = async |ready, scheduled, running, oldest_ready_s| {
         let expected = QueueInspection {
             name: "q".to_owned(),
@@ -75,11 +79,13 @@ pub async fn ci_01_queues_are_counted_right_after_the_clock_was_set_back(world: 
         assert_eq!(world.store().inspect().await.unwrap().queues, [expected]);
     };
     counted(1, 0, 3, Some(0)).await;
+
     // All jobs start later now, also those with an expired claim.
     world.set(NOW - 10).await;
     counted(0, 1, 3, None).await;
     queue.enqueue("now").await.unwrap();
     counted(1, 1, 3, Some(0)).await;
+
     world.set(NOW + 5).await;
     counted(1, 1, 3, Some(15)).await;
     world.set(NOW + 1001).await;
@@ -87,13 +93,15 @@ pub async fn ci_01_queues_are_counted_right_after_the_clock_was_set_back(world: 
 }
 
 pub async fn ci_01_streams_have_ends_and_consumers_lag(world: World) {
-    let (s, t) = (world.stream("s"), world.stream("t"));
+    let s = world.stream("s");
+    let t = world.stream("t");
     s.publish_batch(["1", "2", "3", "4"]).await.unwrap();
     s.trim_to(2).await.unwrap();
     s.save_offset("slow", 1).await.unwrap();
     s.save_offset("ahead", 4).await.unwrap();
     t.publish("1").await.unwrap();
     t.trim_to(1).await.unwrap();
+
     let seen = world.store().inspect().await.unwrap();
     let consumer = |name: &str, offset, lag| ConsumerInspection {
         name: name.to_owned(),
@@ -187,6 +195,7 @@ pub async fn co_01_a_delivery_is_acknowledged_or_tried_again(world: World) {
     let first = transaction.outbox_enqueue("o", "first").await.unwrap();
     transaction.commit().await.unwrap();
     let second = outbox.enqueue("second").await.unwrap();
+
     let mut delivered = Vec::new();
     let ran = outbox
         .run_once("w", async |job| {
@@ -197,6 +206,7 @@ pub async fn co_01_a_delivery_is_acknowledged_or_tried_again(world: World) {
     assert!(ran.unwrap());
     assert_eq!(delivered, [(first, 1, JobState::Processing)]);
     assert_eq!(outbox.queue().get_job(first).await.unwrap(), None);
+
     // Each error retries the delivery after a longer delay, until no attempt is left.
     for (attempt, range) in (1..).zip([3..=5, 5..=10, 10..=20, 20..=40]) {
         let text = format!("no answer, {attempt}");
@@ -206,6 +216,7 @@ pub async fn co_01_a_delivery_is_acknowledged_or_tried_again(world: World) {
                 .await
                 .unwrap()
         );
+
         let back = job(outbox.queue(), second).await;
         assert_eq!((back.state, back.attempts), (JobState::Pending, attempt));
         assert_eq!(back.last_error.as_ref(), Some(&text));
@@ -214,6 +225,7 @@ pub async fn co_01_a_delivery_is_acknowledged_or_tried_again(world: World) {
         assert!(!outbox.run_once("w", async |_| Ok(())).await.unwrap());
         world.advance(delay).await;
     }
+
     assert!(outbox.run_once("w", async |_| Err("gone".into())).await.unwrap());
     let died = job(outbox.queue(), second).await;
     assert_eq!(

@@ -40,6 +40,7 @@ pub async fn cj_15_a_journal_has_each_change_of_a_job(world: World) {
     assert!(claimed.report(&json!({"done": 50})).await.unwrap());
     assert!(claimed.ack().await.unwrap());
     assert!(!claimed.report("late").await.unwrap());
+
     let history = queue.history(job).await.unwrap();
     let change = |state, attempts, worker: Option<&str>, error: Option<&str>| JobChange {
         job,
@@ -61,6 +62,7 @@ pub async fn cj_15_a_journal_has_each_change_of_a_job(world: World) {
         change(Done, 2, None, Some("boom")),
     ];
     assert_eq!(history, expected);
+
     // The stream has the changes of all jobs, in the order of commits.
     let other = queue.enqueue("y").await.unwrap();
     let events = queue.journal().read_since(0, 100).await.unwrap();
@@ -69,6 +71,7 @@ pub async fn cj_15_a_journal_has_each_change_of_a_job(world: World) {
         .map(|event| event.payload_as::<JobChange>().unwrap().job)
         .collect();
     assert_eq!(of, [job, job, job, job, job, job, other]);
+
     assert_eq!(queue.journal().trim_to(6).await.unwrap(), 6);
     assert!(queue.history(job).await.unwrap().is_empty());
 }
@@ -142,10 +145,12 @@ pub async fn cj_15_the_result_of_a_job_is_awaited_from_any_handle(world: World) 
         JobOutcome::Cancelled,
         JobOutcome::Done(None),
     ];
+
     for end in ends {
         let job = own.enqueue("x").await.unwrap();
         let waiting = other.clone();
         let waiting = tokio::spawn(async move { waiting.outcome(job).await });
+
         let claimed = claim(&own, "w").await;
         match &end {
             JobOutcome::Done(report) => {
@@ -157,6 +162,7 @@ pub async fn cj_15_the_result_of_a_job_is_awaited_from_any_handle(world: World) 
             JobOutcome::Dead(error) => assert!(claimed.fail(Some(error)).await.unwrap()),
             JobOutcome::Cancelled => assert!(own.cancel(job).await.unwrap()),
         }
+
         assert_eq!(waiting.await.unwrap().unwrap(), end);
         assert_eq!(other.outcome(job).await.unwrap(), end, "it ended earlier");
     }

@@ -184,6 +184,7 @@ pub async fn cj_12_a_failed_job_keeps_its_place_and_a_delayed_one_has_none(world
         .unwrap();
     queue.enqueue(serial("first", 1)).await.unwrap();
     queue.enqueue(serial("second", 1).priority(9)).await.unwrap();
+
     let first = claim(&queue, "w").await;
     assert_eq!(stored(&queue, first.job().id).await, "first");
     assert!(first.retry(None, Some(30)).await.unwrap());
@@ -192,8 +193,10 @@ pub async fn cj_12_a_failed_job_keeps_its_place_and_a_delayed_one_has_none(world
         "it is tried again before others"
     );
     assert_eq!(queue.next_ready_at().await.unwrap(), Some(NOW + 30));
+
     world.advance(30).await;
     let again = claim(&queue, "w").await;
+
     // A job that is given back has not begun. One with an earlier start comes first.
     let earlier = serial("earlier", 1).start(Start::At(NOW - 5));
     queue.enqueue(earlier).await.unwrap();
@@ -204,6 +207,7 @@ pub async fn cj_12_a_failed_job_keeps_its_place_and_a_delayed_one_has_none(world
         .await
         .unwrap();
     assert!(earlier.release().await.unwrap());
+
     for payload in ["earliest", "earlier", "second"] {
         let next = claim(&queue, "w").await;
         assert_eq!(stored(&queue, next.job().id).await, payload);
@@ -218,11 +222,13 @@ pub async fn cj_12_any_end_of_a_job_lets_the_next_one_go(world: World) {
     for payload in ["a", "b", "c", "d", "e", "f"] {
         enqueue(payload).await;
     }
+
     let next = async |payload| {
         let next = claim(&queue, "w").await;
         assert_eq!(stored(&queue, next.job().id).await, payload);
         next
     };
+
     assert!(next("a").await.fail(None).await.unwrap());
     assert!(
         next("b").await.retry(None, None).await.unwrap(),
@@ -230,15 +236,18 @@ pub async fn cj_12_any_end_of_a_job_lets_the_next_one_go(world: World) {
     );
     let cancelled = next("c").await.job().id;
     assert!(queue.cancel(cancelled).await.unwrap());
+
     let lost = next("d").await;
     assert_eq!(queue.next_ready_at().await.unwrap(), Some(NOW + 11));
     world.advance(11).await;
     let after = next("e").await;
     assert!(!lost.ack().await.unwrap());
+
     let mut transaction = world.store().begin().await.unwrap();
     assert!(after.ack_in(&mut transaction).await.unwrap());
     transaction.commit().await.unwrap();
     assert!(next("f").await.ack().await.unwrap());
+
     // An expired job lets the next one go, too, and a redriven one comes back in order.
     queue
         .enqueue(expiring("expired", 0).serial("key", 1))
@@ -247,6 +256,7 @@ pub async fn cj_12_any_end_of_a_job_lets_the_next_one_go(world: World) {
     enqueue("g").await;
     assert_eq!(queue.next_ready_at().await.unwrap(), Some(world.now()));
     let running = next("g").await;
+
     assert!(queue.redrive_all().await.unwrap() > 1);
     assert!(queue.claim_one("w").await.unwrap().is_none());
     assert!(running.ack().await.unwrap());
@@ -261,16 +271,20 @@ pub async fn cj_12_no_worker_exceeds_the_limit_of_a_key(world: World) {
         let job = NewJob::new(number.to_string()).serial(key, limit);
         world.queue("q").enqueue(job).await.unwrap();
     }
+
     let running: Arc<[AtomicUsize; 2]> = Arc::default();
     let seen: Arc<Mutex<Vec<usize>>> = Arc::default();
     let stop = CancellationToken::new();
     let workers = [world.queue("q"), queue(&other, "q")].map(|queue| {
-        let (running, seen, stop) = (running.clone(), seen.clone(), stop.clone());
+        let running = running.clone();
+        let seen = seen.clone();
+        let stop = stop.clone();
         let options = WorkOptions {
             concurrency: 8,
             ..WorkOptions::default()
         };
         let done = stop.clone();
+
         let handler = async move |job: &Attempt| {
             let number: usize = job.payload_as()?;
             let at_once = running[number % 2].fetch_add(1, Ordering::SeqCst) + 1;
@@ -286,6 +300,7 @@ pub async fn cj_12_no_worker_exceeds_the_limit_of_a_key(world: World) {
         };
         tokio::spawn(async move { queue.work(options, handler, stop).await })
     });
+
     for worker in workers {
         worker.await.unwrap().unwrap();
     }

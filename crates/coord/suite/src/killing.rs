@@ -26,6 +26,7 @@ pub async fn work(store: &Store, process: usize) {
         stream(store, "starts")
             .publish(Payload::json(&(job.claimed_at, valid))?)
             .await?;
+
         if job.saved::<usize>("effect").await?.is_none() {
             let mut transaction = store.begin().await?;
             transaction
@@ -34,10 +35,12 @@ pub async fn work(store: &Store, process: usize) {
             job.save_in(&mut transaction, "effect", &process).await?;
             transaction.commit().await?;
         }
+
         // The rest of the work, in which most kills come.
         tokio::time::sleep(Duration::from_millis(100)).await;
         Ok(())
     };
+
     jobs.work(WorkOptions::default(), handler, CancellationToken::new())
         .await
         .unwrap();
@@ -56,6 +59,7 @@ pub async fn limits_and_steps_hold(store: &Store, start: impl Fn(usize) -> Proce
     .unwrap();
     jobs.keep_journal(true).await.unwrap();
     let ids = jobs.enqueue_batch(batch(JOBS)).await.unwrap();
+
     let mut workers: Vec<Process> = (0..8).map(&start).collect();
     let mut effects = stream(store, "effects").subscribe_after(0).await.unwrap();
     for n in 0..JOBS {
@@ -65,6 +69,7 @@ pub async fn limits_and_steps_hold(store: &Store, start: impl Fn(usize) -> Proce
             workers[process] = start(process);
         }
     }
+
     for id in &ids {
         assert_eq!(
             jobs.outcome(*id).await.unwrap(),
@@ -72,6 +77,7 @@ pub async fn limits_and_steps_hold(store: &Store, start: impl Fn(usize) -> Proce
         );
     }
     workers.iter_mut().for_each(Process::kill);
+
     let read = async |name| {
         events(&stream(store, name))
             .await
@@ -81,6 +87,7 @@ pub async fn limits_and_steps_hold(store: &Store, start: impl Fn(usize) -> Proce
     let mut done: Vec<i64> = read("effects").await.map(|(id, _)| id).collect();
     done.sort_unstable();
     assert_eq!(done, ids);
+
     let mut starts = BTreeMap::<i64, usize>::new();
     for (second, valid) in read("starts").await {
         *starts.entry(second).or_default() += 1;

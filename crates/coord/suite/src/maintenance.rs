@@ -29,8 +29,10 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
         }
         Ok(())
     };
+
     jobs.enqueue("false").await.unwrap();
     work(&jobs, handler).await;
+
     let mut kept = vec![jobs.enqueue("running").await.unwrap()];
     let running = claim(&jobs, "w").await;
     jobs.configure(SettingsChange::new().keep_done_for(100))
@@ -44,6 +46,7 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
             .unwrap()
     );
     work(&jobs, handler).await;
+
     let found = world.job_details("q", kept[2]).await;
     assert_eq!(
         (found.list(), found.facts.done_at, found.job.payload),
@@ -52,6 +55,7 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
     assert!(
         jobs.get_job(kept[2]).await.unwrap().is_none() && !jobs.send(kept[2], "late", &()).await.unwrap()
     );
+
     for (passes, left, steps) in [(99, &kept[..], 1), (1, &[], 0)] {
         world.advance(passes).await;
         assert_eq!(world.inner().prune(name("q")).await.unwrap().at, world.now() + 60);
@@ -63,6 +67,7 @@ pub async fn cq_17_done_jobs_are_kept_with_their_steps_for_the_retention(world: 
             (left, steps)
         );
     }
+
     // Without the setting, none stays.
     jobs.enqueue("false").await.unwrap();
     work(&jobs, handler).await;
@@ -83,11 +88,13 @@ pub async fn cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention
             },
         )
     };
-    let (jobs, other) = (world.queue("q"), world.queue("other"));
+    let jobs = world.queue("q");
+    let other = world.queue("other");
     for queue in [&own(Some(10)), &own(None), &own(Some(1000)), &other] {
         queue.enqueue("x").await.unwrap();
         assert!(claim(queue, "w").await.fail(None).await.unwrap());
     }
+
     world.advance(99).await;
     for (kept_s, passes, left) in [
         (None, 0, 3),
@@ -103,6 +110,7 @@ pub async fn cq_17_dead_jobs_go_only_with_the_setting_and_by_their_own_retention
         world.inner().prune(name("q")).await.unwrap();
         assert_eq!((dead(&jobs).await.len(), dead(&other).await.len()), (left, 1));
     }
+
     assert!(
         jobs.configure(SettingsChange::new().keep_dead_for(0))
             .await
@@ -125,6 +133,7 @@ pub async fn cq_17_each_retention_counts_from_the_end_of_a_job(world: World) {
         .enqueue("dead, and kept longer")
         .await
         .unwrap();
+
     // The jobs are created, claimed and ended at three different times.
     world.advance(1000).await;
     let succeeding = claim(&jobs, "w").await;
@@ -134,6 +143,7 @@ pub async fn cq_17_each_retention_counts_from_the_end_of_a_job(world: World) {
     for job in failing {
         assert!(job.fail(None).await.unwrap());
     }
+
     let ended_at = world.now();
     for (age, done_jobs, dead_jobs) in [(99, 1, 2), (100, 0, 1), (199, 0, 1), (200, 0, 0)] {
         world.set(ended_at + age).await;
@@ -148,7 +158,8 @@ pub async fn cq_17_each_retention_counts_from_the_end_of_a_job(world: World) {
 }
 
 pub async fn cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_that(world: World) {
-    let (jobs, stop) = (world.queue("q"), CancellationToken::new());
+    let jobs = world.queue("q");
+    let stop = CancellationToken::new();
     jobs.keep_journal(true).await.unwrap();
     // The journal of a database has that database's time.
     world.set(Clock::system().now()).await;
@@ -157,11 +168,13 @@ pub async fn cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_th
         .map(|payload| delayed(payload, 1_000_000));
     let ids = jobs.enqueue_batch(later).await.unwrap();
     let last = ids[MAX_PRUNED];
+
     jobs.configure(SettingsChange::new().keep_journal_for(5000))
         .await
         .unwrap();
     world.inner().prune(name("q")).await.unwrap();
     assert_eq!(jobs.history(ids[0]).await.unwrap().len(), 1);
+
     let watch = async {
         world.advance(10_000).await;
         while !jobs.history(last).await.unwrap().is_empty() {
@@ -177,6 +190,7 @@ pub async fn cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_th
         stop.cancel();
         outcome.unwrap()
     };
+
     let (report, outcome) = tokio::join!(
         jobs.work(WorkOptions::default(), async |_| Ok(()), stop.clone()),
         watch
@@ -185,9 +199,11 @@ pub async fn cq_17_a_running_worker_trims_the_journal_and_an_outcome_outlasts_th
 }
 
 pub async fn ci_04_workers_note_their_activity_for_a_day(world: World) {
-    let (jobs, stop) = (world.queue("q"), CancellationToken::new());
+    let jobs = world.queue("q");
+    let stop = CancellationToken::new();
     let ids = jobs.enqueue_batch(batch(3)).await.unwrap();
     world.advance(7).await;
+
     let handler = async |job: &Attempt| {
         if job.id < ids[2] {
             return Ok(());
@@ -205,6 +221,7 @@ pub async fn ci_04_workers_note_their_activity_for_a_day(world: World) {
     )
     .await
     .unwrap();
+
     world
         .inner()
         .add_activity(name("q"), Activity::new(1, 0, 3))
@@ -215,6 +232,7 @@ pub async fn ci_04_workers_note_their_activity_for_a_day(world: World) {
         world.inner().activity(name("q")).await.unwrap(),
         [(1439, Activity::new(3, 1, 7))]
     );
+
     world.advance(60).await;
     assert!(world.inner().activity(name("q")).await.unwrap().is_empty());
     world
@@ -274,6 +292,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
         tokio::try_join!(job.join("a"), job.wait::<()>("b", 100), job.sleep("c", 100)).map(drop)
     };
     work(&jobs, handler).await;
+
     let new = [NewJob::new("x"), NewJob::new("x").tenant("t", 1)];
     let [retried, running] = jobs.enqueue_batch(new).await.unwrap()[..] else {
         unreachable!()
@@ -284,6 +303,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
             .await
             .unwrap()
     );
+
     let new = [
         NewJob::new("x").serial("s", 1),
         NewJob::new("x").tenant("t", 1),
@@ -293,6 +313,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
     let [keyed, of_tenant, later, ready] = jobs.enqueue_batch(new).await.unwrap()[..] else {
         unreachable!()
     };
+
     for (id, expected) in [
         (sleeper, "children signal sleep".to_owned()),
         (retried, "retry".to_owned()),
@@ -304,6 +325,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
     ] {
         assert_eq!(why(&world, &jobs, id).await, expected);
     }
+
     assert_eq!(
         listed(&world, JobList::In(Phase::Ready)).await,
         [keyed, of_tenant, ready]
@@ -313,6 +335,7 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
         [sleeper, retried, later]
     );
     assert_eq!(listed(&world, JobList::In(Phase::Running)).await, [running]);
+
     let change = SettingsChange::new();
     for (change, expected) in [
         (change.concurrency(2), "worker"),
@@ -322,9 +345,11 @@ pub async fn ci_06_each_job_that_waits_has_its_reasons(world: World) {
         jobs.configure(change).await.unwrap();
         assert_eq!(why(&world, &jobs, ready).await, expected);
     }
+
     let child = jobs.children(sleeper, "a").await.unwrap()[0].id;
     let parent = world.job_details("parts", child).await.facts.parent.unwrap();
     assert_eq!((&*parent.queue, parent.id, &*parent.step), ("q", sleeper, "a"));
+
     world.advance(301).await;
     assert_eq!(why(&world, &jobs, running).await, "claim paused");
 }
@@ -343,9 +368,11 @@ pub async fn ci_04_a_search_finds_live_dead_and_done_jobs(world: World) {
         ])
         .await
         .unwrap();
+
     let held = jobs.claim_batch("w", 2).await.unwrap();
     assert!(held[0].ack().await.unwrap() && held[1].fail(Some("no stock")).await.unwrap());
     assert_eq!(listed(&world, JobList::In(Phase::Dead)).await, [ids[1]]);
+
     let id = ids[1].to_string();
     for (text, expected) in [
         ("needle é", &[2, 0][..]),

@@ -21,12 +21,14 @@ pub async fn ci_12_a_worker_is_listed_while_it_runs(world: World) {
         let queue = world.queue(queue);
         queue.work(options, async |_| Ok(()), stop.clone()).await.unwrap();
     };
+
     let watch = async {
         let mut live = Vec::new();
         while is_unserved("a", &live) || is_unserved("b", &live) {
             tokio::task::yield_now().await;
             live = live_workers(world.store()).await.unwrap();
         }
+
         assert_eq!(live.len(), 2);
         assert!(live[0].host.as_ref().is_some_and(|host| !host.is_empty()));
         assert_eq!(
@@ -36,6 +38,7 @@ pub async fn ci_12_a_worker_is_listed_while_it_runs(world: World) {
         assert!(is_unserved("c", &live) && !is_unserved("hook.bot", &live));
         stop.cancel();
     };
+
     tokio::join!(
         Box::pin(work("hook.bot")),
         Box::pin(work("a")),

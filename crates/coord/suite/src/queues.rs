@@ -22,6 +22,7 @@ pub async fn cq_01_a_new_job_is_pending_and_has_the_options_of_its_queue(world: 
     let queue = world.queue_with("q", given);
     let id = queue.enqueue("work").await.unwrap();
     assert!(id > 0);
+
     let stored = job(&queue, id).await;
     assert_eq!((stored.id, stored.queue.as_str()), (id, "q"));
     assert_eq!(
@@ -138,11 +139,13 @@ pub async fn cx_05_a_short_answer_is_not_the_end(world: World) {
             ]
         })
     };
-    let (queue, stream) = (world.queue("q"), world.stream("s"));
+    let queue = world.queue("q");
+    let stream = world.stream("s");
     for payload in payloads() {
         queue.enqueue(payload.clone()).await.unwrap();
         stream.publish(payload).await.unwrap();
     }
+
     let mut transaction = world.store().begin().await.unwrap();
     for (after, read) in [(0, 4), (4, 2), (5, 1), (6, 0)] {
         let events = stream.read_since(after, 100).await.unwrap();
@@ -150,6 +153,7 @@ pub async fn cx_05_a_short_answer_is_not_the_end(world: World) {
         assert_eq!(transaction.read_since("s", after, 100).await.unwrap(), events);
     }
     drop(transaction);
+
     for claimed in [4, 2, 0] {
         let jobs = queue.claim_batch("w", 100).await.unwrap();
         assert_eq!(jobs.len(), claimed);
@@ -157,6 +161,7 @@ pub async fn cx_05_a_short_answer_is_not_the_end(world: World) {
             assert!(job.fail(None).await.unwrap());
         }
     }
+
     let mut dead = Vec::new();
     for listed in [4, 2, 0] {
         let after = dead.last().map_or(0, |job: &Job| job.id);
@@ -164,6 +169,7 @@ pub async fn cx_05_a_short_answer_is_not_the_end(world: World) {
         assert_eq!(page.len(), listed);
         dead.extend(page);
     }
+
     // The jobs are whole after they were moved to the dead ones and back.
     assert_eq!(queue.redrive_all().await.unwrap(), 6);
     assert_eq!(dead.len(), 6);
@@ -179,6 +185,7 @@ pub async fn cx_05_options_that_cannot_work_are_refused_and_nothing_is_done(worl
         Err(other) => panic!("{other:?}"),
         Ok(()) => panic!("{field} was taken"),
     };
+
     for value in [0, -1] {
         let store = world.store();
         refused(
@@ -186,11 +193,13 @@ pub async fn cx_05_options_that_cannot_work_are_refused_and_nothing_is_done(worl
             "visibility_timeout_s",
         );
         refused(store.queue("q", options(300, value)).map(drop), "max_attempts");
+
         let queue = world.queue("q");
         let none = NewJob::new("bad").max_attempts(value);
         // One wrong job refuses the whole batch.
         let batch = [NewJob::new("good"), none.clone()];
         refused(queue.enqueue_batch(batch).await.map(drop), "max_attempts");
+
         let mut transaction = store.begin().await.unwrap();
         let enqueued = transaction.enqueue("q", none).await;
         refused(enqueued.map(drop), "max_attempts");
@@ -286,6 +295,7 @@ pub async fn cq_02_the_order_holds_at_any_number_of_expired_claims(world: World)
                 .map(|((priority, run_at), id)| (-priority, run_at, id)),
         );
     };
+
     // The time at which a claim expires says nothing about the job's place in the order.
     for group in 0..GROUPS {
         enqueue(60 + group * 7 % GROUPS, group).await;
@@ -294,9 +304,11 @@ pub async fn cq_02_the_order_holds_at_any_number_of_expired_claims(world: World)
     while !queue.claim_batch("lost", 1000).await.unwrap().is_empty() {}
     enqueue(60, GROUPS).await;
     world.advance(200).await;
+
     assert!(expected.len() > 2 * MAX_EXPIRED_PER_CLAIM);
     expected.sort_unstable();
     let expected: Vec<i64> = expected.into_iter().map(|(_, _, id)| id).collect();
+
     let mut claimed = Vec::new();
     for n in [1, 3, 50, 1, 1000, 10_000] {
         claimed.extend(ids(&queue.claim_batch("w", n).await.unwrap()));
@@ -353,10 +365,12 @@ pub async fn cq_02_each_job_goes_to_exactly_one_claimer(world: World) {
         .into_iter()
         .collect();
     assert_eq!(expected.len(), JOBS);
+
     let barrier = Arc::new(Barrier::new(8));
     let mut workers = Vec::new();
     for (worker, store) in (1..=8).zip(stores.iter().cycle()) {
-        let (queue, barrier) = (queue(store, "q"), barrier.clone());
+        let queue = queue(store, "q");
+        let barrier = barrier.clone();
         workers.push(tokio::spawn(async move {
             barrier.wait().await;
             let mut mine = Vec::new();
@@ -373,6 +387,7 @@ pub async fn cq_02_each_job_goes_to_exactly_one_claimer(world: World) {
             }
         }));
     }
+
     let mut total = 0;
     for worker in workers {
         let mine = worker.await.unwrap();
@@ -398,10 +413,12 @@ pub async fn cq_02_jobs_that_come_while_others_claim_are_claimed_once(world: Wor
             ids
         }));
     }
+
     let mut workers = Vec::new();
     let done = Arc::new(tokio::sync::Semaphore::new(0));
     for store in stores.iter().cycle().take(4) {
-        let (queue, done) = (queue(store, "q"), done.clone());
+        let queue = queue(store, "q");
+        let done = done.clone();
         workers.push(tokio::spawn(async move {
             let mut mine = Vec::new();
             while done.available_permits() < 2 * EACH {
@@ -415,7 +432,9 @@ pub async fn cq_02_jobs_that_come_while_others_claim_are_claimed_once(world: Wor
             mine
         }));
     }
-    let (mut enqueued, mut claimed) = (Vec::new(), Vec::new());
+
+    let mut enqueued = Vec::new();
+    let mut claimed = Vec::new();
     for producer in producers {
         enqueued.extend(producer.await.unwrap());
     }

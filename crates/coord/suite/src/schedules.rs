@@ -71,6 +71,7 @@ pub async fn cd_01_a_malformed_specification_is_refused_before_storage(world: Wo
         let refused = world.store().schedule("s", spec, "q", "x").await;
         assert!(matches!(refused, Err(Error::InvalidSpec { .. })), "{spec:?}");
     }
+
     let none = NewJob::new("x").max_attempts(0);
     let refused = world.store().schedule("s", "@every 1s", "q", none).await;
     assert!(matches!(
@@ -86,12 +87,14 @@ pub async fn cd_01_a_malformed_specification_is_refused_before_storage(world: Wo
 pub async fn cd_01_schedules_are_added_changed_and_removed_by_name(world: World) {
     world.schedule("b", "@every 10s").await;
     world.schedule("a", "@every 36h").await;
+
     let seen = world.store().inspect().await.unwrap().schedules;
     let specs: Vec<_> = seen
         .iter()
         .map(|one| (one.name.as_str(), one.spec.as_str(), one.queue.as_str()))
         .collect();
     assert_eq!(specs, [("a", "@every 36h", "q"), ("b", "@every 10s", "q")]);
+
     world
         .store()
         .schedule("b", "@every 10s", "other", "new")
@@ -99,9 +102,11 @@ pub async fn cd_01_schedules_are_added_changed_and_removed_by_name(world: World)
         .unwrap();
     let seen = world.store().inspect().await.unwrap().schedules;
     assert_eq!((seen.len(), seen[1].queue.as_str()), (2, "other"));
+
     assert!(world.store().unschedule("b").await.unwrap());
     assert!(!world.store().unschedule("b").await.unwrap());
     assert_eq!(world.boundaries().await.len(), 1);
+
     // The schedule fires as it was changed.
     world
         .store()
@@ -173,14 +178,17 @@ pub async fn cd_02_a_lost_lock_fires_nothing(world: World) {
     let released = world.leads("l", 60).await;
     assert!(released.release().await.unwrap());
     let expired = world.leads("l", 60).await;
+
     world.advance(60).await;
     for lost in [&released, &expired] {
         assert_eq!(world.fire(lost).await, Firing::LockLost);
     }
+
     let holds = world.leads("l", 60).await;
     for lost in [&released, &expired] {
         assert_eq!(world.fire(lost).await, Firing::LockLost);
     }
+
     // The fence of another lock, and a lock that nobody holds, are refused.
     let unknown = world
         .inner()
@@ -191,6 +199,7 @@ pub async fn cd_02_a_lost_lock_fires_nothing(world: World) {
     assert_eq!((unknown, none), (Firing::LockLost, Firing::LockLost));
     assert!(world.queue("q").claim_one("w").await.unwrap().is_none());
     assert_eq!(world.boundaries().await, [("s".to_owned(), NOW + 10)]);
+
     assert_eq!(world.fires(&holds).await, (6, Some(NOW + 70)));
     world.advance(59).await;
     assert_eq!(world.fires(&holds).await.0, 5);
@@ -222,6 +231,7 @@ pub async fn cd_03_firing_in_several_transactions_skips_no_boundary(world: World
     for number in 0..SCHEDULES {
         world.schedule(&format!("s{number}"), "@every 1s").await;
     }
+
     // Each schedule has missed more than 64 boundaries, and together they exceed one transaction.
     world.advance(1000).await;
     let mut fired = 0;
@@ -239,6 +249,7 @@ pub async fn cd_03_firing_in_several_transactions_skips_no_boundary(world: World
             world.advance(50).await;
         }
     }
+
     let mut boundaries: BTreeMap<Vec<u8>, Vec<i64>> = BTreeMap::new();
     loop {
         let claimed = world.queue("q").claim_batch("w", 1000).await.unwrap();
@@ -251,6 +262,7 @@ pub async fn cd_03_firing_in_several_transactions_skips_no_boundary(world: World
             of.push(job.boundary.expect("a schedule's job"));
         }
     }
+
     assert_eq!(boundaries.len(), usize::try_from(SCHEDULES).unwrap());
     for of in boundaries.values() {
         let whole: Vec<i64> = (of[0]..=world.now()).collect();
@@ -270,6 +282,7 @@ pub async fn cd_03_the_schedules_that_have_waited_longest_fire_first(world: Worl
         world.schedule(name, &format!("@every {interval}s")).await;
     }
     waiting.sort_unstable();
+
     // Each has missed more than 64 boundaries, so the first transactions fire some schedules only.
     world.advance(10_000).await;
     let each = usize::try_from(MAX_REPLAYED).unwrap();
@@ -291,8 +304,10 @@ pub async fn cd_03_a_fired_job_carries_its_boundary_and_its_options(world: World
     let new = NewJob::new("payload").start(Start::After(77)).priority(4);
     let new = new.max_attempts(9).expires_after(100);
     world.store().schedule("s", "@every 10s", "q", new).await.unwrap();
+
     world.advance(13).await;
     assert_eq!(world.fires(&lock).await.0, 1);
+
     let fired = world
         .queue("q")
         .claim_one("w")
@@ -313,6 +328,7 @@ pub async fn cd_03_a_fired_job_carries_its_boundary_and_its_options(world: World
         ..QueueOptions::default()
     };
     assert_eq!(job.options, given);
+
     // The boundary stays on a dead and a redriven job.
     assert!(fired.fail(None).await.unwrap());
     let queue = world.queue("q");
@@ -389,12 +405,15 @@ pub async fn cd_03_concurrent_runners_never_fire_twice(world: World) {
         world.schedule(name, "@every 10s").await;
     }
     let world = Arc::new(world);
+
     for round in 1..=5 {
         world.advance(20).await;
         let barrier = Arc::new(Barrier::new(4));
         let mut runners = Vec::new();
         for n in 0..4 {
-            let (world, barrier, fence) = (world.clone(), barrier.clone(), lock.fence());
+            let world = world.clone();
+            let barrier = barrier.clone();
+            let fence = lock.fence();
             let second = second.clone();
             runners.push(tokio::spawn(async move {
                 let engine = if n % 2 == 0 {
@@ -406,6 +425,7 @@ pub async fn cd_03_concurrent_runners_never_fire_twice(world: World) {
                 engine.fire_schedules(name("l"), fence).await.unwrap()
             }));
         }
+
         let mut fired = 0;
         for runner in runners {
             match runner.await.unwrap() {
@@ -415,6 +435,7 @@ pub async fn cd_03_concurrent_runners_never_fire_twice(world: World) {
         }
         assert_eq!(fired, 6, "round {round}");
     }
+
     assert_eq!(world.queue("q").claim_batch("w", 99).await.unwrap().len(), 30);
 }
 
@@ -451,6 +472,7 @@ pub async fn cd_02_a_released_lead_wakes_waiting_runners(world: World) {
         else {
             panic!("a free lock");
         };
+
         let leads = async || {
             world
                 .store()
@@ -461,10 +483,12 @@ pub async fn cd_02_a_released_lead_wakes_waiting_runners(world: World) {
                 .map(|lock| lock.owner.clone())
         };
         assert_eq!(leads().await.as_deref(), Some("a"));
+
         let mut wakes = engine.listen(channels::schedules()).await.unwrap();
         assert!(leader.release_lock(lock.clone(), fence).await.unwrap());
         assert!(wakes.recv().await.is_some());
         assert_eq!(leads().await, None);
+
         let LockAttempt::Held { fence: next, .. } =
             engine.try_lock(lock.clone(), local("b"), 60).await.unwrap()
         else {

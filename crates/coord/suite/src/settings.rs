@@ -28,12 +28,14 @@ async fn next(world: &World) -> Option<i64> {
 }
 
 pub async fn cq_11_a_change_keeps_the_settings_that_it_does_not_name(world: World) {
-    let (jobs, change) = (world.queue("q"), SettingsChange::new());
+    let jobs = world.queue("q");
+    let change = SettingsChange::new();
     assert_eq!(jobs.settings().await.unwrap(), QueueSettings::default());
     jobs.pause().await.unwrap();
     jobs.configure(change.concurrency(20).rate(100, 60).fair(true))
         .await
         .unwrap();
+
     for bad in [
         change.concurrency(0),
         change.rate(0, 1),
@@ -45,6 +47,7 @@ pub async fn cq_11_a_change_keeps_the_settings_that_it_does_not_name(world: Worl
             Err(Error::InvalidOption { .. })
         ));
     }
+
     let world = world.reopen().await;
     let found = world
         .queue("q")
@@ -62,9 +65,11 @@ pub async fn cq_11_a_change_keeps_the_settings_that_it_does_not_name(world: Worl
 }
 
 pub async fn cq_11_a_paused_queue_gives_out_nothing_while_all_else_goes_on(world: World) {
-    let (jobs, elsewhere) = (world.queue("q"), queue(&world.second().await, "q"));
+    let jobs = world.queue("q");
+    let elsewhere = queue(&world.second().await, "q");
     jobs.enqueue("runs").await.unwrap();
     let running = claim(&jobs, "w").await;
+
     elsewhere.pause().await.unwrap();
     let waiting = jobs
         .enqueue_batch([NewJob::new("waits"), expiring("expires", 5)])
@@ -76,11 +81,13 @@ pub async fn cq_11_a_paused_queue_gives_out_nothing_while_all_else_goes_on(world
         world.inner().next_work(name("q")).await.unwrap().unwrap().at,
         NOW + 5
     );
+
     world.advance(5).await;
     assert_eq!(
         (claimed(&jobs).await, job(&jobs, waiting[1]).await.state),
         (0, JobState::Dead)
     );
+
     let mut wakes = world.inner().listen(channels::queue(&name("q"))).await.unwrap();
     elsewhere.resume().await.unwrap();
     wakes.recv().await.unwrap();
@@ -136,6 +143,7 @@ pub async fn cq_12_claims_on_many_handles_share_the_limit_and_the_rate(world: Wo
         world.queue(name).configure(change).await.unwrap();
         world.queue(name).enqueue_batch(batch(50)).await.unwrap();
     }
+
     let stores = [
         world.second().await,
         world.second().await,
@@ -149,6 +157,7 @@ pub async fn cq_12_claims_on_many_handles_share_the_limit_and_the_rate(world: Wo
     {
         claims.spawn(async move { (jobs.name() == "q", jobs.claim_batch("w", n).await.unwrap().len()) });
     }
+
     let mut counts = [0, 0];
     for (is_limited, count) in claims.join_all().await {
         counts[usize::from(is_limited)] += count;
@@ -207,9 +216,11 @@ pub async fn cd_04_a_paused_schedule_fires_nothing_and_resumes_without_catching_
         Firing::Fired { jobs, next, .. } => (jobs, next.map(|next| next.at - NOW)),
         Firing::LockLost => unreachable!("the lock lasts"),
     };
+
     assert!(!store.pause_schedule("s").await.unwrap());
     store.schedule("s", "@every 10s", "q", "x").await.unwrap();
     assert!(store.pause_schedule("s").await.unwrap());
+
     world.advance(35).await;
     store.schedule("s", "@every 10s", "q", "y").await.unwrap();
     assert_eq!(
@@ -217,6 +228,7 @@ pub async fn cd_04_a_paused_schedule_fires_nothing_and_resumes_without_catching_
         ["s".to_owned()].into()
     );
     assert_eq!(fire().await, (0, None));
+
     assert!(store.resume_schedule("s").await.unwrap());
     assert_eq!(fire().await, (0, Some(40)));
     world.advance(5).await;

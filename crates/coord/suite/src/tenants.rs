@@ -38,13 +38,16 @@ pub async fn cq_16_a_lower_limit_binds_each_job_that_has_it(world: World) {
     jobs.enqueue_batch([of("t", 5, 6), of("t", 2, 4), of("t", 4, 5)].concat())
         .await
         .unwrap();
-    let (mut held, mut running) = (Vec::new(), Vec::new());
+
+    let mut held = Vec::new();
+    let mut running = Vec::new();
     for _ in 0..11 {
         held.extend(claim_all(&jobs).await);
         running.push(held.len());
         assert!(held.remove(0).ack().await.unwrap());
     }
     assert_eq!(running, [5, 5, 4, 3, 2, 2, 2, 2, 2, 2, 4]);
+
     let refused = jobs.enqueue(NewJob::new("x").tenant("t", 0)).await;
     assert!(matches!(
         refused,

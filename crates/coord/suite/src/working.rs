@@ -147,7 +147,9 @@ pub async fn cj_18_jobs_that_are_claimed_ahead_wait_for_a_handler_and_return_at_
         }
         states
     };
-    let (held, free) = ((JobState::Processing, 1), (JobState::Pending, 0));
+
+    let held = (JobState::Processing, 1);
+    let free = (JobState::Pending, 0);
     let stop = CancellationToken::new();
     let handler = async |job: &Attempt| {
         let _stop = stop.clone().drop_guard();
@@ -157,6 +159,7 @@ pub async fn cj_18_jobs_that_are_claimed_ahead_wait_for_a_handler_and_return_at_
         assert_eq!(states().await, [held, held, held, free, free]);
         Ok(())
     };
+
     let ahead = WorkOptions {
         concurrency: 1,
         prefetch: 3,

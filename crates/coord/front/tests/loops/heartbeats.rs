@@ -46,6 +46,7 @@ fn cq_03_a_claim_is_renewed_for_as_long_as_its_handler_runs() {
             opened.acquire().await.unwrap().forget();
             Ok(())
         });
+
         // Far longer than the first claim was valid, in steps that are shorter.
         for _ in 0..10 {
             let until = job_in(&queue, id, JobState::Processing).await.claim_expires_at;
@@ -57,6 +58,7 @@ fn cq_03_a_claim_is_renewed_for_as_long_as_its_handler_runs() {
         }
         let job = job_in(&queue, id, JobState::Processing).await;
         assert_eq!((job.attempts, job.claim_expires_at), (1, Some(START + 230)));
+
         gate.add_permits(1);
         job_gone(&queue, id).await;
         let report = worker.stop().await;
@@ -100,11 +102,13 @@ fn cq_03_an_expired_claim_is_not_acknowledged_and_its_job_is_claimed_again() {
             opened.acquire().await.unwrap().forget();
             Ok(())
         });
+
         job_in(&queue, id, JobState::Processing).await;
         world.clock.advance(31);
         // The same worker claims the job again.
         let again = job_when(&queue, id, |job| job.is_some_and(|job| job.attempts == 2)).await;
         assert_eq!(again.unwrap().claim_expires_at, Some(START + 61));
+
         gate.add_permits(2);
         job_gone(&queue, id).await;
         let report = worker.stop().await;
@@ -146,8 +150,11 @@ fn cq_03_a_handler_does_not_go_on_when_a_suspended_process_wakes_after_its_claim
         });
         queue.enqueue("goes on").await.unwrap();
         queue.enqueue("suspends").await.unwrap();
-        let (steps, before) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let (taken, noted) = (steps.clone(), before.clone());
+
+        let steps = Arc::new(AtomicUsize::new(0));
+        let before = Arc::new(AtomicUsize::new(0));
+        let taken = steps.clone();
+        let noted = before.clone();
         let worker = RunningWorker::start(&queue, quick(), async move |job| {
             while job.payload.as_bytes() == b"goes on" {
                 taken.fetch_add(1, SeqCst);
@@ -159,6 +166,7 @@ fn cq_03_a_handler_does_not_go_on_when_a_suspended_process_wakes_after_its_claim
             noted.store(taken.load(SeqCst), SeqCst);
             Ok(())
         });
+
         world.script.called("ack", 1).await;
         let report = worker.stop().await;
         assert_eq!((report.acked, report.lost), (1, 1));

@@ -210,6 +210,7 @@ fn cj_21_a_suspect_runs_alone_on_an_engine_with_only_the_public_operations() {
             .enqueue_batch([1, -1].map(|priority| NewJob::new("x").priority(priority)))
             .await
             .unwrap();
+
         let running = AtomicUsize::new(0);
         let worker = RunningWorker::start(&queue, quick(), async move |_| {
             assert_eq!(running.fetch_add(1, SeqCst), 0);
@@ -217,6 +218,7 @@ fn cj_21_a_suspect_runs_alone_on_an_engine_with_only_the_public_operations() {
             running.fetch_sub(1, SeqCst);
             Ok(())
         });
+
         job_gone(&queue, others[1]).await;
         assert_eq!(worker.stop().await.acked, 3);
     });

@@ -131,6 +131,7 @@ fn cd_02_a_leader_that_has_lost_the_lock_stands_by_and_fires_nothing() {
         let (second, script) = world.another();
         schedule(&world.store, "tick", "@every 10s").await;
         let one = Runner::leading(&world.store, &world.script).await;
+
         // The leader hangs for longer than the ttl, and both boundaries wake it.
         let halted = CancellationToken::new();
         world
@@ -139,10 +140,12 @@ fn cd_02_a_leader_that_has_lost_the_lock_stands_by_and_fires_nothing() {
         world.clock.advance(40);
         world.script.called("fire_schedules", 2).await;
         assert_eq!(fired(&world.store).await, 0);
+
         let two = Runner::start(&second, SchedulerOptions::default());
         script.called("fire_schedules", 1).await;
         run_ready_tasks().await;
         assert_eq!(fired(&world.store).await, 4);
+
         halted.cancel();
         world.script.called("try_lock", 2).await;
         one.stop().await.unwrap();

@@ -27,6 +27,7 @@ async fn cq_20_a_job_costs_one_statement_and_a_hundred_queues_cost_few() {
             .await
             .unwrap();
     }
+
     let before = stats(&store).statements;
     let stop = CancellationToken::new();
     let statements = RefCell::new(Vec::new());
@@ -42,6 +43,7 @@ async fn cq_20_a_job_costs_one_statement_and_a_hundred_queues_cost_few() {
         ..WorkOptions::default()
     };
     store.work(&queues, options, handler, stop.clone()).await.unwrap();
+
     let statements = statements.into_inner();
     assert!((200..240).contains(&statements[199]), "{statements:?}");
 }
@@ -80,11 +82,13 @@ async fn cq_19_a_locked_job_does_not_starve_the_jobs_behind_it() {
         .await
         .unwrap();
     queue("busy").enqueue_batch(["x"; 100]).await.unwrap();
+
     let client = database.client().await;
     client
         .batch_execute("BEGIN; SELECT FROM esker.jobs WHERE priority = 10 FOR UPDATE")
         .await
         .unwrap();
+
     let stop = CancellationToken::new();
     let handler = async |job: &Attempt| {
         if job.queue.as_str() == "locked" {
@@ -96,6 +100,7 @@ async fn cq_19_a_locked_job_does_not_starve_the_jobs_behind_it() {
         concurrency: 1,
         ..WorkOptions::default()
     };
+
     let report = store
         .work(&["locked", "busy"], options, handler, stop.clone())
         .await

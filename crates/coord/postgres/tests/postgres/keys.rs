@@ -66,6 +66,7 @@ async fn cj_12_batches_with_the_same_keys_in_another_order_do_not_deadlock() {
         database.open().await,
     ];
     let client = database.client().await;
+
     let batches = stores.iter().enumerate().map(async |(number, store)| {
         let queue = store.queue("q", QueueOptions::default()).unwrap();
         for _ in 0..30 {
@@ -80,6 +81,7 @@ async fn cj_12_batches_with_the_same_keys_in_another_order_do_not_deadlock() {
         }
     });
     join_all(batches).await;
+
     let deadlocks = "SELECT deadlocks FROM pg_stat_database WHERE datname = current_database()";
     assert_eq!(
         client.query_one(deadlocks, &[]).await.unwrap().get::<_, i64>(0),
@@ -98,6 +100,7 @@ async fn ct_06_a_held_unique_key_delays_no_other_queue() {
         })
         .await;
     let job = || NewJob::new("x").unique("key", Repeat::Skip);
+
     let mut transaction = store.begin().await.unwrap();
     let held = transaction.enqueue("held", job()).await.unwrap();
     let callers = ["held"; 4].map(|name| {
@@ -107,8 +110,10 @@ async fn ct_06_a_held_unique_key_delays_no_other_queue() {
     let client = database.client().await;
     let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
     poll_while!(client.query_one(waits, &[]).await.unwrap().get::<_, i64>(0) == 0);
+
     let other = store.queue("other", QueueOptions::default()).unwrap();
     assert_ne!(other.enqueue(job()).await.unwrap(), held);
+
     transaction.commit().await.unwrap();
     for caller in callers {
         assert_eq!(caller.await.unwrap(), held);

@@ -93,6 +93,7 @@ async fn cq_08_jobs_that_cannot_be_claimed_cost_a_claim_nothing() {
     // The server's statistics know no keys.
     client.batch_execute("ANALYZE esker.jobs").await.unwrap();
     fill_with_a_key(&client, "full").await;
+
     for statement in [
         "SELECT * FROM esker.claim(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)",
         "SELECT * FROM esker.claim(NULL, ARRAY['full', 'other'], ARRAY['w', 'v'], ARRAY[1, 2], ARRAY[4, 4], 1000, 4194304)",
@@ -110,6 +111,7 @@ async fn cq_08_jobs_that_cannot_be_claimed_cost_a_claim_nothing() {
             "{statement} looked at {looked} rows and index entries"
         );
     }
+
     // The store's own connections planned their statements while the tables were empty.
     let queue = store.queue("full", QueueOptions::default()).unwrap();
     let claimed = queue.claim_batch("worker", 3).await.unwrap();
@@ -124,10 +126,12 @@ async fn cq_08_plans_that_were_made_for_empty_tables_stay_right_when_they_fill()
     database.open_ready(Options::default()).await;
     let mut client = database.client().await;
     let filler = database.client().await;
+
     // The server's statistics say that the tables are empty, and stay so.
     let empty = "ALTER TABLE esker.jobs SET (autovacuum_enabled = off)";
     filler.batch_execute(empty).await.unwrap();
     filler.batch_execute("VACUUM ANALYZE esker.jobs").await.unwrap();
+
     let claim =
         "SELECT * FROM esker.claim(NULL, ARRAY['full'], ARRAY['w'], ARRAY[1], ARRAY[8], 1000, 4194304)";
     let change =
@@ -136,11 +140,13 @@ async fn cq_08_plans_that_were_made_for_empty_tables_stay_right_when_they_fill()
     let of_one_job = "SELECT esker.claim_first(NULL, 'full', 7, 'w'), esker.heartbeat(NULL, 'full', 0, 7, 'w', 9), \
         esker.report(NULL, 'full', 0, 7, 'w', '1'), esker.ack_one(NULL, 'full', 0, 7, 'w'), \
         (SELECT count(*) FROM esker.live_job(0)), (SELECT count(*) FROM esker.dead_job(0))";
+
     for _ in 0..10 {
         assert_eq!(cost(&mut client, of_one_job).await, (0, 0));
         assert_eq!(cost(&mut client, claim).await, (0, 0));
         assert_eq!(cost(&mut client, &after_change).await, (0, 0));
     }
+
     fill(&filler, "full").await;
     fill_with_a_key(&filler, "full").await;
     for claim in [claim, &after_change, of_one_job] {
@@ -208,22 +214,26 @@ async fn cq_08_earlier_claims_cost_a_claim_nothing() {
     // The server's own vacuum would hide the store's.
     let own = "ALTER TABLE esker.jobs SET (autovacuum_enabled = off)";
     client.batch_execute(own).await.unwrap();
+
     let queue = store.queue("burst", QueueOptions::default()).unwrap();
     let claim =
         "SELECT * FROM esker.claim(NULL, ARRAY['burst'], ARRAY['w'], ARRAY[1], ARRAY[1], 1000, 4194304)";
     let fill = async |count: usize| {
         queue.enqueue_batch(vec!["job"; count]).await.unwrap();
     };
+
     fill(1000).await;
     // The first run also loads the session's caches.
     pages(&client, claim).await;
     let fresh = pages(&client, claim).await;
+
     fill(45_000).await;
     // The last of these claims starts the vacuum, so that no row changes while it runs.
     for _ in 0..40 {
         assert_eq!(queue.claim_batch("worker", 1000).await.unwrap().len(), 1000);
     }
     poll_while!(stats(&store).vacuums == 0, tokio::task::yield_now().await);
+
     let later = pages(&client, claim).await;
     assert!(later < 200, "{later} pages, {fresh} in a fresh table");
 }
@@ -433,6 +443,7 @@ async fn cq_02_a_database_with_serializable_isolation_fails_no_call() {
         database.name()
     );
     client.batch_execute(&set).await.unwrap();
+
     let (one, other) = tokio::join!(database.open(), database.open());
     let stores = [one, other];
     let works = (0..40).map(|number| {
@@ -448,6 +459,7 @@ async fn cq_02_a_database_with_serializable_isolation_fails_no_call() {
     for done in join_all(works).await {
         done.unwrap();
     }
+
     assert_eq!(
         stores[0].stream("s").unwrap().read_since(39, 9).await.unwrap()[0].offset,
         40
@@ -483,6 +495,7 @@ async fn cq_02_lost_connections_strand_no_job() {
         database.open_with(options()).await,
         database.open_with(options()).await,
     ];
+
     let many = QueueOptions {
         max_attempts: 1000,
         ..QueueOptions::default()
@@ -493,15 +506,16 @@ async fn cq_02_lost_connections_strand_no_job() {
         .enqueue_batch((0..JOBS).map(|number| number.to_string()))
         .await
         .unwrap();
-    let (working, done) = (
-        Arc::new(AtomicUsize::new(0)),
-        Arc::new(Mutex::new(BTreeSet::new())),
-    );
+
+    let working = Arc::new(AtomicUsize::new(0));
+    let done = Arc::new(Mutex::new(BTreeSet::new()));
     let over = Arc::new(AtomicBool::new(false));
     let workers: Vec<_> = (0..6)
         .map(|number| {
             let queue = stores[number % 2].queue("q", many).unwrap();
-            let (working, done, over) = (working.clone(), done.clone(), over.clone());
+            let working = working.clone();
+            let done = done.clone();
+            let over = over.clone();
             tokio::spawn(async move {
                 // Some jobs may stay claimed after a lost answer, hence the flag.
                 while done.lock().unwrap().len() < JOBS && !over.load(Ordering::SeqCst) {
@@ -510,6 +524,7 @@ async fn cq_02_lost_connections_strand_no_job() {
             })
         })
         .collect();
+
     for cut in 1..=8 {
         poll_while!(
             working.load(Ordering::SeqCst) < cut * 20 && done.lock().unwrap().len() < JOBS,
@@ -519,16 +534,19 @@ async fn cq_02_lost_connections_strand_no_job() {
         // Claims with lost answers expire.
         clock.advance(301);
     }
+
     over.store(true, Ordering::SeqCst);
     for worker in workers {
         worker.await.unwrap();
     }
+
     // No worker holds a claim any more, so the clock may advance.
     let queue = stores[0].queue("q", many).unwrap();
     while done.lock().unwrap().len() < JOBS {
         clock.advance(301);
         work(&queue, &working, &done).await;
     }
+
     // Only jobs whose acknowledgement was lost may be left.
     clock.advance(301);
     let queue = database.open_with(options()).await.queue("q", many).unwrap();

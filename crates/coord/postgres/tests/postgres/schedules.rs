@@ -64,16 +64,19 @@ async fn cd_03_large_payloads_are_fired_schedule_by_schedule_oldest_first_and_no
     // A payload larger than the limit of one transaction.
     let huge = vec![7; Budget::BYTES + 1];
     store.schedule("huge", "@every 700s", "huge", huge).await.unwrap();
+
     clock.set(NOW + 1000);
     let lock = store.try_lock("l", "runner", 10_000).await.unwrap().unwrap();
     let fired = fire_all(&store, &lock).await;
     assert_eq!(fired, [64, 64, 1]);
+
     let client = database.client().await;
     let newest: Vec<i64> = (37..=100).map(|n| NOW + n * 10).collect();
     for queue in ["a", "b"] {
         assert_eq!(boundaries(&client, queue).await, newest);
     }
     assert_eq!(boundaries(&client, "huge").await, [NOW + 700]);
+
     // The boundaries stay the same afterwards.
     clock.set(NOW + 1010);
     assert_eq!(fire_all(&store, &lock).await, [2]);

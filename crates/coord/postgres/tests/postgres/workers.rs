@@ -173,6 +173,7 @@ async fn cp_06_jobs_that_are_gone_leave_no_steps_on_postgres() {
         .await
         .unwrap();
     assert!(jobs.signal(ids[3], "early", &1).await.unwrap() && jobs.cancel(ids[3]).await.unwrap());
+
     let handler = async |job: &Attempt| {
         job.spawn("parts", &parts, ["a"]).await?;
         match &*job.payload_as::<String>()? {
@@ -181,6 +182,7 @@ async fn cp_06_jobs_that_are_gone_leave_no_steps_on_postgres() {
             _ => Ok(()),
         }
     };
+
     jobs.work_ready(handler).await.unwrap();
     assert_eq!(parts.work_ready(async |_| Ok(())).await.unwrap().acked, 3);
     assert_eq!(
@@ -190,6 +192,7 @@ async fn cp_06_jobs_that_are_gone_leave_no_steps_on_postgres() {
         ),
         (1, 1)
     );
+
     let rows = "SELECT count(*) FROM (SELECT FROM esker.job_steps UNION ALL SELECT FROM esker.job_children UNION ALL SELECT FROM esker.unsettled_keys) r";
     assert_eq!(
         ask(&database.client().await, rows).await,

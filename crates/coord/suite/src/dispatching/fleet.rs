@@ -167,18 +167,21 @@ impl Fleet {
             }
             self.world.advance(CLAIM_S + 1).await;
         }
+
         for queue in &self.queues {
             queue
                 .configure(SettingsChange::new().rate(1000, 1))
                 .await
                 .unwrap();
         }
+
         self.start_workers(|queue| queue);
         poll_while!(!self.live_jobs().await.is_empty(), {
             for run in self.log.lock().unwrap().runs.drain(..) {
                 let _crashed = run.end.send(Ok(()));
             }
         });
+
         drop(self.long_transaction.take());
         self.check_history().await;
     }
@@ -196,6 +199,7 @@ impl Fleet {
                 grace: Duration::ZERO,
                 ..WorkOptions::default()
             };
+
             let log = self.log.clone();
             let clock = self.world.clock();
             let handler = async move |job: &Attempt| {
@@ -207,6 +211,7 @@ impl Fleet {
                 });
                 ended.await.unwrap()
             };
+
             let host = self.random.pick(&self.hosts);
             let served = queues
                 .iter()
@@ -219,6 +224,7 @@ impl Fleet {
                     .await
                     .unwrap();
             });
+
             self.workers.push(Worker {
                 name,
                 slots,
@@ -339,6 +345,7 @@ impl Fleet {
             .iter()
             .filter(has_free_slot)
             .flat_map(|worker| &worker.queues);
+
         for queue in queues
             .map(|queue| (queue.name(), queue))
             .collect::<BTreeMap<_, _>>()
