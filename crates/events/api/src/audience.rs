@@ -1,8 +1,18 @@
-//! Audiences: the room to which an event belongs, as the store knows it (STORE-A01 to A06).
+//! Audiences: the room (NIP-29 group) to which an event belongs, as the store knows it (STORE-A01 to A06).
 //!
-//! The audience is part of an event's stored bytes. The indexes have such an event under an earlier time than any other, so each of them
-//! has two [halves](Half). A reader who sees no room scans exactly the rows that a store without rooms has, and the sums of ids cover
-//! only those.
+//! An event names its room itself, or inherits the room of an event that it *answers* with a reply, a
+//! reaction, a zap or a report. An event without an audience is *public*.
+//!
+//! - [`Assignment`] decides the audiences of a batch, in the commit that stores the batch.
+//! - [`held`] has the replies that wait for a missing parent.
+//! - A [`Reach`] says in which rooms a reader's filter looks.
+//!
+//! # Invariants
+//!
+//! - The audience is part of an event's stored bytes, so every cache, backup and copy has it.
+//! - The indexes have an event with an audience under an earlier time than any public event, so each index
+//!   has two [halves](Half). A reader who sees no room scans exactly the rows that a store without rooms has,
+//!   and the sums of ids cover only those rows.
 
 mod answered;
 mod assignment;
@@ -31,35 +41,44 @@ pub const TAG: char = '\u{e001}';
 
 /// The kinds that a relay signs about the room in their `d` tag.
 const LISTS: std::ops::RangeInclusive<u16> = 39000..=39005;
+/// The kind of the list with a room's name and flags.
 const METADATA: u16 = 39000;
 /// The kind of a relay's own records of its rooms.
 const RECORD: u16 = 9029;
-/// The kinds that concern a key: their author, or with the second list those in their `p` tags.
+/// The kinds that concern a person's membership or reports. That person is the author, except for
+/// [`ABOUT_OTHERS`].
 const ABOUT_PERSON: [u16; 6] = [1984, 9000, 9001, 9009, 9021, 9022];
+/// The kinds that concern the keys in their `p` tags, and not their author.
 const ABOUT_OTHERS: [u16; 2] = [9000, 9001];
-/// The answer to an invitation in a calendar, the only one with an address of its own.
+/// The answer to a calendar's invitation. It is the only addressable kind that can answer an event.
 const RSVP: u16 = 31925;
 
-/// A part of a count, the query for the rest, and the newest offset that it includes.
+/// One page of a count: the number of events, the query for the rest, and the newest offset that the page
+/// includes.
 pub type Counted = (u64, Option<Query>, i64);
 
-/// The part of a store that knows audiences. Each reading method takes a [`Reach`] for each filter, or none for all events.
+/// The part of a store that knows audiences.
+///
+/// Each reading method takes a [`Reach`] for each filter. An empty list of reaches selects all events.
 pub trait Audiences: Send + Sync {
-    /// Makes the store give audiences from now on, and gives them to these stored events and their answers.
+    /// Makes the store assign audiences from now on, and assigns them to these stored events and their
+    /// answers.
     fn assign(&self, lacking: Lacking) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Removes what many such moves have left behind in the public half of the indexes and in the sums.
+    /// Compacts the public half of the indexes and the sums of ids, after many events have moved into rooms.
     fn tidy(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns `true` if the store gives audiences.
+    /// Returns `true` if the store assigns audiences.
     fn are_assigned(&self) -> BoxFuture<'_, Result<bool, Error>>;
 
-    /// The rooms of those of these events that were removed, as long as the change log remembers that.
+    /// Returns the room of each of these events that was removed from one, while the change log has the
+    /// removal.
     fn of_removed(&self, ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<(EventId, String)>, Error>>;
 
-    /// Those of these events that were [public](is_public) when they were last removed, as long as the change log remembers that.
+    /// Returns the ids of the events that were [public](is_public) when they were last removed, while the
+    /// change log has the removal.
     fn removed_in_public(&self, _ids: Vec<EventId>) -> BoxFuture<'_, Result<Vec<EventId>, Error>> {
         Box::pin(async { Ok(Vec::new()) })
     }
@@ -89,7 +108,7 @@ pub trait Audiences: Send + Sync {
         })
     }
 
-    /// Like [`EventStore::reconcile`], for the events without an audience and these others.
+    /// Like [`EventStore::reconcile`], for the events without an audience and the items in `others`.
     fn reconcile_public(
         &self,
         step: Reconcile,
@@ -106,9 +125,9 @@ pub trait Audiences: Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reach {
-    /// True if it includes the events without an audience.
+    /// True if the filter looks at the events without an audience.
     pub public: bool,
-    /// The events with an audience that it includes.
+    /// The events with an audience at which the filter looks.
     pub rooms: Among,
 }
 
@@ -133,7 +152,7 @@ impl Reach {
     /// The events without an audience.
     pub const PUBLIC: Self = Self::new(true, Among::Nothing);
 
-    /// Chooses the events.
+    /// Creates a reach from its two halves.
     pub const fn new(public: bool, rooms: Among) -> Self {
         Self { public, rooms }
     }
@@ -148,7 +167,7 @@ impl Reach {
         reaches.get(index).cloned().unwrap_or(Self::ALL)
     }
 
-    /// Returns `true` if it covers some of a half.
+    /// Returns `true` if the reach includes any events of this half.
     pub fn has(&self, half: Half) -> bool {
         match half {
             Half::Rooms => self.rooms != Among::Nothing,
@@ -156,7 +175,7 @@ impl Reach {
         }
     }
 
-    /// The halves to scan. `has_audiences` is asked only if it matters.
+    /// Returns the halves to scan. `has_audiences` is called only if the result depends on it.
     pub fn halves<E>(&self, has_audiences: impl FnOnce() -> Result<bool, E>) -> Result<&'static [Half], E> {
         Ok(match (self.public, self.has(Half::Rooms)) {
             (true, true) if has_audiences()? => &[Half::Public, Half::Rooms],
@@ -167,8 +186,11 @@ impl Reach {
         })
     }
 
-    /// The filter with the names as one more condition, and only the kinds that they can have, if that gives a half another access path.
-    /// It is not for matching.
+    /// Returns a filter with which a planner can scan the rooms' half by this reach's [names](Name), or
+    /// `None` if the reach has no names for `half`.
+    ///
+    /// The result has the names as one more tag condition, and only the kinds that those names can have. Use
+    /// it only to choose index scans, never to match events.
     pub fn narrowed(&self, filter: &Filter, half: Half) -> Option<Filter> {
         let (Half::Rooms, Among::Named(names)) = (half, &self.rooms) else {
             return None;
@@ -180,6 +202,7 @@ impl Reach {
             values: names.clone(),
         });
 
+        // A room's own name allows every kind, which leaves this list empty.
         let of_names: Option<Vec<_>> = names.iter().map(|name| Name::kinds_of(name)).collect();
         let mut kinds = of_names.unwrap_or_default().concat();
         kinds.retain(|kind| filter.kinds.as_ref().is_none_or(|asked| asked.contains(kind)));
@@ -199,7 +222,7 @@ impl Reach {
     }
 }
 
-/// A name under which the index has events with an audience. These are part of the stored format.
+/// A key under which the tag index has events with an audience. Its text is part of the stored format.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum Name<'r> {
@@ -219,7 +242,7 @@ impl Name<'_> {
             .is_none_or(|(own, kinds)| own.iter().any(|kind| kinds.contains(kind)))
     }
 
-    /// The kinds that the events under a stored name can have, unless they can have all.
+    /// Returns the kinds that the events under a stored name can have, or `None` if they can have any kind.
     fn kinds_of(name: &str) -> Option<&'static [u16]> {
         match name.chars().next() {
             Some('*') => Some(&[METADATA]),
@@ -239,7 +262,8 @@ impl From<Name<'_>> for Box<str> {
     }
 }
 
-/// The names of an event. One without an audience has none.
+/// Returns the stored [names](Name) under which the index has an event. An event without an audience has
+/// none.
 pub fn names(event: &impl EventFields) -> Vec<Box<str>> {
     let Some(room) = event.audience() else {
         return Vec::new();
@@ -261,7 +285,8 @@ pub fn names(event: &impl EventFields) -> Vec<Box<str>> {
     names
 }
 
-/// The room that an event names itself. A record has the empty id, which no room can have.
+/// Returns the room that an event names itself. The relay's records of its rooms get the empty id, which no
+/// room can have.
 pub fn own(event: &Event) -> Option<&str> {
     match event.kind() {
         _ if !half::can_shift(event.created_at()) => None,
@@ -276,12 +301,13 @@ pub fn own(event: &Event) -> Option<&str> {
     }
 }
 
-/// Returns `true` if an event answers another, and so may inherit its room.
+/// Returns `true` if an event answers another, and so may inherit that event's room.
 pub fn is_reply(event: &Event) -> bool {
     parent_references(event).next().is_some()
 }
 
-/// The tags with the ids and addresses that an event answers, unless it names a room itself.
+/// Returns the tags with the ids and addresses that an event answers. An event that names a room itself has
+/// none.
 pub fn parent_references(event: &Event) -> impl Iterator<Item = (char, &str)> {
     let kind = event.kind();
     let is_list = kind::is_replaceable(kind) || kind::is_addressable(kind) && kind != RSVP;
@@ -298,7 +324,8 @@ pub fn parent_references(event: &Event) -> impl Iterator<Item = (char, &str)> {
         .filter(|(name, _)| matches!(name, 'e' | 'E' | 'a' | 'A'))
 }
 
-/// The tags with the ids and addresses that a deletion request names, unless it names a room itself.
+/// Returns the tags with the ids and addresses that a deletion request names. A request that names a room
+/// itself has none.
 fn withdrawn(event: &Event) -> impl Iterator<Item = (char, &str)> {
     let is_request =
         event.kind() == kind::DELETION && half::can_shift(event.created_at()) && own(event).is_none();
@@ -307,7 +334,7 @@ fn withdrawn(event: &Event) -> impl Iterator<Item = (char, &str)> {
         .filter(|(name, _)| matches!(name, 'e' | 'a'))
 }
 
-/// The events that some events answer or withdraw.
+/// Returns the ids and addresses that these events answer or ask to delete, each once.
 pub fn targets<'e>(events: impl IntoIterator<Item = &'e Event>) -> Targets {
     let mut targets = Targets::default();
     let named = |event| parent_references(event).chain(withdrawn(event));
@@ -326,11 +353,14 @@ pub fn targets<'e>(events: impl IntoIterator<Item = &'e Event>) -> Targets {
     targets
 }
 
-/// The tags with which an answer may name an event. A note about a room's lists is no answer to anything in it.
+/// Returns an event's *references*: the tags with which an answer may name it.
+///
+/// A room's lists and records have none, because a note about them does not belong to the room.
 pub fn references(event: &Event) -> Vec<(char, String)> {
     if event.kind() == RECORD || LISTS.contains(&event.kind()) {
         return Vec::new();
     }
+
     let address = Address::of(event).map(|own| own.to_string());
     let by_id = ['e', 'E'].map(|name| (name, event.id().to_string()));
     let by_address = address
@@ -339,14 +369,16 @@ pub fn references(event: &Event) -> Vec<(char, String)> {
     by_id.into_iter().chain(by_address).collect()
 }
 
-/// The room that the change log keeps with the removal of an event.
+/// Returns the room that an event passes on to its answers. The change log keeps this room with the event's
+/// removal.
 pub fn remembered(event: &Event) -> Option<&str> {
     event
         .room()
         .filter(|room| *room != held::HELD && !references(event).is_empty())
 }
 
-/// Returns `true` if a stored event is neither in a room nor held. Only a store that gives audiences can tell.
+/// Returns `true` if a stored event is neither in a room nor held. The result is reliable only in a store
+/// that assigns audiences.
 pub fn is_public(event: &Event) -> bool {
     event.room().is_none() && own(event).is_none()
 }
@@ -359,7 +391,7 @@ pub async fn page(store: &(impl EventStore + ?Sized), query: Query, reach: Reach
     }
 }
 
-/// The same page with canonical JSON.
+/// Removes the audiences from a page's events, which leaves their canonical JSON.
 pub fn without_audiences(mut page: Page) -> Page {
     for json in &mut page.events {
         *json = Event::without_audience(std::mem::replace(json, Bytes::new()));
@@ -377,6 +409,7 @@ pub async fn reconcile(store: &dyn Audiences, step: Reconcile) -> Result<Answer,
     store.reconcile_public(step, of_rooms).await
 }
 
+/// Reads the time and id of every event that a filter finds within a reach.
 async fn items(store: &(impl Audiences + ?Sized), filter: Filter, reach: Reach) -> Result<Vec<Item>, Error> {
     let mut items = Vec::new();
     let mut pager = Pager::unbudgeted(Query::new([filter]));

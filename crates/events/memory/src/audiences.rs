@@ -1,4 +1,5 @@
-//! Audiences, with a look at every row (STORE-A01 to A04).
+//! Audiences, the rooms of events (STORE-A01 to A04). This engine has no indexes, so each lookup scans all
+//! rows.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::{
 };
 
 impl MemoryStore {
-    /// Gives a batch its audiences, and moves the stored events that get one: the `lacking` ones, and the answers.
+    /// Assigns the audiences of a batch, and returns the batch. It also moves the stored events that get an
+    /// audience: those in `lacking`, and the answers to the batch.
     pub(crate) fn assign_in(
         &self,
         rows: &mut Rows,
@@ -26,24 +28,30 @@ impl MemoryStore {
         if !rows.has_audiences {
             return batch;
         }
+
         let mut assignment = Assignment::new(&batch, lacking);
-        let (targets, all) = (assignment.targets(), rows.all());
+        let targets = assignment.targets();
+        let all = rows.all();
         let stored: Vec<_> = all.iter().map(|(_, event)| Arc::clone(event)).collect();
         let is_missing = |id: &&EventId| stored.iter().all(|event| event.id() != **id);
         let missing: Vec<_> = targets.ids.iter().filter(is_missing).copied().collect();
-        assignment.found(&stored, rows.rooms_of_removed(&missing));
-        assignment.found_removed_in_public(rows.removed_in_public(&missing));
+        assignment.add_targets(&stored, rows.rooms_of_removed(&missing));
+        assignment.add_removed_public_targets(rows.removed_in_public(&missing));
+
+        // Each pass of the loop follows the stored answers one level deeper.
         let having =
             |test: &dyn Fn(&Event) -> bool| all.iter().filter(|(_, event)| test(event)).cloned().collect();
-        assignment.offer(having(&|event| lacking.ids().contains(&event.id())));
-        while let tags @ [_, ..] = &assignment.answers()[..] {
+        assignment.plan_moves(having(&|event| lacking.ids().contains(&event.id())));
+        while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
             let is_named = &|name, value: &str| tags.iter().any(|tag| (tag.0, &*tag.1) == (name, value));
-            assignment.offer(having(&|event| event.any_tag(&mut &is_named)));
+            assignment.plan_moves(having(&|event| event.any_tag(&mut &is_named)));
         }
+
         let (moved, batch) = assignment.finish();
         for moved in moved {
             self.remove(rows, [(position(&*moved.from), Reason::Erased)], changes);
-            let (offset, event) = (Some(rows.add(Arc::clone(&moved.to))), moved.to);
+            let offset = Some(rows.add(Arc::clone(&moved.to)));
+            let event = moved.to;
             changes.push(Change::Accepted(Accepted { offset, event }));
         }
         batch

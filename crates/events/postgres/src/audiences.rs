@@ -1,7 +1,9 @@
-//! Reads that know the audiences of events (STORE-A04). `writing/audience_assignment.rs` gives them.
+//! Reads that respect the audiences of events (STORE-A04). An event's audience is its NIP-29 room, and is set
+//! in `writing/audience_assignment.rs`.
 //!
-//! A handle scans one range of each index until it learns that the store has audiences. Each statement that finds keys tells that, and the
-//! round is then repeated.
+//! Audiences split each index into two ranges. A handle scans each index as one range until it learns that
+//! the store has audiences. Every statement that reads index keys also reports that fact, and a query that
+//! learns it repeats its round.
 
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 
@@ -22,7 +24,7 @@ use crate::{PostgresStore, log, store::error, sums, writing::Writer};
 pub(crate) const REMOVED: &str = "SELECT p.id, r.room FROM unnest($1) p (id) CROSS JOIN LATERAL (\
     SELECT room FROM {schema}.event_removals x WHERE x.id = p.id AND x.room IS NOT NULL ORDER BY x.seq + 0 DESC LIMIT 1) r";
 
-/// The rows of that statement.
+/// Parses the rows of [`REMOVED`].
 pub(crate) fn rooms(rows: &[Row]) -> Vec<(EventId, String)> {
     let room = |row: &Row| {
         let id = EventId(row.get::<_, &[u8]>(0).try_into().ok()?);
@@ -48,14 +50,14 @@ impl Writer {
         self.has_audiences.load(SeqCst)
     }
 
-    /// Notes what the server has said about that.
+    /// Remembers that the server has reported audiences. A store never loses them again.
     pub(crate) fn note_audiences(&self, has_audiences: bool) {
         if has_audiences && !self.knows_audiences() {
             self.has_audiences.store(true, SeqCst);
         }
     }
 
-    /// Asks the server.
+    /// Asks the server whether the store has audiences.
     pub(crate) async fn read_audiences(&self) -> Result<bool, DatabaseError> {
         let rows = log::read_row(&self.database, "SELECT has_audiences FROM {schema}.event_log").await?;
         let has_audiences = log::only_row(&rows)?.get(0);

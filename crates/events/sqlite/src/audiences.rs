@@ -25,9 +25,11 @@ use crate::{
     store::error,
 };
 
+/// The room from which the event `?1` was last removed.
 pub(crate) const REMOVED: &str =
     "SELECT room FROM esker_event_removals WHERE id = ?1 AND room IS NOT NULL ORDER BY seq DESC LIMIT 1";
 
+/// Whether the event `?1` was public when it was last removed.
 pub(crate) const WAS_PUBLIC: &str = "SELECT was_public FROM esker_event_removals \
     WHERE id = ?1 AND was_public IS NOT NULL ORDER BY seq DESC LIMIT 1";
 
@@ -44,6 +46,7 @@ pub(crate) fn switch_on(sql: &Connection) -> Result<(), DatabaseError> {
     Ok(())
 }
 
+/// Returns the room of each of these events that was removed from one.
 pub(crate) fn of_removed(sql: &Connection, ids: &[EventId]) -> Result<Vec<(EventId, String)>, DatabaseError> {
     let mut statement = sql.prepare_cached(REMOVED)?;
     let mut rooms = Vec::new();
@@ -54,7 +57,7 @@ pub(crate) fn of_removed(sql: &Connection, ids: &[EventId]) -> Result<Vec<(Event
     Ok(rooms)
 }
 
-/// Those of these events that were public when they were last removed.
+/// Returns the ids of the events that were public when they were last removed.
 pub(crate) fn removed_in_public(sql: &Connection, ids: &[EventId]) -> Result<Vec<EventId>, DatabaseError> {
     let mut statement = sql.prepare_cached(WAS_PUBLIC)?;
     let mut public = Vec::new();

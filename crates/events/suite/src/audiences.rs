@@ -14,7 +14,8 @@ use crate::{
     world::{NOW, RELAY, World},
 };
 
-/// A guard that sees the events without an audience, and those of the room `x`. Unless it `knows_halves`, the store reads every event.
+/// A guard that sees the events without an audience, and those of the room `x`. Unless it `knows_halves`, the
+/// store reads every event.
 pub(crate) struct MemberOfX {
     pub(crate) knows_halves: bool,
 }
@@ -78,7 +79,9 @@ pub async fn store_a01_an_event_belongs_to_the_room_that_it_names_or_answers(wor
     let early = in_room("x", 9, 5);
     world.put([&early]).await;
     assert_eq!(rooms(&world, &[&early]).await, "-");
+
     assign(&*world.store).await;
+
     let (chat, article, public) = (in_room("x", 9, 10), in_room("y", 30023, 10), note(ALICE, 10, ""));
     let (address, list) = (format!("30023:{}:name", key(ALICE)), in_room("x", 39000, 10));
     let reply = answer(1111, "E", &chat);
@@ -107,10 +110,12 @@ pub async fn store_a01_an_event_belongs_to_the_room_that_it_names_or_answers(wor
         (&deletion(BOB, 13, &[&reply, &chat]), "x"),
         (&in_room("x", 445, 10), "-"),
     ];
+
     for (event, room) in expected {
         world.put([event]).await;
         assert_eq!(rooms(&world, &[event]).await, room, "{event:?}");
     }
+
     // No result shows them.
     world.finds(&[r#"{"kinds":[9]}"#], [&chat, &early]).await;
     assert_eq!(world.check(false).await, []);
@@ -121,6 +126,7 @@ pub async fn store_a02_an_audience_outlives_the_event_that_gave_it(world: World)
     let parents = [10, 20, 30].map(|time| in_room("x", 11, time));
     let replies = parents.each_ref().map(|parent| answer(1111, "e", parent));
     world.put(parents.iter().chain(&replies)).await;
+
     let quarantine = world.store.quarantine().expect("a quarantine");
     let held = vec![parents[2].id(), replies[2].id()];
     assert_eq!(quarantine.hold(1, held).await.expect("an answer"), 2);
@@ -143,6 +149,7 @@ pub async fn store_a02_an_audience_outlives_the_event_that_gave_it(world: World)
     assert!(quarantined.iter().any(|held| held.json == replies[2].json()));
     let released = quarantine.release(vec![replies[2].id()], Destination::Store);
     assert_eq!(released.await.expect("an answer"), 1);
+
     let too_late = answer(1, "e", &parents[1]);
     world.put([&too_late]).await;
     let world = world.reopen().await;
@@ -171,6 +178,7 @@ pub async fn store_a03_answers_follow_an_event_that_arrives_after_them(world: Wo
     let reply = answer(1111, "E", &parent);
     let (reaction, other) = (answer(7, "e", &reply), answer(7, "p", &reply));
     world.put([&reaction, &reply, &other]).await;
+
     let before = world.store.log().end().await.expect("a position");
     world.put([&parent]).await;
     assert_eq!(rooms(&world, &[&parent, &reply, &reaction, &other]).await, "xxx-");
@@ -219,21 +227,25 @@ pub async fn store_a03_stored_events_get_their_audiences_once(world: World) {
     let mut all = Vec::new();
     for time in 0..5 {
         let parent = in_room("x", 11, 10 * time);
+
         all.extend([answer(7, "e", &parent), parent, note(BOB, 10 * time, "")]);
     }
     let extremes = [i64::MIN, -1, i64::MAX].map(|time| in_room("x", 11, time));
     world.put(all.iter().chain(&extremes)).await;
+
     // Several runs of the sums lose most of their events.
     let many = (100..2_600).map(|time| match time % 5 {
         0 => note(BOB, time, ""),
         _ => in_room("y", 9, time),
     });
     world.store.insert_batch(many.collect()).await;
+
     let second = world.second().await.unwrap_or_else(|| world.store.clone());
     let (everything, stats) = (
         second.query([Filter::default()].into()).await.expect("events"),
         second.stats().await,
     );
+
     assign(&*world.store).await;
     assert_eq!(
         rooms(&world, &all.iter().collect::<Vec<_>>()).await,
@@ -266,6 +278,7 @@ pub async fn store_a04_a_guard_gets_both_halves_in_one_order(mut world: World) {
         2 => in_room("x", 1, time / 2),
         _ => event(ALICE, 1, time / 2, &[["h", "y"]], &time.to_string()),
     };
+
     let mut events: Vec<_> = (0..200).map(make).collect();
     world.store.insert_batch(events.clone()).await;
     events.sort_by_key(|event| esker_events_api::admission::position(&**event));

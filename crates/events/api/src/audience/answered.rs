@@ -1,4 +1,6 @@
-//! What a store knows of the events that an event answers, or that a room has deleted (STORE-A01, A03).
+//! Looks up the stored events that an event answers, or that were deleted in a room (STORE-A01, A03).
+//!
+//! An *answer* is a reply, a reaction, a zap or a report. The events that it names are its *parents*.
 
 use esker_nostr::{Event, EventFields, EventId, Filter, kind};
 
@@ -10,19 +12,19 @@ const DELETE_EVENT: u16 = 9005;
 /// The kinds that delete events of a room.
 pub const DELETIONS: [u16; 2] = [kind::DELETION, DELETE_EVENT];
 
-/// The events that an event answers.
+/// What a store knows about the parents of one event.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Answered {
-    /// Their rooms, each once.
+    /// The rooms of the parents, each once.
     pub rooms: Vec<String>,
-    /// True if they have no room that the store could give, but one was deleted in a room.
+    /// True if no parent has a known room, but a missing parent was deleted in a room.
     pub is_deleted: bool,
-    /// True if one of them is neither stored nor known to have been public.
+    /// True if a parent is neither stored nor known to have been public.
     pub is_missing: bool,
-    /// True if one of them is a held reply.
+    /// True if a parent is a held reply.
     pub is_held: bool,
-    /// The newest offset that this includes.
+    /// The newest offset that the lookup includes.
     pub as_of: i64,
 }
 
@@ -31,6 +33,8 @@ impl Answered {
     pub async fn by(store: &dyn Audiences, event: &Event) -> Result<Self, Error> {
         let mut missing = targets([event]);
         let (stored, as_of) = take_stored(store, &mut missing).await?;
+
+        // A removed parent still passes on its room, while the change log has the removal.
         let mut rooms: Vec<_> = stored
             .iter()
             .filter_map(super::remembered)
@@ -44,6 +48,7 @@ impl Answered {
         rooms.dedup();
 
         let is_deleted = rooms.is_empty() && is_deleted(store, event, &missing).await?;
+
         // The lookup matters only for a reply that a missing parent would hold.
         if !missing.ids.is_empty() && super::held::names_room_kind(event) {
             let public = store.removed_in_public(missing.ids.clone()).await?;
@@ -60,22 +65,25 @@ impl Answered {
     }
 }
 
-/// Stored events that lack their audiences.
+/// Stored events that lack their audiences, and that [`Audiences::assign`] is to move.
 #[derive(Debug, Default, Clone)]
 pub struct Lacking {
+    /// The events that name a room themselves, or the held replies whose parents have arrived.
     pub(super) ids: Vec<EventId>,
-    /// The tags that name events whose answers lack their room, such as deleted ones, each with that room.
+    /// Tags that name a parent, such as a deleted one, each with the room that the parent's answers get.
     pub(super) parents: Vec<((char, String), String)>,
-    /// The held replies among the ids that become public.
+    /// The held replies among `ids` that become public.
     pub(super) released: Vec<EventId>,
 }
 
 impl Lacking {
-    /// Those of these events that name a room, and the answers to what they have deleted there.
+    /// Selects the events that name a room but have no audience yet, and the answers to the events that were
+    /// deleted in a room.
     pub async fn among(store: &dyn Audiences, events: &[&Event]) -> Result<Self, Error> {
         let mut lacking = Self::default();
         for (event, room) in events.iter().filter_map(|event| Some((event, own(event)?))) {
             lacking.ids.extend(event.room().is_none().then(|| event.id()));
+
             let mut gone = deleted_by(event);
             take_stored(store, &mut gone).await?;
             let tags = tags_of(&gone).into_iter();
@@ -84,22 +92,23 @@ impl Lacking {
         Ok(lacking)
     }
 
-    /// The events that name their rooms, or held replies.
+    /// Returns the ids of the events to move. Their answers follow them.
     pub fn ids(&self) -> &[EventId] {
         &self.ids
     }
 
-    /// Returns `true` if there are none.
+    /// Returns `true` if there is nothing to move.
     pub fn is_empty(&self) -> bool {
         self.ids.is_empty() && self.parents.is_empty()
     }
 }
 
-/// The tags with which an answer may name an event, or what that event deletes.
+/// Returns the tags with which an answer may name this event, or an event that this one deletes.
 pub fn mentions(event: &Event) -> Vec<(char, String)> {
     [references(event), tags_of(&deleted_by(event))].concat()
 }
 
+/// Returns the tags with which an answer may name these ids and addresses.
 fn tags_of(Targets { ids, addresses }: &Targets) -> Vec<(char, String)> {
     let by_id = ids
         .iter()
@@ -110,6 +119,7 @@ fn tags_of(Targets { ids, addresses }: &Targets) -> Vec<(char, String)> {
     by_id.chain(by_address).collect()
 }
 
+/// Returns the ids and addresses that a deletion names. An address counts only if it is the author's own.
 fn deleted_by(event: &Event) -> Targets {
     let mut targets = Targets::default();
     let tags = event.tags().take_while(|_| DELETIONS.contains(&event.kind()));
@@ -126,8 +136,10 @@ fn deleted_by(event: &Event) -> Targets {
     targets
 }
 
-/// True if an event of a room deletes one of an answer's `missing` targets. Anybody can ask to delete any id, so a request counts only if
-/// the answer is by its author or names them.
+/// Returns `true` if an event of a room deletes one of an answer's `missing` parents.
+///
+/// Anybody can ask to delete any id. A deletion request therefore counts only if its author has written the
+/// answer, or is named in the answer's tags. A moderator's deletion always counts.
 async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) -> Result<bool, Error> {
     let tags = tags_of(missing);
     let filters = ['e', 'a'].into_iter().filter_map(|name| {
@@ -139,6 +151,7 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
         values.peek()?;
         Some(Filter::default().kinds(DELETIONS).tag(name, values).limit(20))
     });
+
     let (deletions, _) = read(store, filters.collect(), &Reach::new(false, Among::Everything)).await?;
 
     Ok(deletions.iter().any(|deletion| {
@@ -154,8 +167,8 @@ async fn is_deleted(store: &dyn Audiences, answer: &Event, missing: &Targets) ->
     }))
 }
 
-/// Reads the targets that are stored, and removes them from `targets`. Also returns the newest offset that the
-/// read includes.
+/// Reads the targets that are stored, and removes them from `targets`. Also returns the newest offset that
+/// the read includes.
 pub(super) async fn take_stored(
     store: &dyn Audiences,
     targets: &mut Targets,
@@ -181,7 +194,8 @@ pub(super) async fn take_stored(
     Ok((stored, as_of))
 }
 
-/// The events that some filters find, with their audiences, and the newest offset that this includes.
+/// Reads the events that some filters find, with their audiences. Also returns the newest offset that the
+/// read includes.
 pub async fn read(
     store: &dyn Audiences,
     filters: Vec<Filter>,

@@ -1,8 +1,26 @@
-//! Assigns the events of a batch to their rooms, or audiences (STORE-A01 to A03).
+//! Assigns the events of a batch to their rooms, or audiences (STORE-A01 to A03, A06).
 //!
 //! An event either names its room, or inherits it from a *target*: an event that it answers with a reply,
 //! reaction, zap or report. An answer can arrive before its target, so a new event can also move stored
-//! answers, and theirs, into its room. An event's *references* are the tags by which answers can name it.
+//! answers, and their answers, into its room. An event's *references* are the tags by which answers can name
+//! it. A *marked* reply asks to be [held](super::held) if a target is missing.
+//!
+//! [`Assignment`] does no I/O. An engine drives it in the transaction of the insert:
+//!
+//! 1. [`Assignment::new`] assigns the rooms that the batch's events name themselves.
+//! 2. The engine looks up the [`targets`](Assignment::targets), and passes them to
+//!    [`add_targets`](Assignment::add_targets).
+//! 3. It passes the stored events that are known to lack their audience ([`Lacking`]) to
+//!    [`plan_moves`](Assignment::plan_moves).
+//! 4. It looks up the stored events with the [`next_answer_tags`](Assignment::next_answer_tags), and passes
+//!    them to `plan_moves` too. This repeats, one level of replies at a time, until no tag is left.
+//! 5. [`finish`](Assignment::finish) returns the stored events to move, and the batch with its audiences.
+//!
+//! # Invariants
+//!
+//! - An event that has a room never changes it. Only public events and held replies move.
+//! - Rooms are decided before holds, so a reply is held only if no target gives it a room.
+//! - A stored event moves at most once, and the moves keep the order of the offsets.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -19,27 +37,28 @@ use super::{
 };
 use crate::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed, Targets};
 
-/// The name under which a store keeps the offset up to which [`assign_stored`] has come.
-const STATE: &str = "audiences";
+/// The name under which a store keeps the offset that [`assign_stored`] has reached.
+const PROGRESS_KEY: &str = "audiences";
+/// The offset that stands for a finished [`assign_stored`].
 const DONE: i64 = i64::MAX;
 
-/// The decisions about one batch. An engine looks up its [`targets`](Self::targets), and then its
-/// [`answers`](Self::answers) until there are no more, all in the transaction of the insert.
+/// The audiences of one batch, and the moves of stored events that the batch causes.
 #[derive(Default)]
 pub struct Assignment {
     batch: Vec<Arc<Event>>,
-    /// The events of the batch that have no audience yet, by the ids and addresses that they answer.
-    waiting: HashMap<String, Vec<usize>>,
-    /// The rooms of the targets, and of the events that have got an audience, by the values of their
-    /// references.
+    /// The indexes of the batch's events that have no room yet, by the ids and addresses that they answer.
+    batch_answers: HashMap<String, Vec<usize>>,
+    /// The room of each id and address that is known to have one.
     rooms: HashMap<String, String>,
-    /// Those references, until their stored answers were asked for.
-    unasked: Vec<(char, String)>,
+    /// The references that have got a room, and whose stored answers the engine has not looked up yet.
+    unvisited: Vec<(char, String)>,
+    /// The planned moves, by the offsets of the stored events.
     moved: BTreeMap<i64, Moved>,
     /// The targets that are known to exist. `None` if the batch has no marked reply.
     present: Option<Parents>,
     /// The references of the targets that are held.
     held_targets: Vec<(char, String)>,
+    /// The held replies that become public, unless they get a room.
     released: HashSet<EventId>,
     has_decided_holds: bool,
 }
@@ -48,7 +67,7 @@ pub struct Assignment {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Moved {
-    /// Its offset.
+    /// The offset at which the event is stored.
     pub offset: i64,
     /// The event as it is stored.
     pub from: Arc<Event>,
@@ -63,7 +82,8 @@ impl Assignment {
         batch.iter().any(|event| event.room().is_some())
     }
 
-    /// Begins with the audiences that the events name or bring along, and those of deleted events.
+    /// Begins with the audiences that the events name or bring from another store, and with the rooms in
+    /// `lacking`.
     pub fn new(batch: &[Arc<Event>], lacking: &Lacking) -> Self {
         let mut assignment = Self {
             batch: batch.to_vec(),
@@ -75,7 +95,7 @@ impl Assignment {
         for (index, event) in batch.iter().enumerate().filter(|(_, event)| is_unassigned(event)) {
             for (_, value) in parent_references(event) {
                 assignment
-                    .waiting
+                    .batch_answers
                     .entry(value.to_owned())
                     .or_default()
                     .push(index);
@@ -84,35 +104,39 @@ impl Assignment {
 
         for (index, event) in batch.iter().enumerate() {
             if let Some(room) = event.room().or_else(|| own(event)).filter(|_| !is_held(event)) {
-                let references = assignment.give(index, room, false);
-                assignment.spread(references, room);
+                let references = assignment.assign_one(index, room, false);
+                assignment.propagate(references, room);
             }
         }
+
         for (tag, room) in &lacking.parents {
-            assignment.spread(vec![tag.clone()], room);
+            assignment.propagate(vec![tag.clone()], room);
         }
         assignment
     }
 
-    /// The events whose rooms the batch needs to know, and its marked replies, which may be duplicates.
+    /// Returns the events to look up: the targets of the batch, and its marked replies, which may be
+    /// duplicates.
     pub fn targets(&self) -> Targets {
         let events = self.batch.iter().map(|event| &**event);
         let mut targets = targets(events.clone().filter(|event| is_unassigned(event)));
         targets
             .ids
             .extend(events.filter(|event| is_held(event)).map(Event::id));
+
         targets.ids.sort_unstable();
         targets.ids.dedup();
         targets
     }
 
-    /// Returns `true` if [`found`](Self::found) also needs the targets that have no audience.
+    /// Returns `true` if [`add_targets`](Self::add_targets) also needs the targets that have no audience.
     pub fn needs_public_targets(&self) -> bool {
         self.present.is_some()
     }
 
-    /// Takes the stored targets, and the rooms of the removed ones, in any order.
-    pub fn found(&mut self, stored: &[Arc<Event>], removed: Vec<(EventId, String)>) {
+    /// Adds the stored targets, and the rooms of the removed targets, in any order. Their answers in the
+    /// batch inherit those rooms.
+    pub fn add_targets(&mut self, stored: &[Arc<Event>], removed: Vec<(EventId, String)>) {
         for event in stored {
             if is_held(event) {
                 self.held_targets.extend(references(event));
@@ -130,34 +154,37 @@ impl Assignment {
         });
         let of_removed = removed.into_iter().map(|(id, room)| (id.to_string(), room));
 
+        // The stored events come last, so a stored event's room overrides that of an earlier removal.
         for (value, room) in of_removed.chain(of_stored).collect::<BTreeMap<_, _>>() {
-            let references = self.give_answers(&value, &room, false);
-            self.spread(references, &room);
+            let references = self.assign_answers(&value, &room, false);
+            self.propagate(references, &room);
             self.rooms.entry(value).or_insert(room);
         }
     }
 
-    /// Takes the missing targets that were public when they were removed. A marked reply does not wait for
+    /// Adds the missing targets that were public when they were removed. A marked reply does not wait for
     /// them (STORE-A02). An engine looks them up only if the batch [needs public
     /// targets](Self::needs_public_targets).
-    pub fn found_removed_in_public(&mut self, ids: Vec<EventId>) {
+    pub fn add_removed_public_targets(&mut self, ids: Vec<EventId>) {
         if let Some(present) = &mut self.present {
             present.add_removed(ids);
         }
     }
 
-    /// The tags whose stored events without a room are to be [offered](Self::offer) next. It is empty at the
-    /// end.
-    pub fn answers(&mut self) -> Vec<(char, String)> {
+    /// Returns the tags whose stored events the engine must pass to [`plan_moves`](Self::plan_moves) next. An
+    /// empty list ends the search.
+    pub fn next_answer_tags(&mut self) -> Vec<(char, String)> {
         // Rooms come first, so that a reply is held only if no parent gives it a room.
-        if self.unasked.is_empty() && !replace(&mut self.has_decided_holds, true) {
+        if self.unvisited.is_empty() && !replace(&mut self.has_decided_holds, true) {
             self.decide_holds();
         }
-        take(&mut self.unasked)
+        take(&mut self.unvisited)
     }
 
-    /// The first indexed time at which to look for the answers with such a tag. Held replies are in the half
-    /// of the rooms. For an address, that half also has all answers to earlier versions, so it is left to
+    /// Returns the first indexed time at which to look for the stored answers with a tag of this name.
+    ///
+    /// Held replies are in the rooms' half of the index, so a search by id covers both halves. For an
+    /// address, that half also has all answers to earlier versions. Those held replies are therefore left to
     /// [`settle`](super::held::settle).
     pub fn answers_since(name: char) -> i64 {
         let half = if matches!(name, 'e' | 'E') {
@@ -194,14 +221,14 @@ impl Assignment {
         }
 
         for (_, value) in take(&mut self.held_targets) {
-            references.extend(self.give_answers(&value, HELD, true));
+            references.extend(self.assign_answers(&value, HELD, true));
         }
-        self.spread(references, HELD);
+        self.propagate(references, HELD);
     }
 
-    /// Looks at stored events, each with its offset. Those that name a room or answer an event of one are
-    /// moved.
-    pub fn offer(&mut self, mut stored: Vec<(i64, Arc<Event>)>) {
+    /// Plans a move for each of these stored events that names a room, answers an event of a room, or is
+    /// released. Each event comes with its offset.
+    pub fn plan_moves(&mut self, mut stored: Vec<(i64, Arc<Event>)>) {
         stored.sort_unstable_by_key(|(offset, _)| *offset);
         for (offset, from) in stored {
             if !is_unassigned(&from) || self.moved.contains_key(&offset) {
@@ -212,18 +239,22 @@ impl Assignment {
             let inherited =
                 || parent_references(&from).find_map(|(_, value)| Some(&**self.rooms.get(value)?));
             let room = own(&from).or_else(inherited).map(str::to_owned);
+
             let to = match room {
                 Some(room) if !was_held || room != HELD => {
-                    // Without a batch, the event's target was already stored, so the event is not early.
+                    // An early answer was stored before its target, so the room's rules could not refuse it.
+                    // Without a batch, the target was already stored, so the answer is not early.
                     let is_early = was_held || own(&from).is_none() && !self.batch.is_empty();
-                    // Hooks skip an event that they have seen at its former offset, and they see no held
+
+                    // Hooks skip an event that they have seen at its former offset. They have not seen a held
                     // reply.
                     let former_offset = if was_held {
                         from.former_offset()
                     } else {
                         Some(offset)
                     };
-                    self.spread(references(&from), &room);
+
+                    self.propagate(references(&from), &room);
                     Arc::new(from.with_audience(&room, former_offset, is_early))
                 }
                 None if was_held && self.released.contains(&from.id()) => Arc::new(from.to_public()),
@@ -233,7 +264,7 @@ impl Assignment {
         }
     }
 
-    /// The events to move first, and the batch with its audiences.
+    /// Returns the stored events to move, and the batch with its audiences. The moves must be applied first.
     pub fn finish(mut self) -> (Vec<Moved>, Vec<Arc<Event>>) {
         for event in self.batch.iter_mut().filter(|event| event.room().is_none()) {
             // A deletion request belongs to a room only if all of its targets do.
@@ -245,47 +276,50 @@ impl Assignment {
                 *event = Arc::new(event.with_audience(room, None, false));
             }
         }
+
         (self.moved.into_values().collect(), self.batch)
     }
 
-    /// Gives an event of the batch its audience, and returns its references.
-    fn give(&mut self, index: usize, room: &str, is_early: bool) -> Vec<(char, String)> {
+    /// Sets the audience of one event of the batch, and returns that event's references.
+    fn assign_one(&mut self, index: usize, room: &str, is_early: bool) -> Vec<(char, String)> {
         let is_early = is_early || Canonical::new(self.batch[index].stored()).is_early();
         self.batch[index] = Arc::new(self.batch[index].with_audience(room, None, is_early));
         references(&self.batch[index])
     }
 
-    /// Like [`give`](Self::give), for the batch's events that answer an id or an address.
-    fn give_answers(&mut self, value: &str, room: &str, is_early: bool) -> Vec<(char, String)> {
+    /// Sets the audience of the batch's events that answer an id or an address, and returns their references.
+    fn assign_answers(&mut self, value: &str, room: &str, is_early: bool) -> Vec<(char, String)> {
         let mut references = Vec::new();
-        for index in self.waiting.remove(value).unwrap_or_default() {
+        for index in self.batch_answers.remove(value).unwrap_or_default() {
             if is_unassigned(&self.batch[index]) {
-                references.extend(self.give(index, room, is_early));
+                references.extend(self.assign_one(index, room, is_early));
             }
         }
         references
     }
 
-    /// Passes a room on from some events to the answers in the batch, and to theirs.
-    fn spread(&mut self, mut references: Vec<(char, String)>, room: &str) {
+    /// Passes a room on from some references to their answers in the batch, at any depth. It also queues each
+    /// reference for the lookup of its stored answers.
+    fn propagate(&mut self, mut references: Vec<(char, String)>, room: &str) {
         while let Some((name, value)) = references.pop() {
-            references.extend(self.give_answers(&value, room, true));
+            references.extend(self.assign_answers(&value, room, true));
             self.rooms.entry(value.clone()).or_insert_with(|| room.to_owned());
-            self.unasked.push((name, value));
+            self.unvisited.push((name, value));
         }
     }
 }
 
-/// Makes a store give audiences, and gives them to the events that it has. It continues where an earlier call
-/// has stopped, and only reads a state once that is done. Returns `false` for a store that knows no
-/// audiences.
+/// Makes a store assign audiences, and assigns them to the events that it already has.
+///
+/// It continues where an earlier call has stopped. Once the work is done, a call only reads the saved
+/// progress. Returns `false` for a store that does not support audiences.
 pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
     let Some(audiences) = store.audiences() else {
         return Ok(false);
     };
 
     let log = store.log();
-    let state = log.state_of(STATE.into()).await?;
+    let state = log.state_of(PROGRESS_KEY.into()).await?;
     let mut done = state
         .and_then(|state| state.try_into().ok())
         .map_or(0, i64::from_be_bytes);
@@ -293,9 +327,11 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
         return Ok(true);
     }
 
+    // New events get their audiences from here on, so the scan can stop at the present end of the log.
     audiences.assign(Lacking::default()).await?;
     let end = log.end().await?;
     done = if done > end.offset() { 0 } else { done };
+
     let limits = PageLimits {
         events: 2_000,
         bytes: 4 << 20,
@@ -306,7 +342,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
         .ignoring_removals()
         .with_limits(limits);
 
-    let mut tenths = None;
+    let mut logged_tenth = None;
     let mut has_moved = done > 0;
     while done < end.offset() {
         let Tailed::Changes(changes) = tail.read().await? else {
@@ -322,12 +358,12 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
         if !lacking.is_empty() {
             audiences.assign(lacking).await?;
             has_moved = true;
-            log.save_state(STATE.into(), Some(done.to_be_bytes().into()))
+            log.save_state(PROGRESS_KEY.into(), Some(done.to_be_bytes().into()))
                 .await?;
         }
 
         let tenth = done.saturating_mul(10) / end.offset();
-        if tenth < 10 && tenths.replace(tenth) != Some(tenth) {
+        if tenth < 10 && logged_tenth.replace(tenth) != Some(tenth) {
             tracing::info!(percent = tenth * 10, "indexing the events of rooms");
         }
     }
@@ -335,7 +371,7 @@ pub async fn assign_stored(store: &dyn EventStore) -> Result<bool, Error> {
     if has_moved {
         audiences.tidy().await?;
     }
-    log.save_state(STATE.into(), Some(DONE.to_be_bytes().into()))
+    log.save_state(PROGRESS_KEY.into(), Some(DONE.to_be_bytes().into()))
         .await?;
     Ok(true)
 }

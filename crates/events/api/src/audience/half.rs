@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use esker_nostr::EventFields;
 
-/// An event with an audience is indexed so many seconds before its time.
+/// An event with an audience is indexed this many seconds before its `created_at`.
 const SHIFT: i64 = 1 << 54;
 /// The times that such events have in an index. No event that a client can send is later than `2^53 - 1`.
 const ROOMS: RangeInclusive<i64> = -SHIFT..=-SHIFT / 2 - 1;
@@ -16,16 +16,16 @@ const ROOMS: RangeInclusive<i64> = -SHIFT..=-SHIFT / 2 - 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Half {
-    /// Those of the events without an audience.
+    /// The rows of the events without an audience.
     Public,
-    /// Those of the events with one.
+    /// The rows of the events with an audience.
     Rooms,
     /// All rows of a store that has no audiences.
     Whole,
 }
 
 impl Half {
-    /// The half that has an indexed time.
+    /// Returns the half to which an indexed time belongs.
     pub fn of(time: i64) -> Self {
         if ROOMS.contains(&time) {
             Self::Rooms
@@ -34,8 +34,8 @@ impl Half {
         }
     }
 
-    /// The first and the last indexed time of its events between two times. The first is greater if there can
-    /// be none.
+    /// Translates a range of `created_at` into the first and the last indexed time in this half. The first is
+    /// greater than the last if no event can match.
     pub fn times(self, since: i64, until: i64) -> (i64, i64) {
         match self {
             Self::Whole => (since, until),

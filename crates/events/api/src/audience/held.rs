@@ -1,7 +1,8 @@
 //! Held replies: answers that wait for a missing parent, which may belong to a private room (STORE-A06).
 //!
-//! A caller [marks](mark) a reply before it inserts it. The commit then gives the reply its parent's room, makes it public, or keeps the
-//! reserved audience [`HELD`]. The commit of a public event looks for no answers, so [`settle`] releases those later.
+//! A caller [marks](mark) a reply before it inserts it. The commit then gives the reply its parent's room,
+//! makes it public, or keeps the reserved audience [`HELD`]. The commit of a public event does not look for
+//! answers, so that it costs no lookup. [`settle`] releases the replies to such a parent later.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -13,7 +14,8 @@ use super::{
 };
 use crate::{Address, Error, EventStore, Query, Targets, internal::Pager};
 
-/// The audience of a held reply. It is part of the stored format. It has more than 256 bytes, so no release lets a room have this id.
+/// The audience of a held reply. It is part of the stored format. It has more than 256 bytes, so no release
+/// lets a room have this id.
 pub const HELD: &str = concat!(
     "\u{e001}held",
     "----------------------------------------------------------------",
@@ -54,7 +56,7 @@ pub fn mark(event: Arc<Event>) -> Arc<Event> {
     Arc::new(event.with_audience(HELD, None, false))
 }
 
-/// Marks a reply if it [names a kind of rooms](names_room_kind).
+/// Marks a reply if it [names a kind that rooms use](names_room_kind).
 pub fn mark_by_kind(event: Arc<Event>) -> Arc<Event> {
     if names_room_kind(&event) {
         mark(event)
@@ -97,13 +99,13 @@ impl Parents {
 
 /// Reads the held replies page by page, the newest first.
 pub struct HeldReplies<'s> {
-    /// `None` if the store gives no audiences.
+    /// `None` if the store assigns no audiences.
     store: Option<&'s dyn Audiences>,
     pager: Pager,
 }
 
 impl<'s> HeldReplies<'s> {
-    /// Starts to read those of a store.
+    /// Starts to read the held replies of a store.
     pub async fn find(store: &'s dyn EventStore) -> Result<Self, Error> {
         let store = match store.audiences() {
             Some(audiences) => audiences.are_assigned().await?.then_some(audiences),
@@ -154,8 +156,10 @@ pub async fn release(store: &dyn EventStore, ids: Vec<EventId>) -> Result<(), Er
     audiences.assign(lacking).await
 }
 
-/// Moves all held replies whose parents have arrived, and then their own answers. Returns the number that stay held.
+/// Moves all held replies whose parents have arrived, and then their own answers. Returns the number of
+/// replies that stay held.
 pub async fn settle(store: &dyn EventStore) -> Result<u64, Error> {
+    // Each pass frees one more level of replies, so the work ends when a pass finds no fewer than the last.
     let mut before = u64::MAX;
     loop {
         let found = settle_once(store).await?;
@@ -192,6 +196,7 @@ struct KnownParents {
     removed_in_public: Vec<EventId>,
 }
 
+/// Looks up the parents of these replies, a bounded number at a time.
 async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<KnownParents, Error> {
     let mut rest = targets(replies);
     let mut parents = KnownParents::default();
@@ -202,6 +207,7 @@ async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Known
                 .addresses
                 .split_off(rest.addresses.len().saturating_sub(ADDRESSES_AT_ONCE)),
         };
+
         parents.stored.extend(take_stored(store, &mut part).await?.0);
         if !part.ids.is_empty() {
             let removed = store.removed_in_public(part.ids).await?;
@@ -211,7 +217,8 @@ async fn known_parents(store: &dyn Audiences, replies: &[Event]) -> Result<Known
     Ok(parents)
 }
 
-/// The replies that have a parent in a room, and those whose parents are all public.
+/// Selects the replies that can stop waiting: those with a parent in a room, and those whose parents are all
+/// public.
 fn due_moves(replies: &[Event], parents: KnownParents) -> Lacking {
     let mut moves = Lacking::default();
     let mut public = Parents::default();

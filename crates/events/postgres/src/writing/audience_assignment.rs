@@ -27,7 +27,7 @@ const WITH_TAGS: &str = "SELECT found.seq, e.json, e.checksum FROM (SELECT DISTI
 const SWITCH_ON: &str = "UPDATE {schema}.event_log SET has_audiences = true";
 
 impl Writer {
-    /// Makes the store give audiences, and gives them to these stored events.
+    /// Makes the store assign audiences, and assigns them to these stored events.
     pub(crate) async fn assign(&self, lacking: &Lacking) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         turn.switch_on_audiences().await?;
@@ -35,6 +35,7 @@ impl Writer {
         turn.commit().await
     }
 
+    /// Merges the runs of the sums of ids that have become short, because their events have moved into rooms.
     pub(crate) async fn join_sums(&self) -> Result<(), Error> {
         let mut turn = self.turn().await?;
         crate::sums::join(&mut turn.transaction).await?;
@@ -84,17 +85,17 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
                     .borrow_mut()
                     .query(REMOVED_IN_PUBLIC, &parameters)
                     .await?;
-                assignment.found_removed_in_public(event_ids(&rows));
+                assignment.add_removed_public_targets(event_ids(&rows));
             }
         }
-        assignment.found(&found, removed);
+        assignment.add_targets(&found, removed);
 
         let ids = lacking.ids().to_vec();
         let addresses = Vec::new();
-        assignment.offer(self.named(&Targets { ids, addresses }).await?);
+        assignment.plan_moves(self.named(&Targets { ids, addresses }).await?);
 
         // Each pass follows the stored replies one level deeper.
-        while let tags @ [_, ..] = &assignment.answers()[..] {
+        while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
             let keys: Vec<_> = tags
                 .iter()
                 .map(|(name, value)| self.writer.secret.tag(*name, value))
@@ -109,7 +110,7 @@ impl<T: BorrowMut<HeldTransaction> + Send> WriteTurn<'_, T> {
                 .borrow_mut()
                 .query(WITH_TAGS, &parameters)
                 .await?;
-            assignment.offer(stored::events(&rows, &self.writer.damage)?);
+            assignment.plan_moves(stored::events(&rows, &self.writer.damage)?);
         }
 
         let (moved, events) = assignment.finish();

@@ -1,4 +1,5 @@
-//! Gives the events of a batch their audiences, and moves the stored events that get one (STORE-A01 to A03).
+//! Assigns the events of a batch to their rooms (audiences), and moves the stored events that thereby get one
+//! (STORE-A01 to A03). [`Assignment`] decides, and this file runs its lookups.
 
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ impl EventWriter {
         let is_needed = |audience: Option<&str>| needs_public || audience.is_some();
         let is_unassigned = |audience: Option<&str>| audience.is_none_or(|room| room == HELD);
 
+        // Only the targets that can affect the batch are parsed.
         for id in targets.ids {
             match facts.json_of(id)? {
                 Some(json) if is_needed(Canonical::new(&json).audience().as_deref()) => {
@@ -57,15 +59,17 @@ impl EventWriter {
             );
         }
 
-        assignment.found(&found, audiences::of_removed(facts.sql, &missing)?);
+        assignment.add_targets(&found, audiences::of_removed(facts.sql, &missing)?);
         if needs_public {
-            assignment.found_removed_in_public(audiences::removed_in_public(facts.sql, &missing)?);
+            assignment.add_removed_public_targets(audiences::removed_in_public(facts.sql, &missing)?);
         }
 
         let named = lacking.ids().iter().filter_map(|id| facts.find(*id).transpose());
-        assignment.offer(read(facts, named.collect::<Result<_, _>>()?, is_unassigned)?);
-        while let tags @ [_, ..] = &assignment.answers()[..] {
-            // Without held replies, the lookups skip the runs that have only events of rooms.
+        assignment.plan_moves(read(facts, named.collect::<Result<_, _>>()?, is_unassigned)?);
+
+        // Each pass follows the stored answers one level deeper.
+        while let tags @ [_, ..] = &assignment.next_answer_tags()[..] {
+            // Without held replies, the lookups skip the tag index's runs that have only events of rooms.
             let has_held = facts.may_have_key(self.held_key())?;
             let (public_since, _) = Half::Public.times(i64::MIN, i64::MAX);
 
@@ -78,9 +82,10 @@ impl EventWriter {
                 };
                 seqs.extend(facts.with_key(self.secret.tag(*name, value), since)?);
             }
-            assignment.offer(read(facts, seqs, is_unassigned)?);
+            assignment.plan_moves(read(facts, seqs, is_unassigned)?);
         }
 
+        // A move is a removal and a new insert, so the event gets a new offset.
         let (moved, events) = assignment.finish();
         for Moved { offset, from, to, .. } in moved {
             let mut done = EventResult::default();
