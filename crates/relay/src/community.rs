@@ -16,7 +16,10 @@ pub(crate) use self::{
 };
 use crate::{handlers::Handler, http::Site, node::Node, policy::Policy, services::Service};
 
-/// Call this before anything else observes the store, so that the rooms are up to date when others hear of an event.
+/// Returns the background services of members and rooms.
+///
+/// Call this before anything else observes the store, so that the rooms are up to date when other observers
+/// hear of an event.
 pub(crate) fn services(node: &Arc<Node>) -> Vec<Service> {
     rooms::service::services(node)
         .into_iter()

@@ -1,4 +1,8 @@
 //! Mirrors: services that keep the store in sync with other relays (RELAY-29).
+//!
+//! Each mirror runs a [`Synchronisation`] on the leader. A *screen* decides about each event in one
+//! direction: downloads pass the relay's own policies, and uploads include only what the other relay may
+//! read.
 
 mod panel;
 
@@ -50,15 +54,19 @@ pub struct Mirrored {
 #[must_use]
 pub struct Mirror {
     mirrored: Mirrored,
-    identity: Identity,
+    identity: MirrorIdentity,
+    /// True if the other relay counts as a member, and so gets events that only members may read.
     is_member: bool,
+    /// True if events of the other relay's private rooms are stored even where anybody can read them.
     includes_private: bool,
 }
 
 /// The key that a mirror authenticates with (NIP-42).
 #[derive(Debug, Clone)]
-enum Identity {
+enum MirrorIdentity {
+    /// The relay's own key.
     Relay,
+    /// A key that was configured for this mirror.
     Own(Keys),
     Anonymous,
 }
@@ -68,7 +76,7 @@ impl Mirror {
     pub fn new(mirrored: Mirrored) -> Self {
         Self {
             mirrored,
-            identity: Identity::Relay,
+            identity: MirrorIdentity::Relay,
             is_member: false,
             includes_private: false,
         }
@@ -77,7 +85,7 @@ impl Mirror {
     /// Authenticates with these keys instead, for example to reach a user's inbox.
     pub fn authenticating(self, keys: Keys) -> Self {
         Self {
-            identity: Identity::Own(keys),
+            identity: MirrorIdentity::Own(keys),
             ..self
         }
     }
@@ -101,7 +109,7 @@ impl Mirror {
     /// Never authenticates.
     pub fn anonymous(self) -> Self {
         Self {
-            identity: Identity::Anonymous,
+            identity: MirrorIdentity::Anonymous,
             ..self
         }
     }
@@ -112,7 +120,7 @@ impl Mirror {
     }
 }
 
-/// The status of a mirror, for the metrics. It is `None` while another node runs the mirror.
+/// Gives the metrics and the health report access to a mirror's status.
 struct MirrorHandle {
     /// The other relay's URL, without any secret in it.
     url: String,
@@ -121,6 +129,7 @@ struct MirrorHandle {
 }
 
 impl MirrorHandle {
+    /// Returns the status, or `None` while another node runs the mirror.
     fn status(&self) -> Option<Status> {
         // The service holds one reference, and its task holds another while it runs on this node.
         (self.running.strong_count() > 1).then(|| self.status.borrow().clone())
@@ -185,13 +194,17 @@ impl Part for SyncPositions {
 struct MirrorTask {
     mirror: Mirror,
     connector: Connector,
+    /// The screens for downloads and for uploads.
     screens: (Screen, Screen),
+    /// The ephemeral events that this relay has seen, shared by all mirrors.
     ephemeral: Arc<Seen>,
     status: watch::Sender<Status>,
     _observing: Arc<Observing>,
+    /// Its reference count tells the [`MirrorHandle`] whether the mirror runs on this node.
     running: Arc<()>,
 }
 
+/// Creates the service of one mirror, with the text and health that the console shows for it.
 fn service(node: &Arc<Node>, task: MirrorTask) -> (Service, MirrorHandle) {
     let Mirrored { url, direction, .. } = &task.mirror.mirrored;
     let handle = MirrorHandle {
@@ -265,9 +278,9 @@ impl MirrorTask {
             ..
         } = &self.mirror.mirrored;
         let keys = match &self.mirror.identity {
-            Identity::Relay => Some(node.signer().await?.keys().clone()),
-            Identity::Own(keys) => Some(keys.clone()),
-            Identity::Anonymous => None,
+            MirrorIdentity::Relay => Some(node.signer().await?.keys().clone()),
+            MirrorIdentity::Own(keys) => Some(keys.clone()),
+            MirrorIdentity::Anonymous => None,
         };
 
         loop {
@@ -346,6 +359,7 @@ fn download_screen(node: &Arc<Node>, policies: &Arc<Policies>, mirrored: &Mirror
     })
 }
 
+/// Refuses uploads that the other relay may not read, or that the mirror's plugin refuses.
 fn upload_screen(node: &Arc<Node>, mirror: &Mirror) -> Screen {
     let node = Arc::clone(node);
     let mirror = mirror.clone();

@@ -37,25 +37,28 @@ const FAILURE_SHOWN: Duration = Duration::from_mins(5);
 /// Any error of a service.
 pub type ServiceError = Box<dyn std::error::Error + Send + Sync>;
 
-type Work = dyn Fn(Arc<Node>) -> BoxFuture<'static, Result<(), ServiceError>> + Send + Sync;
+type ServiceWork = dyn Fn(Arc<Node>) -> BoxFuture<'static, Result<(), ServiceError>> + Send + Sync;
 
 /// A named background task of a relay, which the console lists with its status.
 ///
-/// It starts once the relay has loaded its settings. If it returns an error or panics, it starts again after a growing
-/// pause, and other services are not affected. If it returns `Ok`, it is finished. Its future is dropped when the
-/// relay stops, or when its node is no longer the leader.
+/// It starts once the relay has loaded its settings. If it returns an error or panics, it starts again after
+/// a growing pause, and other services are not affected. If it returns `Ok`, it is finished. Its future is
+/// dropped when the relay stops, or when its node is no longer the leader.
 pub struct Service {
     pub(crate) name: String,
     is_for_leader: bool,
-    work: Box<Work>,
-    preparation: Option<Box<Work>>,
+    work: Box<ServiceWork>,
+    /// Work that each node finishes before it serves clients.
+    preparation: Option<Box<ServiceWork>>,
+    /// Returns the health and the text of the running service.
     detail: Option<Box<dyn Fn() -> (Health, String) + Send + Sync>>,
-    state: Mutex<State>,
+    state: Mutex<RunState>,
+    /// The time and the message of the last failure.
     failure: Mutex<Option<(Instant, String)>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum State {
+enum RunState {
     Waiting,
     Running,
     Failed,
@@ -77,13 +80,14 @@ impl Service {
             work: Box::new(move |node| Box::pin(work(node))),
             preparation: None,
             detail: None,
-            state: Mutex::new(State::Waiting),
+            state: Mutex::new(RunState::Waiting),
             failure: Mutex::default(),
         }
     }
 
-    /// Creates a service that runs only on the leader of the nodes that share a store. A node that has lost the
-    /// leadership may take a moment to notice, so work that must never overlap needs a fenced lock of its own.
+    /// Creates a service that runs only on the leader of the nodes that share a store. A node that has lost
+    /// the leadership may take a moment to notice, so work that must never overlap needs a fenced lock of its
+    /// own.
     pub fn on_leader<F>(
         name: impl Into<String>,
         work: impl Fn(Arc<Node>) -> F + Send + Sync + 'static,
@@ -103,7 +107,7 @@ impl Service {
         self.health(move || (Health::Working, status()))
     }
 
-    /// The same for a service that can be in trouble while it runs.
+    /// Like [`status`](Self::status), for a service that also reports its own health.
     pub(crate) fn health(mut self, health: impl Fn() -> (Health, String) + Send + Sync + 'static) -> Self {
         self.detail = Some(Box::new(health));
         self
@@ -118,20 +122,22 @@ impl Service {
         self
     }
 
-    /// The status on this node.
+    /// Returns the service's status on this node.
     fn report(&self) -> Status {
-        let (state, failure) = (*self.state.lock(), self.failure.lock().clone());
+        let state = *self.state.lock();
+        let failure = self.failure.lock().clone();
         let failure = failure
             .filter(|(at, _)| at.elapsed() < FAILURE_SHOWN)
             .map(|(_, error)| error);
+
         let (health, text) = match (state, failure) {
-            (State::Waiting, _) => (Health::Elsewhere, String::new()),
-            (State::Finished, _) => (Health::Finished, String::new()),
-            (State::Failed, error) => (
+            (RunState::Waiting, _) => (Health::Elsewhere, String::new()),
+            (RunState::Finished, _) => (Health::Finished, String::new()),
+            (RunState::Failed, error) => (
                 Health::Failing,
                 format!("failed, and starts again: {}", error.unwrap_or_default()),
             ),
-            (State::Running, error) => match (self.detail.as_ref().map(|detail| detail()), error) {
+            (RunState::Running, error) => match (self.detail.as_ref().map(|detail| detail()), error) {
                 (Some((Health::Working, text)), Some(error)) => (
                     Health::Unsteady,
                     format!("{text}; restarted after a failure: {error}"),
@@ -141,6 +147,7 @@ impl Service {
                 (None, None) => (Health::Working, String::new()),
             },
         };
+
         Status {
             name: self.name.clone(),
             health,
@@ -148,11 +155,12 @@ impl Service {
         }
     }
 
+    /// Runs the service, and restarts it after each failure. It never returns.
     async fn supervise(self: Arc<Self>, node: Arc<Node>) {
-        let _stopped = Stopped(&self);
+        let _stopped = StopGuard(&self);
         let mut backoff = Backoff::new(PAUSE, LONGEST_PAUSE);
         loop {
-            *self.state.lock() = State::Running;
+            *self.state.lock() = RunState::Running;
             let began = Instant::now();
             let work = AssertUnwindSafe(async { (self.work)(Arc::clone(&node)).await });
             let error = match work.catch_unwind().await {
@@ -160,15 +168,18 @@ impl Service {
                 Ok(Err(error)) => esker_coord_api::with_sources(&*error),
                 Err(_) => "it panicked".into(),
             };
+
             tracing::warn!(service = self.name, error, "a service failed; starting it again");
             *self.failure.lock() = Some((Instant::now(), error));
-            *self.state.lock() = State::Failed;
+            *self.state.lock() = RunState::Failed;
+            // A service that has run for a while starts again with a short pause.
             if began.elapsed() > LONGEST_PAUSE {
                 backoff.reset();
             }
             sleep(backoff.pause()).await;
         }
-        *self.state.lock() = State::Finished;
+
+        *self.state.lock() = RunState::Finished;
         pending::<()>().await;
     }
 }
@@ -182,11 +193,11 @@ impl fmt::Debug for Service {
 }
 
 /// Notes on drop that a service no longer runs here.
-struct Stopped<'s>(&'s Service);
+struct StopGuard<'s>(&'s Service);
 
-impl Drop for Stopped<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
-        *self.0.state.lock() = State::Waiting;
+        *self.0.state.lock() = RunState::Waiting;
     }
 }
 
@@ -206,7 +217,7 @@ impl Services {
         Ok(())
     }
 
-    /// Runs them, without end. Each is a task, which ends when this future is dropped.
+    /// Runs all services, and never returns. Each is a task, which ends when this future is dropped.
     pub(crate) async fn run(&self, node: &Arc<Node>) {
         let start = |for_leader| {
             let mut tasks = JoinSet::new();
@@ -219,6 +230,7 @@ impl Services {
             }
             tasks
         };
+
         let _tasks = start(false);
         let lead = async || {
             let _tasks = start(true);

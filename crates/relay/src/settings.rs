@@ -8,6 +8,10 @@
 //! | may this operator do this? | [`Settings::may`] |
 //!
 //! Nothing here does I/O or reads a clock. `node` builds each next snapshot and swaps it in.
+//!
+//! A snapshot combines the configuration (`rules.rs`) with the changes that operators make while the relay
+//! runs (`change.rs`), which override it. Each change is a record of a stream (`record.rs`), and `stored.rs`
+//! is the result of all records.
 
 mod change;
 mod document;
@@ -63,7 +67,7 @@ pub(crate) struct Fixed {
     pub(crate) urls: OwnUrls,
     /// The kinds whose events only their author and recipients get.
     pub(crate) private_kinds: SortedList<u16>,
-    /// Has the tag names that filters can use besides letters.
+    /// The store's indexes, which decide the tag names that filters can use besides single letters.
     pub(crate) indexes: esker_events_api::Indexes,
     pub(crate) has_search: bool,
     /// Policies of the embedding program may have demands that the relay cannot describe.
@@ -77,9 +81,10 @@ pub(crate) struct Settings {
     pub(crate) fixed: Arc<Fixed>,
     /// The configuration.
     pub(crate) rules: Arc<Rules>,
-    /// The operators' changes, which override it.
+    /// The operators' changes, which override the configuration.
     pub(crate) stored: Arc<Stored>,
-    /// The members that groups have through contact lists, in the order of the groups. `None` until they are known.
+    /// The members that groups have through contact lists, in the order of the groups. `None` until they are
+    /// known.
     followed: Vec<Option<Arc<Followed>>>,
     /// For each retention rule, whether earlier rules cover all of its events.
     shadowed: Arc<[bool]>,
@@ -115,7 +120,7 @@ impl Settings {
     }
 }
 
-/// True if a list has a value.
+/// Returns `true` if a sorted list contains a value.
 pub(crate) fn has<T: Ord>(list: &SortedList<T>, value: &T) -> bool {
     list.binary_search(value).is_ok()
 }

@@ -1,4 +1,12 @@
-//! The core's parts of the relay's state, and the work that goes through all parts (RELAY-100).
+//! The relay's state besides its events, and the operations on all of it (RELAY-100).
+//!
+//! Each kind of state is a [`Part`], which knows how it is loaded, checked, copied and restored. This module
+//! has the parts of the core, and the features have their own. These files work through all parts:
+//!
+//! - `copy.rs` copies a relay into another store.
+//! - `restore.rs` carries later decisions over into a restored backup, and merges another copy.
+//! - `vanish.rs` lets the parts forget a key that has asked to vanish.
+//! - `rotation.rs` replaces the relay's key.
 
 mod access;
 mod copy;
@@ -35,7 +43,8 @@ use crate::{
     },
 };
 
-/// The leader carries out requests to vanish, records the access rules, and gives the records of older releases their checksums.
+/// Returns the leader's services. They carry out requests to vanish, record the access rules, and add
+/// checksums to the records of older releases.
 pub(crate) fn services() -> [Service; 3] {
     let migration = Service::on_leader("migration", async |node| {
         ignored_requests::carry_out(&node).await?;
@@ -44,7 +53,8 @@ pub(crate) fn services() -> [Service; 3] {
     [vanish::service(), migration, access::service()]
 }
 
-/// The relay's own keys. Operators sign in again after a move, so the key of their sessions stays behind.
+/// The relay's secret keys. The key of the console's sessions is not copied, so operators sign in again after
+/// a move.
 pub(crate) struct Keys;
 
 impl Part for Keys {
@@ -67,6 +77,7 @@ impl Copier for KeyCopier {
             if std::mem::replace(&mut self.is_done, true) {
                 return Ok(());
             }
+
             let key = stored_secret(&transfer.source.coordination, RELAY_KEY).await?;
             if key.is_some() && transfer.has_same_key().await? == Some(false) {
                 transfer.omit(
@@ -75,12 +86,13 @@ impl Copier for KeyCopier {
                 );
                 return Ok(());
             }
+
             transfer.copy_secrets(|name| name == RELAY_KEY).await
         })
     }
 }
 
-/// The leader's lock and the statuses that it shares. Both end with the leader.
+/// The leader's lock and the statuses that it shares. Both end with the leader, so neither is copied.
 pub(crate) struct LeaderState;
 
 impl Part for LeaderState {
@@ -93,7 +105,8 @@ impl Part for LeaderState {
     }
 }
 
-/// What tells a sudden removal from ageing: when the relay has run, and with which settings.
+/// The state that tells a sudden removal of events from their ageing: when the relay has run, and with which
+/// settings.
 pub(crate) struct RetentionState;
 
 impl Part for RetentionState {
@@ -110,6 +123,8 @@ impl Copier for RetentionState {
     fn after_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             transfer.copy_blob(Timeline::BLOB).await?;
+
+            // The last cut of the size limit names an offset, which differs in the copy.
             if let Some(mut applied) = transfer
                 .source
                 .blob::<AppliedSettings>(AppliedSettings::BLOB)

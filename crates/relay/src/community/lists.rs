@@ -1,4 +1,9 @@
 //! The lists that the relay signs, and their comparison with the stored versions (RELAY-57).
+//!
+//! A *list* is a replaceable or addressable event in which the relay describes its members or a room. Clients
+//! accept a new version only if it has a later date, so a burst of changes dates a list ahead of the clock.
+//! Once a list is [`AHEAD`] seconds ahead, further versions keep its date and are marked as [`PROVISIONAL`].
+//! `provisional_lists.rs` signs them again when the clock has caught up.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -11,15 +16,17 @@ use crate::{
     tags::owned,
 };
 
-/// The most tags of a list, and their most bytes. Both are within the default limits of an event.
+/// The most tags of a list, and their largest total size. Both are within the default limits of an event.
 pub(super) const TAGS_MAX: usize = 5000;
 const BYTES_MAX: usize = 450_000;
 
 /// The seconds by which a burst of changes may date a list ahead. Further versions keep the date (RELAY-113).
 pub(super) const AHEAD: i64 = 30;
-/// A list that is this much further ahead was dated by a wrong clock. Waiting for it would take too long.
+/// A list that is this many seconds further ahead was dated by a wrong clock. Waiting for its date would take
+/// too long.
 const SKEW: i64 = 300;
-/// The content of a version that has kept the date. Clients may ignore it, so a later one must follow.
+/// The content of a version that has kept the date of the version before. Clients may ignore it, so a later
+/// version must follow.
 pub(super) const PROVISIONAL: &str = "provisional";
 
 pub(crate) type Tags = Vec<Vec<String>>;
@@ -29,11 +36,11 @@ pub(crate) fn tag<const N: usize>(elements: [&str; N]) -> Vec<String> {
     elements.map(str::to_owned).into()
 }
 
-/// A replaceable or addressable event, as it should be.
+/// A list as the relay's state demands it, before it is signed.
 #[derive(Debug)]
 pub(crate) struct List {
     pub(crate) kind: u16,
-    /// Its `d`, which is empty for a replaceable kind.
+    /// The value of its `d` tag, which is empty for a replaceable kind.
     pub(crate) name: String,
     tags: Tags,
 }
@@ -47,6 +54,7 @@ impl List {
             bytes += 2 + tag.iter().map(|element| element.len() + 3).sum::<usize>();
             bytes <= BYTES_MAX
         });
+
         Self {
             kind,
             name: name.to_owned(),
@@ -98,7 +106,7 @@ impl SignedLists {
         stored.map_or(now, |stored| now.max(stored.created_at().saturating_add(1)))
     }
 
-    /// Signs new versions, and stores them in the place of these.
+    /// Signs new versions of these lists, and stores them in place of the stored versions.
     pub(crate) async fn replace(
         &self,
         turn: &mut Turn<'_>,
@@ -106,9 +114,11 @@ impl SignedLists {
         lists: &[List],
         now: i64,
     ) -> Result<(), TurnError> {
-        let (mut events, mut replaced) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut replaced = Vec::new();
         let is_ahead =
             |stored: &&Event| (AHEAD..AHEAD + SKEW).contains(&stored.created_at().saturating_sub(now));
+
         for list in lists {
             events.push(match self.version(list).filter(is_ahead) {
                 Some(stored) => {
@@ -118,13 +128,15 @@ impl SignedLists {
                 None => list.sign(keys, self.next_time(list, now)),
             });
         }
+
+        // A version with the same date does not reliably replace the stored one, so that one is deleted.
         if !replaced.is_empty() {
             turn.delete(replaced).await?;
         }
         insert_own(turn, events).await
     }
 
-    /// Takes out the lists that are dated after a time.
+    /// Removes and returns the lists that are dated after `time`.
     pub(super) fn take_after(&mut self, time: i64) -> Vec<Event> {
         let later = self.0.extract_if(|_, list| list.created_at() > time);
         later.map(|(_, list)| list).collect()
@@ -135,7 +147,8 @@ impl SignedLists {
     }
 }
 
-/// The findings of a check for lists that differ from the state, by their kinds and names.
+/// Describes the lists that differ from the state as problems of a check. Each list is given by its kind and
+/// name.
 pub(super) fn problems(lists: Vec<(u16, String)>, is_repaired: bool) -> Vec<Problem> {
     let problem = |(kind, name): (u16, String)| Problem {
         text: match &*name {
@@ -148,7 +161,7 @@ pub(super) fn problems(lists: Vec<(u16, String)>, is_repaired: bool) -> Vec<Prob
     lists.into_iter().map(problem).collect()
 }
 
-/// Deletes the relay's own notices about some keys.
+/// Deletes the relay's own notices about some keys. A notice announces that a key was added or removed.
 pub(super) async fn delete_notices(
     node: &Node,
     kinds: [u16; 2],
@@ -156,6 +169,7 @@ pub(super) async fn delete_notices(
 ) -> Result<(), Error> {
     let keys: Vec<_> = keys.map(ToString::to_string).collect();
     let own = node.settings().own_key;
+
     for keys in keys.chunks(300) {
         let notices = Filter::default()
             .authors(own)

@@ -1,6 +1,7 @@
-//! The members of the relay: invites, requests to join and to leave, and the lists that name them (NIP-43, RELAY-53, 54).
+//! The members of the relay: invites, requests to join and to leave, and the lists that name them (NIP-43,
+//! RELAY-53, 54).
 //!
-//! The settings decide who is a member, and store the invites as their annex.
+//! The settings decide who is a member. They also store the invites, as their [`Annex`].
 
 pub(super) mod handler;
 pub(crate) mod invites;
@@ -26,6 +27,7 @@ use crate::{
     settings::{Annex, Call, Change, MemberRecord, Operator, Record, Settings},
 };
 
+/// The feature "members": the node's extension for memberships, and a part of the relay's state.
 pub(crate) struct Members;
 
 impl Membership for Members {
@@ -103,7 +105,8 @@ fn asks_for_invite(filter: &Filter) -> bool {
     filter.kinds.as_deref() == Some(&[INVITE])
 }
 
-/// The part of the state is the signed lists and notices, which are events.
+/// This part consists of the signed lists and notices. They are events, so it owns no item and needs no
+/// copier.
 impl Part for Members {
     fn owns(&self, _: Item<'_>) -> bool {
         false
@@ -118,6 +121,8 @@ impl Part for Members {
             if !node.signs_lists() {
                 return Ok(Vec::new());
             }
+
+            // The check signs the wrong lists in a turn, and commits that turn only for a repair.
             let mut turn = node.begin_short().await?;
             let draft = SettingsDraft::begin(node, &mut turn).await?;
             let wrong = draft.sign_lists(&mut turn).await?;
@@ -128,13 +133,16 @@ impl Part for Members {
         })
     }
 
+    /// Repeats the later revocations and uses of invites, so that a restore makes no code valid again.
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
         Box::pin(async move {
-            let (settings, mut records) = (restore.node.snapshot(), Vec::new());
+            let settings = restore.node.snapshot();
+            let mut records = Vec::new();
             for record in &restore.later {
                 let Record::Members(MemberRecord::Other(json)) = record else {
                     continue;
                 };
+
                 let (name, code) = match serde_json::from_value(json.clone()) {
                     Ok(InviteRecord::Uninvite(code)) => ("revoked invites", code),
                     Ok(InviteRecord::Claimed(code) | InviteRecord::ClaimedBy { code, .. }) => {
@@ -146,11 +154,13 @@ impl Part for Members {
                     }
                     _ => continue,
                 };
+
                 if Invites(&settings).get(&code).is_some() {
                     restore.keep(name, 1);
                     records.push(record.clone());
                 }
             }
+
             if !records.is_empty() {
                 restore.node.publish(records).await?;
             }
@@ -175,6 +185,7 @@ impl Part for Members {
     }
 }
 
+/// Stores a new invite, if its creator may make it.
 pub(crate) async fn invite(node: &Node, invite: Invite) -> Result<(), ChangeError> {
     let decide = |settings: &Settings| {
         Invites(settings).check(&invite)?;
@@ -183,6 +194,7 @@ pub(crate) async fn invite(node: &Node, invite: Invite) -> Result<(), ChangeErro
     node.change_in_turn(decide).await.map(drop)
 }
 
+/// Deletes an invite. Only its creator and admins may.
 pub(crate) async fn uninvite(node: &Node, by: Operator, code: &str) -> Result<(), ChangeError> {
     let decide = |settings: &Settings| {
         let invite = Invites(settings)

@@ -1,4 +1,7 @@
 //! Replaces each provisional list by one with a later date, which clients accept (RELAY-113).
+//!
+//! A list is *provisional* if a burst of changes made it keep the date of its previous version: see
+//! `lists.rs`.
 
 use std::sync::Arc;
 
@@ -23,10 +26,13 @@ fn is_provisional(event: &Event) -> bool {
     is_list(event.kind()) && event.content() == PROVISIONAL
 }
 
+/// Waits until the oldest provisional list may get a later date, signs it again, and repeats.
 async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
     node.wait_for(|settings| settings.rules.has_members || settings.rules.has_rooms)
         .await;
-    let (own, news) = (node.signer().await?.public_key(), Arc::new(Notify::new()));
+
+    let own = node.signer().await?.public_key();
+    let news = Arc::new(Notify::new());
     let heard = Arc::clone(&news);
     let _observing = Observing::new(&node.store, move |changes| {
         let is_news = |change: &Change| matches!(change, Change::Accepted(accepted) if accepted.event.pubkey() == own && is_provisional(&accepted.event));
@@ -34,10 +40,11 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
             heard.notify_one();
         }
     });
+
     let lists = Filter::default()
         .authors([own])
         .kinds(ROOM_LISTS.chain([MEMBERS, ROLE, ROOM_CREATORS]));
-    // A command may have left one while no relay ran.
+    // A command may have left a provisional list while no relay ran.
     let mut since = node.clock.now().saturating_sub(30 * DAY);
     loop {
         let now = node.clock.now();
@@ -48,14 +55,18 @@ async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
             news.notified().await;
             continue;
         };
+
         node.clock.sleep_until(oldest + 1 - AHEAD).await;
         sign_again(&node, lists.clone().since(oldest)).await?;
     }
 }
 
+/// Signs the provisional lists again that can be dated one second later without being too far ahead.
 async fn sign_again(node: &Node, filter: Filter) -> Result<(), ServiceError> {
-    let (keys, mut turn) = (node.signer().await?.keys(), node.begin_short().await?);
+    let keys = node.signer().await?.keys();
+    let mut turn = node.begin_short().await?;
     let due = turn.query([filter.until(node.clock.now() + AHEAD - 1)]).await?;
+
     let later = |list: &Event| {
         let tags: Tags = list.tags().map(owned).collect();
         Arc::new(keys.sign(list.kind(), list.created_at() + 1, &tags, ""))

@@ -1,6 +1,13 @@
 //! Rooms, which NIP-29 calls groups: their state, and the decisions about it (RELAY-55 to 60).
 //!
-//! `room.rs` and `permissions.rs` do no I/O and read no clock. `state.rs` follows the records, and `handler.rs` adds to them.
+//! Each change of a room is a *record*: a numbered event that the relay signs, with a list of [`Edit`]s.
+//!
+//! - `room.rs` is the state of one room, and `permissions.rs` decides about an event. Neither does I/O or
+//!   reads a clock.
+//! - `handler.rs` accepts events and adds records, through `draft.rs`.
+//! - `state.rs` follows the records, and `loading.rs` reads all of them.
+//! - `visibility.rs` decides what a reader sees.
+//! - `part.rs` and `restore.rs` check, copy and restore the rooms.
 
 pub(super) mod answers;
 pub(crate) mod deletion;
@@ -44,7 +51,7 @@ use crate::{
     tags::values,
 };
 
-/// The values of one filter for another relay.
+/// The most values that one filter for another relay gets.
 pub(crate) const VALUES_AT_ONCE: usize = 200;
 
 /// Edits, each with the id of its room.
@@ -53,8 +60,10 @@ pub(crate) type Edits = Vec<(String, Edit)>;
 /// Finds a room by its id.
 pub(crate) type Lookup<'l> = &'l (dyn Fn(&str) -> Option<Arc<Room>> + Sync);
 
-/// The ids of the rooms that an event names, or else that of the event that it answers. Marmot's messages use the same tag for groups that
-/// no relay knows.
+/// Returns the ids of the rooms that an event names in `h` tags, or else the room that it has inherited from
+/// its parent.
+///
+/// Marmot's group messages use the same tag for groups that no relay knows, so they have no room.
 pub(crate) fn rooms_of(event: &Event) -> impl Iterator<Item = &str> {
     let named = values(event, "h").filter(|_| event.kind() != kind::GROUP_MESSAGE);
     named.chain(
@@ -64,11 +73,12 @@ pub(crate) fn rooms_of(event: &Event) -> impl Iterator<Item = &str> {
     )
 }
 
-/// The first of them.
+/// Returns the first of [`rooms_of`].
 pub(crate) fn room_of(event: &Event) -> Option<&str> {
     rooms_of(event).next()
 }
 
+/// Returns `true` if the configuration lets this key create rooms.
 pub(super) fn may_create(settings: &Settings, key: PublicKey) -> bool {
     match settings.rules.room_creators {
         Creators::All => true,

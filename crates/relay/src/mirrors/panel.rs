@@ -26,7 +26,7 @@ use crate::{
 pub(crate) struct MirrorPanel(pub(super) Vec<MirrorHandle>);
 
 impl Panel for MirrorPanel {
-    /// The services of the mirrors come first.
+    /// The first of `statuses` are those of the mirrors. This takes them out.
     fn card(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection, _: &Controls) -> Markup {
         let mirror = |status: ServiceStatus| {
             item(
@@ -43,6 +43,7 @@ impl Panel for MirrorPanel {
     }
 
     fn health(&self, statuses: &mut Vec<ServiceStatus>, _: &Inspection) -> Option<Finding> {
+        // A relay without mirrors has no such line.
         self.0.first()?;
         let own: Vec<_> = statuses
             .drain(..self.0.len())

@@ -17,8 +17,11 @@ const HOURS: i64 = 24;
 pub(crate) struct Activity(Mutex<BTreeMap<i64, u64>>);
 
 pub(crate) fn service(node: &Node, activity: &Arc<Activity>) -> Service {
-    let (activity, counted) = (Arc::clone(activity), Arc::clone(activity));
-    let (clock, started) = (node.clock.clone(), node.clock.now());
+    let activity = Arc::clone(activity);
+    let started = node.clock.now();
+
+    let counted = Arc::clone(&activity);
+    let clock = node.clock.clone();
     let observing = Observing::new(&node.store, move |changes| {
         let is_stored = |change: &&Change| matches!(change, Change::Accepted(_)) && change.offset().is_some();
         counted.add(
@@ -26,9 +29,11 @@ pub(crate) fn service(node: &Node, activity: &Arc<Activity>) -> Service {
             changes.iter().filter(is_stored).count() as u64,
         );
     });
+
     Service::on_every_node("activity chart", move |node| {
+        // The service owns the observer, so both end together.
         let _ = &observing;
-        Arc::clone(&activity).recall(node, started)
+        Arc::clone(&activity).load_earlier(node, started)
     })
 }
 
@@ -43,21 +48,25 @@ impl Activity {
 
     /// The counts, from the oldest hour to the current one.
     pub(crate) fn hours(&self, now: i64) -> Vec<u64> {
-        let (hours, last) = (self.0.lock(), now / HOUR);
+        let hours = self.0.lock();
+        let last = now / HOUR;
         (last - HOURS + 1..=last)
             .map(|hour| hours.get(&hour).copied().unwrap_or_default())
             .collect()
     }
 
-    /// The store has no times of arrival, so events from before the node's start count by their dates.
-    async fn recall(self: Arc<Self>, node: Arc<Node>, started: i64) -> Result<(), ServiceError> {
-        let (last, mut counts) = (started / HOUR, Vec::new());
+    /// Adds the counts from before the node's start, and then waits forever. The store has no times of
+    /// arrival, so those events count by their `created_at`.
+    async fn load_earlier(self: Arc<Self>, node: Arc<Node>, started: i64) -> Result<(), ServiceError> {
+        let last = started / HOUR;
+        let mut counts = Vec::new();
         for hour in last - HOURS + 1..=last {
             let filter = Filter::default()
                 .since(hour * HOUR)
                 .until(started.min((hour + 1) * HOUR) - 1);
             counts.push((hour, node.store.count([filter].into()).await?));
         }
+
         for (hour, events) in counts {
             self.add(hour, events);
         }

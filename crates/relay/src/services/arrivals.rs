@@ -1,4 +1,7 @@
 //! Keeps a node's arrivals up to date, and finds out which of their authors are new (RELAY-62).
+//!
+//! An *arrival* is a stored event with the time at which this node learned of it. The console lists the
+//! latest ones.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -19,13 +22,15 @@ use crate::{
     settings::{DAY, has},
 };
 
-/// The authors that are looked up at a time, and the pause after that. This bounds the work during a flood.
+/// The number of authors that are looked up at a time, and the pause after that. This bounds the work during
+/// a flood.
 const LOOK_UPS: usize = 200;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Call this after the rooms observe the store.
+/// Returns the service. Call this after the rooms observe the store.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
-    // Until the node has loaded its key and its rooms, it cannot tell which events count. `recall` reads those that arrive earlier.
+    // Until the node has loaded its key and its rooms, it cannot tell which events count. `recall` reads
+    // those that arrive earlier.
     let loaded_node = Arc::new(OnceLock::new());
     let observer = Arc::clone(&loaded_node);
     let observing = Observing::new(&node.store, move |changes| {
@@ -34,6 +39,7 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
             note(&node, changes, |_| now);
         }
     });
+
     Service::on_every_node("arrivals", move |node| {
         let _ = &observing;
         run(node)
@@ -44,18 +50,19 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
     })
 }
 
+/// Adds stored events to the arrivals, and takes removed ones out. `time_of` turns an event's `created_at`
+/// into its time of arrival.
 fn note(node: &Arc<Node>, changes: &[Change], mut time_of: impl FnMut(i64) -> i64) {
-    let (settings, stranger) = (
-        node.settings(),
-        node.visibility(SortedList::default()).for_new_events(),
-    );
+    let settings = node.settings();
+    let stranger = node.visibility(SortedList::default()).for_new_events();
+
     for change in changes {
         match change {
             Change::Accepted(Accepted {
                 offset: Some(offset),
                 event,
             }) if settings.own_key != Some(event.pubkey()) => {
-                // These have a new key each time.
+                // These kinds are signed with a new key each time.
                 let is_wrapped = matches!(event.kind(), kind::GIFT_WRAP | kind::GROUP_MESSAGE);
                 let is_public = !is_wrapped
                     && !has(&settings.fixed.private_kinds, &event.kind())
@@ -84,12 +91,18 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
-/// Reads the end of the change log. It has no times, but no event has arrived much earlier than those before it were signed.
+/// Loads the arrivals from before the node's start, from the end of the change log.
+///
+/// The log has no times. An event cannot have arrived much earlier than the events before it were signed, so
+/// the latest `created_at` so far serves as its time.
 async fn recall(node: &Arc<Node>) -> Result<(), Error> {
-    let (log, now) = (node.store.log(), node.clock.now());
+    let log = node.store.log();
+    let now = node.clock.now();
     let end = log.end().await?;
     let first = end.offset().saturating_sub_unsigned(REMEMBERED as u64).max(0);
-    let (mut position, mut latest) = (LogPosition::new(end.epoch(), first).without_removals(end), 0);
+
+    let mut position = LogPosition::new(end.epoch(), first).without_removals(end);
+    let mut latest = 0;
     let mut recalled = 0;
     while position.offset() < end.offset() {
         let LogPage::Changes {
@@ -100,6 +113,7 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
         else {
             break;
         };
+
         note(node, &changes, |created_at| {
             latest = latest.max(created_at.min(now));
             latest
@@ -107,13 +121,15 @@ async fn recall(node: &Arc<Node>) -> Result<(), Error> {
         recalled += changes.len();
         position = if is_end { end } else { next };
     }
+
     if first > 0 && recalled < REMEMBERED / 2 {
         recall_by_date(node, now).await?;
     }
     Ok(())
 }
 
-/// Adds the events of the last week. Offsets jump at a restore or a fail-over, so the end of the log may have none of them.
+/// Adds the events of the last week. Offsets jump at a restore or a fail-over, so the end of the log may have
+/// none of them.
 async fn recall_by_date(node: &Arc<Node>, now: i64) -> Result<(), Error> {
     let filter = Filter::default().since(now - 7 * DAY).limit(REMEMBERED as u64);
     let mut pager = Pager::unbudgeted(Query::new([filter]));
@@ -133,7 +149,8 @@ async fn recall_by_date(node: &Arc<Node>, now: i64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns `true` if the store has no earlier event by this author. It may have later ones, of which this node has not heard yet.
+/// Returns `true` if the store has no earlier event by this author. It may have later ones, of which this
+/// node has not heard yet.
 async fn is_first(store: &dyn EventStore, arrival: &Arrival) -> Result<bool, Error> {
     let mut pager = Pager::new(Query {
         as_of: Some(arrival.offset - 1),

@@ -12,15 +12,16 @@ use tokio::{
 use super::{Service, ServiceError};
 use crate::node::Node;
 
-/// The pause after reading the lists is this many times as long as the reading, so that a large group whose lists change
-/// all the time costs a bounded share of a core.
-const REST: u32 = 10;
+/// The pause after reading the contact lists is this many times as long as the reading. A large group whose
+/// lists change all the time then takes a bounded share of a core.
+const REST_FACTOR: u32 = 10;
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) fn service() -> Service {
     Service::on_every_node("groups", run)
 }
 
+/// Follows the contact lists whenever the configuration has a group that depends on them.
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         // A relay without such groups observes nothing.
@@ -32,6 +33,7 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
                 .any(|group| !group.follows_of.is_empty())
         });
         let rules = Arc::clone(&settings.await.rules);
+
         tokio::select! {
             failed = follow(&node) => failed?,
             _ = node.wait_for(|settings| !Arc::ptr_eq(&settings.rules, &rules)) => {}
@@ -39,9 +41,11 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
+/// Reads the contact lists again after each commit that may change a group.
 async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
     let changed = Arc::new(Notify::new());
-    let (observer, notify) = (Arc::clone(node), Arc::clone(&changed));
+    let observer = Arc::clone(node);
+    let notify = Arc::clone(&changed);
     let _observing = Observing::new(&node.store, move |changes| {
         let settings = observer.settings();
         let matters = |change: &Change| match change {
@@ -50,16 +54,18 @@ async fn follow(node: &Arc<Node>) -> Result<(), ServiceError> {
             }
             Change::Removed(removal) => settings.has_read(&removal.id),
         };
-        // No changes: the store has failed over.
+        // An empty list of changes announces a fail-over.
         if changes.is_empty() || changes.iter().any(matters) {
             notify.notify_one();
         }
     });
+
     loop {
         let began = Instant::now();
-        // The observer did not know the new members yet, so their lists are read once more.
+        // After a change, the observer may have missed a list of a new member, so the lists are read once
+        // more.
         let has_changed = node.resolve_groups().await?;
-        sleep(SHORTEST_PAUSE.max(REST * began.elapsed())).await;
+        sleep(SHORTEST_PAUSE.max(REST_FACTOR * began.elapsed())).await;
         if !has_changed {
             changed.notified().await;
         }

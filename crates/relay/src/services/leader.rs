@@ -1,4 +1,5 @@
-//! The node that does the work of which there is one for all nodes of a store.
+//! Leader election. Of the nodes that share a store, the one that holds a lock does the shared background
+//! work.
 
 use std::{
     net::SocketAddr,
@@ -15,7 +16,7 @@ use crate::identity::random;
 /// The lock that the leader holds.
 pub(crate) const LOCK: &str = "relay.leader";
 
-/// The seconds after which another node takes over from one that has stopped without a word.
+/// The seconds after which another node takes over from a leader that has stopped renewing its lock.
 const TTL: i64 = 15;
 
 /// A node's part in the choice of a leader.
@@ -27,23 +28,24 @@ pub(crate) struct Leadership {
 }
 
 /// Marks a node as the leader until it is dropped.
-struct Leading<'l>(&'l AtomicBool);
+struct LeadingGuard<'l>(&'l AtomicBool);
 
-impl<'l> Leading<'l> {
+impl<'l> LeadingGuard<'l> {
     fn new(is_leading: &'l AtomicBool) -> Self {
         is_leading.store(true, Relaxed);
         Self(is_leading)
     }
 }
 
-impl Drop for Leading<'_> {
+impl Drop for LeadingGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Relaxed);
     }
 }
 
 impl Leadership {
-    /// The name of a node begins with the address that it listens on, so that `esker admin` finds it.
+    /// Names this node. The name begins with the address that the node listens on, so that `esker admin`
+    /// finds it.
     pub(crate) fn new(store: Store, address: Option<SocketAddr>) -> Self {
         let place = address.map_or_else(|| "command".to_owned(), |address| address.to_string());
         Self {
@@ -62,17 +64,19 @@ impl Leadership {
         self.is_leading.load(Relaxed)
     }
 
-    /// Does some work as the leader, as soon as no other node leads. The lock stays until [`resign`](Self::resign).
+    /// Does some work as the leader, as soon as no other node leads. The lock stays until
+    /// [`resign`](Self::resign).
     pub(crate) async fn once<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
         let lock = self.store.wait_for_lock(LOCK, &self.owner, TTL).await?;
-        let _leading = Leading::new(&self.is_leading);
+        let _leading = LeadingGuard::new(&self.is_leading);
         tokio::select! {
             done = work => Ok(done),
             lost = lock.keep(TTL) => lost.and(Err(Error::database("lost the leader lock", Outcome::Unknown))),
         }
     }
 
-    /// Does this work whenever this node leads, without end. It is dropped when the node no longer does.
+    /// Runs `work` whenever this node leads, and never returns. The work is dropped when the node loses the
+    /// lock.
     pub(crate) async fn lead<'w>(&self, work: impl Fn() -> BoxFuture<'w, ()>) {
         loop {
             match self.once(async { work().await }).await {
@@ -89,7 +93,7 @@ impl Leadership {
 
     /// Lets another node lead soon, if this one does.
     pub(crate) async fn resign(&self) {
-        // The owner of a lock gets it again.
+        // The lock's owner can acquire it again, which yields a handle to release.
         if let Ok(Some(lock)) = self.store.try_lock(LOCK, &self.owner, TTL).await {
             release(lock).await;
         }
@@ -133,7 +137,8 @@ mod tests {
         let clock = Clock::manual(1_000);
         let store = Store::new(MemoryEngine::open(Options { clock: clock.clone() }));
         store.try_lock(LOCK, "dead", TTL).await.unwrap().unwrap();
-        let (node, leads) = (Leadership::new(store, None), Cell::new(false));
+        let node = Leadership::new(store, None);
+        let leads = Cell::new(false);
         let mut leading = pin!(node.lead(|| {
             leads.set(true);
             Box::pin(pending())

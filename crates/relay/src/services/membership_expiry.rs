@@ -1,22 +1,27 @@
-//! Ends the memberships whose time is over, and signs the relay's lists after a change of its configuration (RELAY-54, 97).
+//! Ends the memberships whose time is over, and signs the relay's lists after a change of its configuration
+//! (RELAY-54, 97).
 
 use std::sync::Arc;
 
 use super::{Service, ServiceError, retention::set_back};
 use crate::{node::Node, settings::Settings};
 
-/// The memberships that end in one turn.
+/// The most memberships that end in one write turn.
 const AT_ONCE: usize = 1000;
 
-/// The seconds after which a node looks again. Another one may have had a wrong clock, or no space for the lists.
+/// The seconds after which a node checks again. Another node may have had a wrong clock, or no space for the
+/// lists.
 const PAUSE: i64 = 600;
 
-/// It runs on every node, so that no membership outlasts its time while the nodes choose a leader.
+/// Returns the service. It runs on every node, so that no membership outlasts its time while the nodes choose
+/// a leader.
 pub(crate) fn service() -> Service {
-    Service::on_every_node("members", run).prepared(async |node| tidy(&node).await)
+    Service::on_every_node("members", run).prepared(async |node| end_due_memberships(&node).await)
 }
 
-async fn tidy(node: &Node) -> Result<(), ServiceError> {
+/// Ends the memberships that are due. A relay that signs lists takes at least one turn, which also updates
+/// those lists.
+async fn end_due_memberships(node: &Node) -> Result<(), ServiceError> {
     let now = node.clock.now();
     let mut is_needed = node.signs_lists();
     while std::mem::take(&mut is_needed) || node.settings().lapses_at(now).next().is_some() {
@@ -31,7 +36,8 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         let rules = Arc::clone(&node.settings().rules);
         let now = node.clock.now();
-        tidy(&node).await?;
+        end_due_memberships(&node).await?;
+
         let end = next_end(&node.settings());
         tokio::select! {
             _ = node.wait_for(|settings| !Arc::ptr_eq(&settings.rules, &rules) || next_end(settings) != end) => {}

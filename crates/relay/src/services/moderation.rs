@@ -1,6 +1,17 @@
-//! Carries out bans: moves their events into the quarantine, and from there back or away (RELAY-35).
+//! Carries out bans: moves their events into the quarantine, and from there restores or deletes them
+//! (RELAY-35).
 //!
-//! Each step compares the store with the newest settings, so a node that takes over needs no saved position.
+//! A *case* is the quarantined events of one ban or sudden removal. Each change of the settings that affects
+//! stored events is *pending* until the leader publishes a `Done` record for it. If the store has no space to
+//! move the events, the change is *deferred* and tried again later.
+//!
+//! # Invariants
+//!
+//! - Each step compares the store with the newest settings, so a node that takes over needs no saved
+//!   position.
+//! - An event that any ban hides never returns to the store, not even for a moment.
+//! - Only a running relay deletes a case whose time is over, because a command's configuration may not be the
+//!   relay's.
 
 use std::{collections::BTreeMap, mem::take, sync::Arc, time::Duration};
 
@@ -22,17 +33,17 @@ use crate::{
     settings::{Effect, Hold, Record, Settings, Target},
 };
 
-/// The events that one commit moves. Other writes wait for at most one slice.
+/// The limits of the events that one commit moves. Other writes wait for at most one such slice.
 const SLICE: PageLimits = PageLimits {
     events: 125,
     bytes: 1 << 20,
     time: Duration::from_millis(10),
 };
 
-/// The bans whose events are looked for with one query.
+/// The number of bans whose events one query searches for.
 const AT_ONCE: usize = 300;
 
-/// The seconds between two looks for cases whose time is over.
+/// The seconds between two reviews of the cases.
 const PAUSE: i64 = 600;
 
 type Result<T> = std::result::Result<T, ServiceError>;
@@ -45,23 +56,28 @@ async fn run(node: Arc<Node>) -> Result<()> {
     let late = Arc::new(LateArrivals::default());
     let _observing = late.watch(&node);
     let moderation = Moderation(&node);
+
     loop {
-        let looked_with = node.snapshot();
+        // All bans are applied again at the start, and whenever the operators change, because that changes
+        // which events a ban reaches.
+        let checked_settings = node.snapshot();
         moderation.carry_out_pending().await?;
         moderation.hide_all().await?;
-        let mut looked_at = None;
+
+        let mut reviewed_at = None;
         loop {
             let now = node.clock.now();
-            if looked_at.is_none_or(|at| !(at..at + PAUSE).contains(&now)) {
-                looked_at = Some(now);
+            if reviewed_at.is_none_or(|at| !(at..at + PAUSE).contains(&now)) {
+                reviewed_at = Some(now);
                 moderation.look_at_cases().await?;
             }
+
             let has_news = |settings: &Settings| {
-                !settings.stored.pending.is_empty() || settings.may_hide_more_than(&looked_with)
+                !settings.stored.pending.is_empty() || settings.may_hide_more_than(&checked_settings)
             };
             tokio::select! {
                 settings = node.wait_for(has_news) => {
-                    if settings.may_hide_more_than(&looked_with) {
+                    if settings.may_hide_more_than(&checked_settings) {
                         break;
                     }
                     moderation.carry_out_pending().await?;
@@ -70,7 +86,7 @@ async fn run(node: Arc<Node>) -> Result<()> {
                     let targets = take(&mut *late.targets.lock());
                     moderation.hide_or_defer(&targets).await?;
                 }
-                () = node.clock.sleep_until(looked_at.unwrap_or(now).saturating_add(PAUSE)) => {}
+                () = node.clock.sleep_until(reviewed_at.unwrap_or(now).saturating_add(PAUSE)) => {}
                 () = set_back(&node.clock, now) => {}
             }
         }
@@ -86,7 +102,8 @@ struct LateArrivals {
 
 impl LateArrivals {
     fn watch(self: &Arc<Self>, node: &Arc<Node>) -> Observing {
-        let (late, observer) = (Arc::clone(self), Arc::clone(node));
+        let late = Arc::clone(self);
+        let observer = Arc::clone(node);
         Observing::new(&node.store, move |changes| {
             let settings = observer.settings();
             for change in changes {
@@ -106,25 +123,27 @@ pub(crate) struct Moderation<'n>(pub(crate) &'n Node);
 
 /// The result of moving events.
 #[derive(Default)]
-struct Moved {
+struct MoveResult {
     events: u64,
     /// The case for which the store had no space.
     stuck: Option<i64>,
 }
 
 impl Moderation<'_> {
-    /// Carries out the changes that nobody has carried out yet, in order, and records how many events each has reached.
+    /// Carries out the changes that nobody has carried out yet, in order, and records how many events each
+    /// has reached.
     pub(crate) async fn carry_out_pending(&self) -> Result<()> {
         let node = self.0;
-        // The leader before this one may have finished some.
+        // The previous leader may have finished some of them.
         node.read_changes().await?;
         while let Some((change, effect)) = first_pending(&node.settings()) {
             let record = match self.carry_out(effect).await? {
                 Some(events) => done(node, change, events),
                 None => self.deferral(change, effect).await?,
             };
+            // Restoring or deleting events may have freed space for the deferred changes.
             if !matches!(effect, Effect::Hide(_)) {
-                self.resume().await?;
+                self.retry_deferred().await?;
             }
             node.publish([record]).await?;
         }
@@ -149,6 +168,7 @@ impl Moderation<'_> {
         })
     }
 
+    /// Logs that the store has no space for a change, and returns the record that defers it.
     async fn deferral(&self, change: i64, effect: Effect) -> Result<Record> {
         let events = match effect {
             Effect::Hide(case) => {
@@ -167,8 +187,8 @@ impl Moderation<'_> {
         Ok(Record::Deferred { change, events })
     }
 
-    /// Tries the effects again for which the store had no space.
-    async fn resume(&self) -> Result<()> {
+    /// Retries the deferred changes.
+    async fn retry_deferred(&self) -> Result<()> {
         let node = self.0;
         let settings = node.snapshot();
         let mut records = Vec::new();
@@ -179,8 +199,10 @@ impl Moderation<'_> {
                     .map(|events| done(node, change, events)),
             );
         }
+
         if !records.is_empty() {
-            // Readers stop hiding events with the last of them, and a search for several bans ends at the first that is stuck.
+            // Readers stop hiding banned events once no change is deferred. A search for several bans ends at
+            // the first that is stuck, so others may be unfinished too.
             self.hide_all().await?;
             node.publish(records).await?;
         }
@@ -191,33 +213,38 @@ impl Moderation<'_> {
     async fn purge(&self, case: i64) -> Result<u64> {
         let target = target_of(self.0, case);
         let emptied = self.empty(case, None).await?.deleted;
-        // The store may have had no space to move them, or an import may have added some.
+
+        // The store may have had no space to move the events, or an import may have added some.
         let unmoved = self.hide(target.as_slice()).await?.events;
-        // The ban of its author may hold a banned event.
+
+        // A banned event may be in the case of its author's ban.
         let elsewhere = match (target, self.0.store.quarantine()) {
             (Some(Target::Event(id)), Some(quarantine)) => {
                 quarantine.release(vec![id], Destination::Nowhere).await?
             }
             _ => 0,
         };
-        Ok(emptied
-            + if matches!(target, Some(Target::Event(_))) {
-                elsewhere.max(unmoved)
-            } else {
-                unmoved
-            })
+
+        let others = match target {
+            Some(Target::Event(_)) => elsewhere.max(unmoved),
+            _ => unmoved,
+        };
+        Ok(emptied + others)
     }
 
-    /// Deletes the cases whose time is over, and restores those whose ban has lapsed without a change.
+    /// Deletes the cases whose time is over, restores those whose ban has ended without a change, and retries
+    /// the deferred changes.
     pub(super) async fn look_at_cases(&self) -> Result<()> {
         let node = self.0;
         let timeline = Timeline::advance(node).await?;
         let cases = cases(node).await?;
         // A case must not be newer than the settings that decide about it.
         node.read_changes().await?;
+
         for case in cases {
             let stored = Arc::clone(&node.settings().stored);
             let is_open = |effect: &Effect| matches!(effect, Effect::Restore(of) | Effect::Purge(of) if *of == case.number);
+            // A case that a wrong clock has dated in the future starts its time again.
             if matches!(node.settings().hold(case.number), Hold::Since(since) if timeline.is_future(since)) {
                 node.publish([done(node, case.number, case.events)]).await?;
             } else if !stored
@@ -229,9 +256,11 @@ impl Moderation<'_> {
                 self.empty(case.number, Some(&timeline)).await?;
             }
         }
-        self.resume().await
+
+        self.retry_deferred().await
     }
 
+    /// Takes the events of all bans out of the store.
     async fn hide_all(&self) -> Result<()> {
         let targets: Vec<_> = self
             .0
@@ -244,6 +273,7 @@ impl Moderation<'_> {
         self.hide_or_defer(&targets).await
     }
 
+    /// Takes the events of these targets out of the store, and defers a ban for which the store has no space.
     async fn hide_or_defer(&self, targets: &[Target]) -> Result<()> {
         for targets in targets.chunks(AT_ONCE) {
             let stuck = self.hide(targets).await?.stuck;
@@ -257,9 +287,9 @@ impl Moderation<'_> {
     }
 
     /// Takes the events of these targets out of the store, as far as the settings hide them.
-    async fn hide(&self, targets: &[Target]) -> Result<Moved> {
+    async fn hide(&self, targets: &[Target]) -> Result<MoveResult> {
         let node = self.0;
-        let mut moved = Moved::default();
+        let mut moved = MoveResult::default();
         let mut pager = Pager::unbudgeted(Query::new(filters(targets)).with_limits(SLICE));
         while let Some(page) = pager.page(&*node.store).await? {
             let settings = node.snapshot();
@@ -269,6 +299,7 @@ impl Moderation<'_> {
                     by_case.entry(case).or_default().push(event.id());
                 }
             }
+
             for (case, ids) in by_case {
                 let Some(events) = self.take_out(case, ids).await? else {
                     moved.stuck = Some(case);
@@ -280,7 +311,8 @@ impl Moderation<'_> {
         Ok(moved)
     }
 
-    /// Moves events into a case, or deletes them if nobody can undo that. `None` if the store has no space.
+    /// Moves events into a case, or deletes them if their ban can no longer be undone. Returns their number,
+    /// or `None` if the store has no space.
     async fn take_out(&self, case: i64, ids: Vec<EventId>) -> Result<Option<u64>> {
         let node = self.0;
         let settings = node.snapshot();
@@ -291,6 +323,7 @@ impl Moderation<'_> {
             }
             hold => hold == Hold::Purged,
         };
+
         let Some(quarantine) = node.store.quarantine().filter(|_| !is_final) else {
             return Ok(Some(
                 node.store
@@ -298,6 +331,7 @@ impl Moderation<'_> {
                     .await?,
             ));
         };
+
         if !is_deferred {
             renew(node, case).await?;
         }
@@ -307,14 +341,15 @@ impl Moderation<'_> {
         }
     }
 
-    /// Releases the events of a case, as long as the settings want that. Only the relay's own configuration says when a
-    /// case expires, so a command passes no timeline.
-    async fn empty(&self, case: i64, timeline: Option<&Timeline>) -> Result<Released> {
+    /// Restores or deletes the events of a case, as long as the settings demand that. Without a `timeline`,
+    /// no case expires, which is how a command calls this.
+    async fn empty(&self, case: i64, timeline: Option<&Timeline>) -> Result<ReleaseCounts> {
         let node = self.0;
-        let mut released = Released::default();
+        let mut released = ReleaseCounts::default();
         let Some(quarantine) = node.store.quarantine() else {
             return Ok(released);
         };
+
         loop {
             let settings = node.snapshot();
             let is_lifted = match settings.hold(case) {
@@ -328,6 +363,7 @@ impl Moderation<'_> {
                 }
                 Hold::Since(_) | Hold::Unknown => return Ok(released),
             };
+
             if !self
                 .release_slice(quarantine, case, is_lifted, &mut released)
                 .await?
@@ -337,16 +373,18 @@ impl Moderation<'_> {
         }
     }
 
-    /// Releases the first events of a case, and returns whether there were any.
+    /// Restores or deletes the first events of a case, and returns whether there were any.
     async fn release_slice(
         &self,
         quarantine: &dyn Quarantine,
         case: i64,
         is_lifted: bool,
-        released: &mut Released,
+        released: &mut ReleaseCounts,
     ) -> Result<bool> {
         let slice = quarantine.read(case, 0, SLICE).await?;
-        let (settings, mut by_ban) = (self.0.snapshot(), BTreeMap::<Option<i64>, Vec<EventId>>::new());
+
+        let settings = self.0.snapshot();
+        let mut by_ban = BTreeMap::<Option<i64>, Vec<EventId>>::new();
         for held in &slice {
             // An event that another ban hides must not appear even for a moment.
             let other = held
@@ -355,6 +393,7 @@ impl Moderation<'_> {
                 .and_then(|event| settings.hides(&event));
             by_ban.entry(other).or_default().push(held.id);
         }
+
         for (other, ids) in by_ban {
             match other {
                 Some(other) => {
@@ -365,6 +404,8 @@ impl Moderation<'_> {
                 None => released.deleted += quarantine.release(ids, Destination::Nowhere).await?,
             }
         }
+
+        // An empty list announces the end of the restored events.
         if is_lifted && slice.is_empty() {
             self.0.restore(Vec::new()).await?;
         }
@@ -372,22 +413,25 @@ impl Moderation<'_> {
     }
 }
 
+/// The numbers of events that have left a case.
 #[derive(Default)]
-struct Released {
+struct ReleaseCounts {
     restored: u64,
     deleted: u64,
 }
 
+/// Returns the record that marks a change as carried out.
 fn done(node: &Node, change: i64, events: u64) -> Record {
     let at = node.clock.now();
     Record::Done { change, events, at }
 }
 
+/// Returns the banned author or event of a case.
 fn target_of(node: &Node, case: i64) -> Option<Target> {
     node.settings().stored.bans.get(&case).map(|ban| ban.target)
 }
 
-/// Starts the time for undoing a ban again, if an older ban has found more events.
+/// Restarts the time in which a ban can be undone, because an older ban is about to move more events.
 pub(super) async fn renew(node: &Node, case: i64) -> std::result::Result<(), esker_coord_api::Error> {
     let stored = Arc::clone(&node.settings().stored);
     let is_old = stored
@@ -407,7 +451,8 @@ fn first_pending(settings: &Settings) -> Option<(i64, Effect)> {
 
 /// The filters for all events of these targets.
 fn filters(targets: &[Target]) -> [Filter; 2] {
-    let (mut authors, mut ids) = (Vec::new(), Vec::new());
+    let mut authors = Vec::new();
+    let mut ids = Vec::new();
     for target in targets {
         match *target {
             Target::Author(key) => authors.push(key),
@@ -417,7 +462,8 @@ fn filters(targets: &[Target]) -> [Filter; 2] {
     [Filter::default().authors(authors), Filter::default().ids(ids)]
 }
 
-/// The number of stored events that a ban of these targets would hide. `None` if they have more than `most` events.
+/// Counts the stored events that a ban of these targets would hide. Returns `None` if they have more than
+/// `most` events.
 pub(crate) async fn count(
     node: &Node,
     targets: &[Target],
@@ -428,14 +474,16 @@ pub(crate) async fn count(
     let requests = all
         .clone()
         .map(|filter| filter.kinds([esker_nostr::kind::DELETION, esker_nostr::kind::VANISH]));
+
     let all = node.store.count(all.into()).await?;
     if most.is_some_and(|most| all > most) {
         return Ok(None);
     }
+    // No ban hides a deletion request or a request to vanish.
     Ok(Some(all.saturating_sub(node.store.count(requests.into()).await?)))
 }
 
-/// The number of events of a ban that had no space to move them.
+/// Returns the number of events of a deferred ban, which have never left the store.
 fn hidden_in_place(node: &Node, case: i64) -> u64 {
     let stored = &node.settings().stored;
     let ban = stored
@@ -467,6 +515,7 @@ pub(crate) async fn count_held(
     Ok(events)
 }
 
+/// Returns the number of events in a case.
 async fn held(node: &Node, case: i64) -> std::result::Result<u64, esker_events_api::Error> {
     match node.store.quarantine() {
         Some(quarantine) => quarantine.size(case).await,

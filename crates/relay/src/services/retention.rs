@@ -1,4 +1,12 @@
-//! The removal of old events. Only ageing deletes at once: every sudden removal goes through the quarantine (RELAY-28, 95 to 97).
+//! Removes old events by the retention rules, the size limit and their expiry (RELAY-28, 95 to 97).
+//!
+//! An event that has simply come due is deleted at once. Any other removal is *sudden*: the event is long
+//! overdue, or a rule or the clock has just changed. The cause may be a mistake, so such an event goes into
+//! the quarantine, and comes back if the settings keep it again.
+//!
+//! - `pruner.rs` applies the rules, `size.rs` the size limit, and `expiry.rs` the events' own expiry.
+//! - `removals.rs` moves events into the quarantine, and `restoration.rs` brings them back.
+//! - `timeline.rs` tells how long the relay has run.
 
 mod expiry;
 mod pruner;
@@ -28,20 +36,22 @@ use crate::{
 /// The seconds between two runs.
 const PAUSE: i64 = 3600;
 
-/// The pause after a search of the quarantine is this many times as long as the search, since contact lists change all the time.
-const REST: u32 = 10;
+/// The pause after a search of the quarantine is this many times as long as the search, because contact lists
+/// change all the time.
+const REST_FACTOR: u32 = 10;
 
 pub(crate) fn service() -> Service {
     Service::on_leader("retention", run)
 }
 
-/// A run stops when its configuration is replaced, and one with the new configuration begins.
+/// Prunes at intervals, and starts anew whenever the configuration is replaced.
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         let rules = Arc::clone(&node.settings().rules);
         for (found, remedy) in crate::settings::retention_warnings(&rules.retention) {
             tracing::warn!("{found}; {remedy}");
         }
+
         tokio::select! {
             biased;
             _ = node.wait_for(|newest| !Arc::ptr_eq(&newest.rules, &rules)) => {}
@@ -50,13 +60,15 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
-/// Prunes each hour. Events come back as soon as the groups or the clock may keep them again.
+/// Prunes each hour. In between, it brings events back as soon as a changed group or clock may keep them
+/// again.
 async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
-    // A group keeps everybody's events until its members are known.
+    // Until a group's members are known, its rules keep everybody's events.
     node.resolve_groups().await?;
     let mut searched_with = node.snapshot();
     let mut now = node.clock.now();
     restoration::bring_back(node).await?;
+
     loop {
         let pruned = prune(node, false).await?;
         let Retention { rules, max_bytes } = &searched_with.rules.retention;
@@ -66,6 +78,8 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
                 "old events were removed"
             );
         }
+
+        // Waits for the next run.
         loop {
             let has_news = |settings: &Settings| {
                 !settings.has_groups_of(&searched_with) && !settings.stored.removals.is_empty()
@@ -75,14 +89,16 @@ async fn prune_at_intervals(node: &Node) -> Result<(), ServiceError> {
                 () = timeline::set_back(&node.clock, now) => true,
                 () = node.clock.sleep_until(now.saturating_add(PAUSE)) => break,
             };
+
             let began = Instant::now();
             searched_with = node.snapshot();
             restoration::bring_back(node).await?;
             if is_set_back {
                 break;
             }
-            sleep(Duration::from_millis(1).max(REST * began.elapsed())).await;
+            sleep(Duration::from_millis(1).max(REST_FACTOR * began.elapsed())).await;
         }
+
         now = node.clock.now();
     }
 }
@@ -101,8 +117,8 @@ impl Pruning {
         Self(AssertUnwindSafe(Settings::new(Fixed::default(), rules)))
     }
 
-    /// Removes the events that are too old, and returns how many were removed by each rule and by the size limit.
-    /// With `only_count`, this is a dry run that removes nothing.
+    /// Removes the events that are too old, and returns how many were removed by each rule and by the size
+    /// limit. With `only_count`, this is a dry run that removes nothing.
     pub async fn prune(&self, store: &dyn EventStore, now: i64, only_count: bool) -> Result<Vec<u64>, Error> {
         let pruned = Pruner::new(store, &self.0, now, only_count).await?.run().await?;
         Ok(pruned.by_rule.into_iter().chain([pruned.by_size]).collect())

@@ -1,4 +1,7 @@
 //! The status of each service, on whichever node it runs (RELAY-66).
+//!
+//! The leader saves the statuses of its own services in the store, so that the console of every node can show
+//! them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +14,7 @@ use crate::node::Node;
 /// The name of the leader's statuses among the states of the event store.
 pub(crate) const STATE: &str = "relay.services";
 
-/// The pause between two looks for a changed status.
+/// The pause between two checks for a changed status.
 const PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,11 +22,11 @@ const PAUSE: Duration = Duration::from_secs(3);
 pub(crate) enum Health {
     Working,
     Lagging,
-    /// It runs again after a recent failure.
+    /// The service runs again after a recent failure.
     Unsteady,
     Failing,
     Finished,
-    /// It does not run on this node.
+    /// The service does not run on this node.
     Elsewhere,
 }
 
@@ -35,10 +38,10 @@ pub(crate) struct Status {
 }
 
 /// The leader's name, and the statuses of the services that only it runs.
-type Saved = (String, Vec<Status>);
+type SavedStatuses = (String, Vec<Status>);
 
 impl Services {
-    /// Saves the statuses for the other nodes whenever they change, without end.
+    /// Saves the statuses for the other nodes whenever they change. It never returns.
     pub(super) async fn share_statuses(&self, node: &Node) {
         let mut saved = Vec::new();
         loop {
@@ -55,27 +58,31 @@ impl Services {
         }
     }
 
-    /// All statuses. `leader` is the name of the node that leads now.
+    /// Returns the status of every service. `leader` is the name of the node that leads now.
     pub(crate) async fn statuses(
         &self,
         node: &Node,
         leader: Option<&str>,
     ) -> Result<Vec<Status>, esker_events_api::Error> {
+        // The statuses that a former leader has saved are ignored.
         let state = node.store.log().state_of(STATE.to_owned()).await?;
-        let saved = state.and_then(|state| serde_json::from_slice::<Saved>(&state).ok());
+        let saved = state.and_then(|state| serde_json::from_slice::<SavedStatuses>(&state).ok());
         let mut saved = saved
             .filter(|(name, _)| Some(&**name) == leader)
             .unwrap_or_default()
             .1;
+
         let status = |service: &Arc<Service>| {
             let own = service.report();
             if own.health != Health::Elsewhere {
                 return own;
             }
-            // Two mirrors of one relay have the same name.
+
+            // Two mirrors of one relay have the same name, so each saved status is used once.
             if let Some(index) = saved.iter().position(|status| status.name == own.name) {
                 return saved.remove(index);
             }
+
             let text = match leader {
                 Some(_) => "the leader has not reported on it",
                 None => "waits until a node becomes the leader",
@@ -85,6 +92,7 @@ impl Services {
                 ..own
             }
         };
+
         Ok(self.list.iter().map(status).collect())
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn service(relay: &Arc<Relay>) -> Service {
     Service::on_every_node("log summary", move |_| run(Arc::clone(&relay)))
 }
 
-/// The counters that a summary compares, with the words for them.
+/// Returns the counters that a summary compares, each with its name in the log.
 fn figures(counters: &Counters, slow: &SlowQueries, overflows: u64) -> Vec<(String, u64)> {
     let figures = [
         ("connections", counters.connections.get()),
@@ -44,11 +44,12 @@ fn figures(counters: &Counters, slow: &SlowQueries, overflows: u64) -> Vec<(Stri
         let name = format!("events refused ({})", reason.name());
         (name, counters.refused(reason).get())
     });
+
     let figures = figures.map(|(name, figure)| (name.to_owned(), figure));
     figures.into_iter().chain(refused).collect()
 }
 
-/// The figures that have changed, as words.
+/// Describes the counters that have increased, such as `12 events stored`.
 fn changes(before: &[(String, u64)], now: &[(String, u64)]) -> String {
     let pairs = before.iter().zip(now);
     let changed = pairs.filter_map(|((name, before), (_, now))| {
@@ -58,7 +59,7 @@ fn changes(before: &[(String, u64)], now: &[(String, u64)]) -> String {
     changed.collect::<Vec<_>>().join(", ")
 }
 
-/// Writes summaries, without end.
+/// Logs a summary each minute. It never returns.
 async fn run(relay: Arc<Relay>) -> Result<(), ServiceError> {
     let overflows = &relay.dispatcher.counters().overflows;
     let figures = || figures(&relay.node.counters, &relay.slow_queries, overflows.get());
@@ -73,6 +74,7 @@ async fn run(relay: Arc<Relay>) -> Result<(), ServiceError> {
                 "last minute: {text}"
             );
         }
+
         if let Some(SlowQuery { worked, filters, .. }) = relay.slow_queries.take(relay.node.clock.now()) {
             tracing::warn!(
                 milliseconds = worked.as_millis(),
@@ -80,6 +82,7 @@ async fn run(relay: Arc<Relay>) -> Result<(), ServiceError> {
                 "the slowest query of the last minute"
             );
         }
+
         before = now;
     }
 }
@@ -95,9 +98,11 @@ mod tests {
 
     #[test]
     fn relay_24_a_summary_names_what_has_changed() {
-        let (counters, slow) = (Counters::default(), SlowQueries::default());
+        let counters = Counters::default();
+        let slow = SlowQueries::default();
         let before = figures(&counters, &slow, 0);
         assert_eq!(changes(&before, &figures(&counters, &slow, 0)), "");
+
         counters.events_stored.add(12);
         counters.refused(Refusal::Age).add(3);
         slow.note(Duration::from_millis(249), &[]);
@@ -108,6 +113,7 @@ mod tests {
             changes(&before, &figures(&counters, &slow, 1)),
             "12 events stored, 2 slow queries, 1 disconnected for reading too slowly, 3 events refused (age)"
         );
+
         let slowest = slow.take(7).unwrap();
         assert_eq!(
             (slowest.worked, &*slowest.filters),

@@ -1,4 +1,7 @@
-//! Changes of the settings that operators make while the relay runs, as they stand in the stream.
+//! The changes that operators make to the settings while the relay runs.
+//!
+//! A [`Change`] sets or clears one *entry*, such as a key or a kind, of one [`Subject`]. Its serialised form
+//! is part of the stored format.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -20,7 +23,8 @@ const TEXT_MAX: usize = 2000;
 /// The most characters of a banned word or phrase.
 const WORD_MAX: usize = 100;
 
-/// The addresses of this machine, which are that of a proxy too, if the relay does not know the proxy.
+/// The loopback addresses. If the relay is behind a proxy that it does not know, all clients seem to come
+/// from these.
 const LOCAL: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// The entries of [`Subject::Relay`] that describe it.
@@ -48,9 +52,11 @@ pub enum Subject {
     Relay,
     /// A role of operators, by its id.
     Role,
-    /// A right: the operator's key or a role, a space, and the role or the method of NIP-86 that is given to it.
+    /// A right: the operator's key or a role, a space, and the role or the method of NIP-86 that is given to
+    /// it.
     Right,
-    /// The quarantined events of a ban or a removal, by the number of that change. Denying them deletes them forever.
+    /// The quarantined events of a ban or a removal, by the number of that change. Denying them deletes them
+    /// forever.
     Quarantine,
     /// A word or a phrase in the content of events, in lower case.
     Word,
@@ -72,7 +78,7 @@ impl Subject {
         ("removal", Self::Removal),
     ];
 
-    /// The subject that a form names.
+    /// Returns the subject with this name in the console's forms.
     pub(crate) fn named(name: &str) -> Option<Self> {
         let mut known = Self::NAMES.into_iter();
         known
@@ -80,7 +86,7 @@ impl Subject {
             .map(|(_, subject)| subject)
     }
 
-    /// The name of it in forms.
+    /// Returns the subject's name in the console's forms.
     pub fn name(self) -> &'static str {
         let mut known = Self::NAMES.into_iter();
         known
@@ -102,7 +108,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// The text of it.
+    /// Returns the reason or the text.
     pub fn text(&self) -> &str {
         let (Self::Allowed(text) | Self::Denied(text) | Self::Text(text)) = self;
         text
@@ -112,9 +118,9 @@ impl Value {
 /// A change of one entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// The thing that it is about.
+    /// The kind of thing that is changed.
     pub subject: Subject,
-    /// The key, id, kind, address or name, in its only form.
+    /// The key, id, kind, address or name, in its normalised form.
     pub entry: String,
     /// The new setting, or `None` to leave the entry to the configuration.
     pub value: Option<Value>,
@@ -148,7 +154,8 @@ impl Change {
         }
     }
 
-    /// The change with its entry in the form in which it is stored. The error says what is wrong with it.
+    /// Validates the change, and normalises its entry to the form in which it is stored. The error says what
+    /// is wrong.
     pub fn checked(mut self) -> Result<Self, String> {
         if !self.has_fitting_value() {
             return Err(format!(
@@ -156,6 +163,7 @@ impl Change {
                 self.subject.name()
             ));
         }
+
         let entry = self.entry.trim();
         self.entry = match self.subject {
             Subject::Author => author(entry)?.to_string(),
@@ -165,7 +173,7 @@ impl Change {
             Subject::Address => {
                 let network = network(entry)?;
                 if self.denies() && LOCAL.iter().any(|address| network.contains(address)) {
-                    // Nobody could then take it back, and behind a proxy nobody could connect.
+                    // Nobody could then undo the ban, and behind a proxy nobody could connect.
                     return Err(format!("`{network}` contains the address of this machine"));
                 }
                 network.to_string()
@@ -203,12 +211,14 @@ impl Change {
                     .to_string()
             }
         };
+
         let texts = [&*self.entry, self.value.as_ref().map_or("", Value::text)];
         if texts.iter().any(|text| has_secret_key(text)) {
             return Err(
                 "the text contains a secret key (`nsec1…`), which every operator could then read".into(),
             );
         }
+
         let length = self
             .value
             .as_ref()
@@ -222,13 +232,13 @@ impl Change {
     }
 }
 
-/// The public key that a text means.
+/// Parses a public key. The error explains what is wrong with the text.
 pub fn author(text: &str) -> Result<PublicKey, String> {
     text.parse()
         .map_err(|_| nip19::explain_invalid(text, Entity::Key))
 }
 
-/// The id that a text means.
+/// Parses the id of an event. The error explains what is wrong with the text.
 pub fn event(text: &str) -> Result<EventId, String> {
     text.parse()
         .map_err(|_| nip19::explain_invalid(text, Entity::Event))
@@ -248,6 +258,7 @@ fn word(text: &str) -> Result<String, String> {
     Ok(text.to_lowercase())
 }
 
+/// Parses an IP address or a network.
 pub(crate) fn network(text: &str) -> Result<IpNet, String> {
     let address = text
         .parse::<IpAddr>()
@@ -261,7 +272,8 @@ pub(crate) fn network(text: &str) -> Result<IpNet, String> {
     })
 }
 
-/// A network of IPv4 addresses in IPv6 form is one of IPv4, as the addresses of clients are.
+/// Converts an IPv4-mapped IPv6 network to IPv4, which is the form in which the relay sees its clients'
+/// addresses.
 fn canonical(network: IpNet) -> IpNet {
     let v4 = network.network().to_canonical();
     let length = network
@@ -315,7 +327,7 @@ pub(super) fn holder_of(entry: &str) -> &str {
     entry.split_once(' ').map_or(entry, |(holder, _)| holder)
 }
 
-/// The key that an entry allows, bans or grants something.
+/// Returns the key that an entry allows, bans or grants something to.
 pub(crate) fn key_of(subject: Subject, entry: &str) -> Option<PublicKey> {
     matches!(subject, Subject::Author | Subject::Right).then(|| PublicKey::from_hex(holder_of(entry)))?
 }

@@ -1,4 +1,5 @@
-//! The information document (NIP-11). It describes the decisions by asking them (RELAY-09).
+//! The information document (NIP-11, RELAY-09). It is derived from the same functions that make the relay's
+//! decisions, so the two always agree.
 
 use esker_nostr::{
     kind,
@@ -8,8 +9,8 @@ use serde_json::{Map, Value, json};
 
 use super::{Settings, has};
 
-/// The homepage of the software, which NIP-11 wants to be a URL. The document has no `software` while the package names
-/// none.
+/// The homepage of the software, which NIP-11 wants to be a URL. The document has no `software` while the
+/// package names none.
 const HOMEPAGE: &str = env!("CARGO_PKG_HOMEPAGE");
 
 /// The kinds that a relay takes from authors whose group has no list of its own.
@@ -20,7 +21,8 @@ pub(crate) enum Kinds {
 }
 
 impl Settings {
-    /// The kinds that are taken, or that are not, of those that somebody has decided about.
+    /// Returns the accepted kinds, or the refused ones, among those that the configuration or an operator
+    /// names.
     pub(crate) fn decided_kinds(&self, are_taken: bool) -> Vec<u16> {
         let list = &self.rules.lists.kinds;
         let listed = list.allowed.iter().chain(list.denied.iter()).copied();
@@ -39,12 +41,16 @@ impl Settings {
         }
     }
 
-    /// The NIPs that the relay supports. Without a URL it cannot honour a request to vanish from it alone (NIP-62). With
-    /// every `limit` kept, a result may end inside a second (NIP-67). Private messages need private gift wraps (NIPs 17 and 59).
+    /// Returns the NIPs that the relay supports. Some depend on its settings:
+    ///
+    /// - NIPs 17 and 59, private messages, need gift wraps to be accepted and private.
+    /// - NIP-62 needs the relay's URL, or a request to vanish could not name it.
+    /// - NIP-67 needs results that may exceed their `limit`, or a result could end within a second.
     pub(crate) fn nips(&self) -> Vec<u16> {
         let fixed = &self.fixed;
         let guards_gift_wraps =
             has(&fixed.private_kinds, &kind::GIFT_WRAP) && self.takes_kind(kind::GIFT_WRAP);
+
         let supported = [
             (1, true),
             (9, true),
@@ -66,16 +72,17 @@ impl Settings {
             (86, true),
             (98, true),
         ];
+
         supported
             .into_iter()
             .filter_map(|(nip, is)| is.then_some(nip))
             .collect()
     }
 
-    /// The document. `epoch` is that of the store's change log.
+    /// Builds the document. `epoch` identifies the store's change log.
     pub(crate) fn document(&self, epoch: Option<u64>) -> Value {
         let info = self.info();
-        // Clients that continue at an offset (RELAY-15) learn whether it is still of this store.
+        // A client that continues at an offset (RELAY-15) checks by the epoch that the offset is still valid.
         let epoch = epoch.map(|epoch| format!("{epoch:016x}"));
         let texts = [
             ("name", info.name),
@@ -96,8 +103,10 @@ impl Settings {
             ),
             ("epoch", epoch.unwrap_or_default()),
         ];
+
         let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
         let mut document: Map<_, _> = texts.map(|(name, text)| (name.into(), text.into())).collect();
+
         document.insert("supported_nips".into(), self.nips().into());
         document.insert("limitation".into(), self.limitation());
         document.extend(self.rules.fees.clone().map(|fees| ("fees".into(), fees)));
@@ -107,8 +116,10 @@ impl Settings {
         document.into()
     }
 
+    /// Builds the document's field `limitation`.
     fn limitation(&self) -> Value {
-        let (limits, demands) = (&self.fixed.limits, &self.rules.demands);
+        let limits = &self.fixed.limits;
+        let demands = &self.rules.demands;
         let mut limitation = json!({
             "max_message_length": limits.message_bytes,
             "max_subscriptions": limits.subscriptions,
@@ -120,15 +131,18 @@ impl Settings {
             "created_at_upper_limit": limits.created_at_ahead_secs,
             "auth_required": self.may_read(&[], &[]).is_err(),
         });
-        // Added policies may demand more, so the document then says only what is certain.
+
+        // An embedding program's policies may demand more, so the document then says only what is certain.
         let knows_all = !self.fixed.has_write_policies;
         if knows_all || demands.pow_bits > 0 {
             limitation["min_pow_difficulty"] = demands.pow_bits.into();
         }
+
         let is_paid = self.rules.fees.is_some() && self.limits_writers();
         if knows_all || is_paid {
             limitation["payment_required"] = is_paid.into();
         }
+
         let is_restricted = self.limits_writers()
             || demands.auth_to_write
             || demands.pow_bits > 0

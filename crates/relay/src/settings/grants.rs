@@ -1,4 +1,7 @@
 //! The roles and methods that were granted to keys, and the methods of roles (RELAY-32).
+//!
+//! A *method* is a call of NIP-86, which also serves as a permission. A *right* is a method or a role, and
+//! its *holder* is a key or a custom role. The roles `admin` and `moderator` are built in.
 
 use esker_nostr::PublicKey;
 use rpds::{HashTrieMapSync as Map, RedBlackTreeSetSync as Set};
@@ -16,74 +19,81 @@ pub(super) struct Rights {
 const _: () = assert!(METHODS.len() <= u64::BITS as usize);
 
 /// The bits of the methods that pass a test.
-fn bits(test: impl Fn(&str, Call) -> bool) -> u64 {
+fn method_bits(test: impl Fn(&str, Call) -> bool) -> u64 {
     let methods = METHODS.iter().enumerate();
     methods.fold(0, |bits, (index, (name, call))| {
         bits | u64::from(test(name, *call)) << index
     })
 }
 
-fn method(right: &str) -> u64 {
-    bits(|name, call| name == right && call.can_be_given())
+/// Returns the bit of the method with this name, or 0 if no such method can be granted.
+fn method_bit(right: &str) -> u64 {
+    method_bits(|name, call| name == right && call.can_be_given())
 }
 
 impl Rights {
     pub(super) fn has(self, name: &str) -> bool {
-        self.methods & method(name) != 0
+        self.methods & method_bit(name) != 0
     }
 
-    /// True unless its only methods are those for invites, which a mere member may have.
+    /// True if these rights make their holder an operator. The methods for invites do not, so an ordinary
+    /// member may have them.
     pub(super) fn operates(self) -> bool {
-        self.is_admin || self.methods != 0 && self.methods & bits(|_, call| !call.is_for_invites()) != 0
+        self.is_admin
+            || self.methods != 0 && self.methods & method_bits(|_, call| !call.is_for_invites()) != 0
     }
 }
 
 /// The grants of one key.
 #[derive(Debug, Clone, Default)]
-struct Holder {
+struct KeyGrants {
     /// The names of its roles and methods, in order.
     granted: Vec<Box<str>>,
     /// The rights that do not depend on a custom role.
     own: Rights,
 }
 
-/// A role's methods are looked up with each question, so granting one costs the same however many keys hold the role.
+/// All grants. A role's methods are looked up with each question, so changing a role costs the same however
+/// many keys hold it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
-    holders: Map<PublicKey, Holder>,
+    holders: Map<PublicKey, KeyGrants>,
     role_methods: Map<Box<str>, u64>,
     /// The keys that are operators without a custom role.
     direct: Set<PublicKey>,
-    /// Grows with each change that may make or unmake an operator.
+    /// Increases with each change that may add or remove an operator.
     pub(super) version: u64,
 }
 
 impl Grants {
-    /// Grants or revokes a right.
+    /// Grants or revokes a right. `holder` is a key in hexadecimal, or else the id of a role.
     pub(super) fn set(&mut self, holder: &str, right: &str, is_granted: bool) {
         let Some(key) = PublicKey::from_hex(holder) else {
             let others = self
                 .role_methods
                 .get(holder)
-                .map_or(0, |methods| methods & !method(right));
-            let methods = others | if is_granted { method(right) } else { 0 };
+                .map_or(0, |methods| methods & !method_bit(right));
+            let methods = others | if is_granted { method_bit(right) } else { 0 };
             self.role_methods.insert_mut(holder.into(), methods);
             self.version += 1;
             return;
         };
+
         let before = self.rights(&key);
         let mut granted = self.holders.get(&key).cloned().unwrap_or_default().granted;
         granted.retain(|own| **own != *right);
         granted.extend(is_granted.then(|| right.into()));
         granted.sort_unstable();
+
         let mut own = Rights::default();
         for right in &granted {
             own.is_admin |= **right == *ADMIN;
             own.methods |= match &**right {
-                MODERATOR => bits(|_, call| call.is_of_moderators()),
-                right => method(right),
+                MODERATOR => method_bits(|_, call| call.is_of_moderators()),
+                right => method_bit(right),
             };
         }
+
         if own.operates() {
             self.direct.insert_mut(key);
         } else {
@@ -92,17 +102,19 @@ impl Grants {
         if granted.is_empty() {
             self.holders.remove_mut(&key);
         } else {
-            self.holders.insert_mut(key, Holder { granted, own });
+            self.holders.insert_mut(key, KeyGrants { granted, own });
         }
+
         let powers = |rights: Option<Rights>| rights.filter(|rights| rights.operates());
         self.version += u64::from(powers(self.rights(&key)) != powers(before));
     }
 
-    /// The permissions of a key. A role without methods opens nothing.
+    /// Returns the permissions of a key, or `None` if it has none. A role without methods gives none.
     pub(super) fn rights(&self, key: &PublicKey) -> Option<Rights> {
         if self.holders.is_empty() {
             return None;
         }
+
         let holder = self.holders.get(key)?;
         let of_roles = holder
             .granted
@@ -119,7 +131,8 @@ impl Grants {
         self.holders.keys().copied()
     }
 
-    /// The keys that may be operators. All holders count only if a custom role makes operators.
+    /// Returns the keys that may be operators. That includes all holders only if a custom role makes
+    /// operators.
     pub(super) fn candidates(&self) -> Vec<PublicKey> {
         let operates = |methods: &u64| {
             Rights {

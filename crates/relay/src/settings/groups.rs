@@ -1,4 +1,7 @@
 //! The members of groups (RELAY-27).
+//!
+//! A group has the authors that the configuration lists, and those of its *circle*: the keys that are at most
+//! `steps` hops from its `follows_of` in the graph of contact lists. `node` reads those lists from the store.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -9,13 +12,17 @@ use esker_nostr::{Event, EventFields, EventId, PublicKey, SortedList};
 
 use super::{Group, Rules, Settings, has};
 
-/// The most members that contact lists give a group. Somebody who is followed could otherwise fill the relay's memory.
+/// The most members that contact lists give a group. Somebody who is followed could otherwise fill the
+/// relay's memory with a huge list.
 const MEMBERS_MAX: usize = 1_000_000;
 
-/// The part of a group's definition that contact lists resolve. It has no name, so a renamed group keeps its members.
+/// The part of a group's definition that contact lists resolve. It has no name, so a renamed group keeps its
+/// members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Circle {
+    /// The keys at the centre.
     pub(crate) of: SortedList<PublicKey>,
+    /// The most hops from the centre to a member.
     pub(crate) steps: usize,
 }
 
@@ -31,14 +38,14 @@ impl Circle {
 /// The authors of a circle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Followed {
-    /// Each with its number of hops from the centre.
+    /// Each author's number of hops from the centre.
     hops: HashMap<PublicKey, usize>,
     /// The contact lists that were read.
     lists: HashSet<EventId>,
 }
 
 impl Followed {
-    /// The centre of a circle.
+    /// Begins with the keys at the centre of a circle.
     pub(crate) fn new(circle: &Circle) -> Self {
         Self {
             hops: circle.of.iter().map(|key| (*key, 0)).collect(),
@@ -46,16 +53,16 @@ impl Followed {
         }
     }
 
-    /// The authors at this distance.
+    /// Returns the authors that are this many hops from the centre.
     pub(crate) fn at(&self, hops: usize) -> Vec<PublicKey> {
         let found = self.hops.iter().filter(|(_, own)| **own == hops);
         let mut keys: Vec<_> = found.map(|(key, _)| *key).collect();
-        // A circle that is cut off at its limit has the same members each time.
+        // The order ensures that a circle which is cut off at its limit has the same members each time.
         keys.sort_unstable();
         keys
     }
 
-    /// Adds the contacts of an author at this distance.
+    /// Adds the contacts in a list whose author is `hops` from the centre.
     pub(crate) fn add(&mut self, list: &Event, hops: usize) {
         self.lists.insert(list.id());
         let contacts = list.tags().filter(|tag| tag.name() == "p");
@@ -77,6 +84,7 @@ impl Settings {
             let known = known.find_map(|(_, followed)| followed.cloned());
             known.or_else(|| group.follows_of.is_empty().then(Arc::default))
         };
+
         self.followed = rules.groups.iter().map(followed).collect();
         self.shadowed = super::retention::shadowed(&rules.retention.rules).into();
         self.rules = Arc::new(rules);
@@ -138,7 +146,7 @@ impl Settings {
         })
     }
 
-    /// True if this event is such a contact list.
+    /// True if this event is a contact list from which a group has its members.
     pub(crate) fn has_read(&self, list: &EventId) -> bool {
         self.followed
             .iter()

@@ -1,4 +1,7 @@
-//! The recent changes, which operators can list and undo (RELAY-10, 67).
+//! The recent changes of the settings, which operators can list and undo (RELAY-10, 67).
+//!
+//! An *action* is the changes that an operator has made in one step. They are consecutive, and are undone and
+//! forgotten together. The changes of each entry are linked from the newest to the oldest.
 
 use std::sync::Arc;
 
@@ -9,7 +12,8 @@ use super::{
     change::{BySubject, holder_of},
 };
 
-/// The number of latest changes that are listed however old they are. The stream has all.
+/// The number of latest changes that are listed however old they are. The stream of settings keeps all
+/// changes.
 const LISTED: usize = 1000;
 
 /// A change that was made.
@@ -19,15 +23,15 @@ pub(crate) struct HistoryEntry {
     /// The number of the first change that the same action has made.
     pub(crate) action: i64,
     pub(crate) change: Change,
-    /// The setting before it.
+    /// The entry's setting before this change.
     pub(super) before: Option<Value>,
-    /// The number of the entry's change before it.
+    /// The number of the same entry's previous change.
     pub(crate) previous: Option<i64>,
-    /// The rights that went with a deleted role.
+    /// The rights that were dropped, if this change has deleted a role.
     pub(super) dropped: Vec<String>,
-    /// The end of the author's membership before it.
+    /// The end of the author's membership before this change.
     pub(super) until: Option<i64>,
-    /// The end of the membership that it has given.
+    /// The end of the membership that this change has given.
     pub(crate) ends: Option<i64>,
     pub(crate) by: Operator,
     pub(crate) at: i64,
@@ -54,7 +58,7 @@ impl HistoryEntry {
         }
     }
 
-    /// The changes that bring back what was there before.
+    /// Returns the changes that undo this one.
     pub(crate) fn undoing(&self) -> Vec<Change> {
         let Change { subject, entry, .. } = &self.change;
         let given = Value::Allowed(String::new());
@@ -68,14 +72,14 @@ impl HistoryEntry {
             .collect()
     }
 
-    /// True if it has removed a member whose time is over, so that an undo would not last.
+    /// True if this change has removed a member whose time is over, so that an undo would not last.
     pub(crate) fn has_lapsed(&self, now: i64) -> bool {
         self.change.value.is_none()
             && matches!(self.before, Some(Value::Allowed(_)))
             && self.until.is_some_and(|end| end <= now)
     }
 
-    /// The words for what it did, to be followed by the entry.
+    /// The verb that describes the change, to be followed by its entry.
     pub(crate) fn verb(&self) -> &'static str {
         match (self.change.subject, &self.change.value, &self.before) {
             (Subject::Quarantine, ..) => "purged",
@@ -97,11 +101,13 @@ impl HistoryEntry {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     by_number: Map<i64, HistoryEntry>,
-    /// The entries of each holder, with the numbers of their latest changes.
+    /// For each holder, which is the first word of an entry: its entries, with the numbers of their latest
+    /// changes.
     latest: BySubject<Vec<(Arc<str>, i64)>>,
 }
 
 impl History {
+    /// Adds a change, and links it to the same entry's previous change.
     pub(super) fn push(&mut self, entry: Arc<str>, mut made: HistoryEntry) {
         let latest = &mut self.latest[made.change.subject as usize];
         match latest.get_mut(holder_of(&entry)) {
@@ -118,7 +124,7 @@ impl History {
         self.by_number.get_mut(&number)
     }
 
-    /// Makes one action of so many latest changes.
+    /// Makes the latest `changes` changes one action.
     pub(super) fn join(&mut self, changes: usize) {
         let numbers: Vec<i64> = self.by_number.keys().rev().take(changes).copied().collect();
         for number in &numbers {
@@ -128,12 +134,14 @@ impl History {
         }
     }
 
-    /// Drops the actions that were more than `kept` seconds old when the latest changes began. Call it between actions: only the
-    /// last record of one tells where it began.
+    /// Drops the actions that are more than `kept` seconds older than the latest [`LISTED`] changes.
+    ///
+    /// Call this only between actions, because only an action's last record says where the action began.
     pub(super) fn forget_old_actions(&mut self, now: i64, kept: i64) {
         let Some(oldest) = self.iter().nth_back(LISTED - 1) else {
             return;
         };
+
         let cutoff = oldest.at.min(now).saturating_sub(kept);
         let is_old = |made: &&HistoryEntry| made.action < oldest.action && made.at < cutoff;
         let old: Vec<i64> = self.iter().take_while(is_old).map(|made| made.number).collect();
@@ -157,10 +165,12 @@ impl History {
         self.latest[subject as usize].contains_key(holder)
     }
 
-    /// Drops the changes of an author before the ban that is in force, so that undoing it only lifts it.
+    /// Drops an author's changes before the ban that is in force, so that undoing the ban only lifts it.
     pub(super) fn forget_before(&mut self, ban: i64) {
         let Some(made) = self.get_mut(ban) else { return };
-        (made.before, made.until) = (None, None);
+        made.before = None;
+        made.until = None;
+
         let mut next = made.previous.take();
         while let Some(number) = next {
             next = self.remove(number);
@@ -173,9 +183,10 @@ impl History {
             .is_some_and(|made| made.before.is_some() || made.previous.is_some())
     }
 
-    /// Returns the number of the same entry's previous change.
+    /// Removes a change, and returns the number of the same entry's previous change.
     fn remove(&mut self, number: i64) -> Option<i64> {
         let made = self.by_number.get(&number)?;
+
         let latest = &mut self.latest[made.change.subject as usize];
         let holder = holder_of(&made.change.entry);
         if let Some(entries) = latest.get_mut(holder) {
@@ -184,6 +195,7 @@ impl History {
                 latest.remove_mut(holder);
             }
         }
+
         let previous = made.previous;
         self.by_number.remove_mut(&number);
         previous

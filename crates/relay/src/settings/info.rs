@@ -12,8 +12,9 @@ pub struct Info {
     pub name: String,
     /// The relay's purpose.
     pub description: String,
-    /// The relay's public URL. Clients can connect only at its path, which defaults to `/`. Without a URL, a request
-    /// to vanish must name `ALL_RELAYS`. The store needs the URLs too: see [`all_urls`](Self::all_urls).
+    /// The relay's public URL. Clients can connect only at its path, which defaults to `/`. Without a URL, a
+    /// request to vanish must name `ALL_RELAYS`. The store needs the URLs too: see
+    /// [`all_urls`](Self::all_urls).
     pub url: String,
     /// Other URLs at which clients reach the relay.
     pub other_urls: Vec<String>,
@@ -55,8 +56,9 @@ impl Default for Info {
 }
 
 impl Info {
-    /// Returns every URL by which a request to vanish may name the relay, with `ws://` and with `wss://` (RELAY-224).
-    /// Set the store's [`relay_url`](esker_events_api::Options::relay_url) to this, unless it is empty.
+    /// Returns every URL by which a request to vanish may name the relay, with `ws://` and with `wss://`
+    /// (RELAY-224). Set the store's [`relay_url`](esker_events_api::Options::relay_url) to this, unless it is
+    /// empty.
     pub fn all_urls(&self) -> String {
         let mut all: Vec<String> = Vec::new();
         for url in std::iter::once(&self.url).chain(&self.other_urls) {

@@ -1,4 +1,8 @@
-//! The allowed authors whom an operator or the configuration names, and the ends of their memberships (RELAY-54).
+//! The relay's members, and the ends of their memberships (RELAY-54).
+//!
+//! A member is an allowed author. A *named* member is one that an operator or the configuration names, and
+//! not only a contact list. A membership *lapses* when its time is over. The lapse is remembered with the
+//! rights that it has ended, so that they can be brought back if the clock was wrong (RELAY-97).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,14 +15,16 @@ use super::{
     standing::Standing,
 };
 
-/// The memberships that end, and those that have.
+/// The ends of memberships, both future and past.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Terms {
-    /// An end outlasts a ban, so that the roles still end.
+    /// The end of each membership that has one. It outlasts a ban, so that the key's roles still end.
     until: Map<PublicKey, i64>,
+    /// The same ends, in the order of their times.
     ends: Set<(i64, PublicKey)>,
     /// A lapse is remembered until the next change about its key.
     lapses: Map<PublicKey, Lapse>,
+    /// The same lapses, in the order of their times.
     past_ends: Set<(i64, PublicKey)>,
 }
 
@@ -32,6 +38,7 @@ impl Terms {
         let Some(key) = PublicKey::from_hex(key) else {
             return;
         };
+
         self.forget_lapse(&key);
         match record {
             MemberRecord::Until { at, .. } => self.set_until(key, Some(at)),
@@ -76,7 +83,7 @@ impl Terms {
 }
 
 /// The seconds by which the clocks of two nodes may differ without undoing each other's lapses.
-const SKEW: i64 = 60;
+const MAX_CLOCK_SKEW: i64 = 60;
 
 impl Settings {
     pub(crate) fn is_member(&self, key: &PublicKey) -> bool {
@@ -98,7 +105,8 @@ impl Settings {
             .collect()
     }
 
-    /// True for one of the [`members`](Self::members). `configured` are the [`configured_keys`](Self::configured_keys).
+    /// True for one of the [`members`](Self::members). `configured` are the
+    /// [`configured_keys`](Self::configured_keys).
     pub(crate) fn is_named_member(&self, key: &PublicKey, configured: &BTreeSet<PublicKey>) -> bool {
         let is_named = self.stored.allows(Target::Author(*key)) == Some(true)
             || self.stored.grants.rights(key).is_some()
@@ -106,11 +114,13 @@ impl Settings {
         is_named && self.is_member(key)
     }
 
-    /// The members whom an operator or the configuration names, in order. Those from contact lists are left out.
+    /// Returns the named members in the order of their keys. The members from contact lists are left out.
     pub(crate) fn members(&self) -> impl Iterator<Item = PublicKey> {
         let configured = self.configured_keys();
         let mut named = self.stored.named.iter().copied().peekable();
         let mut others = configured.clone().into_iter().peekable();
+
+        // Merges the two sorted lists, and yields a key that is in both once.
         let merged = std::iter::from_fn(move || {
             let next = named.peek().into_iter().chain(others.peek()).min().copied()?;
             named.next_if_eq(&next);
@@ -134,7 +144,7 @@ impl Settings {
         self.stored.grants.of(&key)
     }
 
-    /// The records that end a membership, with its roles.
+    /// Returns the records that end a membership, including its roles.
     pub(crate) fn dismissal(&self, key: PublicKey, by: Operator, at: i64) -> Vec<Record> {
         let clear = |change| Record::Change {
             change: Change {
@@ -156,10 +166,11 @@ impl Settings {
             .collect()
     }
 
-    /// The records that end the memberships whose time is over, and that bring back those whose time is not, because the clock was
-    /// set back (RELAY-97).
+    /// Returns the records for each membership that is due to lapse. If the clock was set back, it also
+    /// returns the records that bring back each membership that has lapsed too early (RELAY-97).
     pub(crate) fn lapses_at(&self, now: i64) -> impl Iterator<Item = Vec<Record>> {
         let terms = &self.stored.terms;
+
         let end = move |&(until, key): &(i64, PublicKey)| {
             let lapse = Lapse {
                 since: self.stored.privileged_at(&key).unwrap_or(until),
@@ -171,12 +182,14 @@ impl Settings {
             records.push(Record::Members(MemberRecord::Lapsed { key, lapse }));
             records
         };
+
         let revert = move |(until, key): &(i64, PublicKey)| {
             // A clock that is far behind must not bring back every former member.
             let lapse = terms
                 .lapses
                 .get(key)
-                .filter(|lapse| lapse.since <= now.saturating_add(SKEW))?;
+                .filter(|lapse| lapse.since <= now.saturating_add(MAX_CLOCK_SKEW))?;
+
             let exists = |change: &&Change| {
                 let right = change.entry.split_once(' ').map(|(_, right)| right);
                 right.is_none_or(|right| self.stored.is_role(right) || super::rights::is_method(right))
@@ -190,13 +203,14 @@ impl Settings {
                 changes.chain([Record::until(key, *until)]).collect(),
             ))
         };
+
         let over = terms.ends.iter().take_while(move |(end, _)| *end <= now);
         let early = terms.past_ends.iter().rev();
-        let early = early.take_while(move |(end, _)| *end > now.saturating_add(SKEW));
+        let early = early.take_while(move |(end, _)| *end > now.saturating_add(MAX_CLOCK_SKEW));
         over.map(end).chain(early.filter_map(revert))
     }
 
-    /// The record that brings back the end that a membership had before a change.
+    /// Returns the record that brings back the end that a membership had before a change.
     pub(crate) fn earlier_end(&self, made: &HistoryEntry) -> Option<Record> {
         let key = Target::of(&made.change)?.author()?;
         match made.until {

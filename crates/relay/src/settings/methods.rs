@@ -1,4 +1,5 @@
-//! The methods of NIP-86. Each is also a permission: whoever may call a method may make the same change in the console.
+//! The methods of NIP-86. Each is also a permission: whoever may call a method may make the same change in
+//! the console.
 
 use super::{Change, Subject, Value};
 
@@ -8,6 +9,7 @@ pub(crate) const ADMIN: &str = "admin";
 /// The role of those who decide about authors, events, words and addresses.
 pub(crate) const MODERATOR: &str = "moderator";
 
+/// The method that creates an invite, which NIP-86 calls a claim.
 pub(super) const CREATE_CLAIM: &str = "createclaim";
 /// The subjects that moderators decide about.
 const MODERATED: [Subject; 4] = [Subject::Author, Subject::Event, Subject::Address, Subject::Word];
@@ -15,22 +17,26 @@ const MODERATED: [Subject; 4] = [Subject::Author, Subject::Event, Subject::Addre
 /// The meaning of a method.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Call {
+    /// Lists the methods that the caller may use.
     Methods,
     /// Allows the thing that the first parameter names. The second is the reason.
     Allow(Subject),
     Deny(Subject),
-    /// Takes back that it is allowed, or denied.
+    /// Clears an entry that is allowed.
     Unallow(Subject),
+    /// Clears an entry that is denied.
     Undeny(Subject),
-    /// Lists the allowed or the denied ones. Each is an object with this field and `reason`.
+    /// Lists the allowed entries. Each is an object with this field and `reason`.
     Allowed(Subject, &'static str),
+    /// Lists the denied entries in the same way.
     Denied(Subject, &'static str),
     AllowedKinds,
     DeniedKinds,
+    /// Lists the events that were reported.
     Reported,
     /// Changes a text of the relay.
     Describe(&'static str),
-    /// Makes a role, or describes it anew.
+    /// Creates a role, or replaces its description.
     Role,
     DeleteRole,
     /// Gives a role or a method to a key, or takes it back. A method can also be given to a role.
@@ -90,7 +96,7 @@ pub(crate) const METHODS: [Method; 38] = [
 ];
 
 impl Call {
-    /// True if this method makes such a change of an entry with this setting.
+    /// True if this method is the one that makes a change. `before` is the entry's present setting.
     pub(super) fn makes(self, change: &Change, before: Option<&Value>) -> bool {
         let was_allowed = matches!(before, Some(Value::Allowed(_)));
         match (self, &change.value) {
@@ -117,7 +123,8 @@ impl Call {
         )
     }
 
-    /// True if the method can be given to others than admins. Those who give rights could otherwise become one.
+    /// True if the method can be granted to a key that is not an admin. Whoever manages rights could make
+    /// themselves an admin, so those methods cannot.
     pub(crate) fn can_be_given(self) -> bool {
         !matches!(self, Self::Role | Self::DeleteRole | Self::Give | Self::Take)
     }

@@ -10,7 +10,8 @@ use crate::{reason::Reason, text};
 pub(crate) struct Access(Reader);
 
 impl Settings {
-    /// Decides whether a client with these keys may ask for these filters. The error is the reason for a refusal.
+    /// Decides whether a client with these keys may ask for these filters. The error is the reason for a
+    /// refusal.
     pub(crate) fn may_read(&self, keys: &[PublicKey], filters: &[Filter]) -> Result<Access, Reason> {
         self.check_readable(keys)?;
 
@@ -67,7 +68,8 @@ impl Settings {
 
     /// Returns `true` if a client gets its challenge only when a request needs a key (RELAY-207).
     pub(crate) fn defers_challenge(&self) -> bool {
-        // Any filter can match the events of a private room, so a relay with rooms cannot tell which requests need a key.
+        // Any filter can match the events of a private room, so a relay with rooms cannot tell which requests
+        // need a key.
         self.rules.auth_on_demand && !self.rules.has_rooms
     }
 
@@ -87,8 +89,8 @@ impl Access {
         &self.0
     }
 
-    /// Restricts a filter so that it excludes other people's private events. A filter that cannot match a private
-    /// kind gets no restriction.
+    /// Restricts a filter so that it excludes other people's private events. A filter that cannot match a
+    /// private kind gets no restriction.
     pub(crate) fn restrict(&self, filter: &mut Filter) {
         let private = &self.0.private_kinds;
         let names_private = |kinds: &SortedList<u16>| kinds.iter().any(|kind| has(private, kind));
@@ -97,8 +99,8 @@ impl Access {
     }
 }
 
-/// Returns `true` if a restricted filter asks for private events that another key would reveal. The result depends
-/// on the filter alone, because consulting the store would leak whether such events exist.
+/// Returns `true` if a restricted filter asks for private events that another key would reveal. The result
+/// depends on the filter alone, because consulting the store would leak whether such events exist.
 pub(crate) fn may_gain_by_auth(filter: &Filter) -> bool {
     let Some(Reader { keys, .. }) = &filter.reader else {
         return false;

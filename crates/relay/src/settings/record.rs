@@ -1,4 +1,7 @@
-//! The records of the stream of settings. A record's number is the same in every copy of the store.
+//! The records of the stream of settings. They are part of the stored format.
+//!
+//! A record's number is the same in every copy of the store. A *case* is the events that one ban or sudden
+//! removal has moved into the quarantine, and has the number of that record.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,9 +18,9 @@ pub(crate) enum Record {
         by: Operator,
         at: i64,
     },
-    /// So many changes before this record were one action.
+    /// This many changes before this record were one action.
     Together { changes: usize },
-    /// Something that works once was used: a link, a signed request, or a session by signing out.
+    /// A token that works only once was used: a link, a signed request, or a session that has signed out.
     Used { token: String },
     /// The relay has hidden, restored or deleted the events of the change with this number.
     #[serde(alias = "removed")]
@@ -27,7 +30,8 @@ pub(crate) enum Record {
         #[serde(default)]
         at: i64,
     },
-    /// The store has no space to move the events of this change. Readers see none that a ban hides meanwhile.
+    /// The store has no space to move the events of this change. Meanwhile, the relay hides banned events
+    /// from readers.
     Deferred { change: i64, events: u64 },
     /// Opens a case for events that the relay has removed suddenly (RELAY-95).
     Removal { cause: Cause, at: i64 },
@@ -41,9 +45,9 @@ pub(crate) enum Record {
     Dropped { record: i64 },
     /// The secret of the console's sessions was replaced.
     SessionsRotated,
-    /// The relay's key, of which this is the public one, is being replaced.
+    /// The relay's key is being replaced. `former` is the public key that it had.
     KeyRotated { former: String },
-    /// Stands where a store had the relay's key before its migration.
+    /// A placeholder for the record in which an older store kept the relay's key.
     KeyCreated,
 }
 
@@ -51,22 +55,25 @@ pub(crate) enum Record {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum MemberRecord {
-    /// The membership that the record before has given ends at this time.
+    /// The membership that the previous record has given ends at this time.
     Until { key: String, at: i64 },
-    /// This key has no membership that ends.
+    /// This key's membership has no end.
     Untimed(String),
-    /// The records before have ended a membership whose time was over.
+    /// The previous records have ended a membership whose time was over.
     Lapsed { key: String, lapse: Lapse },
     /// A record for the [`Annex`](super::Annex).
     #[serde(untagged)]
     Other(serde_json::Value),
 }
 
-/// A membership that has ended by the clock, as it was before.
+/// A membership whose time was over, with all that is needed to bring it back.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Lapse {
+    /// The time at which the key was last granted something.
     pub(crate) since: i64,
+    /// The end of the membership.
     pub(crate) until: i64,
+    /// The changes that had allowed the key and given it its roles.
     pub(crate) changes: Vec<Change>,
 }
 
@@ -80,7 +87,7 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    /// The events that it removes, as the list of changes names them.
+    /// Describes the removed events, for the list of changes.
     pub(crate) fn entry(self) -> &'static str {
         match self {
             Self::Retention => "events that the retention rules do not keep",
@@ -101,7 +108,7 @@ impl Record {
         records
     }
 
-    /// The end of a key's membership.
+    /// Returns the record that sets the end of a key's membership.
     pub(crate) fn until(key: &impl ToString, at: i64) -> Self {
         let key = key.to_string();
         Self::Members(MemberRecord::Until { key, at })

@@ -1,4 +1,9 @@
 //! Is this event kept? (RELAY-28, 35, 36)
+//!
+//! A ban hides an event, and a retention rule outdates it. The first matching rule applies, with the
+//! exceptions in [`Settings::rule_of`], which all keep an event longer. A rule is *shadowed* if the rules
+//! before it match every event that it does. A *case* is the events that one ban or sudden removal has moved
+//! into the quarantine.
 
 use std::sync::Arc;
 
@@ -9,7 +14,8 @@ use crate::kinds;
 
 pub(crate) const DAY: i64 = 86_400;
 
-/// The smallest size limit that counts. A few events fill a smaller one, so its unit is missing.
+/// The smallest size limit that is applied. A few events would fill a smaller one, so the operator has
+/// probably left out its unit.
 const SMALLEST_LIMIT: u64 = 1024;
 
 /// What becomes of an event.
@@ -30,9 +36,10 @@ pub(crate) enum RetentionDecision {
 /// What becomes of a case of the quarantine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hold {
-    /// Its events have been held since this time. They are deleted once the relay has run for `undo_days` more.
+    /// Its events have been held since this time. They are deleted once the relay has run for `undo_days`
+    /// from then.
     Since(i64),
-    /// Nobody knows, because a record of the settings cannot be read.
+    /// Nothing can be decided, because a record of the settings cannot be read.
     Unknown,
     /// An operator has asked to delete its events forever.
     Purged,
@@ -40,8 +47,8 @@ pub(crate) enum Hold {
     Lifted,
 }
 
-/// True for a deletion request or a request to vanish. Nothing removes these, or the relay would accept again what
-/// they have withdrawn.
+/// True for a deletion request or a request to vanish. Nothing removes these, or the relay would accept again
+/// what they have withdrawn.
 pub(crate) fn is_withdrawal(kind: u16) -> bool {
     matches!(kind, kind::DELETION | kind::VANISH)
 }
@@ -67,7 +74,7 @@ impl Keep {
             .is_some_and(|other| self.days.is_none_or(|own| own > other))
     }
 
-    /// True if it matches every author that another rule does.
+    /// True if this rule matches every author that `other` does.
     fn has_authors_of(&self, other: &Self) -> bool {
         self.group.is_none() || self.group == other.group
     }
@@ -88,7 +95,8 @@ pub(super) fn shadowed(rules: &[Keep]) -> Vec<bool> {
     rules.iter().enumerate().map(is_shadowed).collect()
 }
 
-/// Describes the settings that are almost certainly mistakes, each with its remedy. They remove nothing (RELAY-96).
+/// Describes the settings that are almost certainly mistakes, each with its remedy. They remove nothing
+/// (RELAY-96).
 pub fn retention_warnings(Retention { rules, max_bytes }: &Retention) -> Vec<(String, String)> {
     let tiny = max_bytes.filter(|bytes| *bytes < SMALLEST_LIMIT).map(|bytes| {
         (
@@ -96,7 +104,9 @@ pub fn retention_warnings(Retention { rules, max_bytes }: &Retention) -> Vec<(St
             format!("add the unit, as in `kept_bytes = \"{bytes}GB\"`"),
         )
     });
-    let late = shadowed(rules)
+
+    // A shadowed rule is harmless unless it promises to keep events longer than an earlier one.
+    let ineffective = shadowed(rules)
         .into_iter()
         .enumerate()
         .filter(|(index, is_shadowed)| {
@@ -105,7 +115,7 @@ pub fn retention_warnings(Retention { rules, max_bytes }: &Retention) -> Vec<(St
                     .iter()
                     .any(|earlier| rules[*index].keeps_longer_than(earlier))
         });
-    let late = late.map(|(index, _)| {
+    let ineffective = ineffective.map(|(index, _)| {
         (
             format!(
                 "earlier rules match every event of `[[retention]]` number {}; its events are kept as long as it says anyway",
@@ -114,7 +124,8 @@ pub fn retention_warnings(Retention { rules, max_bytes }: &Retention) -> Vec<(St
             "move it above them, since the first matching rule applies".to_owned(),
         )
     });
-    tiny.into_iter().chain(late).collect()
+
+    tiny.into_iter().chain(ineffective).collect()
 }
 
 impl Settings {
@@ -131,17 +142,18 @@ impl Settings {
         self.retention_by_rules(event, owner, now)
     }
 
-    /// The same without regard to bans.
+    /// Like [`retention`](Self::retention), but ignores bans.
     pub(crate) fn retention_by_rules(
         &self,
         event: &impl EventFields,
         owner: PublicKey,
         now: i64,
     ) -> RetentionDecision {
-        // Without the contact lists that it reads, a group would lose its members.
+        // A group would lose its members without the contact lists that it reads.
         let is_needed = event.kind() == kind::CONTACTS && self.reads_list_of(&owner);
-        // A command does not know the relay's key, and spares the lists of all.
+        // A command may not know the relay's key, and then spares the lists of every key.
         let is_own_list = kinds::is_list(event.kind()) && self.own_key.is_none_or(|own| own == owner);
+
         let rule = self
             .rule_of(event.kind(), owner)
             .filter(|_| !is_needed && !is_own_list && !self.spares(event.kind()));
@@ -155,18 +167,20 @@ impl Settings {
         outdated.unwrap_or(RetentionDecision::Kept)
     }
 
-    /// True for the kinds that no rule and no limit removes. Clients learn from them who is in a room, and codes end with them.
+    /// True for the kinds that no rule and no size limit removes. With rooms, those include the notices from
+    /// which clients learn who is a member, and the invites, whose codes would end with them.
     pub(crate) fn spares(&self, kind: u16) -> bool {
         is_permanent(kind)
             || self.rules.has_rooms
                 && matches!(kind, kinds::PUT_USER | kinds::REMOVE_USER | kinds::CREATE_INVITE)
     }
 
-    /// The case of the ban that hides an event. Only an admin's ban reaches an event of an operator.
+    /// Returns the case of the ban that hides an event. An operator's event is hidden only by an admin's ban.
     pub(crate) fn hides(&self, event: &impl EventFields) -> Option<i64> {
         if self.stored.bans.is_empty() || is_permanent(event.kind()) {
             return None;
         }
+
         let author = event.pubkey();
         let reaches =
             |case: &i64| !self.is_operator(Operator::Key(author)) || self.is_admin(self.stored.bans[case].by);
@@ -174,7 +188,8 @@ impl Settings {
         self.ban_of(&author).or_else(of_event)
     }
 
-    /// True if the same bans may hide other events than they did, because the operators are not the same.
+    /// True if the same bans may hide other events than in an `earlier` snapshot, because the operators may
+    /// have changed.
     pub(crate) fn may_hide_more_than(&self, earlier: &Self) -> bool {
         !Arc::ptr_eq(&self.rules, &earlier.rules)
             || self.stored.grants.version != earlier.stored.grants.version
@@ -185,6 +200,7 @@ impl Settings {
         if self.stored.get(Subject::Quarantine, &case.to_string()).is_some() {
             return Hold::Purged;
         }
+
         let ban = self.stored.bans.get(&case).filter(|ban| match ban.target {
             Target::Author(key) => self.ban_of(&key).is_some(),
             Target::Event(_) => true,
@@ -226,8 +242,8 @@ impl Settings {
             && (self.shadowed[index] || !earlier.any(|earlier| earlier.has_kind(kind)))
     }
 
-    /// The rule that applies: the first that matches, unless one keeps the event longer that names another of the owner's groups, or
-    /// that could never be the first.
+    /// Returns the index of the rule that applies. That is the first matching rule, unless a later one keeps
+    /// the event longer and either names another of the owner's groups or is shadowed.
     fn rule_of(&self, kind: u16, owner: PublicKey) -> Option<usize> {
         let rules = &self.rules.retention.rules;
         let mut best = self.first_rule(kind, owner)?;
@@ -244,7 +260,8 @@ impl Settings {
         Some(best)
     }
 
-    /// The first retention rule that matches. If that depends on a group whose members are unknown, none does.
+    /// The first retention rule that matches. If that depends on a group whose members are unknown, none
+    /// does.
     fn first_rule(&self, kind: u16, owner: PublicKey) -> Option<usize> {
         for (index, rule) in self.rules.retention.rules.iter().enumerate() {
             if !rule.has_kind(kind) {

@@ -18,7 +18,8 @@ use crate::reason::Reason;
 pub(crate) enum Action<'a> {
     /// See the settings, their history, and the events that the operator could read as a client.
     Look,
-    /// See and change what belongs to others: the jobs of apps, the filters of clients, and the errors of services.
+    /// See and change what belongs to others: the jobs of apps, the filters of clients, and the errors of
+    /// services.
     Inspect,
     /// Make a change. A change that targets an event comes with that event, if the relay has it.
     Change(&'a Change, Option<&'a Event>),
@@ -65,7 +66,7 @@ impl Settings {
         ))
     }
 
-    /// The permissions that were given to a key. A banned key has none.
+    /// Returns the permissions that were granted to a key. A banned key has none.
     fn rights(&self, key: &PublicKey) -> Option<Rights> {
         self.stored
             .grants
@@ -94,7 +95,8 @@ impl Settings {
         self.may_call(operator, &(CREATE_CLAIM, Call::Invite))
     }
 
-    /// Decides whether a key may call a method at all. Whoever may invite may also list and delete their own invites.
+    /// Decides whether a key may call a method at all. Whoever may invite may also list and delete their own
+    /// invites.
     pub(crate) fn may_call(&self, operator: Operator, (name, call): &Method) -> bool {
         let is_granted = |name| matches!(operator, Operator::Key(key) if self.rights(&key).is_some_and(|rights| rights.has(name)));
         match call {
@@ -127,6 +129,7 @@ impl Settings {
         }
     }
 
+    /// Checks that an operator may ban this particular event.
     fn check_removal(&self, by: Operator, change: &Change, event: &Event) -> Result<(), String> {
         if change.denies() && is_withdrawal(event.kind()) {
             return Err(
@@ -185,6 +188,7 @@ impl Settings {
         }
     }
 
+    /// Checks that a role or method can be granted to a key or a role.
     fn check_grant(&self, holder: &str, right: &str) -> Result<(), String> {
         let is_role = self.stored.is_role(right);
         let is_grantable = match author(holder) {
@@ -238,6 +242,7 @@ impl Settings {
     }
 }
 
+/// Returns `true` for the name of a method that can be granted.
 pub(super) fn is_method(name: &str) -> bool {
     METHODS
         .iter()

@@ -18,8 +18,8 @@ pub struct Rules {
     pub lists: Lists,
     /// Groups of authors. The first matching group applies.
     pub groups: Vec<Group>,
-    /// The names of the groups whose members may publish their own events, but gain no right to read or to upload files
-    /// (RELAY-220). This overrides their [`Group::writes`].
+    /// The names of the groups whose members may publish their own events, but gain no right to read or to
+    /// upload files (RELAY-220). This overrides their [`Group::writes`].
     pub write_only_groups: Vec<String>,
     /// The requirements on clients.
     pub demands: Demands,
@@ -27,32 +27,36 @@ pub struct Rules {
     pub retention: Retention,
     /// Serves only clients that have authenticated as an allowed author (RELAY-37).
     pub only_allowed_read: bool,
-    /// Where only allowed authors may write, also accepts events that tag one of them, and what they send under
-    /// one-time keys (RELAY-38).
+    /// Where only allowed authors may write, also accepts events that tag one of them, and what they send
+    /// under one-time keys (RELAY-38).
     pub accept_replies: bool,
-    /// Where only allowed authors may write, also accepts Marmot's group messages (kind 445) from a client that has
-    /// authenticated as one of them (RELAY-206).
+    /// Where only allowed authors may write, also accepts Marmot's group messages (kind 445) from a client
+    /// that has authenticated as one of them (RELAY-206).
     pub accept_group_messages: bool,
-    /// Sends the challenge (NIP-42) only when a request needs a key, instead of when a client connects. It has no effect
-    /// with [`has_rooms`](Self::has_rooms) (RELAY-207).
+    /// Sends the challenge (NIP-42) only when a request needs a key, instead of when a client connects. It
+    /// has no effect with [`has_rooms`](Self::has_rooms) (RELAY-207).
     pub auth_on_demand: bool,
-    /// How long an `EOSE` waits for an anonymous client's `AUTH` if its request also asks for private events, in milliseconds.
-    /// Unless this is 0, the default, an `AUTH` adds those events to the open request (RELAY-216).
+    /// How long an `EOSE` waits for an anonymous client's `AUTH` if its request also asks for private events,
+    /// in milliseconds. Unless this is 0, the default, an `AUTH` adds those events to the open request
+    /// (RELAY-216).
     pub auth_wait_ms: u32,
-    /// Adds the hints of NIP-67 to `EOSE`. Some client libraries discard such a message (RELAY-215). Default `true`.
+    /// Adds the hints of NIP-67 to `EOSE`. Some client libraries discard such a message (RELAY-215). Default
+    /// `true`.
     pub eose_hints: bool,
-    /// Lets any client exchange the messages of remote signers (NIP-46) and wallets (NIP-47), even on a closed relay (RELAY-175).
+    /// Lets any client exchange the messages of remote signers (NIP-46) and wallets (NIP-47), even on a
+    /// closed relay (RELAY-175).
     pub signers_and_wallets: bool,
-    /// The number of those messages per minute from one IP address, or 0 for no limit. No other rate limit counts them. Default 1,200.
+    /// The number of those messages per minute from one IP address, or 0 for no limit. No other rate limit
+    /// counts them. Default 1,200.
     pub signer_events_per_minute: u32,
-    /// The events per minute that strangers may send from one IP address, or 0 for no limit. A stranger is a client that neither
-    /// sends an allowed author's event nor has authenticated as one (RELAY-99).
+    /// The events per minute that strangers may send from one IP address, or 0 for no limit. A stranger is a
+    /// client that neither sends an allowed author's event nor has authenticated as one (RELAY-99).
     pub stranger_events_per_minute: u32,
-    /// The bytes per day that all strangers together may store through each node, or 0 for no limit. With a limit,
-    /// [`Retention::max_bytes`] covers only the events that allowed authors have signed.
+    /// The bytes per day that all strangers together may store through each node, or 0 for no limit. With a
+    /// limit, [`Retention::max_bytes`] covers only the events that allowed authors have signed.
     pub stranger_daily_bytes: u64,
-    /// The days for which the quarantine keeps the events of a ban or a sudden removal, so that they can come back (RELAY-35, 95).
-    /// Default 7.
+    /// The days for which the quarantine keeps the events of a ban or a sudden removal, so that they can come
+    /// back (RELAY-35, 95). Default 7.
     pub undo_days: u32,
     /// Lets keys join with invites and leave, and publishes the list of members (NIP-43, RELAY-53). This and
     /// [`has_rooms`](Self::has_rooms) need both stores on one database handle.
@@ -61,7 +65,8 @@ pub struct Rules {
     pub payments_url: String,
     /// The `fees` of the information document (NIP-11), if there are any.
     pub fees: Option<serde_json::Value>,
-    /// Hosts rooms, which NIP-29 calls groups (RELAY-55). Private rooms stay private if this is switched off again.
+    /// Hosts rooms, which NIP-29 calls groups (RELAY-55). Private rooms stay private if this is switched off
+    /// again.
     pub has_rooms: bool,
     /// The authors who are allowed to create rooms.
     pub room_creators: Creators,
@@ -69,9 +74,11 @@ pub struct Rules {
     pub rooms_max: usize,
     /// Refuses an edit that drops a room's flag `private` without saying `public`. Default `true`.
     pub keeps_rooms_private: bool,
-    /// The maximum age in seconds of an event that a client sends to a room, or 0 for no limit (RELAY-158). Default 3,600.
+    /// The maximum age in seconds of an event that a client sends to a room, or 0 for no limit (RELAY-158).
+    /// Default 3,600.
     pub room_max_age_secs: u32,
-    /// Words and phrases in lower case. An event is refused if its content has one, unless an operator has allowed that word.
+    /// Words and phrases in lower case. An event is refused if its content has one, unless an operator has
+    /// allowed that word.
     pub denied_words: Vec<String>,
     /// The values of the program's configuration, which the console shows to admins.
     pub configured: Vec<Configured>,
@@ -144,8 +151,8 @@ impl Default for Rules {
     }
 }
 
-/// An allow list and a deny list. Denied values are never accepted. If the allow list is not empty, only the values
-/// on it are accepted.
+/// An allow list and a deny list. Denied values are never accepted. If the allow list is not empty, only the
+/// values on it are accepted.
 #[derive(Debug, Clone)]
 pub struct List<T> {
     /// Allowed values. If this is empty, every value that is not denied is accepted.
@@ -185,7 +192,8 @@ pub struct Demands {
     pub events_per_minute: u32,
     /// The proof of work required of each event, in bits (NIP-13).
     pub pow_bits: u32,
-    /// The kinds that filters may request. Empty allows all kinds; otherwise, every filter must list its kinds.
+    /// The kinds that filters may request. Empty allows all kinds; otherwise, every filter must list its
+    /// kinds.
     pub read_kinds: SortedList<u16>,
     /// Each filter must name ids, authors or a tag, so that nobody can read everything.
     pub read_by_address: bool,
@@ -198,12 +206,13 @@ pub struct Group {
     pub name: String,
     /// The group's members.
     pub authors: SortedList<PublicKey>,
-    /// Authors who are members together with the people they follow, according to their follow lists in the store.
+    /// Authors who are members together with the people they follow, according to their follow lists in the
+    /// store.
     pub follows_of: SortedList<PublicKey>,
     /// The maximum number of hops in the follow graph from these authors to a member.
     pub steps: usize,
-    /// Whether members may write. `None` defers to the lists. `Some(true)` makes them allowed authors, who also read a
-    /// closed relay and upload files; for less, see [`Rules::write_only_groups`].
+    /// Whether members may write. `None` defers to the lists. `Some(true)` makes them allowed authors, who
+    /// also read a closed relay and upload files; for less, see [`Rules::write_only_groups`].
     pub writes: Option<bool>,
     /// Overrides the number of events that each member may send per minute.
     pub events_per_minute: Option<u32>,
@@ -233,7 +242,8 @@ pub struct Keep {
 pub struct Retention {
     /// The rules, in order. Events that match no rule are kept forever.
     pub rules: Vec<Keep>,
-    /// The total size of events, in bytes, above which the oldest are removed. Profiles and other events that keep
-    /// only their newest version are exempt, and do not count towards the total. Events that a rule keeps forever count, but stay.
+    /// The total size of events, in bytes, above which the oldest are removed. Profiles and other events that
+    /// keep only their newest version are exempt, and do not count towards the total. Events that a rule
+    /// keeps forever count, but stay.
     pub max_bytes: Option<u64>,
 }

@@ -1,10 +1,12 @@
-//! The exception for remote signers (NIP-46) and wallets (NIP-47), whose apps use keys that no operator knows (RELAY-175).
+//! The exception for remote signers (NIP-46) and wallets (NIP-47), whose apps use keys that no operator knows
+//! (RELAY-175).
 
 use esker_nostr::{Filter, kind::GROUP_MESSAGE};
 
 use super::Settings;
 
-/// The list of a wallet's methods. It is the only one of these kinds that is stored.
+/// The kind with the list of a wallet's methods. Of the kinds that signers and wallets use, only this one is
+/// stored.
 const WALLET_INFO: u16 = 13194;
 
 /// True for requests, responses and notifications, which are ephemeral and encrypted.
@@ -16,7 +18,8 @@ fn is_signer_kind(kind: u16) -> bool {
     is_message(kind) || kind == WALLET_INFO
 }
 
-/// True if a filter asks only for these kinds, from or to particular keys, or in response to particular requests.
+/// True if a filter asks only for the kinds of signers and wallets, and names their authors, their recipients
+/// or the requests that they answer.
 fn is_signer_filter(filter: &Filter) -> bool {
     let kinds = filter.kinds.as_deref().unwrap_or_default();
     !kinds.is_empty()
@@ -26,7 +29,7 @@ fn is_signer_filter(filter: &Filter) -> bool {
 }
 
 impl Settings {
-    /// False also while damaged settings close the relay.
+    /// True if the exception is on. Damaged settings close the relay for signers too.
     pub(crate) fn serves_signers(&self) -> bool {
         self.rules.signers_and_wallets && self.is_readable(&[])
     }
@@ -47,7 +50,7 @@ impl Settings {
         !filters.is_empty() && self.serves_signers() && filters.iter().all(is_open)
     }
 
-    /// Says who is still refused after an operator has allowed a kind.
+    /// Returns a note for an operator who has allowed a kind, if strangers still cannot use it.
     pub(crate) fn note_on_allowed_kind(&self, kind: u16) -> Option<String> {
         let remedy = if is_signer_kind(kind) {
             "; to admit remote signers and wallets, set `policy.signers_and_wallets = true` and reload the relay"
@@ -56,6 +59,7 @@ impl Settings {
         } else {
             ""
         };
+
         let action = if self.limits_writers() { "write" } else { "read" };
         let is_limited = self.limits_writers() || self.limits_readers() && is_signer_kind(kind);
         (is_limited && !self.is_open_kind(kind))

@@ -1,4 +1,5 @@
-//! What the operators, the groups and the lists say about a key, in this order. Writing and reading both ask this.
+//! The standing of a key: what the operators' changes, the groups and the configured lists say about it, in
+//! this order of precedence. The decisions about writing and about reading both begin with it.
 
 use esker_nostr::PublicKey;
 
@@ -10,11 +11,11 @@ pub(super) enum Standing {
     Member,
     /// An allowed author or an operator whose group may not write.
     Reader,
-    /// A stranger whose group may publish its own events, and nothing else.
+    /// A stranger whose group may publish its own events, but has no other right (RELAY-220).
     Writer,
     /// Nothing is decided about the key.
     Stranger,
-    /// Its group may not write.
+    /// A stranger whose group may not write.
     Excluded,
     /// An operator or the configuration has banned it.
     Banned,
@@ -25,17 +26,21 @@ impl Settings {
         if self.ban_of(key).is_some() {
             return Standing::Banned;
         }
+
+        // A group that may only write leaves every other decision to the lists.
         let group = self.group_of(&[*key]);
         let only_writes = group.is_some_and(|group| self.rules.write_only_groups.contains(&group.name));
         let writes = group.filter(|_| !only_writes).and_then(|group| group.writes);
         if self.stored.allows(Target::Author(*key)) == Some(true) || writes == Some(true) {
             return Standing::Member;
         }
+
         let list = &self.rules.lists.authors;
         let is_operator = self.is_operator(Operator::Key(*key));
         if has(&list.denied, key) && !is_operator {
             return Standing::Banned;
         }
+
         match (is_operator || has(&list.allowed, key), writes.is_none()) {
             (true, true) => Standing::Member,
             (true, false) => Standing::Reader,
@@ -45,7 +50,8 @@ impl Settings {
         }
     }
 
-    /// The case of an operator's ban of this key. No ban reaches a key that the configuration makes an operator.
+    /// The case of an operator's ban of this key. No ban reaches a key that the configuration makes an
+    /// operator.
     pub(crate) fn ban_of(&self, key: &PublicKey) -> Option<i64> {
         let case = self.stored.case_of(Target::Author(*key));
         case.filter(|_| !self.is_configured_operator(key))
@@ -61,7 +67,7 @@ impl Settings {
         self.standing(key) == Standing::Banned
     }
 
-    /// The operators of the configuration, each with the key that names them.
+    /// The operators that the configuration names, each with the name of that configuration key.
     pub(crate) fn configured_operators(&self) -> impl Iterator<Item = (PublicKey, &'static str)> {
         let owner = PublicKey::from_hex(&self.rules.info.pubkey).map(|key| (key, "relay.pubkey"));
         owner
@@ -85,6 +91,8 @@ impl Settings {
         self.is_limited(READERS).unwrap_or(self.rules.only_allowed_read)
     }
 
+    /// Returns whether an operator has limited the writers or the readers, or `None` if that is left to the
+    /// configuration.
     fn is_limited(&self, entry: &str) -> Option<bool> {
         let value = self.stored.get(Subject::Relay, entry);
         value.map(|value| value.text() == ALLOWED)

@@ -1,4 +1,8 @@
-//! The operators' changes so far, and the work that they leave for the quarantine.
+//! The result of all the operators' changes so far, and the work that those leave for the quarantine.
+//!
+//! A *case* is the events that one ban or sudden removal has moved into the quarantine. It has the number of
+//! that record. A change with an [`Effect`] on stored events stays *pending* until the leader has carried it
+//! out and recorded that. If the store has no space for it, it is *deferred*.
 //!
 //! All collections are persistent: a clone shares them, and a change copies only the path to its own entry.
 
@@ -17,20 +21,20 @@ use super::{
     record::{Cause, MemberRecord, Record},
 };
 
-/// What a change does to stored events. Each names a case of the quarantine, which is the number of a ban or a removal.
+/// What a change does to stored events. Each variant has the number of a case of the quarantine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// It moves them into the quarantine.
+    /// Moves the events into the quarantine.
     Hide(i64),
-    /// It brings them back.
+    /// Brings the events back.
     Restore(i64),
-    /// It deletes them forever.
+    /// Deletes the events forever.
     Purge(i64),
 }
 
-/// A feature's share of the settings, which changes in the same step as the rest.
+/// A feature's own state within the settings, such as the invites. It changes in the same step as the rest.
 pub(crate) trait Annex: Any + Debug + Send + Sync {
-    /// Returns the state after a record, or `None` if the record is not its own.
+    /// Returns the state after a record, or `None` if the record is not one of this feature's.
     fn with(&self, record: serde_json::Value) -> Option<Arc<dyn Annex>>;
 
     /// Returns the state without a key that has vanished, or `None` if it has nothing about the key.
@@ -50,11 +54,14 @@ pub(crate) struct Ban {
 #[derive(Debug, Clone)]
 pub(crate) struct Removal {
     pub(crate) cause: Cause,
-    /// The time at which it began, unless events have come back since.
+    /// The time at which the case was opened. `None` once events have come back from it, so that it gets no
+    /// more.
     pub(crate) open_since: Option<i64>,
+    /// The time at which it last got events.
     pub(crate) held_at: i64,
 }
 
+/// An author or an event that can be banned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Target {
     Author(PublicKey),
@@ -67,7 +74,7 @@ pub(crate) struct Stored {
     pub(crate) number: i64,
     /// The settings, each with the time of its change.
     entries: BySubject<(Value, i64)>,
-    // The same entries, parsed. True for allowed ones, false for denied ones.
+    // `targets`, `kinds` and `addresses` have the same entries, parsed. True means allowed, and false denied.
     targets: HashMap<Target, bool>,
     kinds: HashMap<u16, bool>,
     addresses: HashMap<IpNet, bool>,
@@ -77,12 +84,15 @@ pub(crate) struct Stored {
     /// The keys that are allowed, or hold a grant.
     pub(super) named: Set<PublicKey>,
     pub(crate) terms: Terms,
-    /// The bans by their cases, and the case of each target. A case lasts from a ban until it is lifted.
+    /// The bans by their cases. A case lasts until its ban is lifted.
     pub(crate) bans: Map<i64, Ban>,
+    /// The case of each banned target.
     cases: HashMap<Target, i64>,
+    /// The sudden removals by their cases.
     pub(crate) removals: Map<i64, Removal>,
-    /// The effects that are not carried out yet, and those that wait for space, by the numbers of their changes.
+    /// The effects that are not carried out yet, by the numbers of their changes.
     pub(crate) pending: Map<i64, Effect>,
+    /// The effects that wait for free space, by the numbers of their changes.
     pub(crate) deferred: Map<i64, Effect>,
     /// The numbers of the records that cannot be read. They close the relay (RELAY-101).
     pub(crate) unreadable: Set<i64>,
@@ -102,6 +112,7 @@ impl Stored {
         }
     }
 
+    /// Applies the record with this number.
     pub(crate) fn apply(&mut self, number: i64, record: Record) {
         self.number = number;
         match record {
@@ -113,7 +124,7 @@ impl Stored {
                 self.deferred
                     .insert_mut(change, effect.unwrap_or(Effect::Hide(change)));
                 if self.pending.remove_mut(&change) {
-                    self.count(change, events);
+                    self.set_event_count(change, events);
                 }
             }
             Record::Removal { cause, at } => {
@@ -123,14 +134,14 @@ impl Stored {
                     held_at: at,
                 };
                 self.removals.insert_mut(number, removal);
-                self.list(cause.entry(), Effect::Hide(number), at);
+                self.add_to_history(cause.entry(), Effect::Hide(number), at);
             }
             Record::Returned { case, events, at } => {
                 if let Some(removal) = self.removals.get_mut(&case) {
                     removal.open_since = None;
                 }
-                self.list(&format!("events of change {case}"), Effect::Restore(case), at);
-                self.count(number, events);
+                self.add_to_history(&format!("events of change {case}"), Effect::Restore(case), at);
+                self.set_event_count(number, events);
             }
             Record::Members(MemberRecord::Other(record)) => {
                 let next = self.annex.as_ref().and_then(|annex| annex.with(record));
@@ -164,35 +175,40 @@ impl Stored {
     }
 
     /// Adds something that the relay has done by itself to the history.
-    fn list(&mut self, entry: &str, effect: Effect, at: i64) {
+    fn add_to_history(&mut self, entry: &str, effect: Effect, at: i64) {
         let change = Change::new(Subject::Removal, entry, None);
         let mut made = HistoryEntry::new(self.number, change, Operator::Local, at);
         made.effect = Some(effect);
         self.history.push(entry.into(), made);
     }
 
-    fn count(&mut self, change: i64, events: u64) {
+    /// Notes in the history how many events a change has reached.
+    fn set_event_count(&mut self, change: i64, events: u64) {
         if let Some(made) = self.history.get_mut(change) {
             made.events = Some(events);
         }
     }
 
+    /// Notes that the effect of a change was carried out, or that its case has got more events.
     fn done(&mut self, change: i64, events: u64, at: i64) {
-        // Old records have no time.
+        // The records of older releases have no time.
         if let Some(ban) = self.bans.get_mut(&change).filter(|_| at != 0) {
             ban.held_at = at;
         }
         let removal = self.removals.get_mut(&change).map(|removal| removal.held_at = at);
+
         let was_open = self.pending.remove_mut(&change) || removal.is_some();
         if self.deferred.remove_mut(&change) && events > 0 || was_open {
-            self.count(change, events);
+            self.set_event_count(change, events);
         }
     }
 
+    /// Applies an operator's change, and adds it to the history with all that is needed to undo it.
     fn change(&mut self, mut made: HistoryEntry) {
         let change = &made.change;
         let entry: Arc<str> = change.entry.as_str().into();
         made.before = self.get(change.subject, &entry).cloned();
+
         let target = Target::of(change);
         if let Some(Target::Author(key)) = target {
             made.until = self.terms.until(&key);
@@ -200,18 +216,21 @@ impl Stored {
                 self.terms.set_until(key, None);
             }
         }
+
         self.set(
             change.subject,
             &entry,
             change.value.clone().map(|value| (value, made.at)),
         );
+
         made.effect = match (target, change.subject) {
             (Some(target), _) => self.ban_or_lift(target, &made),
             (_, Subject::Quarantine) => entry.parse().ok().map(Effect::Purge),
             _ => None,
         };
+
         if change.subject == Subject::Role && change.value.is_none() {
-            // Nobody gets them again when another role is made with this id.
+            // A deleted role takes its grants with it, so that a new role with the same id has none.
             let rights = self.entries(Subject::Right).map(|(right, _)| right);
             let of_role = rights.filter(|right| right.split(' ').any(|part| *part == *entry));
             made.dropped = of_role.map(str::to_owned).collect();
@@ -219,13 +238,15 @@ impl Stored {
                 self.set(Subject::Right, &right.as_str().into(), None);
             }
         }
+
         if let Some(effect) = made.effect {
             self.pending.insert_mut(made.number, effect);
         }
         self.history.push(entry, made);
     }
 
-    /// Sets an entry, and its parsed forms. A later version may have entries that this one does not understand.
+    /// Sets an entry and its parsed forms. An entry that cannot be parsed is kept, because a later release
+    /// may have written it.
     fn set(&mut self, subject: Subject, entry: &Arc<str>, setting: Option<(Value, i64)>) {
         let is_allowed = setting
             .as_ref()
@@ -234,6 +255,7 @@ impl Stored {
             Some(setting) => self.entries[subject as usize].insert_mut(Arc::clone(entry), setting),
             None => drop(self.entries[subject as usize].remove_mut(entry)),
         }
+
         match subject {
             Subject::Author | Subject::Event => {
                 set(&mut self.targets, Target::named(subject, entry), is_allowed);
@@ -248,6 +270,7 @@ impl Stored {
             Subject::Word => drop(self.words.remove_mut(&**entry)),
             Subject::Relay | Subject::Role | Subject::Quarantine | Subject::Removal => {}
         }
+
         if let Some(key) = change::key_of(subject, entry) {
             self.terms.forget_lapse(&key);
             if self.allows(Target::Author(key)) == Some(true) || self.grants.of(&key).next().is_some() {
@@ -258,7 +281,8 @@ impl Stored {
         }
     }
 
-    /// Opens or closes the case of a target. A second ban continues the case, and may reach further if it is an admin's.
+    /// Opens or closes the case of a target, and returns the effect. A second ban continues the case. It is
+    /// carried out again if another operator made it, because an admin's ban reaches further.
     fn ban_or_lift(&mut self, target: Target, made: &HistoryEntry) -> Option<Effect> {
         let known = self.case_of(target);
         if !made.change.denies() {
@@ -266,10 +290,12 @@ impl Stored {
             self.bans.remove_mut(&known?);
             return known.map(Effect::Restore);
         }
+
         if let Some(ban) = known.and_then(|case| self.bans.get_mut(&case)) {
             let earlier = std::mem::replace(&mut ban.by, made.by);
             return known.filter(|_| earlier != made.by).map(Effect::Hide);
         }
+
         let ban = Ban {
             target,
             by: made.by,
@@ -285,21 +311,24 @@ impl Stored {
         let Some(key) = PublicKey::from_hex(holder) else {
             return;
         };
+
         for Change { subject, entry, .. } in self.privileges(&key) {
             self.set(subject, &entry.into(), None);
         }
         self.terms.set_until(key, None);
         self.terms.forget_lapse(&key);
+
         self.history.forget(Subject::Right, holder);
         match self.case_of(Target::Author(key)) {
             Some(ban) => self.history.forget_before(ban),
             None => self.history.forget(Subject::Author, holder),
         }
+
         let next = self.annex.as_ref().and_then(|annex| annex.without(key));
         self.annex = next.or(self.annex.take());
     }
 
-    /// True if a key that vanishes would leave anything behind.
+    /// True if [`forget`](Self::forget) would remove anything about this key.
     pub(crate) fn mentions(&self, key: PublicKey) -> bool {
         let holder = key.to_string();
         self.named.contains(&key)
@@ -315,7 +344,7 @@ impl Stored {
                 .is_some_and(|annex| annex.without(key).is_some())
     }
 
-    /// The settings that grant a key something, and then the one that allows it.
+    /// Returns the changes that have granted a key its rights, and then the change that has allowed it.
     pub(super) fn privileges(&self, key: &PublicKey) -> Vec<Change> {
         let rights = self
             .grants
@@ -356,7 +385,7 @@ impl Stored {
         [MODERATOR, ADMIN].contains(&id) || self.get(Subject::Role, id).is_some()
     }
 
-    /// The changes of an action whose entries do not have their earlier settings back.
+    /// Returns the changes of an action that are still in effect, because their entries differ from before.
     pub(crate) fn not_undone(&self, action: i64) -> Vec<&HistoryEntry> {
         let mut made = self.history.action(action);
         made.retain(|made| self.get(made.change.subject, &made.change.entry) != made.before.as_ref());
@@ -376,7 +405,8 @@ impl Stored {
         entries.into_iter()
     }
 
-    /// True for an allowed author or event, false for a banned one. `None` if no operator has decided about it.
+    /// True for an allowed author or event, false for a banned one. `None` if no operator has decided about
+    /// it.
     pub(crate) fn allows(&self, target: Target) -> Option<bool> {
         get(&self.targets, &target)
     }
@@ -396,7 +426,7 @@ impl Stored {
         get(&self.cases, &target)
     }
 
-    /// The case that a change means. A repeated ban means the one that it continues.
+    /// Returns the case of a change. For a repeated ban, that is the case of the first ban.
     pub(crate) fn case_of_change(&self, number: i64) -> i64 {
         let ban = self.history.get(number).filter(|made| made.change.denies());
         let case = ban.and_then(|ban| self.case_of(Target::of(&ban.change)?));
@@ -447,7 +477,8 @@ impl Target {
     }
 }
 
-/// Most maps are empty, and each event asks them, so this saves the hash.
+/// Looks up a key. Most of these maps are empty and are asked about every event, so an empty one skips the
+/// hashing.
 fn get<K: Eq + Hash, V: Copy>(map: &HashMap<K, V>, key: &K) -> Option<V> {
     if map.is_empty() {
         None
@@ -456,6 +487,7 @@ fn get<K: Eq + Hash, V: Copy>(map: &HashMap<K, V>, key: &K) -> Option<V> {
     }
 }
 
+/// Sets or clears the parsed form of an entry. `entry` is `None` if it cannot be parsed.
 fn set<K: Eq + Hash>(decided: &mut HashMap<K, bool>, entry: Option<K>, is_allowed: Option<bool>) {
     match (entry, is_allowed) {
         (Some(entry), Some(is_allowed)) => decided.insert_mut(entry, is_allowed),

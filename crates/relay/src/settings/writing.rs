@@ -218,7 +218,8 @@ impl Settings {
         blocked("this relay accepts only events from allowed authors, and events that tag one")
     }
 
-    /// Checks that a client has authenticated as an allowed author. The one-time key of a group message identifies nobody.
+    /// Checks that a client has authenticated as an allowed author. The one-time key of a group message
+    /// identifies nobody.
     fn check_group_message_sender(&self, keys: Option<&[PublicKey]>) -> Result<(), Refused> {
         let reason = match keys {
             Some(keys) if keys.iter().any(|key| self.standing(key) == Standing::Member) => return Ok(()),

@@ -1,4 +1,9 @@
-//! Records the relay's access rules in its store, so that a restore under a more open configuration is noticed (RELAY-164).
+//! Records the relay's access rules in its store, so that a restore under a more open configuration is
+//! noticed (RELAY-164).
+//!
+//! The rules are saved with the *epoch* of the change log, which a restore replaces. Rules from another epoch
+//! are therefore those of a backup. The relay warns instead of overwriting them, until it applies them all or
+//! an operator accepts the change.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -56,7 +61,7 @@ impl fmt::Display for AccessRule {
 }
 
 impl AccessRule {
-    /// Returns the warning and the remedy if a relay has lost some rules.
+    /// Returns the warning and its remedy for a relay that lacks these rules, or `None` if it lacks none.
     pub fn warning(missing: &[Self]) -> Option<[String; 2]> {
         let names: Vec<_> = missing.iter().map(ToString::to_string).collect();
         let found = format!(
@@ -68,9 +73,10 @@ impl AccessRule {
     }
 }
 
+/// The access rules as they are stored.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct RecordedAccess {
-    /// The epoch of the change log in which the rules were in force. A restored store has another.
+    /// The epoch of the change log in which the rules were in force. `None` for the rules of a backup.
     epoch: Option<u64>,
     rules: BTreeSet<AccessRule>,
 }
@@ -83,6 +89,7 @@ impl RecordedAccess {
     /// The recorded rules that a node does not apply.
     fn missing_in(&self, node: &Node) -> Vec<AccessRule> {
         let mut present = rules_of(&node.settings());
+        // Only a reader who has authenticated can be an allowed author.
         if present.contains(&AccessRule::AllowedReaders) {
             present.insert(AccessRule::AuthToRead);
         }
@@ -90,6 +97,7 @@ impl RecordedAccess {
     }
 }
 
+/// Returns the access rules that these settings apply.
 fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
     let demands = &settings.rules.demands;
     let switches = [
@@ -107,6 +115,7 @@ fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
         .iter()
         .copied()
         .map(AccessRule::PrivateKind);
+
     switches
         .into_iter()
         .filter_map(|(rule, is_on)| is_on.then_some(rule))
@@ -114,13 +123,15 @@ fn rules_of(settings: &Settings) -> BTreeSet<AccessRule> {
         .collect()
 }
 
-/// Lets a store expect the rules of the `source` of a merge. Returns those that `node` lacks.
+/// Adds the rules of a merge's `source` to those that `node` is expected to apply. Returns the source's rules
+/// that `node` lacks.
 pub(crate) async fn expect_access(source: &Node, node: &Node) -> Result<Vec<AccessRule>, Error> {
     let expected = RecordedAccess::read(source).await?;
     let mut own = RecordedAccess::read(node).await?;
     if expected.rules.is_subset(&own.rules) {
         return Ok(Vec::new());
     }
+
     own.epoch = None;
     own.rules.extend(&expected.rules);
     node.save_blob(BLOB, &own).await?;
@@ -143,13 +154,15 @@ pub(crate) async fn accept_access(node: &Node) -> Result<(), Error> {
     node.save_blob(BLOB, &recorded).await
 }
 
-/// Records the rules in force. Returns `false` instead while they are more open than those of a restored backup.
+/// Records the rules in force. Returns `false` instead while they are more open than those of a restored
+/// backup.
 async fn record(node: &Node) -> Result<bool, Error> {
     let recorded = RecordedAccess::read(node).await?;
     let epoch = Some(node.store.log().end().await?.epoch());
     if recorded.epoch != epoch && !recorded.missing_in(node).is_empty() {
         return Ok(false);
     }
+
     let rules = rules_of(&node.settings());
     let present = RecordedAccess { epoch, rules };
     if present != recorded {
@@ -158,7 +171,8 @@ async fn record(node: &Node) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// A relay on a full disk or a standby must serve anyway, and the check `writes` reports those.
+/// Like [`record`], but a failure is only logged. A relay on a full disk or a standby must still serve, and
+/// the health check `writes` reports those causes.
 async fn try_to_record(node: &Node) -> bool {
     record(node).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot record the access rules");
@@ -174,6 +188,7 @@ pub(super) fn service() -> Service {
     })
 }
 
+/// Records the rules whenever they change, and retries until that succeeds.
 async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
     loop {
         let rules = rules_of(&node.settings());
@@ -204,6 +219,8 @@ impl Part for AccessState {
             let Some([found, remedy]) = AccessRule::warning(&recorded.missing_in(node)) else {
                 return Ok(Vec::new());
             };
+
+            // Within one epoch, the operator has changed the rules on purpose.
             if recorded.epoch == Some(node.store.log().end().await?.epoch()) {
                 return Ok(Vec::new());
             }

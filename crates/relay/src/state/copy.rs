@@ -1,4 +1,9 @@
-//! Copies a relay into another store: its events in the order of the change log, and every part of its state (RELAY-103).
+//! Copies a relay into another store: its events in the order of the change log, and every part of its state
+//! (RELAY-103).
+//!
+//! A copy follows the source's change log, and saves its position after each page. It can therefore be
+//! interrupted, or repeated while the source still serves clients. Each part's [`Copier`] runs before each
+//! page of events, and again when the events have caught up.
 
 use std::{mem::take, sync::Arc};
 
@@ -50,9 +55,11 @@ pub enum CopyError {
     Part(#[from] ServiceError),
 }
 
+/// The kinds of coordination objects that applications may keep in the relay's store.
 const KINDS: [ObjectKind; 3] = [ObjectKind::Queue, ObjectKind::Stream, ObjectKind::Schedule];
 
-/// The names of the queues, streams or schedules of apps that a copy has left out, with the word for them.
+/// A kind of object, such as a queue, and the names of the applications' objects of that kind that a copy has
+/// left out.
 pub type LeftBehind = (&'static str, Vec<String>);
 
 /// The kind of store that is copied.
@@ -66,7 +73,8 @@ pub enum CopySource {
     Backup(u64),
 }
 
-/// Returns `true` if two handles lead to one database, so that a mark in the target appears in the source.
+/// Returns `true` if two handles lead to the same database. It writes a random mark to the target, and looks
+/// for the mark in the source.
 pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_api::Result<bool> {
     let name = format!("{}mark", Transfer::SECRETS);
     let mark = new_secret().to_vec();
@@ -78,6 +86,7 @@ pub async fn is_same_store(source: &Store, target: &Store) -> esker_coord_api::R
 pub struct StoreCopy {
     transfer: Transfer,
     copiers: Vec<Box<dyn Copier>>,
+    /// True if the queues, streams, schedules, secrets and locks of applications are copied too.
     takes_apps: bool,
     /// The name under which the source keeps the copy's position.
     consumer: String,
@@ -87,14 +96,15 @@ pub struct StoreCopy {
     settings_wakes: WakeReceiver,
     /// The number of events that were stored.
     pub copied: u64,
-    /// The number that were removed.
+    /// The number of events that were removed.
     pub deleted: u64,
-    /// The number that the destination has refused.
+    /// The number of events that the destination has refused.
     pub refused: u64,
 }
 
 impl StoreCopy {
-    /// Fails before it has changed the destination if that cannot become a copy.
+    /// Prepares a copy. If the destination cannot become one, this fails before it has changed the
+    /// destination.
     pub(crate) async fn begin(
         source: Arc<Node>,
         target: Arc<Node>,
@@ -104,6 +114,9 @@ impl StoreCopy {
         let log = source.store.log();
         let end = log.end().await?;
         let target_end = target.store.log().end().await?;
+
+        // A relay's store keeps the position itself. A backup is read from a temporary copy, so the
+        // destination keeps its position.
         let consumer = format!("copy to {:016x}", target_end.epoch());
         let mut saved = log.position_of(consumer.clone()).await?;
         let start = LogPosition::start(end.epoch(), end.offset());
@@ -117,6 +130,8 @@ impl StoreCopy {
             source_id = hash;
             offset_blob = Some(blob);
         }
+
+        // This blob has the offset at which the destination's log ended before the first run.
         let first_blob = format!("{}from.{source_id:016x}", Transfer::BLOBS);
         let limits = PageLimits {
             events: 2_000,
@@ -149,7 +164,8 @@ impl StoreCopy {
             deleted: 0,
             refused: 0,
         };
-        // A first run reads no removals.
+
+        // A first run reads no removals, so it could not correct an older copy of the same relay.
         if saved.is_none()
             && target.store.stats().await?.events > 0
             && copy.transfer.has_same_key().await? == Some(true)
@@ -157,11 +173,13 @@ impl StoreCopy {
             return Err(CopyError::OtherState);
         }
         copy.check().await?;
+
         if saved.is_none() {
             target.save_blob(&first_blob, &target_end.offset()).await?;
             copy.transfer.first_offset = target_end.offset();
             copy.save(start, false).await?;
         }
+
         if kind == CopySource::Relay {
             // Otherwise, each of the two stores would make a key of its own later.
             source.signer().await?;
@@ -180,6 +198,7 @@ impl StoreCopy {
         Ok(source.store.log().save(self.consumer.clone(), position).await?)
     }
 
+    /// Fails if any part cannot be copied.
     async fn check(&mut self) -> Result {
         for copier in &mut self.copiers {
             copier.check(&self.transfer).await?;
@@ -197,13 +216,15 @@ impl StoreCopy {
         for copier in &mut self.copiers {
             copier.before_events(&self.transfer).await?;
         }
+
         let before = self.tail.position();
-        // A copy without the removals in between would keep events that are gone.
+        // After a gap in the log, the copy would keep the events that were removed in that gap.
         match self.tail.read().await? {
             Tailed::Changes(changes) => self.apply(changes).await?,
             Tailed::Broken(gap) => return Err(CopyError::CannotResume(gap)),
             _ => return Err(CopyError::CannotResume(Gap::OtherLog)),
         }
+
         if let Some(next) = self.tail.position().filter(|next| before != Some(*next)) {
             self.save(next, self.tail.is_at_end()).await?;
         }
@@ -216,11 +237,13 @@ impl StoreCopy {
         for copier in &mut self.copiers {
             copier.after_events(&self.transfer).await?;
         }
+
         if let count @ 1.. = self.transfer.source.damaged().await?.len() {
             self.transfer.omit(format!(
                 "damaged events were left out ({count} or more); run `esker check`"
             ));
         }
+
         if self.takes_apps {
             let transfer = &self.transfer;
             for kind in KINDS {
@@ -251,7 +274,7 @@ impl StoreCopy {
         self.transfer.omissions.lock().iter().cloned().collect()
     }
 
-    /// The objects of apps, unless the copy takes them.
+    /// Returns the applications' objects that are left out. There are none if the copy takes them.
     pub async fn left_behind(&self) -> Result<Vec<LeftBehind>> {
         let mut left = Vec::new();
         for kind in KINDS.into_iter().filter(|_| !self.takes_apps) {
@@ -262,7 +285,8 @@ impl StoreCopy {
         Ok(left)
     }
 
-    /// Makes the changes in their order. Those of one kind that follow each other are made together.
+    /// Applies changes to the destination in their order. Consecutive inserts share a call, and so do
+    /// consecutive removals.
     async fn apply(&mut self, changes: Vec<Change>) -> Result {
         let mut events = Vec::new();
         let mut removed = Vec::new();
@@ -278,6 +302,7 @@ impl StoreCopy {
                 }
             }
         }
+
         self.remove(removed).await?;
         self.store(events).await
     }
@@ -286,10 +311,11 @@ impl StoreCopy {
         if events.is_empty() {
             return Ok(());
         }
+
         for outcome in self.transfer.target.store.insert_batch(events).await {
             match outcome {
                 Outcome::Stored => self.copied += 1,
-                // An earlier run has copied it, or it has just expired.
+                // An earlier run has copied the event, or it has just expired.
                 Outcome::Duplicate | Outcome::Ephemeral | Outcome::Rejected(Rejection::Expired) => {}
                 Outcome::Replaced | Outcome::Rejected(_) => self.refused += 1,
                 Outcome::Failed(reason) => return Err(CopyError::NotStored(reason)),
@@ -312,6 +338,7 @@ impl StoreCopy {
     }
 }
 
+/// Returns `true` if an object belongs to an application, and not to the relay.
 fn is_of_app(transfer: &Transfer, kind: ObjectKind, name: &str) -> bool {
     match kind {
         ObjectKind::Queue => !transfer.source.owns(Item::Queue(name)),

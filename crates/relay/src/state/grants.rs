@@ -1,4 +1,15 @@
-//! The members and roles that another state of the store has gained (RELAY-163).
+//! Carries the relay's members, roles and permissions over into a restored store (RELAY-163).
+//!
+//! A *grant* is a change of the settings that makes a member, creates a role or gives a permission. Two
+//! stores take part:
+//!
+//! - The *source* (`Restore::previous`) is the store that a restore replaces, or the copy that a merge reads.
+//! - The *target* (`Restore::node`) is the restored store, or the one that receives the merge.
+//!
+//! Their records of settings are equal up to some point, such as the time of the backup. The *later* grants
+//! are those that the source has made after that point. They are always reported, but repeated in the target
+//! only if the operator asks for that. A grant is never repeated if the target has withdrawn it since that
+//! point, or if its holder is banned or has vanished.
 
 use std::collections::BTreeSet;
 
@@ -16,25 +27,29 @@ pub(super) fn can_grant(subject: Subject) -> bool {
     matches!(subject, Subject::Author | Subject::Role | Subject::Right)
 }
 
-/// Notes each later grant, and repeats it if the operator has asked for that.
+/// Reports each later grant, and repeats it in the target if the operator has asked for that.
 pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
-    let own_records = later_records(&restore.node, &restore.previous).await?;
-    let actions = decide(restore, &own_records);
+    let target_only_records = later_records(&restore.node, &restore.previous).await?;
+    let grants = select_grants(restore, &target_only_records);
+
     if restore.takes_grants {
-        for part in actions.chunks(TOGETHER) {
+        for part in grants.chunks(TOGETHER) {
             restore.node.store_action(part.concat()).await?;
         }
     }
     Ok(())
 }
 
-/// Returns the records of each grant. `own_records` are those that the other store lacks.
-fn decide(restore: &Restore, own_records: &[Record]) -> Vec<Vec<Record>> {
+/// Selects the later grants that the target may repeat, and counts them in the restore's report. Returns the
+/// records of each, the oldest grant first.
+fn select_grants(restore: &Restore, target_only_records: &[Record]) -> Vec<Vec<Record>> {
     let source = restore.previous.snapshot();
     let target = restore.node.snapshot();
-    let withdrawn = withdrawn_entries(own_records);
+    let withdrawn = withdrawn_entries(target_only_records);
+
+    // Only the last change of each entry counts, so the records are read from the newest.
     let mut seen = BTreeSet::new();
-    let mut actions = Vec::new();
+    let mut grants = Vec::new();
     for record in restore.later.iter().rev() {
         let Record::Change { change, at, .. } = record else {
             continue;
@@ -43,8 +58,9 @@ fn decide(restore: &Restore, own_records: &[Record]) -> Vec<Vec<Record>> {
         if !is_latest || !is_new_grant(&source, &target, change) {
             continue;
         }
+
+        // A permission's entry is its holder and its role or method. It is withdrawn if either of them is.
         let key = key_of(change.subject, &change.entry);
-        // A permission ends with its holder's membership, and with its role.
         let is_withdrawn = withdrawn.contains(change.entry.as_str())
             || change.entry.split(' ').any(|part| withdrawn.contains(part))
             || key.is_some_and(|key| restore.shuts_out(&key, *at));
@@ -52,26 +68,25 @@ fn decide(restore: &Restore, own_records: &[Record]) -> Vec<Vec<Record>> {
             restore.refuse_grant();
             continue;
         }
+
         let mut records = vec![record.clone()];
         if let Some(key) = key {
             restore.note_grant(key, None);
-            if change.subject == Subject::Author {
-                records.extend(
-                    source
-                        .stored
-                        .terms
-                        .until(&key)
-                        .map(|end| Record::until(&key, end)),
-                );
+            // A membership keeps the end that it has in the source.
+            if change.subject == Subject::Author
+                && let Some(end) = source.stored.terms.until(&key)
+            {
+                records.push(Record::until(&key, end));
             }
         }
-        actions.push(records);
+        grants.push(records);
     }
-    actions.reverse();
-    actions
+
+    grants.reverse();
+    grants
 }
 
-/// The members, roles and permissions that some records have taken away.
+/// Returns the members, roles and permissions that these records have taken away.
 fn withdrawn_entries(records: &[Record]) -> BTreeSet<&str> {
     let mut entries = BTreeSet::new();
     for record in records {
@@ -85,12 +100,14 @@ fn withdrawn_entries(records: &[Record]) -> BTreeSet<&str> {
     entries
 }
 
-/// Returns `true` if a change still holds in the source, and gives more than the target does.
+/// Returns `true` if a change is a grant that is still in force in the source, and gives more than the target
+/// does.
 fn is_new_grant(source: &Settings, target: &Settings, change: &Change) -> bool {
     let holds = source.stored.get(change.subject, &change.entry) == change.value.as_ref();
     if !holds || !can_grant(change.subject) || change.value.is_none() || change.denies() {
         return false;
     }
+
     match target.stored.get(change.subject, &change.entry) {
         None | Some(Value::Denied(_)) => true,
         Some(_) => PublicKey::from_hex(&change.entry).is_some_and(|key| is_renewed(source, target, &key)),

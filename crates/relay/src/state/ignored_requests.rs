@@ -1,7 +1,7 @@
 //! Carries out the stored requests to vanish that name this relay, but are not in force (RELAY-225).
 //!
-//! A store decides about a request when it arrives, by the URLs that it knows then. The relay may have gained a URL since,
-//! or the request may have come from a command without the relay's configuration.
+//! A store decides about a request when it arrives, by the URLs that it knows then. The relay may have gained
+//! a URL since, or the request may have come from a command without the relay's configuration.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -15,6 +15,7 @@ use crate::{node::Node, services::ServiceError};
 const REMEDY: &str =
     "give both stores one database handle, and set the store's `relay_url` to `Info::all_urls`";
 
+/// Stores each ignored request again, and warns of those that still have no effect.
 pub(super) async fn carry_out(node: &Node) -> Result<(), ServiceError> {
     let mut carried_out = 0;
     for request in ignored(node).await? {
@@ -31,6 +32,7 @@ pub(super) async fn carry_out(node: &Node) -> Result<(), ServiceError> {
             "stored earlier requests to vanish again, because they name this relay"
         );
     }
+
     let requests = ignored(node).await?.len();
     if requests > 0 {
         tracing::warn!(
@@ -41,6 +43,7 @@ pub(super) async fn carry_out(node: &Node) -> Result<(), ServiceError> {
     Ok(())
 }
 
+/// Returns the stored requests that name one of the relay's URLs, but are not in force.
 async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error> {
     let urls = node.settings().rules.info.all_urls();
     let Some(quarantine) = node.store.quarantine().filter(|_| !urls.is_empty()) else {
@@ -59,8 +62,8 @@ async fn ignored(node: &Node) -> Result<Vec<Arc<Event>>, esker_events_api::Error
     Ok(requests.into_iter().map(|(_, request)| request).collect())
 }
 
-/// Removes a request and stores it again in one commit, so that it has every effect of a new one. Returns `false` if
-/// the store no longer has or takes the request.
+/// Removes a request and stores it again in one commit, so that it has every effect of a new one. Returns
+/// `false` if the store no longer has or takes the request.
 async fn store_again(node: &Node, request: Arc<Event>) -> Result<bool, TurnError> {
     let mut turn = node.begin_short().await?;
     if turn.delete([request.id()]).await? == 0 {

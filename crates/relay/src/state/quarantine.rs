@@ -10,8 +10,11 @@ use esker_events_api::{
     quarantine::{Destination, Held},
 };
 
-/// Makes the cases equal that both stores know, which are those up to the record `equal_to`. Returns `false` if some
-/// events are damaged.
+/// Makes the target's cases equal to the source's. Returns `false` if some events are damaged, and were left
+/// out.
+///
+/// A *case* has the events of one ban or removal, and the number of that record of the settings. Only the
+/// cases up to `equal_to` are copied, because the two stores have the same records only up to there.
 pub(super) async fn copy(
     source: &dyn Quarantine,
     target: &dyn Quarantine,
@@ -20,17 +23,19 @@ pub(super) async fn copy(
     let mut is_whole = true;
     let cases = [source.cases().await?, target.cases().await?].concat();
     let cases: BTreeSet<i64> = cases.iter().map(|case| case.number).collect();
+
     for &case in cases.range(..=equal_to) {
-        let mut others = HashSet::new();
+        let mut only_in_target = HashSet::new();
         let mut after = 0;
         while let page @ [.., last] = &*target.read(case, after, PageLimits::default()).await? {
             after = last.cursor;
-            others.extend(page.iter().map(|held| held.id));
+            only_in_target.extend(page.iter().map(|held| held.id));
         }
+
         after = 0;
         while let page @ [.., last] = &*source.read(case, after, PageLimits::default()).await? {
             after = last.cursor;
-            let missing = page.iter().filter(|held| !others.remove(&held.id));
+            let missing = page.iter().filter(|held| !only_in_target.remove(&held.id));
             let missing = missing
                 .map(Held::event)
                 .inspect(|event| is_whole &= event.is_some());
@@ -39,8 +44,10 @@ pub(super) async fn copy(
                 target.put(case, missing).await?;
             }
         }
-        // An event that has moved to an earlier case has left this one already.
-        for ids in Vec::from_iter(others).chunks(500) {
+
+        // The remaining events have left the source's case. One that has moved to an earlier case has already
+        // left the target's case too, so it is not deleted here.
+        for ids in Vec::from_iter(only_in_target).chunks(500) {
             target.release(ids.to_vec(), Destination::Nowhere).await?;
         }
     }

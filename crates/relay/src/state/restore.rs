@@ -1,4 +1,13 @@
 //! Carries decisions over into a restored store, and merges the events of another copy (RELAY-104, 105).
+//!
+//! Both operations compare two stores. `node` is the store that is changed, and the other one is only read.
+//!
+//! - [`carry_over`] follows a restore. The `previous` store is the one that the backup has replaced. Its
+//!   bans, removals, deletion requests and requests to vanish are repeated, so that a restore brings back
+//!   nothing that was taken away. Its other events are only counted as lost.
+//! - [`merge`] adds the events of a `source`, usually a backup, that the store lacks. It leaves out every
+//!   event that is withdrawn, banned or outdated here, or that more people could read here than in the
+//!   source.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -16,20 +25,21 @@ use crate::{
 
 type Result<T = ()> = std::result::Result<T, ServiceError>;
 
-/// The events of one store and its quarantine that another store lacks, page by page.
-struct Missing<'n> {
+/// Reads the events that `source` has in its store or its quarantine, and that `node` lacks, page by page.
+struct MissingEvents<'n> {
     tail: LogTail,
     source: &'n Node,
     node: &'n Node,
     /// The unread cases of the source's quarantine, each with its cursor, once they are listed.
     cases: Option<Vec<(i64, i64)>>,
-    /// The least number of quarantined events that cannot be read.
+    /// The number of quarantined events that cannot be read. It is a lower bound, because an unreadable page
+    /// counts as one.
     unreadable: usize,
-    /// The events that were skipped, because the receiving store has them in its quarantine.
+    /// The number of events that were skipped, because `node` has them in its quarantine.
     quarantined: usize,
 }
 
-impl<'n> Missing<'n> {
+impl<'n> MissingEvents<'n> {
     fn new(source: &'n Node, node: &'n Node) -> Self {
         let tail = LogTail::new(Arc::clone(&source.store), None).ignoring_removals();
         Self {
@@ -42,10 +52,12 @@ impl<'n> Missing<'n> {
         }
     }
 
+    /// Returns the next page of the source's quarantine, or `None` after the last case.
     async fn read_quarantine(&mut self) -> Result<Option<Vec<Arc<Event>>>> {
         let Some(quarantine) = self.source.store.quarantine() else {
             return Ok(None);
         };
+
         if self.cases.is_none() {
             let cases = quarantine.cases().await?;
             self.cases = Some(cases.iter().map(|case| (case.number, 0)).collect());
@@ -54,6 +66,7 @@ impl<'n> Missing<'n> {
         let Some((case, after)) = cases.pop() else {
             return Ok(None);
         };
+
         let page = quarantine.read(case, after, PageLimits::default()).await?;
         cases.extend(page.last().map(|last| (case, last.cursor)));
         let events: Vec<_> = page.iter().filter_map(Held::event).map(Arc::new).collect();
@@ -61,6 +74,8 @@ impl<'n> Missing<'n> {
         Ok(Some(events))
     }
 
+    /// Returns the next page of the source's events: first those of its change log, and then those of its
+    /// quarantine.
     async fn read(&mut self) -> Result<Option<Vec<Arc<Event>>>> {
         if self.tail.is_at_end() {
             // A damaged quarantine must not stop the rescue of everything else.
@@ -68,6 +83,7 @@ impl<'n> Missing<'n> {
             self.unreadable += usize::from(page.is_err());
             return Ok(page.unwrap_or_default());
         }
+
         let Tailed::Changes(changes) = self.tail.read().await? else {
             return Err("the other store has gone back meanwhile".into());
         };
@@ -78,12 +94,15 @@ impl<'n> Missing<'n> {
         Ok(Some(changes.into_iter().filter_map(accepted).collect()))
     }
 
+    /// Returns the next page of missing events, which may be empty, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Vec<Arc<Event>>>> {
         let Some(mut events) = self.read().await? else {
             return Ok(None);
         };
+
         let mut are_stored = self.node.store.contains(ids(&events)).await?.into_iter();
         events.retain(|_| are_stored.next() == Some(false));
+
         if let Some(quarantine) = self.node.store.quarantine() {
             let targets = Targets {
                 ids: ids(&events),
@@ -105,35 +124,40 @@ fn ids(events: &[Arc<Event>]) -> Vec<EventId> {
     events.iter().map(|event| event.id()).collect()
 }
 
-/// Stores events that hooks have had before, and returns those that the store took.
+/// Stores events that are not new, so that hooks skip them. Returns the events that the store has accepted.
 async fn store_again(node: &Node, mut events: Vec<Arc<Event>>) -> Result<Vec<Arc<Event>>> {
     if events.is_empty() {
         return Ok(events);
     }
+
     node.announce(&ids(&events)).await?;
     let marked: Vec<_> = events
         .iter()
         .map(|event| node.mark_reply(Arc::clone(event)))
         .collect();
     let outcomes = node.store.insert_batch(marked).await;
+
     if let Some(Outcome::Failed(reason)) = outcomes
         .iter()
         .find(|outcome| matches!(outcome, Outcome::Failed(_)))
     {
         return Err(format!("cannot store an event: {reason}").into());
     }
+
     let mut outcomes = outcomes.into_iter();
     events.retain(|_| outcomes.next() == Some(Outcome::Stored));
     Ok(events)
 }
 
-/// Compares the states of two stores, and notes or repeats the later grants. Without `has_state`, it ignores the other store's state.
+/// Compares the settings of two stores, and reports or repeats the later grants of members and roles. Without
+/// `has_state`, the state of `previous` is ignored.
 async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_grants: bool) -> Result<Restore> {
     let later = if has_state {
         settings::later_records(&previous, &node).await?
     } else {
         Vec::new()
     };
+
     let theirs = previous.snapshot();
     let mut later_bans = HashSet::new();
     for record in &later {
@@ -141,16 +165,18 @@ async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_gran
             later_bans.extend(Target::of(change).filter(|target| theirs.stored.case_of(*target).is_some()));
         }
     }
+
     let restore = Restore {
         later,
         later_bans,
         vanished: vanish_requests::authors(&node).await?,
-        // An unreadable record may have withdrawn any of them.
+        // An unreadable record may have withdrawn any of the grants.
         takes_grants: takes_grants && theirs.stored.unreadable.is_empty(),
         previous,
         node,
         carried: parking_lot::Mutex::default(),
     };
+
     if has_state {
         for part in &restore.node.extensions.parts {
             part.carry_grants(&restore).await?;
@@ -159,7 +185,8 @@ async fn begin(previous: Arc<Node>, node: Arc<Node>, has_state: bool, takes_gran
     Ok(restore)
 }
 
-/// Signs the lists and notices that clients need after a recovery.
+/// Signs the lists and notices that clients need after a recovery. `went_back` is true if the store was
+/// restored to an earlier state.
 pub(crate) async fn republish(node: &Node, went_back: bool) -> Result {
     let settings = node.snapshot();
     if settings.own_key.is_some() && settings.stored.unreadable.is_empty() {
@@ -170,7 +197,11 @@ pub(crate) async fn republish(node: &Node, went_back: bool) -> Result {
     Ok(())
 }
 
-/// Without the state of the previous store, this only repeats the requests among its events.
+/// Repeats the restrictions and withdrawals of the `previous` store in a restored one, and reports what is
+/// kept and lost.
+///
+/// Without `has_state`, the previous store's settings cannot be read. Only its deletion requests and requests
+/// to vanish are then repeated.
 pub(crate) async fn carry_over(
     previous: Arc<Node>,
     node: Arc<Node>,
@@ -178,7 +209,9 @@ pub(crate) async fn carry_over(
     takes_grants: bool,
 ) -> Result<Carried> {
     let restore = begin(previous, node, has_state, takes_grants).await?;
-    let (previous, node) = (&*restore.previous, &*restore.node);
+    let previous = &*restore.previous;
+    let node = &*restore.node;
+
     for part in node.extensions.parts.iter().filter(|_| has_state) {
         part.carry_over(&restore).await?;
     }
@@ -186,18 +219,22 @@ pub(crate) async fn carry_over(
         "unreadable settings, with their bans and withdrawn rights",
         usize::from(!has_state),
     );
+
     // Requests to vanish come last, because they also remove the notices that the parts have just signed.
-    let (mut missing, own) = (Missing::new(previous, node), previous.settings().own_key);
+    let mut missing = MissingEvents::new(previous, node);
+    let own = previous.settings().own_key;
     while let Some(mut events) = missing.next().await? {
         events.retain(|event| Some(event.pubkey()) != own);
         let requests = events
             .extract_if(.., |event| is_withdrawal(event.kind()))
             .collect();
         let requests = store_again(node, requests).await?;
+
         let vanished = node.vanished_by(requests.iter().map(|request| &**request));
         for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
             part.forget(node, &vanished).await?;
         }
+
         let deletions = requests
             .iter()
             .filter(|request| request.kind() == esker_nostr::kind::DELETION)
@@ -206,6 +243,7 @@ pub(crate) async fn carry_over(
         restore.keep("requests to vanish", requests.len() - deletions);
         restore.lose("events", events.len());
     }
+
     honour_requests(previous, node).await?;
     node.announce(&[]).await?;
     node.store.finish_removals().await?;
@@ -217,7 +255,8 @@ pub(crate) async fn carry_over(
     Ok(restore.carried.into_inner())
 }
 
-/// Carries out the requests to vanish that name a URL which this command was not given.
+/// Carries out the requests to vanish that are in force in the source, but name a URL that this command was
+/// not given.
 async fn honour_requests(source: &Node, node: &Node) -> Result {
     let vanished = vanish_requests::carry_over(source, node).await?;
     for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
@@ -232,9 +271,10 @@ async fn honour_requests(source: &Node, node: &Node) -> Result {
 pub struct Merged {
     /// The events that have come back.
     pub merged: u64,
-    /// The missing events that were left out because they are withdrawn, banned, outdated or part of the relay's state.
+    /// The missing events that were left out because they are withdrawn, banned, outdated or part of the
+    /// relay's state.
     pub left_out: u64,
-    /// Those that were left out because more people could read them here than in the source.
+    /// The missing events that were left out because more people could read them here than in the source.
     pub withheld: u64,
     /// The events of the source that cannot be read.
     pub damaged: u64,
@@ -247,10 +287,10 @@ pub struct Merged {
     /// True if the store has a deleted room that can be brought back.
     #[serde(skip)]
     pub has_undoable_rooms: bool,
-    /// The replies that the store holds afterwards.
+    /// The number of held replies, which wait for a missing parent, after the merge.
     #[serde(skip)]
     pub held: u64,
-    /// The account of files, rooms and later members.
+    /// The report about files, rooms and later members.
     #[serde(skip)]
     pub state: Carried,
     /// The access rules of the source that this relay may lack.
@@ -265,7 +305,9 @@ fn ensure_readable(node: &Node) -> Result {
     Err("a record of the settings cannot be read, so a ban may be missing; run `esker check` first".into())
 }
 
-/// Both nodes have loaded their state. Another relay's store contributes only events.
+/// Adds the events of `source` that `node` lacks. Both nodes must have loaded their state.
+///
+/// If the source is another relay's store, it contributes only events.
 pub(crate) async fn merge(
     source: Arc<Node>,
     node: Arc<Node>,
@@ -280,7 +322,7 @@ pub(crate) async fn merge(
         missing_access: expect_access(source, node).await?,
         ..Merged::default()
     };
-    let mut missing = Missing::new(source, node);
+
     let theirs = source.snapshot();
     // An event that the source has banned comes back only if this store has lifted that ban.
     let stays_banned = |event: &Event| {
@@ -289,11 +331,16 @@ pub(crate) async fn merge(
                 || restore.bans(Target::Author(event.pubkey()))
                 || restore.bans(Target::Event(event.id())))
     };
+
+    let mut missing = MissingEvents::new(source, node);
     while let Some(mut events) = missing.next().await? {
         // An operator may ban somebody meanwhile.
         node.refresh().await?;
         ensure_readable(node)?;
-        let (settings, now, found) = (node.snapshot(), node.clock.now(), events.len());
+
+        let settings = node.snapshot();
+        let now = node.clock.now();
+        let found = events.len();
         events.retain(|event| {
             let author = event.pubkey();
             let is_welcome = Some(author) != theirs.own_key
@@ -305,6 +352,7 @@ pub(crate) async fn merge(
                 u64::from(is_welcome && matches!(decision, RetentionDecision::Outdated { .. }));
             is_welcome && decision == RetentionDecision::Kept
         });
+
         let is_exposed = |event: &mut Arc<Event>| {
             node.extensions
                 .parts
@@ -312,20 +360,24 @@ pub(crate) async fn merge(
                 .any(|part| part.exposes(source, event))
         };
         let withheld = events.extract_if(.., is_exposed).count();
+
         let stored = store_again(node, events).await?.len();
         merged.merged += stored as u64;
         merged.withheld += withheld as u64;
         merged.left_out += (found - withheld - stored) as u64;
     }
+
     // A request that was meant for another relay must delete nothing here.
     if theirs.own_key.is_some() && theirs.own_key == node.snapshot().own_key {
         honour_requests(source, node).await?;
     }
     node.announce(&[]).await?;
+
     for part in &node.extensions.parts {
         part.merge(&restore, is_same_relay).await?;
     }
     republish(node, false).await?;
+
     merged.quarantined = missing.quarantined as u64;
     merged.held = settle(&*node.store).await?;
     merged.damaged = (source.damaged().await?.len() + missing.unreadable) as u64;

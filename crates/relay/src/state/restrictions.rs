@@ -1,4 +1,8 @@
-//! The operators' changes that a restore must not undo (RELAY-104).
+//! Repeats the operators' restrictions that a restore must not undo (RELAY-104).
+//!
+//! A restore replaces the *previous* store by an older backup. The *later* changes are those that operators
+//! made after that backup. A later change is repeated if it permits less than the *restored* store does, as a
+//! ban or a revoked role does. The others are reported as lost, and `grants.rs` can repeat some of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +14,8 @@ use crate::{
     settings::{ALL, Change, MemberRecord, READERS, Record, Subject, Value, WRITERS, key_of},
 };
 
-/// Greater for a setting that permits more.
+/// Ranks a setting by how much it permits: 0 restricts, 1 leaves the entry to the configuration, and 2
+/// allows.
 fn openness(subject: Subject, value: Option<&Value>) -> u8 {
     match (subject, value) {
         (_, None) => 1,
@@ -22,8 +27,12 @@ fn openness(subject: Subject, value: Option<&Value>) -> u8 {
 
 /// Repeats each later change that permits less than the restored store does.
 pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
-    let (previous, restored) = (restore.previous.snapshot(), restore.node.snapshot());
-    let (mut latest, mut timed) = (BTreeMap::new(), BTreeSet::new());
+    let previous = restore.previous.snapshot();
+    let restored = restore.node.snapshot();
+
+    // The author and time of each entry's last change, and the keys whose memberships got an end.
+    let mut latest = BTreeMap::new();
+    let mut timed = BTreeSet::new();
     for record in &restore.later {
         match record {
             Record::Change { change, by, at } => {
@@ -43,22 +52,28 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
                 {
                     latest.insert((Subject::Right, right), (*by, *at));
                 }
+
                 latest.insert((change.subject, &*change.entry), (*by, *at));
             }
             Record::Members(MemberRecord::Until { key, .. }) => timed.extend(PublicKey::from_hex(key)),
             _ => {}
         }
     }
+
     let mut records = Vec::new();
     for ((subject, entry), (by, at)) in latest {
         let [value, own] = [&previous, &restored].map(|settings| settings.stored.get(subject, entry));
         let is_description = subject == Subject::Relay && ![WRITERS, READERS].contains(&entry);
-        let (wanted, present) = (openness(subject, value), openness(subject, own));
+        let wanted = openness(subject, value);
+        let present = openness(subject, own);
         let is_forgotten = key_of(subject, entry).is_some_and(|key| restore.has_vanished(&key, at));
+
         match subject {
-            // Its number may be that of another case by now.
+            // A purge names its case by number, and that number may belong to another case in the restored
+            // store.
             Subject::Quarantine if value != own => restore.lose("purges", 1),
-            // It was granted and withdrawn since. The record keeps a merge of a backup in between from granting it again.
+            // The entry was granted and withdrawn after the backup. This record keeps a merge of a backup
+            // from that time from granting it again.
             _ if value.is_none() && own.is_none() && can_grant(subject) && !is_forgotten => {
                 let change = Change::new(subject, entry, None);
                 records.push(Record::Change { change, by, at });
@@ -81,6 +96,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
             }
         }
     }
+
     for key in timed.iter().filter(|key| restored.is_member(key)) {
         if let Some(end) = previous.stored.terms.until(key)
             && restored.stored.terms.until(key).is_none_or(|own| end < own)
@@ -89,6 +105,7 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ChangeError> {
             records.push(Record::until(key, end));
         }
     }
+
     for part in records.chunks(TOGETHER) {
         restore.node.store_action(part.to_vec()).await?;
     }

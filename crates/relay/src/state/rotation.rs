@@ -1,4 +1,8 @@
 //! Replaces the secret of the console's sessions, and the relay's own key (RELAY-108).
+//!
+//! The key is replaced in two steps. [`adopt_key`] signs the relay's events again, and stores the new key
+//! last. [`retire_keys`] then removes the events of the former key. The records of rooms are therefore
+//! complete under the stored key at every moment.
 
 use std::sync::Arc;
 
@@ -20,12 +24,14 @@ pub async fn rotate_sessions(store: &Store) -> Result<bool, Error> {
     if stored_secret(store, SESSION_KEY).await?.is_none() {
         return Ok(false);
     }
+
     replace_secret(store, SESSION_KEY, new_secret().into()).await?;
     let record = journal::new_events(&[Record::SessionsRotated])?;
     store.stream(SETTINGS_STREAM)?.publish_batch(record).await?;
     Ok(true)
 }
 
+/// The kinds of the events that the parts sign, and that must be signed again with a new key.
 fn signed_kinds(node: &Node) -> impl Iterator<Item = u16> {
     node.extensions
         .parts
@@ -34,17 +40,17 @@ fn signed_kinds(node: &Node) -> impl Iterator<Item = u16> {
         .copied()
 }
 
-/// Signs the relay's own events with a new key, and stores that key. The node is useless afterwards: call [`retire_keys`] on a new one.
+/// Signs the relay's own events with a new key, and stores that key. The node is useless afterwards: call
+/// [`retire_keys`] on a new one.
 pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), ServiceError> {
     let keys = secret.clone().try_into().ok().and_then(Keys::from_secret);
-    let (keys, former) = (
-        keys.ok_or("the new key is not valid")?,
-        node.signer().await?.public_key(),
-    );
+    let keys = keys.ok_or("the new key is not valid")?;
+    let former = node.signer().await?.public_key();
     node.publish([Record::KeyRotated {
         former: former.to_string(),
     }])
     .await?;
+
     let sign = |event: Event| {
         let tags: Vec<_> = event.tags().map(owned).collect();
         Arc::new(keys.sign(event.kind(), event.created_at(), &tags, &event.content()))
@@ -64,6 +70,7 @@ pub(crate) async fn adopt_key(node: &Node, secret: Vec<u8>) -> Result<(), Servic
         Refused::check(&node.store.insert_batch(events).await)?;
     }
     node.announce(&[]).await?;
+
     Ok(replace_secret(&node.coordination, RELAY_KEY, secret).await?)
 }
 
@@ -79,10 +86,12 @@ pub(crate) async fn retire_keys(node: &Node) -> Result<(), ServiceError> {
         .copied()
         .filter(|key| *key != own)
         .collect();
+
     let kinds = signed_kinds(node).chain((0..=u16::MAX).filter(|kind| kinds::is_list(*kind)));
     node.store
         .delete([Filter::default().authors(former.clone()).kinds(kinds)].into())
         .await?;
+
     for key in former.iter().filter(|key| !settings.is_banned(key)) {
         let reason = Value::Denied("a former key of this relay".into());
         node.change(
@@ -91,6 +100,8 @@ pub(crate) async fn retire_keys(node: &Node) -> Result<(), ServiceError> {
         )
         .await?;
     }
+
+    // A repair signs the lists with the new key.
     for part in &node.extensions.parts {
         part.check(node, true).await?;
     }

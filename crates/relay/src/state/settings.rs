@@ -1,4 +1,8 @@
-//! The stream of settings and the quarantine of its cases, as a part of the relay's state (RELAY-100 to 103).
+//! The stream of settings and the quarantine, as a part of the relay's state (RELAY-100 to 103).
+//!
+//! Each *record* of the stream is *sealed*: it is stored with a checksum and a second copy. Records have
+//! the same numbers in every copy of a store, so two stores are compared record by record. The quarantine
+//! belongs here, because its cases are numbered by those records.
 
 use std::collections::VecDeque;
 
@@ -39,6 +43,7 @@ impl Part for SettingsStream {
 
     fn check<'n>(&'n self, node: &'n Node, repair: bool) -> Work<'n, Vec<Problem>> {
         Box::pin(async move {
+            // A damaged record is written again from its second copy.
             let damaged = reseal(node, Condition::Damaged, repair).await?;
             let copies = damaged.into_iter().map(|number| Problem {
                 text: format!(
@@ -47,6 +52,8 @@ impl Part for SettingsStream {
                 is_repaired: repair,
                 is_derived: true,
             });
+
+            // If both copies are damaged, a repair can only drop the record.
             let unreadable: Vec<i64> = node.settings().stored.unreadable.iter().copied().collect();
             let records: Vec<_> = unreadable
                 .iter()
@@ -64,6 +71,7 @@ impl Part for SettingsStream {
                 is_repaired: repair,
                 is_derived: false,
             });
+
             Ok(copies.chain(lost).collect())
         })
     }
@@ -85,6 +93,8 @@ impl Part for SettingsStream {
             node.read_changes().await?;
             let settings = node.snapshot();
             let now = node.clock.now();
+
+            // A request does not end a membership that began after it.
             let is_meant = |(key, at): &(&_, &i64)| {
                 let joined = settings.stored.privileged_at(key);
                 joined.is_none_or(|joined| ends_membership(**at, joined, now))
@@ -108,7 +118,8 @@ pub(super) async fn seal_old_records(node: &Node) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// Returns the numbers of the records in some condition, and writes them anew if asked to.
+/// Returns the numbers of the records in some condition. If `writes` is set, it also writes them again with a
+/// new seal.
 async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i64>, ServiceError> {
     let row = |entry: &JournalEntry| {
         vec![
@@ -119,6 +130,7 @@ async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i
             Cell::Null,
         ]
     };
+
     let mut cursor = JournalCursor::default();
     let mut numbers = Vec::new();
     loop {
@@ -126,6 +138,7 @@ async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i
         if page.is_empty() {
             return Ok(numbers);
         }
+
         page.retain(|entry| entry.condition == condition);
         numbers.extend(page.iter().map(|entry| entry.number));
         if let Some(tables) = engine(&node.coordination)
@@ -140,15 +153,16 @@ async fn reseal(node: &Node, condition: Condition, writes: bool) -> Result<Vec<i
     }
 }
 
-/// The readable records of a store that are not compared yet.
+/// Reads the readable records of one store in order, for a comparison with another store.
 #[derive(Default)]
-struct Records {
+struct RecordReader {
     cursor: JournalCursor,
+    /// The records that were read, but not compared yet.
     ahead: VecDeque<JournalEntry>,
 }
 
-impl Records {
-    /// Returns `false` at the end of the stream.
+impl RecordReader {
+    /// Reads until `ahead` has a record. Returns `false` at the end of the stream.
     async fn fill(&mut self, node: &Node) -> Result<bool, ServiceError> {
         while self.ahead.is_empty() {
             let page = self.cursor.next_page(&node.stream).await?.ok_or(LOST)?;
@@ -162,9 +176,12 @@ impl Records {
     }
 }
 
-/// The records of one store from the first one on that another store lacks.
+/// Returns the records of `previous` from the first one on that differs from those of `restored`.
 pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Vec<Record>, ServiceError> {
-    let (mut theirs, mut own, mut later) = (Records::default(), Records::default(), Vec::new());
+    let mut theirs = RecordReader::default();
+    let mut own = RecordReader::default();
+    let mut later = Vec::new();
+
     let mut is_common = true;
     while theirs.fill(previous).await?
         && let Some(entry) = theirs.ahead.pop_front()
@@ -182,10 +199,11 @@ pub(super) async fn later_records(previous: &Node, restored: &Node) -> Result<Ve
 /// Appends the source's records, as long as the destination has no others.
 #[derive(Default)]
 struct SettingsCopier {
-    source: Records,
-    target: Records,
-    /// The number of the last record that both have.
+    source: RecordReader,
+    target: RecordReader,
+    /// The number of the last record that both stores have.
     equal_to: i64,
+    /// True once the destination has a record that the source lacks.
     has_diverged: bool,
 }
 
@@ -206,6 +224,8 @@ impl Copier for SettingsCopier {
     fn before_events<'t>(&'t mut self, transfer: &'t Transfer) -> Work<'t> {
         Box::pin(async move {
             while !self.has_diverged && self.source.fill(&transfer.source).await? {
+                // If the destination has no further record, the source's next ones are appended. The loop
+                // then reads them back and compares them.
                 if !self.target.fill(&transfer.target).await? {
                     let ahead = self.source.ahead.iter();
                     let events: Result<Vec<_>, _> = ahead
@@ -214,6 +234,7 @@ impl Copier for SettingsCopier {
                     transfer.target.stream.publish_batch(events?).await?;
                     continue;
                 }
+
                 let identity = |entry: JournalEntry| (entry.number, entry.id());
                 let own = self.source.ahead.pop_front().map(identity);
                 self.has_diverged = own != self.target.ahead.pop_front().map(identity);

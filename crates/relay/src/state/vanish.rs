@@ -1,4 +1,8 @@
 //! Lets every part of the state forget the keys that have asked to vanish (RELAY-102).
+//!
+//! The store itself deletes a key's events. The leader then ends the key's memberships, roles and the like,
+//! and saves the offset of the last request that it has handled. Forgetting a key twice is harmless, so a new
+//! leader continues at that offset.
 
 use std::{mem::take, sync::Arc};
 
@@ -16,12 +20,14 @@ use crate::{
     services::{Service, ServiceError},
 };
 
-/// The offset of the last request that all parts have carried out.
+/// The name of the blob with the offset of the last request that all parts have carried out.
 const PROGRESS: &str = "relay.vanished";
 
-/// The pause after some requests is this many times as long as their work, so that a flood of them costs a bounded share.
-const REST: u32 = 4;
+/// The pause after a batch of requests is this many times as long as their work, so that a flood of requests
+/// takes a bounded share of the time.
+const REST_FACTOR: u32 = 4;
 
+/// That offset as a part of the relay's state. Its copier also keeps the requests in force in the copy.
 pub(crate) struct VanishProgress;
 
 impl Part for VanishProgress {
@@ -49,15 +55,23 @@ impl Copier for VanishProgress {
     }
 }
 
-/// The requests with their offsets.
+/// Requests to vanish, with their offsets.
 type Requests = Vec<(i64, Arc<Event>)>;
 
 pub(super) fn service() -> Service {
     Service::on_leader("requests to vanish", run)
 }
 
+/// The requests that were committed since the leader last took them.
+#[derive(Default)]
+struct NewRequests {
+    requests: Mutex<Requests>,
+    arrived: Notify,
+}
+
 async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
-    let waiting = Arc::new((Mutex::new(Requests::new()), Notify::new()));
+    // Observing begins before the first read, so that no request falls between the two.
+    let waiting = Arc::new(NewRequests::default());
     let heard = Arc::clone(&waiting);
     let _observing = Observing::new(&node.store, move |changes| {
         for change in changes {
@@ -67,11 +81,12 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
             }) = change
                 && event.kind() == kind::VANISH
             {
-                heard.0.lock().push((*offset, Arc::clone(event)));
-                heard.1.notify_one();
+                heard.requests.lock().push((*offset, Arc::clone(event)));
+                heard.arrived.notify_one();
             }
         }
     });
+
     let mut done = node.blob(PROGRESS).await?.unwrap_or(0);
     let mut requests = stored_after(&node, done).await?;
     loop {
@@ -82,15 +97,18 @@ async fn run(node: Arc<Node>) -> Result<(), ServiceError> {
             for part in node.extensions.parts.iter().filter(|_| !vanished.is_empty()) {
                 part.forget(&node, &vanished).await?;
             }
+
             node.save_blob(PROGRESS, &last).await?;
             done = last;
-            sleep(REST * began.elapsed()).await;
+            sleep(REST_FACTOR * began.elapsed()).await;
         }
-        waiting.1.notified().await;
-        requests = take(&mut *waiting.0.lock());
+
+        waiting.arrived.notified().await;
+        requests = take(&mut *waiting.requests.lock());
     }
 }
 
+/// Returns the stored requests to vanish whose offsets are greater than `done`.
 pub(super) async fn stored_after(node: &Node, done: i64) -> Result<Requests, esker_events_api::Error> {
     let mut requests = Requests::new();
     let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds([kind::VANISH])]));

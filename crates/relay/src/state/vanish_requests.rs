@@ -1,7 +1,7 @@
 //! Keeps requests to vanish in force when they move to another store (RELAY-152).
 //!
-//! A store honours a request that names its relay's URL. A command may not know that URL, or the URL may have changed, so
-//! the decision is taken from the store that the request comes from.
+//! A store honours a request that names its relay's URL. A command may not know that URL, or the URL may have
+//! changed, so the decision is taken from the store that the request comes from.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,8 @@ use esker_nostr::{Canonical, Event, EventFields as _, Filter, TagCondition, kind
 use super::vanish::stored_after;
 use crate::node::{Node, Vanished};
 
-/// Makes the target honour each of its requests that the source honours. Returns the authors for whom that is new.
+/// Makes the target honour each of its requests that the source honours. Returns the authors for whom that is
+/// new.
 pub(super) async fn carry_over(source: &Node, target: &Node) -> Result<Vanished, Error> {
     let mut vanished = Vanished::new();
     let Some((from, to)) = source.store.quarantine().zip(target.store.quarantine()) else {
@@ -21,6 +22,7 @@ pub(super) async fn carry_over(source: &Node, target: &Node) -> Result<Vanished,
     if in_source.is_empty() {
         return Ok(vanished);
     }
+
     let in_target: HashSet<_> = to.honoured_requests().await?.into_iter().collect();
     let wanted: HashSet<_> = stored_after(source, 0)
         .await?
@@ -28,12 +30,14 @@ pub(super) async fn carry_over(source: &Node, target: &Node) -> Result<Vanished,
         .filter(|(offset, _)| in_source.contains(offset))
         .map(|(_, request)| request.id())
         .collect();
+
     for (offset, request) in stored_after(target, 0).await? {
         if wanted.contains(&request.id()) && !in_target.contains(&offset) {
-            // In this order, the next run finishes an interrupted one.
+            // The events are deleted first, so that the next run finishes an interrupted one.
             delete_covered(target, &request).await?;
             to.honour_request(offset, request.pubkey(), request.created_at())
                 .await?;
+
             let until = vanished.entry(request.pubkey()).or_insert(i64::MIN);
             *until = request.created_at().max(*until);
         }
@@ -41,12 +45,13 @@ pub(super) async fn carry_over(source: &Node, target: &Node) -> Result<Vanished,
     Ok(vanished)
 }
 
-/// The authors whose requests are in force in a store.
+/// Returns the authors whose requests are in force in a store, each with the time of their newest request.
 pub(super) async fn authors(node: &Node) -> Result<Vanished, Error> {
     let mut vanished = Vanished::new();
     let Some(quarantine) = node.store.quarantine() else {
         return Ok(vanished);
     };
+
     let honoured: HashSet<_> = quarantine.honoured_requests().await?.into_iter().collect();
     for (offset, request) in stored_after(node, 0).await? {
         if honoured.contains(&offset) {
@@ -69,6 +74,7 @@ async fn delete_covered(node: &Node, request: &Event) -> Result<(), Error> {
         name: 'p',
         values: [owner.to_string().into_boxed_str()].into_iter().collect(),
     });
+
     let mut pager = Pager::new(Query::new([earlier.authors([owner]), wraps]));
     while let Some(page) = pager.page(&*node.store).await? {
         let events = page.events.iter().map(|json| Canonical::new(json));

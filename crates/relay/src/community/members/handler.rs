@@ -7,7 +7,7 @@ use esker_events_turn::Turn;
 use esker_nostr::{Event, EventFields};
 use parking_lot::Mutex;
 
-use super::invites::{Claim, Invites};
+use super::invites::{Invites, MembershipDecision};
 use crate::{
     client::subscriber_network,
     handlers::{Handled, Handler, HandlerError, Incoming},
@@ -20,11 +20,12 @@ use crate::{
 };
 
 /// The seconds by which the time of a request may differ from the relay's.
-const SKEW: u64 = 300;
+const MAX_CLOCK_SKEW: u64 = 300;
 /// The unknown codes that an address may send in a minute.
-const GUESSES: u32 = 10;
+const GUESSES_PER_MINUTE: u32 = 10;
 
 pub(crate) struct MemberHandler {
+    /// The number of unknown codes that each IP address has sent.
     guesses: Mutex<Senders<IpAddr>>,
 }
 
@@ -35,14 +36,19 @@ impl MemberHandler {
         }
     }
 
-    fn decide(&self, settings: &Settings, Incoming { event, client }: &Incoming, now: i64) -> Claim {
+    fn decide(
+        &self,
+        settings: &Settings,
+        Incoming { event, client }: &Incoming,
+        now: i64,
+    ) -> MembershipDecision {
         let kind = event.kind();
         if !matches!(kind, JOIN | LEAVE) {
             let detail = format!("only the relay signs events of kind {kind}");
-            return Claim::Refused(Reason::blocked(detail));
+            return MembershipDecision::Refused(Reason::blocked(detail));
         }
-        if event.created_at().abs_diff(now) > SKEW {
-            return Claim::Refused(Reason::invalid(
+        if event.created_at().abs_diff(now) > MAX_CLOCK_SKEW {
+            return MembershipDecision::Refused(Reason::invalid(
                 "the request must be dated within five minutes of now; check your clock",
             ));
         }
@@ -50,21 +56,27 @@ impl MemberHandler {
         if kind == LEAVE {
             return Invites(settings).leave(event.pubkey(), now);
         }
+
         let code = values(event, "claim").next().unwrap_or_default();
         let Some(client) = client.as_ref().filter(|_| !code.is_empty()) else {
             return Invites(settings).join(event.pubkey(), code, now);
         };
 
-        // Past the limit, a right code is refused too. The answer would otherwise tell it from a wrong one.
+        // Past the limit, a valid code is refused too. The answer would otherwise show which codes are valid.
         let address = subscriber_network(client.address());
         let mut guesses = self.guesses.lock();
-        let counted = guesses.count(address, GUESSES, now, "with wrong invite codes, your IP address");
+        let counted = guesses.count(
+            address,
+            GUESSES_PER_MINUTE,
+            now,
+            "with wrong invite codes, your IP address",
+        );
         if let Err(reason) = counted {
-            return Claim::Refused(reason);
+            return MembershipDecision::Refused(reason);
         }
 
         let claim = Invites(settings).join(event.pubkey(), code, now);
-        if !matches!(claim, Claim::Unknown) {
+        if !matches!(claim, MembershipDecision::Unknown) {
             guesses.forgive(&address);
         }
         claim
@@ -94,12 +106,12 @@ impl Handler for MemberHandler {
             let now = node.clock.now();
 
             let mut answer = |incoming| match self.decide(&draft.after, incoming, now) {
-                Claim::Accepted(reason, records) => {
+                MembershipDecision::Accepted(reason, records) => {
                     draft.add(Record::together(records));
                     Handled::Accepted(reason.into())
                 }
-                Claim::Refused(reason) => Handled::Refused(reason.into()),
-                Claim::Unknown => {
+                MembershipDecision::Refused(reason) => Handled::Refused(reason.into()),
+                MembershipDecision::Unknown => {
                     Handled::Refused(Reason::restricted("this invite code is not valid").into())
                 }
             };

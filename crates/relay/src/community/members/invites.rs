@@ -14,7 +14,7 @@ use crate::{
 
 /// The most bytes of a code.
 const CODE_BYTES: usize = 256;
-/// The most invites of an admin, and of anybody else.
+/// The most invites that an admin may have, and that any other operator may have.
 const ADMIN_INVITES: usize = 10_000;
 const INVITES: usize = 100;
 
@@ -26,7 +26,7 @@ pub struct Invite {
     pub code: String,
     /// The number of keys that may use it, if that is limited.
     pub uses: Option<u32>,
-    /// The number that have.
+    /// The number of keys that have used it.
     pub used: u32,
     /// The unix time from which it is refused.
     pub expires: Option<i64>,
@@ -53,7 +53,8 @@ impl Invite {
         }
     }
 
-    /// The link to the page that lets a person join the relay at this URL. Flotilla reads the same parameters.
+    /// The link to the page that lets a person join the relay at this URL. Flotilla reads the same
+    /// parameters.
     pub fn link(&self, relay: &Url) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query
@@ -62,7 +63,7 @@ impl Invite {
         format!("{}/join?{}", relay.pages(), query.finish())
     }
 
-    /// Says why nobody can use it any more.
+    /// Says why nobody can use the invite any more, or returns `None` if it is still valid.
     pub fn lapse(&self, now: i64) -> Option<&'static str> {
         if self.uses.is_some_and(|uses| self.used >= uses) {
             return Some("is used up");
@@ -81,7 +82,7 @@ pub(super) enum InviteRecord {
     Uninvite(String),
     /// A key has used this code. Older releases wrote this.
     Claimed(String),
-    /// This key has, and its membership was to end then.
+    /// This key has used this code. Its membership was to end at `until`.
     ClaimedBy {
         code: String,
         key: String,
@@ -89,7 +90,7 @@ pub(super) enum InviteRecord {
     },
     /// This key has left by itself, so it may come back with a code that it has used.
     Left(String),
-    /// It has.
+    /// A key that had left has come back.
     Returned(String),
     /// The colour and sort order of a role, for clients.
     Looks {
@@ -105,7 +106,7 @@ impl From<InviteRecord> for Record {
     }
 }
 
-/// The state after all such records.
+/// The invites and the styles of roles, after all [`InviteRecord`]s so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InviteState {
     by_code: Map<String, Invite>,
@@ -113,7 +114,9 @@ pub(super) struct InviteState {
     codes: Map<Option<PublicKey>, Set<String>>,
     /// The keys that have used each code, with the ends of their memberships.
     claims: Map<String, Map<PublicKey, Option<i64>>>,
+    /// The keys that have left by themselves.
     left: Set<PublicKey>,
+    /// The colour and sort order of each role.
     pub(super) looks: Map<String, [Option<String>; 2]>,
 }
 
@@ -162,11 +165,13 @@ impl Annex for InviteState {
             InviteRecord::Returned(key) => drop(next.left.remove_mut(&PublicKey::from_hex(&key)?)),
             InviteRecord::Looks { role, color, order } => next.looks.insert_mut(role, [color, order]),
         }
+
         Some(Arc::new(next))
     }
 
     fn without(&self, key: PublicKey) -> Option<Arc<dyn Annex>> {
-        let (mut next, own) = (self.clone(), self.codes.get(&Some(key)));
+        let mut next = self.clone();
+        let own = self.codes.get(&Some(key));
         let mut claimed = self
             .claims
             .iter()
@@ -175,28 +180,30 @@ impl Annex for InviteState {
         if !next.left.remove_mut(&key) && own.is_none() && claimed.peek().is_none() {
             return None;
         }
+
         for (code, keys) in claimed {
             next.claims.insert_mut(code.clone(), keys.remove(&key));
         }
         for code in own.into_iter().flatten() {
             next.remove(code);
         }
+
         next.codes.remove_mut(&Some(key));
         Some(Arc::new(next))
     }
 }
 
-/// The answer to a request to join or to leave.
+/// The decision about a request to join or to leave.
 #[derive(Debug)]
-pub(crate) enum Claim {
-    /// It is accepted with this text, and with these records.
+pub(crate) enum MembershipDecision {
+    /// The request is accepted with this message, and these records must be stored.
     Accepted(Reason, Vec<Record>),
     Refused(Reason),
     /// There is no such code, so the client may be guessing.
     Unknown,
 }
 
-/// The invites in some settings.
+/// A view of the invites in one snapshot of the settings.
 #[derive(Clone, Copy)]
 pub(crate) struct Invites<'s>(pub(crate) &'s Settings);
 
@@ -205,7 +212,8 @@ impl<'s> Invites<'s> {
         InviteState::of(self.0).by_code.get(code)
     }
 
-    /// The invites that an operator may see and delete: an admin all, and others their own.
+    /// The invites that an operator may see and delete. An admin gets all invites, and other operators get
+    /// their own.
     pub(crate) fn of(self, by: Operator) -> impl Iterator<Item = &'s Invite> {
         let all = self
             .0
@@ -223,6 +231,7 @@ impl<'s> Invites<'s> {
     /// Checks a new invite.
     pub(crate) fn check(self, invite: &Invite) -> Result<(), String> {
         self.check_inviter(invite)?;
+
         let code = &invite.code;
         if !(1..=CODE_BYTES).contains(&code.len()) || code.trim() != code || has_secret_key(code) {
             return Err(format!(
@@ -232,6 +241,7 @@ impl<'s> Invites<'s> {
         if self.get(code).is_some() {
             return Err("there already is an invite with this code".into());
         }
+
         let (made, most) = if self.0.is_admin(invite.by) {
             (InviteState::of(self.0).by_code.size(), ADMIN_INVITES)
         } else {
@@ -243,7 +253,7 @@ impl<'s> Invites<'s> {
         Ok(())
     }
 
-    /// An invite holds only while its maker could make it again.
+    /// Checks that the creator could make the invite again today. An invite is valid only that long.
     fn check_inviter(self, invite: &Invite) -> Result<(), String> {
         if !self.0.rules.has_members {
             return Err("this relay takes no invites; set `members.enabled = true`".into());
@@ -261,26 +271,36 @@ impl<'s> Invites<'s> {
     }
 
     /// Decides about a request to join. Flotilla looks for the words `invite code` in a refusal.
-    pub(crate) fn join(self, key: PublicKey, code: &str, now: i64) -> Claim {
+    pub(crate) fn join(self, key: PublicKey, code: &str, now: i64) -> MembershipDecision {
         let invite = self
             .get(code.trim())
             .filter(|invite| self.check_inviter(invite).is_ok());
         let until = self.0.member_until(&key);
         let claims = invite.and_then(|invite| InviteState::of(self.0).claims.get(&invite.code));
-        let earlier = claims.and_then(|claims| claims.get(&key)).copied();
-        let renews =
-            until.is_some() && earlier.is_none() && invite.is_some_and(|invite| invite.lapse(now).is_none());
+        let earlier_use = claims.and_then(|claims| claims.get(&key)).copied();
+
+        // A member whose membership ends can extend it with a valid code that they have not used yet.
+        let renews = until.is_some()
+            && earlier_use.is_none()
+            && invite.is_some_and(|invite| invite.lapse(now).is_none());
         if self.0.is_member(&key) && !renews && (until.is_none() || code.is_empty() || invite.is_some()) {
-            return Claim::Accepted(Reason::duplicate("you are already a member"), Vec::new());
+            return MembershipDecision::Accepted(Reason::duplicate("you are already a member"), Vec::new());
         }
 
         let invite = match invite {
             Some(invite) => invite,
-            None if !code.is_empty() => return Claim::Unknown,
+            None if !code.is_empty() => return MembershipDecision::Unknown,
             None if self.0.limits_writers() || self.0.limits_readers() => {
-                return Claim::Refused(Reason::restricted("you need an invite code to join this relay"));
+                return MembershipDecision::Refused(Reason::restricted(
+                    "you need an invite code to join this relay",
+                ));
             }
-            None => return Claim::Accepted(Reason::info("this relay is open to everybody"), Vec::new()),
+            None => {
+                return MembershipDecision::Accepted(
+                    Reason::info("this relay is open to everybody"),
+                    Vec::new(),
+                );
+            }
         };
 
         let change = |subject, entry: String, reason: &str| Record::Change {
@@ -290,23 +310,25 @@ impl<'s> Invites<'s> {
         };
         let mut records = vec![change(Subject::Author, key.to_string(), "joined with an invite")];
 
-        // A key that comes back takes nobody's place. It gets the rest of its time, but no role, which it may have lost.
-        if let Some(until) = earlier {
+        // A key that comes back does not count as another use. It gets the rest of its membership, but no
+        // role, because an admin may have revoked that.
+        if let Some(until) = earlier_use {
             if !InviteState::of(self.0).left.contains(&key)
                 || until.into_iter().chain(invite.expires).any(|end| end <= now)
             {
-                return Claim::Refused(Reason::restricted(
+                return MembershipDecision::Refused(Reason::restricted(
                     "you have already used this invite code; ask for a new one",
                 ));
             }
             records.push(InviteRecord::Returned(key.to_string()).into());
             records.extend(until.map(|at| Record::until(&key, at)));
-            return Claim::Accepted(Reason::info("welcome back"), records);
+            return MembershipDecision::Accepted(Reason::info("welcome back"), records);
         }
 
         if let Some(lapse) = invite.lapse(now) {
-            return Claim::Refused(Reason::restricted(format!("this invite code {lapse}")));
+            return MembershipDecision::Refused(Reason::restricted(format!("this invite code {lapse}")));
         }
+
         let until = invite
             .member_secs
             .map(|seconds| until.unwrap_or(now).max(now).saturating_add(seconds));
@@ -323,27 +345,27 @@ impl<'s> Invites<'s> {
         }
 
         if renews {
-            return Claim::Accepted(Reason::info("your membership was renewed"), records);
+            return MembershipDecision::Accepted(Reason::info("your membership was renewed"), records);
         }
-        Claim::Accepted(Reason::info("welcome"), records)
+        MembershipDecision::Accepted(Reason::info("welcome"), records)
     }
 
     /// Decides about a request to leave.
-    pub(crate) fn leave(self, key: PublicKey, now: i64) -> Claim {
+    pub(crate) fn leave(self, key: PublicKey, now: i64) -> MembershipDecision {
         let mut records = self.0.dismissal(key, Operator::Key(key), now);
         if !records.is_empty() {
             records.push(InviteRecord::Left(key.to_string()).into());
         }
 
         if self.0.stays_member(key) {
-            return Claim::Refused(Reason::restricted(
+            return MembershipDecision::Refused(Reason::restricted(
                 "the relay's configuration makes you a member; ask its operator",
             ));
         }
         if records.is_empty() {
-            return Claim::Accepted(Reason::duplicate("you are not a member"), records);
+            return MembershipDecision::Accepted(Reason::duplicate("you are not a member"), records);
         }
-        Claim::Accepted(Reason::info("goodbye"), records)
+        MembershipDecision::Accepted(Reason::info("goodbye"), records)
     }
 
     /// Says why nobody can use an invite now.

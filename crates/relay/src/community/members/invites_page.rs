@@ -21,9 +21,10 @@ use crate::{
     text::duration,
 };
 
-/// The invites on a page.
-const INVITES: usize = 50;
+/// The number of invites on one page.
+const INVITES_PER_PAGE: usize = 50;
 
+/// `GET /admin/invites`: lists the invites, or asks whether to delete one.
 pub(crate) async fn page(console: Console) -> Page {
     let settings = &console.settings;
     if !settings.rules.has_members {
@@ -32,6 +33,8 @@ pub(crate) async fn page(console: Console) -> Page {
         };
         return console.page("Invites", "Invites", body).await;
     }
+
+    // The valid invites come first.
     let mut all: Vec<_> = Invites(settings).of(console.by).collect();
     all.sort_by_key(|invite| {
         (
@@ -39,13 +42,16 @@ pub(crate) async fn page(console: Console) -> Page {
             Reverse(invite.expires),
         )
     });
+
     let [created, deleted] = ["new", "delete"].map(|name| {
         let code = console.parameter(name);
         all.iter().find(|invite| invite.code == code)
     });
-    let (shown, pages) = paged(&console, "page", &all, INVITES);
+
+    let (shown, pages) = paged(&console, "page", &all, INVITES_PER_PAGE);
     let makers = shown.iter().chain(deleted).filter_map(|invite| invite.by.key());
     let people = console.queries().people(makers.collect()).await?;
+
     if let Some(invite) = deleted {
         let body = html! {
             section.card {
@@ -57,6 +63,7 @@ pub(crate) async fn page(console: Console) -> Page {
         };
         return console.page("Invites", "Delete this invite?", body).await;
     }
+
     let deletable = |invite: &&Invite| {
         html! { (item(&console, &people, invite)) a.small href=(console.with("delete", &invite.code)) { "Delete…" } }
     };
@@ -78,6 +85,7 @@ fn link(console: &Console, invite: &Invite) -> Markup {
     copyable(link.as_ref().unwrap_or(&invite.code), "the link")
 }
 
+/// One invite in the list: its uses and limits, and its link or the reason why it is not valid.
 fn item(console: &Console, people: &People, invite: &Invite) -> Markup {
     let lapse = Invites(&console.settings).lapse_of(invite, console.now);
     html! {
@@ -111,7 +119,8 @@ fn new_form(console: &Console) -> Markup {
 
 /// `POST /admin/invites`: makes an invite, or deletes one.
 pub(crate) async fn change(console: Console, form: Bytes) -> Page {
-    let (node, deleted) = (&console.site.node, field(&form, "delete"));
+    let node = &console.site.node;
+    let deleted = field(&form, "delete");
     if !console.settings.may_invite(console.by) && console.settings.rules.has_members {
         return console
             .problem(
@@ -120,6 +129,7 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
             )
             .await;
     }
+
     let (changed, next) = if deleted.is_empty() {
         let numbers = ["uses", "expires", "membership"].map(|name| match field(&form, name).trim() {
             "" => Ok(None),
@@ -132,6 +142,7 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
                 .refuse("the numbers of people and days must be whole numbers")
                 .await;
         };
+
         let seconds = |days: u32| i64::from(days) * 86_400;
         let invite = Invite {
             uses,
@@ -148,6 +159,7 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
             "/admin/invites".to_owned(),
         )
     };
+
     match changed {
         Ok(()) => Ok(see(&next)),
         Err(error) => failure(&console, &error).await,

@@ -15,22 +15,21 @@ use crate::http::{
     landing, pages,
 };
 
-/// The page does not check the code, because it would then answer guesses without a limit.
+/// `GET /join`. The page does not check the code, because anybody could then guess codes without a limit.
 pub(crate) async fn page(
     State(site): State<Arc<Site>>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Response {
-    let (settings, code) = (
-        site.node.snapshot(),
-        field(query.unwrap_or_default().as_bytes(), "c"),
-    );
+    let settings = site.node.snapshot();
+    let code = field(query.unwrap_or_default().as_bytes(), "c");
     let Some(url) = site
         .url(&headers)
         .filter(|_| settings.rules.has_members && !code.is_empty())
     else {
         return pages::landing(State(site)).await;
     };
+
     let info = settings.info();
     let body = html! {
         section.card {

@@ -1,4 +1,7 @@
 //! The lists and notices that the relay signs about its members (RELAY-54).
+//!
+//! A *list* is a replaceable event with the members, a role, or the keys that may create rooms. A *notice*
+//! announces that one key was added or removed.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -20,7 +23,7 @@ use crate::{
     tags::values,
 };
 
-/// The lists that the relay signs about itself. That of the members comes first.
+/// Returns the lists that these settings demand. The list of the members comes first.
 pub(crate) fn lists(settings: &Settings) -> Vec<List> {
     let mut lists = Vec::new();
     if settings.rules.has_members {
@@ -39,6 +42,7 @@ pub(crate) fn lists(settings: &Settings) -> Vec<List> {
             "",
             [tag(["-"])].into_iter().chain(settings.members().map(member)),
         ));
+
         lists.extend(
             settings
                 .stored
@@ -46,8 +50,10 @@ pub(crate) fn lists(settings: &Settings) -> Vec<List> {
                 .map(|(id, text)| role_list(settings, id, text)),
         );
     }
+
     if settings.rules.has_rooms {
-        // The list is public, so it names other members only where they are public anyway.
+        // The list is public. It names members other than operators only if the list of members shows them
+        // anyway.
         let names_all = settings.rules.has_members
             && settings.rules.room_creators != crate::settings::Creators::Operators;
         let creators: Box<dyn Iterator<Item = PublicKey>> = if names_all {
@@ -67,14 +73,17 @@ pub(crate) fn lists(settings: &Settings) -> Vec<List> {
             creators.map(|key| tag(["p", &key.to_string()])),
         ));
     }
+
     lists
 }
 
+/// Describes a role. Its text has the form `label: description`, or is only one of the two.
 fn role_list(settings: &Settings, id: &str, text: &str) -> List {
     let looks = InviteState::of(settings).looks.get(id);
     let unlabelled = if looks.is_some() { (text, "") } else { (id, text) };
     let (label, description) = text.split_once(": ").unwrap_or(unlabelled);
     let [color, order] = looks.map_or([None; 2], |looks| looks.each_ref().map(Option::as_deref));
+
     let fields = [
         ("label", Some(label)),
         ("description", Some(description)),
@@ -87,7 +96,7 @@ fn role_list(settings: &Settings, id: &str, text: &str) -> List {
     List::new(ROLE, id, [tag(["-"])].into_iter().chain(tags))
 }
 
-/// The keys whose membership the records may have changed. A key that has vanished gets no notice.
+/// Returns the keys whose membership the records may have changed. A key that has vanished gets no notice.
 fn affected(
     &SettingsDiff {
         before,
@@ -100,6 +109,7 @@ fn affected(
         let Record::Change { change, .. } = record else {
             continue;
         };
+
         match key_of(change.subject, &change.entry) {
             Some(key) => drop(keys.insert(key)),
             // The methods of a role make its holders operators.
@@ -118,10 +128,11 @@ fn affected(
     keys
 }
 
-/// The dates of the newest notices about keys, and of the newest deletions of roles. Clients go by the latest.
-struct Dates(HashMap<String, i64>);
+/// The date of the newest notice about each key, and of the newest deletion of each role. Clients go by the
+/// newest event, so the next one needs a later date.
+struct NewestDates(HashMap<String, i64>);
 
-impl Dates {
+impl NewestDates {
     async fn read(turn: &mut Turn<'_>, filters: [Filter; 2]) -> Result<Self, TurnError> {
         let mut dates = HashMap::new();
         for event in turn.query(filters).await? {
@@ -133,7 +144,7 @@ impl Dates {
         Ok(Self(dates))
     }
 
-    /// The first date from `earliest` on that is later than all about a subject.
+    /// Returns the first date from `earliest` on that is later than every event about `subject`.
     fn after(&self, subject: &str, earliest: i64) -> i64 {
         self.0
             .get(subject)
@@ -154,7 +165,7 @@ pub(super) async fn sign(
     let mut signed = SignedLists::read(&*node.store, keys.public(), filter).await?;
     let affected = affected(&diff);
 
-    // What a wrong clock has dated would outlast every later version (RELAY-97).
+    // A list that a wrong clock has dated would win over every later version, so it is deleted (RELAY-97).
     let misdated = signed.take_after(now.saturating_add(DAY));
     if !misdated.is_empty() {
         let notices = Filter::default()
@@ -166,6 +177,7 @@ pub(super) async fn sign(
             .await?;
     }
 
+    // The lists of roles wait until the dates of their deletions are known.
     let mut lists = lists(after);
     lists.retain(|list| !signed.has(list));
     let mut changed: Vec<_> = lists.iter().map(|list| (list.kind, list.name.clone())).collect();
@@ -183,9 +195,10 @@ pub(super) async fn sign(
             _ => None,
         };
     let notices: Vec<_> = affected.into_iter().filter_map(notice).collect();
+
     let address = |role: &str| format!("{ROLE}:{}:{role}", keys.public());
     let own = Filter::default().authors([keys.public()]).since(now);
-    let dates = Dates::read(
+    let dates = NewestDates::read(
         turn,
         [
             own.clone()
@@ -196,6 +209,7 @@ pub(super) async fn sign(
         ],
     )
     .await?;
+
     let sign = |kind, at, about| Arc::new(keys.sign(kind, at, &[tag(["-"]), about], ""));
     let mut events = Vec::new();
     for (kind, key) in &notices {
@@ -207,12 +221,16 @@ pub(super) async fn sign(
             dates.after(&address(&role.name), signed.next_time(role, now)),
         ));
     }
+
+    // A role that is gone gets a deletion request for its list.
     let is_gone = |role: &&Event| role.kind() == ROLE && !after.stored.is_role(role.identifier());
     for role in signed.events().filter(is_gone) {
-        let (at, name) = (now.max(role.created_at().saturating_add(1)), role.identifier());
+        let at = now.max(role.created_at().saturating_add(1));
+        let name = role.identifier();
         events.push(sign(kind::DELETION, at, tag(["a", &address(name)])));
         changed.push((ROLE, name.to_owned()));
     }
+
     insert_own(turn, events).await?;
     Ok(changed)
 }

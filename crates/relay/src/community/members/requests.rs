@@ -13,12 +13,16 @@ use crate::{
     settings::{Operator, Record, Settings},
 };
 
-/// The seconds for which such an invite holds.
+/// The seconds for which such an invite is valid.
 const WEEK: i64 = 7 * 86_400;
-/// The keys that it admits. A client shows one link, which its user may send to several friends.
+/// The number of keys that such an invite admits. A client shows one link, which its user may send to several
+/// friends.
 const USES: u32 = 10;
 
-/// An invite. The client gets the same one until somebody has used it, or it is a day old.
+/// Returns the event with an invite code for a client that has authenticated these keys.
+///
+/// The client gets the same code until somebody has used it, or it is a day old. A client that may not invite
+/// is refused, unless its request has other filters too.
 pub(super) async fn invite_for(
     node: &Node,
     keys: &[PublicKey],
@@ -36,16 +40,19 @@ pub(super) async fn invite_for(
             Ok(None)
         };
     };
+
+    // Invites have no mark of their origin, so those from such requests are recognised by their limits.
     let now = node.clock.now();
-    let is_such = |invite: &&Invite| {
+    let is_requested = |invite: &&Invite| {
         matches!(invite.uses, Some(1 | USES)) && invite.role.is_none() && invite.member_secs.is_none()
     };
     let is_fresh = |invite: &&Invite| {
         invite.uses == Some(USES) && invite.used == 0 && invite.lapse(now + WEEK - 86_400).is_none()
     };
+
     let fresh = Invites(&node.settings())
         .made_by(by)
-        .filter(is_such)
+        .filter(is_requested)
         .find(is_fresh)
         .cloned();
     let invite = fresh.clone().unwrap_or_else(|| Invite {
@@ -53,12 +60,13 @@ pub(super) async fn invite_for(
         expires: Some(now + WEEK),
         ..Invite::new(None, by)
     });
+
     if fresh.is_none() {
         let decide = |settings: &Settings| {
-            // Such a client cannot delete those that have lapsed.
+            // An older client cannot delete invites, so the lapsed ones make way for the new one.
             let lapsed = Invites(settings)
                 .made_by(by)
-                .filter(is_such)
+                .filter(is_requested)
                 .filter(|old| old.lapse(now).is_some());
             let mut entries: Vec<_> = lapsed
                 .map(|old| InviteRecord::Uninvite(old.code.clone()))
@@ -73,6 +81,7 @@ pub(super) async fn invite_for(
             .await
             .map_err(|error| Reason::failure(&error))?;
     }
+
     let signer = node.signer().await.map_err(|error| Reason::failure(&error))?;
     Ok(Some(signer.sign(
         INVITE,

@@ -1,4 +1,5 @@
-//! The rules of a room for the replies, reactions, zaps and reports that name only an event of it (RELAY-117).
+//! Applies a room's rules to *answers*: the replies, reactions, zaps and reports that name an event of the
+//! room, but not the room itself (RELAY-117).
 
 use std::{fmt, sync::Arc};
 
@@ -26,12 +27,14 @@ pub(super) fn may_answer(node: &Node, event: &Event) -> bool {
             && room_of(event).is_none()
             && parent_tags(event).next().is_some();
     }
+
     // Another node may just have made the first room.
     let may_have_rooms = rooms.has_records() || rooms.are_assigned() && held::names_room_kind(event);
     may_have_rooms && audience::is_reply(event)
 }
 
-/// Decides about such an event. One from another relay has no time at which it arrives `now`.
+/// Decides about an event for which [`may_answer`] is true. `now` is its time of arrival, or `None` if it
+/// comes from another relay.
 pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Result<(), AdmissionError> {
     let refuse = |reason: Reason| Err(AdmissionError::Refused(reason));
     let Some(audiences) = node.store.audiences() else {
@@ -53,7 +56,7 @@ pub(super) async fn decide(node: &Node, event: &Event, now: Option<i64>) -> Resu
         [] if answered.is_deleted => {
             return refuse(Reason::invalid("the event that this answers was deleted"));
         }
-        // Whether it is held depends on the rooms of all nodes (RELAY-154).
+        // Whether the reply is held depends on private rooms that other nodes may have made (RELAY-154).
         [] if !answered.is_held && held::names_room_kind(event) && !rooms.has_private() => {
             return Ok(rooms.catch_up(node, answered.as_of).await?);
         }
@@ -97,7 +100,8 @@ fn parent_tags(event: &Event) -> impl Iterator<Item = (char, &str)> {
         .filter(|(name, _)| matches!(name, 'e' | 'E' | 'a' | 'A'))
 }
 
-/// Returns `true` if an ephemeral event answers a private or held event. The store gives it no room, so everybody would get it (RELAY-195).
+/// Returns `true` if an ephemeral event answers a private or held event. The store gives it no room, so
+/// everybody would get it (RELAY-195).
 async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -> Result<bool, Error> {
     let mut ids = Vec::new();
     let mut filters = Vec::new();
@@ -112,12 +116,14 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
     if !ids.is_empty() {
         filters.push(Filter::default().ids(ids.clone()));
     }
+
     let (parents, as_of) = audience::read(store, filters, &Reach::ALL).await?;
     let removed = if ids.is_empty() {
         Vec::new()
     } else {
         store.of_removed(ids).await?
     };
+
     let rooms = node.part::<Rooms>();
     rooms.catch_up(node, as_of).await?;
     let is_private = |id: &str| {
@@ -130,7 +136,8 @@ async fn has_private_parent(node: &Node, store: &dyn Audiences, event: &Event) -
         || removed.iter().any(|(_, id)| is_private(id)))
 }
 
-/// Refuses a reply that would be held, if many are and its author is in no room (RELAY-154).
+/// Refuses a reply that would be held, if many replies are held already and its author is in no room
+/// (RELAY-154).
 async fn check_hold_limit(node: &Node, event: &Event, as_of: i64) -> Result<(), AdmissionError> {
     let rooms = node.part::<Rooms>();
     rooms.catch_up(node, as_of).await?;
@@ -146,7 +153,7 @@ async fn check_hold_limit(node: &Node, event: &Event, as_of: i64) -> Result<(), 
     Ok(())
 }
 
-/// The address of an event that names a room, if its author has chosen that.
+/// Returns the address of an addressable event that names a room.
 fn address_in_room(node: &Node, event: &Event) -> Option<Address> {
     let is_in_room = node.part::<Rooms>().has_records() && audience::own(event).is_some();
     is_in_room
@@ -154,7 +161,7 @@ fn address_in_room(node: &Node, event: &Event) -> Option<Address> {
         .filter(|address| kind::is_addressable(address.kind))
 }
 
-/// Refuses a version that would take other people's answers to a public version into a room.
+/// Refuses a version of an addressable event that would move other people's public answers into a room.
 async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(), AdmissionError> {
     let Some(audiences) = node.store.audiences() else {
         return Ok(());
@@ -184,7 +191,8 @@ async fn check_address(node: &Node, event: &Event, address: Address) -> Result<(
     Ok(())
 }
 
-/// The policy that applies them to clients and mirrors. Most answers concern no room, so they stay out of the write turns.
+/// The policy that applies these rules to clients and mirrors. It is not a handler, because most answers
+/// concern no room and need no write turn.
 pub(crate) struct AnswerRules(pub(crate) Arc<Node>);
 
 impl fmt::Debug for AnswerRules {

@@ -1,4 +1,7 @@
-//! A deleted room keeps its events, hidden, until it is purged. Until then an operator can undo the deletion (RELAY-162).
+//! Undoes and purges the deletions of rooms (RELAY-162).
+//!
+//! A deleted room keeps its events, hidden, until it is *purged*. Until then, an operator can undo the
+//! deletion.
 
 use std::iter::successors;
 
@@ -22,21 +25,26 @@ pub(crate) async fn undelete(node: &Node, id: &str) -> Result<(), ChangeError> {
     let Some(room) = draft.get(id).filter(|room| room.undoable_since().is_some()) else {
         return Err(ChangeError::Invalid(NOT_UNDOABLE.into()));
     };
-    let mut edits = revival(&draft, id, &room);
-    // Clients hide a room while they find its deletion, and anybody could send that event again.
+
+    let mut edits = undeletion_edits(&draft, id, &room);
+
+    // Clients hide a room as long as they find its deletion. Erasing that event also stops anybody from
+    // sending it again.
     let deletions: Vec<Event> = turn
         .query([Filter::default().kinds([DELETE_ROOM]).tag('h', [id])])
         .await?;
     for deletion in deletions {
         edits.push((id.to_owned(), Edit::Erase(deletion.id().to_string())));
     }
+
     insert_own(&mut turn, vec![draft.edit(edits)]).await?;
     draft.finish(&mut turn).await?;
     Ok(turn.commit().await?)
 }
 
-/// The edits that give a room its description back, and its place in the tree as far as that still fits.
-fn revival(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
+/// Returns the edits that give a room its description back, and its parent and subgroups as far as they still
+/// fit.
+fn undeletion_edits(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
     let living = |id: &str| {
         draft
             .get(id)
@@ -46,6 +54,8 @@ fn revival(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
     let mut about = room.before_deletion.as_deref().cloned().unwrap_or_default();
     about.undeletions = about.undeletions.max(room.about.undeletions + 1);
     let mut edits = Edits::new();
+
+    // A visible room cannot return to a hidden parent.
     if let Some(parent_id) = about.parent.take()
         && let Some(parent) = living(&parent_id)
         && (is_hidden || !parent.is(Flag::Hidden))
@@ -55,6 +65,8 @@ fn revival(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
         edits.push((parent_id.clone(), Edit::About(parent)));
         about.parent = Some(parent_id);
     }
+
+    // A subgroup returns unless it has another parent, would form a cycle, or would reveal a hidden room.
     let top_ancestor = successors(about.parent.clone(), |id| draft.get(id)?.about.parent.clone()).last();
     let mut children = std::mem::take(&mut about.children);
     children.append(&mut about.hidden_children);
@@ -70,6 +82,7 @@ fn revival(draft: &RoomDraft<'_>, id: &str, room: &Room) -> Edits {
             edits.push((child_id, Edit::About(child)));
         }
     }
+
     edits.push((id.to_owned(), Edit::About(about)));
     edits
 }
@@ -84,7 +97,8 @@ fn add_child(parent: &mut Description, id: &str, is_hidden: bool) {
     children.push(id.to_owned());
 }
 
-/// Makes the deletion of a room final, and frees its place. The leader then removes its events.
+/// Makes the deletion of a room final, so that it no longer counts towards `rooms.max`. The leader then
+/// removes its events.
 pub(crate) async fn purge(node: &Node, id: &str) -> Result<(), ChangeError> {
     if finalize(node, id, None).await? {
         return Ok(());
@@ -92,7 +106,10 @@ pub(crate) async fn purge(node: &Node, id: &str) -> Result<(), ChangeError> {
     Err(ChangeError::Invalid(NOT_UNDOABLE.into()))
 }
 
-/// Returns `false` if the room has no deletion to make final. `expired` is the time of a deletion that no operator has purged.
+/// Makes a deletion final. Returns `false` if the room has no deletion that can be undone.
+///
+/// `expired` is `None` for an operator's purge. Otherwise, it is the time of a deletion whose undo period is
+/// over, and a later deletion is left alone.
 pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Result<bool, ChangeError> {
     let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
@@ -101,6 +118,7 @@ pub(super) async fn finalize(node: &Node, id: &str, expired: Option<i64>) -> Res
     if since.is_none() || expired.is_some() && expired != since {
         return Ok(false);
     }
+
     let mut about = room.about.clone();
     about.deleted_at = None;
     about.has_freed_place |= expired.is_none();
@@ -116,6 +134,7 @@ pub(super) async fn purge_expired(node: &Node) -> Result<(), ServiceError> {
     if rooms.is_empty() {
         return Ok(());
     }
+
     let timeline = Timeline::read(node).await?;
     for (id, since) in rooms {
         let undo_seconds = node.settings().undo_seconds();
@@ -132,6 +151,7 @@ pub(super) async fn finding(node: &Node) -> Result<Option<Finding>, ServiceError
     let Some(oldest) = rooms.values().min().copied() else {
         return Ok(None);
     };
+
     let due = deadline(node, oldest).await?;
     let found = format!(
         "the events of {} are hidden, and will be deleted starting {due}",

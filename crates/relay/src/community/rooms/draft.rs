@@ -1,4 +1,7 @@
 //! The changes of rooms within one write turn, and the events that the relay signs for them (RELAY-57).
+//!
+//! A draft copies each room that it changes. The node's own state changes only when the records of those
+//! changes have been committed, so a draft whose turn rolls back leaves nothing behind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,23 +18,27 @@ use crate::{
     node::Node,
 };
 
-/// The rooms as a turn has left them so far.
+/// The rooms with the changes of one write turn so far.
 pub(crate) struct RoomDraft<'n> {
     node: &'n Node,
+    /// The rooms before the turn.
     known: &'n Rooms,
+    /// The relay's own keys.
     keys: &'n Keys,
     pub(crate) now: i64,
     changed: BTreeMap<String, Arc<Room>>,
-    /// The number of rooms, and of records.
+    /// The number of rooms that count towards `rooms.max`.
     pub(crate) rooms: usize,
+    /// The number of the last record.
     records: u64,
+    /// The events that [`finish`](Self::finish) removes from the store.
     erased: Vec<EventId>,
     /// The rooms whose lists are signed even if they are unchanged, such as hidden ones with a new member.
-    revealed: BTreeSet<String>,
+    renewed: BTreeSet<String>,
 }
 
 impl<'n> RoomDraft<'n> {
-    /// Begins with every change of every node. The turn keeps out further ones.
+    /// Begins with every change that any node has committed. The turn excludes further changes.
     pub(crate) async fn begin(node: &'n Node, _: &mut Turn<'_>) -> Result<Self, TurnError> {
         let keys = node.own_signer().await?.keys();
         let known = node.part::<Rooms>();
@@ -46,7 +53,7 @@ impl<'n> RoomDraft<'n> {
             rooms,
             records,
             erased: Vec::new(),
-            revealed: BTreeSet::new(),
+            renewed: BTreeSet::new(),
         })
     }
 
@@ -54,7 +61,7 @@ impl<'n> RoomDraft<'n> {
         self.changed.get(id).cloned().or_else(|| self.known.get(id))
     }
 
-    /// Lets [`finish`](Self::finish) look at the lists of a room.
+    /// Adds a room to the draft, so that [`finish`](Self::finish) checks its lists.
     pub(crate) fn touch(&mut self, id: &str) -> &mut Arc<Room> {
         self.changed.entry(id.to_owned()).or_insert_with(|| {
             let known = self.known.get(id);
@@ -65,16 +72,17 @@ impl<'n> RoomDraft<'n> {
 
     /// Gives the lists of a touched room a new date.
     pub(super) fn renew_lists(&mut self, id: &str) {
-        self.revealed.insert(id.to_owned());
+        self.renewed.insert(id.to_owned());
     }
 
-    /// Makes edits, and returns their record. It must be stored before every event that depends on them.
+    /// Applies edits, and returns their record. The record must be stored before every event that depends on
+    /// the edits.
     pub(crate) fn edit(&mut self, edits: Edits) -> Arc<Event> {
         self.record(edits, None)
     }
 
-    /// The same for edits that take the place of all records that are lost so far.
-    pub(super) fn give_up(&mut self, edits: Edits, lost: u64) -> Arc<Event> {
+    /// Like [`edit`](Self::edit), for a repair. The edits replace the `lost` records, and reopen their rooms.
+    pub(super) fn repair(&mut self, edits: Edits, lost: u64) -> Arc<Event> {
         for (id, _) in &edits {
             Arc::make_mut(self.touch(id)).is_damaged = false;
         }
@@ -84,24 +92,29 @@ impl<'n> RoomDraft<'n> {
     fn record(&mut self, edits: Edits, lost: Option<u64>) -> Arc<Event> {
         self.records += 1;
         let record = record(self.keys, self.records, lost, &edits, self.now);
+
         for (id, edit) in edits {
             if let Edit::Erase(erased) = &edit {
                 self.erased.extend(EventId::from_hex(erased));
             }
+
+            // A new member of a hidden room has never seen its lists, so they are sent again.
             if let Edit::Person(key, person) = &edit
                 && let Some((key, room)) = PublicKey::from_hex(key).zip(self.get(&id))
                 && room.is(Flag::Hidden)
                 && room.rank(&key) == Rank::Stranger
                 && person.standing == Standing::Member
             {
-                self.revealed.insert(id.clone());
+                self.renewed.insert(id.clone());
             }
+
             Arc::make_mut(self.touch(&id)).apply(edit);
         }
         Arc::new(record)
     }
 
-    /// The relay's own 9000 and 9001 for the edits of people, unless their cause is the newest such event itself.
+    /// Signs the relay's own notices (kinds 9000 and 9001) for the edits of members. No notice is needed if
+    /// `cause` is itself the newest such event.
     pub(crate) fn confirm(&self, edits: &Edits, cause: &Event) -> Vec<Arc<Event>> {
         let confirm = |(id, edit): &(String, Edit)| {
             let Edit::Person(key, person) = edit else {
@@ -119,18 +132,21 @@ impl<'n> RoomDraft<'n> {
         edits.iter().filter_map(confirm).collect()
     }
 
-    /// Removes the erased events, and signs each list that differs from the state. Returns their kinds and rooms.
+    /// Removes the erased events, and signs each list that differs from the state. Returns the kind and room
+    /// of each such list.
     pub(crate) async fn finish(mut self, turn: &mut Turn<'_>) -> Result<Vec<(u16, String)>, TurnError> {
         // The lists of a damaged room are all that is left of its lost records.
         self.changed.retain(|_, room| !room.is_damaged);
         if self.changed.is_empty() {
             return Ok(Vec::new());
         }
+
         let own: PublicKey = self.keys.public();
         let filter = Filter::default()
             .kinds(ROOM_LISTS)
             .tag('d', self.changed.keys().map(String::as_str));
         let signed = SignedLists::read(&*self.node.store, own, filter).await?;
+
         let is_deleted = |list: &&Event| {
             self.changed
                 .get(list.identifier())
@@ -141,12 +157,13 @@ impl<'n> RoomDraft<'n> {
         if !self.erased.is_empty() {
             turn.delete(self.erased).await?;
         }
+
         let mut lists: Vec<_> = self
             .changed
             .iter()
             .flat_map(|(id, room)| room.lists(id))
             .collect();
-        lists.retain(|list| !signed.has(list) || self.revealed.contains(&list.name));
+        lists.retain(|list| !signed.has(list) || self.renewed.contains(&list.name));
         signed.replace(turn, self.keys, &lists, self.now).await?;
         Ok(lists.into_iter().map(|list| (list.kind, list.name)).collect())
     }

@@ -13,12 +13,13 @@ use super::rooms_of;
 pub(crate) struct RoomEvents<'s> {
     store: &'s dyn EventStore,
     id: &'s str,
-    /// The queries that are left, the next one last.
+    /// The remaining queries, with the next one at the end.
     queries: Vec<(Pager, Reaches)>,
 }
 
 impl<'s> RoomEvents<'s> {
     pub(crate) fn new(store: &'s dyn EventStore, id: &'s str) -> Self {
+        // Events from before the store assigned audiences are found only by their tag.
         let tagged = Query::new([Filter::default().tag('h', [id])]);
         let mut queries = vec![(Pager::unbudgeted(tagged), [Reach::PUBLIC].into())];
         if store.audiences().is_some() {
@@ -29,7 +30,7 @@ impl<'s> RoomEvents<'s> {
         Self { store, id, queries }
     }
 
-    /// `None` at the end.
+    /// Returns the next page, or `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Event>>, Error> {
         while let Some((pager, reach)) = self.queries.last_mut() {
             let read = |query| audience::page(self.store, query, Reaches::clone(reach));
@@ -44,7 +45,7 @@ impl<'s> RoomEvents<'s> {
     }
 }
 
-/// The few events that a filter finds.
+/// Reads all events that a filter finds, with their audiences. Use it only for small results.
 pub(super) async fn with_audiences(store: &dyn EventStore, filter: Filter) -> Result<Vec<Event>, Error> {
     let mut events = Vec::new();
     let mut pager = Pager::new(Query::new([filter]));

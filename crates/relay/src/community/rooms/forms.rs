@@ -20,9 +20,10 @@ use crate::{
     settings::author,
 };
 
-/// The codes, or the deleted rooms, on a page.
+/// The number of codes, or of deleted rooms, on one page.
 const ROWS: usize = 50;
 
+/// The path of a room's page.
 pub(super) fn path(id: &str) -> String {
     let id: String = form_urlencoded::byte_serialize(id.as_bytes()).collect();
     format!("/admin/rooms?id={id}")
@@ -38,6 +39,7 @@ pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Faile
     let (shown, pages) = paged(console, "codes", &all, ROWS);
     let makers = shown.iter().map(|(_, invite)| invite.pubkey());
     let people = console.queries().people(makers.collect()).await?;
+
     let items = shown.iter().map(|(code, invite)| {
         html! {
             (copyable(code, "the code"))
@@ -47,6 +49,7 @@ pub(super) async fn of_room(console: &Console, id: &str) -> Result<Markup, Faile
             }
         }
     });
+
     Ok(html! {
         h2 #codes { "Invite codes" }
         div.card { (list(items, "No code admits anybody.")) (pages) }
@@ -64,6 +67,7 @@ pub(super) async fn deleted(console: &Console, ids: &[String]) -> Result<Markup,
             Some(since) => Some(deadline(&console.site.node, since).await?),
             None => None,
         };
+
         items.push(html! {
             div.row {
                 code { (foreign(id)) }
@@ -76,12 +80,14 @@ pub(super) async fn deleted(console: &Console, ids: &[String]) -> Result<Markup,
             @if let Some(due) = due { div.small { "Its events will be deleted " (due) "." } }
         });
     }
+
     Ok(html! {
         h2 #deleted { "Deleted rooms" }
         div.card { p.small { "You can undo a deletion until the room is purged. A deleted room counts towards " code { "rooms.max" } " until you free its place." } (list(items, "")) (pages) }
     })
 }
 
+/// The form that makes a room for stored events whose room does not exist.
 pub(super) fn adoption() -> Markup {
     let fields = html! {
         (labelled("Room id", &html! { input name="id" required; }))
@@ -97,7 +103,8 @@ pub(super) fn adoption() -> Markup {
     }
 }
 
-async fn question(console: &Console, id: &str, action: &str) -> Page {
+/// The page that asks an admin to confirm `action`, which is `delete` or `purge`.
+async fn confirmation_page(console: &Console, id: &str, action: &str) -> Page {
     let filter = Filter::default().tag('h', [id]);
     let events = counted(console.site.node.store.count([filter].into()).await?, "event");
     let back = if action == "purge" {
@@ -105,6 +112,7 @@ async fn question(console: &Console, id: &str, action: &str) -> Page {
     } else {
         path(id)
     };
+
     let body = html! {
         section.card {
             p { "This deletes the room " code { (foreign(id)) } " and its " b { (events) } ", which cannot be undone. Its id stays taken." }
@@ -115,17 +123,19 @@ async fn question(console: &Console, id: &str, action: &str) -> Page {
     console.page("Rooms", "Delete this room?", body).await
 }
 
-/// `POST /admin/rooms`
+/// `POST /admin/rooms`: carries out the action of one of these forms.
 pub(crate) async fn change(console: Console, form: Bytes) -> Page {
     if !console.is_admin() {
         return console
             .problem(StatusCode::FORBIDDEN, "Only the relay's admins may do this.")
             .await;
     }
-    let (node, id) = (&console.site.node, field(&form, "id"));
+
+    let node = &console.site.node;
+    let id = field(&form, "id");
     let (changed, next) = match &*field(&form, "action") {
-        "ask" => return question(&console, &id, "delete").await,
-        "ask-purge" => return question(&console, &id, "purge").await,
+        "ask" => return confirmation_page(&console, &id, "delete").await,
+        "ask-purge" => return confirmation_page(&console, &id, "purge").await,
         "undelete" => (deletion::undelete(node, &id).await, path(&id)),
         "purge" => (deletion::purge(node, &id).await, "/admin/rooms".to_owned()),
         "revoke" => (
@@ -142,6 +152,7 @@ pub(crate) async fn change(console: Console, form: Bytes) -> Page {
         },
         _ => return console.refuse("the form names no action").await,
     };
+
     match changed {
         Ok(()) => Ok(see(&next)),
         Err(error) => failure(&console, &error).await,

@@ -1,4 +1,8 @@
-//! The events of rooms (NIP-29): one commit has the check of rights, the events, the new state and the relay's lists (RELAY-57).
+//! Accepts or refuses the events of rooms (NIP-29, RELAY-57).
+//!
+//! One write turn checks the authors' rights, and stores the events, the records of their changes and the
+//! relay's lists. Each record is stored right before the event that causes it. If the store refuses either of
+//! the two, the whole turn fails, so the state never differs from the events.
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
@@ -50,7 +54,7 @@ impl Handler for RoomHandler {
         turn: &'a mut Turn<'_>,
         events: &'a [Incoming],
     ) -> BoxFuture<'a, Result<Vec<Handled>, HandlerError>> {
-        Box::pin(async move { Batch::begin(node, turn).await?.run(turn, events).await })
+        Box::pin(async move { RoomBatch::begin(node, turn).await?.run(turn, events).await })
     }
 }
 
@@ -60,12 +64,15 @@ pub(super) async fn handle_own(
     turn: &mut Turn<'_>,
     event: Event,
 ) -> Result<Handled, HandlerError> {
-    let batch = Batch {
+    let batch = RoomBatch {
         is_own: true,
-        ..Batch::begin(node, turn).await?
+        ..RoomBatch::begin(node, turn).await?
     };
-    let (event, client) = (Arc::new(event), None);
-    Ok(batch.run(turn, &[Incoming { event, client }]).await?.remove(0))
+    let incoming = Incoming {
+        event: Arc::new(event),
+        client: None,
+    };
+    Ok(batch.run(turn, &[incoming]).await?.remove(0))
 }
 
 /// False for a stored event that has expired, or that a ban is about to hide.
@@ -73,22 +80,25 @@ pub(super) fn is_in_force(settings: &Settings, event: &Event, now: i64) -> bool 
     settings.hides(event).is_none() && event.expiration().is_none_or(|end| end > now)
 }
 
-struct Batch<'n> {
+/// The events of one write turn, and the decisions about them so far.
+struct RoomBatch<'n> {
     node: &'n Node,
     settings: Arc<Settings>,
     draft: RoomDraft<'n>,
+    /// True if the disk is full.
     is_full: bool,
-    /// The events are the relay's own, and have the rights of its admins.
+    /// True if the events are the relay's own, which have the rights of its admins.
     is_own: bool,
-    /// The events to insert, the relay's own among them.
+    /// The events to insert, including the relay's records and notices.
     accepted: Vec<Arc<Event>>,
-    /// The events that deletion requests among them name, each with the request's author.
+    /// The events that the accepted deletion requests name, each with the request's author.
     withdrawn: HashSet<(PublicKey, EventId)>,
-    /// The answers of the store. A turn does not see its own writes, so each holds for the whole batch.
+    /// A cache of query results. A turn does not see its own writes, so each result is valid for the whole
+    /// batch.
     stored: HashMap<Filter, Vec<Arc<Event>>>,
 }
 
-impl<'n> Batch<'n> {
+impl<'n> RoomBatch<'n> {
     async fn begin(node: &'n Node, turn: &mut Turn<'_>) -> Result<Self, HandlerError> {
         Ok(Self {
             draft: RoomDraft::begin(node, turn).await?,
@@ -103,53 +113,64 @@ impl<'n> Batch<'n> {
     }
 
     async fn run(mut self, turn: &mut Turn<'_>, events: &[Incoming]) -> Result<Vec<Handled>, HandlerError> {
-        // For each event: its place among the accepted ones and whether it changes a room, or the reason for its refusal.
+        // Each decision is the result of `accept`, or the reason for a refusal.
         let mut decisions = Vec::with_capacity(events.len());
         for Incoming { event, .. } in events {
             let decision = self.decide(turn, event).await?;
             decisions.push(decision.map(|edits| self.accept(event, edits)));
         }
+
         let outcomes = turn.insert_verified(self.accepted.clone()).await?;
         let mut answers = Vec::with_capacity(events.len());
         for (index, decision) in decisions.into_iter().enumerate() {
             answers.push(match decision {
-                // Its record is written already, for example although its author has deleted it.
-                Ok((place, true)) if outcomes[place] != Outcome::Stored => {
+                // The store has refused an event whose record is already written, for example because its
+                // author has deleted it.
+                Ok((position, true)) if outcomes[position] != Outcome::Stored => {
                     return Err(Box::new(Refused {
                         index,
-                        outcome: outcomes[place].clone(),
+                        outcome: outcomes[position].clone(),
                     }));
                 }
+                // A request to join that changes nothing is kept for the moderators.
                 Ok((_, false)) if events[index].event.kind() == JOIN_ROOM => {
                     Handled::Refused(Request::pending(&events[index].event).into())
                 }
-                Ok((place, _)) => Handled::Inserted(outcomes[place].clone()),
+                Ok((position, _)) => Handled::Inserted(outcomes[position].clone()),
                 Err(reason) => Handled::Refused(reason.into()),
             });
         }
+
         let mut all = self.accepted.iter().zip(&outcomes);
         if all.any(|(event, outcome)| event.kind() == ROOM_RECORD && *outcome != Outcome::Stored) {
             return Err("the store refused the record of a room's change".into());
         }
+
         self.draft.finish(turn).await?;
         Ok(answers)
     }
 
+    /// Queues an event with its record and notices. Returns the event's index in `accepted`, and whether it
+    /// changes a room.
     fn accept(&mut self, event: &Arc<Event>, edits: Edits) -> (usize, bool) {
-        let (own, changes) = (self.draft.confirm(&edits, event), !edits.is_empty());
+        let notices = self.draft.confirm(&edits, event);
+        let changes = !edits.is_empty();
         if changes {
             self.accepted.push(self.draft.edit(edits));
         }
+
         if event.kind() == kind::DELETION {
             let named = values(event, "e").filter_map(EventId::from_hex);
             self.withdrawn.extend(named.map(|id| (event.pubkey(), id)));
         }
-        let place = self.accepted.len();
+
+        let position = self.accepted.len();
         self.accepted.push(Arc::clone(event));
-        self.accepted.extend(own);
-        (place, changes)
+        self.accepted.extend(notices);
+        (position, changes)
     }
 
+    /// Returns the edits that an event makes, or the reason for refusing it.
     async fn decide(
         &mut self,
         turn: &mut Turn<'_>,
@@ -193,13 +214,15 @@ impl<'n> Batch<'n> {
         })
     }
 
-    /// The events that a decision depends on, those of this batch included.
+    /// Returns the events that the decision about `event` depends on, including those of this batch.
     async fn evidence(&mut self, event: &Event) -> Result<Vec<Arc<Event>>, HandlerError> {
         let room = room_of(event).and_then(|id| Some((id, self.draft.get(id)?)));
         let filters = room.map_or_else(Vec::new, |(id, room)| evidence(event, id, &room, self.draft.now));
+
         let is_wanted = |fresh: &&Arc<Event>| filters.iter().any(|filter| filter.matches(&***fresh));
         let fresh = self.accepted.iter().take_while(|_| !filters.is_empty());
         let mut events: Vec<_> = fresh.filter(is_wanted).cloned().collect();
+
         for filter in filters {
             let stored = match self.stored.entry(filter) {
                 Entry::Occupied(known) => known.into_mut(),
@@ -210,6 +233,8 @@ impl<'n> Batch<'n> {
             };
             events.extend(stored.iter().cloned());
         }
+
+        // A moderator can also delete an event that is no longer in force.
         if event.kind() != DELETE_EVENT {
             events.retain(|event| {
                 is_in_force(&self.settings, event, self.draft.now)
@@ -219,7 +244,7 @@ impl<'n> Batch<'n> {
         Ok(events)
     }
 
-    /// The reason why a room cannot be created, if there is one.
+    /// Returns the reason why a room cannot be created, if there is one.
     async fn check_creation(
         &self,
         turn: &mut Turn<'_>,
@@ -237,7 +262,7 @@ impl<'n> Batch<'n> {
             return Ok(Some(Reason::blocked(detail)));
         }
 
-        // Its creator would become the admin of events that were stored before the relay hosted rooms.
+        // The creator would become the admin of events that were stored before the relay hosted rooms.
         let earlier = turn.query([Filter::default().tag('h', [id]).limit(1)]).await?;
         Ok(earlier.first().map(|_| Reason::duplicate(Request::TAKEN)))
     }

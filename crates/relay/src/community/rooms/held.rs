@@ -1,5 +1,8 @@
-//! The maintenance of held replies: their authors, their release when a public parent arrives, and their line of the health report
-//! (RELAY-156, 157).
+//! The maintenance of held replies: their authors, their release when a public parent arrives, and their line
+//! in the health report (RELAY-156, 157).
+//!
+//! A reply is *held* while its parent is missing and may belong to a private room. Only its author can read
+//! it.
 
 use std::{
     collections::HashSet,
@@ -32,24 +35,26 @@ use crate::{
 /// The shortest and the longest pause between two passes through the held replies.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// With many held replies, the pause after a pass is so many times as long as the pass.
+/// With many held replies, the pause after a pass is this many times as long as the pass.
 const PAUSE_FACTOR: u32 = 100;
 /// The most held replies that the health report counts.
 const COUNT_MAX: u64 = 10_000;
-/// With so many held replies, the relay holds no more for authors who are in no room.
+/// Once this many replies are held, the relay holds no more for authors who are in no room.
 const STRANGER_LIMIT: u64 = 1000;
 
-/// The keys that have had a held reply since the node started. Only their queries look among the held replies.
+/// The keys that have had a held reply since the node started. Only their queries look among the held
+/// replies.
 #[derive(Default)]
 pub(super) struct HeldAuthors {
     keys: RwLock<HashSet<PublicKey>>,
     has_any: AtomicBool,
-    /// A reply was held since the leader's last pass began.
+    /// True if a reply was held since the leader's last pass began.
     has_new: AtomicBool,
-    /// The last count of the held replies, plus those that were held since.
+    /// The last count of the held replies, plus the replies that were held since.
     count: AtomicU64,
+    /// The time at which `count` is due to be read from the store again.
     recount_at: Mutex<Option<Instant>>,
-    /// Tells of a commit that may have brought a parent.
+    /// Notified after each commit, because it may have brought a parent.
     committed: Notify,
 }
 
@@ -69,7 +74,8 @@ impl HeldAuthors {
         self.count.fetch_add(1, SeqCst);
     }
 
-    /// The number of held replies, up to [`COUNT_MAX`]. It may include some that have left during the last pause.
+    /// Returns the number of held replies, up to [`COUNT_MAX`]. It may include some that were released since
+    /// the last count.
     async fn count(&self, store: &dyn EventStore) -> Result<u64, Error> {
         let mut recount_at = self.recount_at.lock().await;
         let started = Instant::now();
@@ -81,10 +87,12 @@ impl HeldAuthors {
         Ok(self.count.load(SeqCst).min(COUNT_MAX))
     }
 
+    /// Returns `true` if the relay holds no further replies for authors who are in no room.
     pub(super) async fn is_full(&self, store: &dyn EventStore) -> Result<bool, Error> {
         Ok(self.has_any() && self.count(store).await? >= STRANGER_LIMIT)
     }
 
+    /// Adds the authors of the held replies that the store already has.
     pub(super) async fn load(&self, store: &dyn EventStore) -> Result<(), Error> {
         let mut pages = HeldReplies::find(store).await?;
         while let Some(replies) = pages.next_page().await? {
@@ -96,7 +104,7 @@ impl HeldAuthors {
         Ok(())
     }
 
-    /// Notes the held replies of a commit. Returns `true` if they are the first.
+    /// Notes the held replies of a commit. Returns `true` if they are the node's first.
     pub(super) fn observe(&self, changes: &[Change]) -> bool {
         let was_empty = !self.has_any();
         for change in changes {
@@ -106,6 +114,7 @@ impl HeldAuthors {
                 self.add(accepted.event.pubkey());
             }
         }
+
         let has_any = self.has_any();
         if has_any {
             self.committed.notify_one();
@@ -124,6 +133,8 @@ fn pause(found: u64, elapsed: Duration) -> Duration {
     (elapsed * factor).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
+/// Releases the held replies whose parents have arrived. It makes a pass after each commit, as long as any
+/// reply is held.
 async fn settle(node: Arc<Node>) -> Result<(), ServiceError> {
     let authors = &node.part::<Rooms>().held_authors;
     let mut has_waiting = authors.has_any();
@@ -144,6 +155,7 @@ pub(super) async fn finding(node: &Node) -> Result<Option<Finding>, Error> {
     if !authors.has_any() {
         return Ok(None);
     }
+
     let count = authors.count(&*node.store).await?;
     let finding = if count == 0 {
         Level::Ok.of("replies", "no reply is held")
@@ -158,6 +170,7 @@ pub(super) async fn finding(node: &Node) -> Result<Option<Finding>, Error> {
             .remedy("see `esker room held`; wait for a mirror to catch up, or fetch the parents with `esker room move-in` or \
                 `esker restore --merge`. Otherwise `esker room release` publishes replies irreversibly, and `esker room discard` deletes them")
     };
+
     Ok(Some(finding.gauge(
         "esker_held_replies",
         "Replies that wait for a missing parent, up to 10,000.",

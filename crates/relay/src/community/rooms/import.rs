@@ -1,4 +1,5 @@
-//! The state of a room that moves in from another relay (RELAY-60).
+//! Derives the state of a room that moves in from another relay, from that relay's lists and moderation
+//! events (RELAY-60).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,20 +20,24 @@ use crate::{
 pub(crate) struct RoomImport<'m> {
     /// That relay's key.
     pub(crate) origin: PublicKey,
-    /// Its lists and moderation events, the oldest first.
+    /// The room's lists and moderation events, the oldest first.
     pub(crate) events: &'m [Event],
 }
 
 impl RoomImport<'_> {
+    /// Returns the newest list of a kind that the other relay has signed.
     fn list(&self, kind: u16) -> Option<&Event> {
         let mut events = self.events.iter().rev();
         events.find(|event| event.kind() == kind && event.pubkey() == self.origin)
     }
 
-    /// The keys whose moderation counts: the relay's, and those that have a role or once got one from such a key.
+    /// Returns the keys whose moderation counts: the other relay's, its listed admins, and every key that
+    /// once got a role from one of those.
     pub(crate) fn moderators(&self) -> BTreeSet<PublicKey> {
         let listed = self.list(ROOM_ADMINS).into_iter().flat_map(keys);
         let mut moderators: BTreeSet<_> = listed.chain([self.origin]).collect();
+
+        // A moderator may have appointed others, so the search repeats until it finds no new key.
         loop {
             let known = moderators.len();
             for event in self.events.iter().filter(|event| event.kind() == PUT_USER) {
@@ -51,7 +56,7 @@ impl RoomImport<'_> {
         }
     }
 
-    /// The keys whose newest event adds them, which clients take for a membership.
+    /// Returns the keys whose newest notice adds them, which clients take for a membership.
     pub(crate) fn seeming_members(&self) -> BTreeSet<&str> {
         let mut newest = BTreeMap::new();
         for event in self
@@ -64,15 +69,17 @@ impl RoomImport<'_> {
                 *known = (event.created_at(), event.kind()).max(*known);
             }
         }
+
         newest
             .into_iter()
             .filter_map(|(key, (_, kind))| (kind == PUT_USER).then_some(key))
             .collect()
     }
 
-    /// The edits that make the room here. Invites and subgroups stay behind.
+    /// Returns the edits that create the room here. Invites and subgroups are not imported.
     pub(crate) fn edits(&self) -> Result<Vec<Edit>, String> {
-        let (list, moderators) = (|kind| self.list(kind), self.moderators());
+        let list = |kind| self.list(kind);
+        let moderators = self.moderators();
         let unreadable = |what| {
             format!("the relay did not send the group's {what}; if the group is private, use a member's key")
         };
@@ -81,6 +88,7 @@ impl RoomImport<'_> {
         if admins.is_empty() {
             return Err("the group has no admin".into());
         }
+
         let pins = list(ROOM_PINS)
             .into_iter()
             .flat_map(Event::tags)
@@ -98,8 +106,10 @@ impl RoomImport<'_> {
             roles: Vec::new(),
             dated,
         };
-        // A relay signs a 9001 when somebody leaves, but may also repeat a moderator's.
+        // A relay signs a 9001 when somebody leaves, but may also repeat a moderator's removal. This map has
+        // the time of each moderator's removal, to tell the two apart.
         let mut removals = BTreeMap::new();
+
         // The order within a second is unknown, so a removal counts as the later event.
         let mut events: Vec<&Event> = self
             .events
@@ -108,7 +118,8 @@ impl RoomImport<'_> {
             .collect();
         events.sort_by_key(|event| (event.created_at(), event.kind() == REMOVE_USER));
         for event in events {
-            let (kind, time) = (event.kind(), event.created_at());
+            let kind = event.kind();
+            let time = event.created_at();
             if kind == DELETE_EVENT {
                 edits.extend(values(event, "e").map(|id| Edit::Erase(id.to_owned())));
             }
@@ -131,7 +142,9 @@ impl RoomImport<'_> {
                 people.insert(key, person(standing, time));
             }
         }
-        // Of a key's event and the list, the newer one counts. An empty list is withheld, and a long one may be cut short.
+
+        // Where a key's last event and the list of members disagree, the newer one wins. An empty list was
+        // withheld and a long one may be cut short, so neither ends a membership.
         if let Some(members) = list(ROOM_MEMBERS) {
             let listed: BTreeSet<_> = keys(members).collect();
             if (1..TAGS_MAX - 1).contains(&listed.len()) {
@@ -148,10 +161,13 @@ impl RoomImport<'_> {
                 }
             }
         }
+
         for (key, role) in admins {
             let admin = people.entry(key).or_insert_with(|| person(Standing::Member, 0));
-            (admin.standing, admin.roles) = (Standing::Member, vec![role.to_owned()]);
+            admin.standing = Standing::Member;
+            admin.roles = vec![role.to_owned()];
         }
+
         edits.extend(
             people
                 .into_iter()
@@ -161,12 +177,13 @@ impl RoomImport<'_> {
     }
 }
 
+/// The keys in an event's `p` tags.
 fn keys(event: &Event) -> impl Iterator<Item = PublicKey> {
     values(event, "p").filter_map(PublicKey::from_hex)
 }
 
-/// The roles here of the keys in a list of admins. Other relays name their roles as they like, so an unknown one makes a
-/// moderator. If that leaves no admin, the first key becomes one.
+/// Maps the keys in a list of admins to this relay's roles. Other relays name their roles as they like, so an
+/// unknown role makes a moderator. If that leaves no admin, the first key becomes one.
 fn roles(list: &Event) -> Vec<(PublicKey, &'static str)> {
     let tags = list.tags().filter(|tag| tag.name() == "p");
     let mut roles: Vec<_> = tags
@@ -182,6 +199,7 @@ fn roles(list: &Event) -> Vec<(PublicKey, &'static str)> {
             ))
         })
         .collect();
+
     if roles.iter().all(|(_, role)| *role != ADMIN)
         && let Some((_, role)) = roles.first_mut()
     {

@@ -1,6 +1,13 @@
-//! Reads all records of rooms, and closes the rooms that a damaged or missing record may have changed (RELAY-101).
+//! Rebuilds the rooms from all their records, and closes the rooms that a damaged or missing record may have
+//! changed (RELAY-101).
 //!
-//! The id of a record is its checksum. The lists of a room commit with its records, so they show which room has lost one.
+//! A *record* is an event in which the relay has signed one change of its rooms. Records are numbered from 1
+//! without gaps, and the id of each is its checksum. So the number of *lost* records, which are damaged or
+//! missing, is the highest number minus the records that can be applied.
+//!
+//! A repair (`esker check --repair`) writes a record that accepts the losses so far. Only further losses
+//! close rooms. A room's lists commit with its records, so a list that differs from the rebuilt room shows
+//! which room has lost one.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -12,14 +19,14 @@ use esker_events_api::{Error, EventStore, Query, internal::Pager};
 use esker_nostr::{Canonical, Event, EventFields, Filter, PublicKey};
 use serde::de::IgnoredAny;
 
-use super::state::{State, number_of};
+use super::state::{RoomsState, number_of};
 use crate::{
     community::lists::SignedLists,
     kinds::{ROOM_LISTS, ROOM_RECORD},
     node::Node,
 };
 
-/// The event, if its id is the hash of its content.
+/// Parses an event, unless its id is not the hash of its content.
 pub(super) fn intact(json: &Bytes) -> Option<Event> {
     Event::parse(json).ok()
 }
@@ -33,8 +40,9 @@ pub(super) async fn each_record(store: &dyn EventStore, mut each: impl FnMut(Byt
     Ok(())
 }
 
-/// The store counts a record whose kind is damaged, although no query finds it.
-async fn stored(store: &dyn EventStore) -> Result<u64, Error> {
+/// Returns the number of records in the store's statistics. That includes a record whose kind is damaged,
+/// which no query finds.
+async fn count_records(store: &dyn EventStore) -> Result<u64, Error> {
     let kinds = store.stats().await?.kinds;
     Ok(kinds
         .iter()
@@ -42,69 +50,84 @@ async fn stored(store: &dyn EventStore) -> Result<u64, Error> {
         .map_or(0, |stats| stats.events))
 }
 
-pub(super) async fn load(node: &Node, own: PublicKey) -> Result<State, Error> {
+/// Rebuilds the state from the records that the relay has signed with the key `own`.
+pub(super) async fn load(node: &Node, own: PublicKey) -> Result<RoomsState, Error> {
     let store = &*node.store;
     loop {
-        let counted = stored(store).await?;
-        let mut state = replay(store, own, counted).await?;
-        if state.lost <= state.given_up {
+        let stored_records = count_records(store).await?;
+        let mut state = replay(store, own, stored_records).await?;
+        if state.unrepaired_records() == 0 {
             return Ok(state);
         }
+
+        // A commit between these reads would look like damage, so they are repeated after one.
         let lists = SignedLists::read(store, own, Filter::default().kinds(ROOM_LISTS)).await?;
-        // A commit in between would look like damage.
-        if stored(store).await? == counted {
+        if count_records(store).await? == stored_records {
             close_rooms(&mut state, &lists, node.damaged().await?);
             return Ok(state);
         }
     }
 }
 
-/// Applies the intact records, and counts the others.
-async fn replay(store: &dyn EventStore, own: PublicKey, counted: u64) -> Result<State, Error> {
-    let mut state = State::default();
+/// Applies the intact records in the order of their numbers, and counts the lost ones.
+async fn replay(store: &dyn EventStore, own: PublicKey, stored_records: u64) -> Result<RoomsState, Error> {
+    let mut state = RoomsState::default();
     let mut records = BTreeMap::new();
     each_record(store, |json| match intact(&json) {
         Some(record) if record.pubkey() == own => drop(records.insert(number_of(&record), record)),
-        Some(_) => state.foreign += 1,
+        Some(_) => state.foreign_records += 1,
         None => {}
     })
     .await?;
+
     let mut applied = 0;
     for record in records.into_values() {
         applied += u64::from(state.apply(&record));
     }
-    state.number = state.number.max(counted.saturating_sub(state.foreign));
-    state.lost = state.number.saturating_sub(applied);
+
+    // A damaged record at the end leaves no gap in the numbers, but the store still counts it. Records that
+    // another relay key has signed are not part of the sequence.
+    let own_records = stored_records.saturating_sub(state.foreign_records);
+    state.last_number = state.last_number.max(own_records);
+    state.lost_records = state.last_number.saturating_sub(applied);
     Ok(state)
 }
 
-fn close_rooms(state: &mut State, lists: &SignedLists, damaged: Vec<(i64, Bytes)>) {
+/// Marks each room that a lost record may have changed as damaged, so that nobody reads or writes in it.
+/// `damaged` has the store's damaged events of any kind, with their offsets.
+fn close_rooms(state: &mut RoomsState, lists: &SignedLists, damaged: Vec<(i64, Bytes)>) {
+    // A damaged record may still show which rooms it has changed.
     let mut named = HashSet::new();
     for (offset, json) in damaged {
         let rooms = rooms_named_in(&json);
         if rooms.is_some() || Canonical::new(&json).kind() == ROOM_RECORD {
-            state.damaged.push(offset);
+            state.damaged_offsets.push(offset);
         }
         named.extend(rooms.into_iter().flatten());
     }
+
+    // A room that has lists but no state has lost all its records.
     for list in lists.events() {
         state.rooms.entry(list.identifier().to_owned()).or_default();
     }
+
     for (id, room) in &mut state.rooms {
         let expected = room.lists(id);
-        let was_deleted = room.about.is_deleted && lists.has_name(id);
-        if named.contains(id) || was_deleted || !expected.iter().all(|list| lists.has(list)) {
+        let has_wrong_deletion = room.about.is_deleted && lists.has_name(id);
+        if named.contains(id) || has_wrong_deletion || !expected.iter().all(|list| lists.has(list)) {
             Arc::make_mut(room).is_damaged = true;
         }
     }
+
     let closed = state.rooms.values().filter(|room| room.is_damaged).count();
     tracing::error!(
-        records = state.lost - state.given_up,
+        records = state.unrepaired_records(),
         closed_rooms = closed,
         "records of rooms are damaged or missing; run `esker check`"
     );
 }
 
+/// Returns the ids of the rooms in a damaged record, or `None` if its content cannot be parsed as edits.
 fn rooms_named_in(json: &Bytes) -> Option<Vec<String>> {
     let event: serde_json::Value = serde_json::from_slice(json).ok()?;
     let edits: Vec<(String, IgnoredAny)> = serde_json::from_str(event["content"].as_str()?).ok()?;

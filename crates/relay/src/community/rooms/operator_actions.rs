@@ -23,24 +23,27 @@ fn invalid(reason: impl Into<String>) -> ChangeError {
     ChangeError::Invalid(reason.into())
 }
 
+/// Returns a room with the changes of all nodes, or fails if it does not exist.
 async fn room(node: &Node, id: &str) -> Result<Arc<Room>, ChangeError> {
     node.part::<Rooms>().read(node).await?;
     node.part::<Rooms>().get(id).ok_or_else(|| invalid(NO_ROOM))
 }
 
-/// Lets the relay's key act as an admin of a room.
-async fn act(node: &Node, id: &str, kind: u16, mut tags: Tags) -> Result<(), ChangeError> {
+/// Signs an event with the relay's key, and handles it with the rights of the room's admins.
+async fn act_as_admin(node: &Node, id: &str, kind: u16, mut tags: Tags) -> Result<(), ChangeError> {
     tags.insert(0, tag(["h", id]));
     let event = node
         .own_signer()
         .await?
         .keys()
         .sign(kind, node.clock.now(), &tags, "");
+
     let mut turn = node.begin_short().await?;
     match handler::handle_own(node, &mut turn, event)
         .await
         .map_err(Error::Engine)?
     {
+        // An operator does not need the refusal's prefix, such as `restricted:`.
         Handled::Refused(reason) => Err(invalid(
             reason.split_once(": ").map_or(&*reason, |(_, text)| text),
         )),
@@ -48,14 +51,16 @@ async fn act(node: &Node, id: &str, kind: u16, mut tags: Tags) -> Result<(), Cha
     }
 }
 
-/// The invites of a room that admit people, each with its code, the newest first.
+/// Returns the valid invites of a room, each with its code, the newest first.
 pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)>, ChangeError> {
     let room = room(node, id).await?;
     if room.about.is_deleted {
         return Err(invalid(NO_ROOM));
     }
+
     let filter = Filter::default().ids(room.invites.keys().copied());
-    let (stored, settings) = (node.store.query([filter].into()).await?, node.settings());
+    let stored = node.store.query([filter].into()).await?;
+    let settings = node.settings();
     let events = stored.into_iter().flat_map(Event::from_canonical);
     let in_force = events.filter(|event| handler::is_in_force(&settings, event, node.clock.now()));
     Ok(in_force
@@ -63,7 +68,7 @@ pub(crate) async fn invites(node: &Node, id: &str) -> Result<Vec<(String, Event)
         .collect())
 }
 
-/// Ends every invite with a code, also one that an undo of a ban would bring back.
+/// Revokes every invite with a code, including one that is hidden by a ban and could come back.
 pub(crate) async fn revoke(node: &Node, id: &str, code: &str) -> Result<(), ChangeError> {
     let room = room(node, id).await?;
     let invites = room.invites.iter().filter(|(_, own)| *own == code);
@@ -71,19 +76,22 @@ pub(crate) async fn revoke(node: &Node, id: &str, code: &str) -> Result<(), Chan
     if tags.is_empty() {
         return Err(invalid("the room has no such code"));
     }
-    // One event of a room cannot name a thousand.
+
+    // An event that changes a room has a size limit, which a thousand ids would exceed.
     for tags in tags.chunks(500) {
-        act(node, id, DELETE_EVENT, tags.to_vec()).await?;
+        act_as_admin(node, id, DELETE_EVENT, tags.to_vec()).await?;
     }
     Ok(())
 }
 
-/// Deletes and purges a room, unless its admin has deleted it, and frees its place among `rooms.max`.
+/// Deletes and purges a room, so that it no longer counts towards `rooms.max`. If the room's admin has
+/// already deleted it, this only frees its place, and the deletion can still be undone.
 pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
     if !room(node, id).await?.about.is_deleted {
-        act(node, id, DELETE_ROOM, Tags::new()).await?;
+        act_as_admin(node, id, DELETE_ROOM, Tags::new()).await?;
         return deletion::finalize(node, id, None).await.map(drop);
     }
+
     let mut turn = node.begin_short().await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
     let mut about = draft.get(id).unwrap_or_default().about.clone();
@@ -93,6 +101,7 @@ pub(crate) async fn delete(node: &Node, id: &str) -> Result<(), ChangeError> {
     if std::mem::replace(&mut about.has_freed_place, true) {
         return Err(invalid("the room is already deleted"));
     }
+
     insert_own(
         &mut turn,
         vec![draft.edit(vec![(id.to_owned(), Edit::About(about))])],
@@ -106,12 +115,14 @@ pub(crate) async fn check_orphaned(node: &Node, id: &str) -> Result<(), ChangeEr
     if !node.settings().rules.has_rooms {
         return Err(invalid("this relay hosts no rooms; set `rooms.enabled = true`"));
     }
+
     node.part::<Rooms>().read(node).await?;
     if node.part::<Rooms>().get(id).is_some() {
         return Err(invalid(
             "a room has this id, or had it before it was deleted; `esker room undelete` undoes a recent deletion",
         ));
     }
+
     let filter = Filter::default().tag('h', [id]).limit(1);
     if !(1..=ID_BYTES).contains(&id.len()) || node.store.query([filter].into()).await?.is_empty() {
         return Err(invalid("no stored event names this room in an `h` tag"));
@@ -129,6 +140,7 @@ pub(crate) async fn adopt(
     let mut turn = node.begin_short().await?;
     check_orphaned(node, id).await?;
     let mut draft = RoomDraft::begin(node, &mut turn).await?;
+
     let flags = [Flag::Private, Flag::Restricted, Flag::Closed]
         .into_iter()
         .filter(|_| !is_public);
@@ -143,10 +155,12 @@ pub(crate) async fn adopt(
         roles: vec![ADMIN.into()],
         dated: draft.now,
     };
+
     let edits = [Edit::About(about), Edit::Person(admin.to_string(), person)];
     let edits = edits.map(|edit| (id.to_owned(), edit)).to_vec();
     let record = draft.edit(edits.clone());
     let notices = draft.confirm(&edits, &record);
+
     insert_own(&mut turn, [vec![record], notices].concat()).await?;
     draft.finish(&mut turn).await?;
     Ok(turn.commit().await?)

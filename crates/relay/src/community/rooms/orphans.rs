@@ -1,4 +1,7 @@
-//! Finds the stored events that are hidden because their `h` tag names no room of this relay (RELAY-172).
+//! Finds *orphaned* events: stored events that are hidden because their `h` tag names no room of this relay
+//! (RELAY-172).
+//!
+//! Each node scans for them in the background, and keeps the counts for the console and the health report.
 
 use std::{
     cmp::Reverse,
@@ -32,6 +35,7 @@ use crate::{
     settings::is_withdrawal,
 };
 
+/// The name of the service, and of its line in the health report.
 const CHECK: &str = "orphaned events";
 
 /// The most ids in a result, in the console, and in the health report.
@@ -44,18 +48,22 @@ const IDS_AT_ONCE: usize = 100;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A running relay rests this many times as long as a page took, because a scan reads the events of all rooms.
+/// A running relay rests this many times as long as a page took, because a scan reads the events of all
+/// rooms.
 const REST_FACTOR: u32 = 50;
 
 /// The result of a node's last scan.
 #[derive(Default)]
 pub(super) struct Orphans {
+    /// The number of orphaned events for each id. `None` until the first scan has ended.
     counts: Mutex<Option<Vec<(String, u64)>>>,
+    /// True if an orphaned event was stored since the scan, which needs a full scan.
     has_additions: AtomicBool,
+    /// True if any event was removed since the scan, which needs only a recount.
     has_removals: AtomicBool,
 }
 
-/// The id with which an operator could adopt an event.
+/// Returns the id of the missing room of an orphaned event. An operator can adopt the event under that id.
 fn missing_room(rooms: &Rooms, event: &impl EventFields) -> Option<String> {
     let id = event.audience()?;
     let is_orphaned = rooms.get(&id).is_none()
@@ -65,7 +73,8 @@ fn missing_room(rooms: &Rooms, event: &impl EventFields) -> Option<String> {
     is_orphaned.then(|| id.into_owned())
 }
 
-/// The ids of the missing rooms with their numbers of events, the largest first. The stored events must have their audiences.
+/// The ids of the missing rooms with their numbers of events, the largest first. The stored events must have
+/// their audiences.
 pub(crate) async fn scan(node: &Node) -> Result<Vec<(String, u64)>, Error> {
     count_among(node, vec![Among::Everything]).await
 }
@@ -75,6 +84,7 @@ async fn recount(node: &Node, earlier: &[(String, u64)]) -> Result<Vec<(String, 
     if earlier.len() >= MAX_IDS {
         return scan(node).await;
     }
+
     let mut parts = Vec::new();
     for part in earlier.chunks(IDS_AT_ONCE) {
         parts.push(Among::Named(
@@ -84,10 +94,12 @@ async fn recount(node: &Node, earlier: &[(String, u64)]) -> Result<Vec<(String, 
     count_among(node, parts).await
 }
 
+/// Counts the orphaned events in each part of the rooms' index, the largest count first.
 async fn count_among(node: &Node, parts: Vec<Among>) -> Result<Vec<(String, u64)>, Error> {
     let rooms = node.part::<Rooms>();
     let is_serving = node.settings().fixed.is_serving;
     let mut counts = BTreeMap::<String, u64>::new();
+
     for part in parts {
         let reach = Reach::new(false, part);
         let mut pager = Pager::unbudgeted(Query::new([Filter::default()]));
@@ -103,18 +115,20 @@ async fn count_among(node: &Node, parts: Vec<Among>) -> Result<Vec<(String, u64)
                     *counts.entry(id).or_default() += 1;
                 }
             }
+
             if is_serving && pager.has_more() {
                 sleep(POLL_INTERVAL.min(REST_FACTOR * began.elapsed())).await;
                 began = Instant::now();
             }
         }
     }
+
     let mut counts: Vec<_> = counts.into_iter().collect();
     counts.sort_by_key(|(_, events)| Reverse(*events));
     Ok(counts)
 }
 
-/// Call this after the rooms observe the store.
+/// Returns the service that keeps the counts current. Call this after the rooms observe the store.
 pub(crate) fn service(node: &Arc<Node>) -> Service {
     let observer = Arc::downgrade(node);
     let observing = Observing::new(&node.store, move |changes| {
@@ -130,7 +144,9 @@ pub(crate) fn service(node: &Arc<Node>) -> Service {
             }
         }
     });
+
     Service::on_every_node(CHECK, move |node| {
+        // The service owns the observer, so both end together.
         let _ = &observing;
         watch(node)
     })
@@ -164,11 +180,12 @@ fn known(node: &Node) -> Option<Vec<(String, u64)>> {
     Some(counts)
 }
 
-/// The ids are in the remedy, which the console shows only to admins.
+/// Returns the line of the health report. The ids are in its remedy, which the console shows only to admins.
 pub(super) fn finding(node: &Node) -> Option<Finding> {
     if !node.settings().rules.has_rooms {
         return None;
     }
+
     let Some(counts) = known(node) else {
         return Some(Level::Skipped.of(
             CHECK,
@@ -178,6 +195,7 @@ pub(super) fn finding(node: &Node) -> Option<Finding> {
     if counts.is_empty() {
         return Some(Level::Ok.of(CHECK, "no event names a missing room"));
     }
+
     let events = counted(counts.iter().map(|(_, events)| events).sum(), "event");
     let rooms = counted(counts.len() as u64, "missing room");
     // Clients have chosen the ids, and a backtick would mark their text as a command.
@@ -190,6 +208,7 @@ pub(super) fn finding(node: &Node) -> Option<Finding> {
         "run `esker room adopt ID --admin npub1…` for {}, or delete the events; `esker room list --orphaned` lists all ids",
         ids.join(", ")
     );
+
     Some(
         Level::Warning
             .of(CHECK, format!("nobody can read {events} of {rooms}"))

@@ -1,4 +1,5 @@
-//! The pages of the rooms. Relay admins see every room and its members, and others what they would see as clients (RELAY-65).
+//! The console's pages about rooms. Relay admins see every room and its members. Other operators see what
+//! they would see as clients (RELAY-65).
 
 use std::cmp::Reverse;
 
@@ -19,9 +20,10 @@ use crate::{
     text::excerpt,
 };
 
-/// The rooms, or the members of one, on a page.
+/// The number of rooms, or of one room's members, on one page.
 const ROWS: usize = 100;
 
+/// Returns `true` if the operator is a relay admin or a member of the room.
 fn is_inside(console: &Console, room: &Room) -> bool {
     console.is_admin()
         || console
@@ -46,6 +48,7 @@ fn link(id: &str, room: &Room) -> Markup {
     html! { a href=(forms::path(id)) { (foreign(&name(id, room))) } }
 }
 
+/// The badges of a room's flags, and its number of members.
 fn facts(console: &Console, room: &Room) -> Markup {
     html! {
         span.small {
@@ -55,12 +58,15 @@ fn facts(console: &Console, room: &Room) -> Markup {
     }
 }
 
+/// `GET /admin/rooms`: lists the rooms, or shows the one in the parameter `id`.
 pub(crate) async fn page(console: Console) -> Page {
-    let (node, id) = (&console.site.node, console.parameter("id"));
+    let node = &console.site.node;
+    let id = console.parameter("id");
     node.part::<Rooms>().read(node).await?;
+
     if !id.is_empty() {
         return match node.part::<Rooms>().get(&id).filter(|room| sees(&console, room)) {
-            Some(room) => one(&console, &id, &room).await,
+            Some(room) => room_page(&console, &id, &room).await,
             None => {
                 console
                     .problem(
@@ -71,12 +77,14 @@ pub(crate) async fn page(console: Console) -> Page {
             }
         };
     }
+
     let mut all = node.part::<Rooms>().all();
     let deleted = all.iter().filter(|(_, room)| room.awaits_operator());
     let deleted: Vec<String> = deleted.map(|(id, _)| id.clone()).collect();
     all.retain(|(_, room)| sees(&console, room));
     all.sort_by_cached_key(|(id, room)| name(id, room).to_lowercase());
     let (shown, pages) = paged(&console, "page", &all, ROWS);
+
     let item = |(id, room): &(String, std::sync::Arc<Room>)| {
         html! {
             div.row { b { (link(id, room)) } (facts(&console, room)) }
@@ -96,7 +104,8 @@ pub(crate) async fn page(console: Console) -> Page {
     console.page("Rooms", "Rooms", body).await
 }
 
-async fn one(console: &Console, id: &str, room: &Room) -> Page {
+/// The page of one room: its description, members, codes and latest events.
+async fn room_page(console: &Console, id: &str, room: &Room) -> Page {
     let keys = room
         .members()
         .map(|(key, _)| *key)
@@ -104,20 +113,24 @@ async fn one(console: &Console, id: &str, room: &Room) -> Page {
     let mut members: Vec<_> = keys.collect();
     members.sort_by_cached_key(|key| Reverse(room.rank(key)));
     let (shown, pages) = paged(console, "page", &members, ROWS);
-    let (look, in_room) = (console.queries(), Filter::default().tag('h', [id]));
-    // A query for a room that is closed would walk all of its events, and find none.
-    let is_open = !room.is(Flag::Private) || console.by.key().is_some() && is_inside(console, room);
-    let latest = if is_open {
-        look.first(in_room).await?
+
+    // A query for a room that the operator may not read would scan all its events, and return none.
+    let queries = console.queries();
+    let in_room = Filter::default().tag('h', [id]);
+    let may_read = !room.is(Flag::Private) || console.by.key().is_some() && is_inside(console, room);
+    let latest = if may_read {
+        queries.first(in_room).await?
     } else {
         Vec::new()
     };
-    let people = look.people(shown.to_vec()).await?;
+
+    let people = queries.people(shown.to_vec()).await?;
     let parent = room
         .about
         .parent
         .as_ref()
         .and_then(|id| Some((id, console.site.node.part::<Rooms>().get(id)?)));
+
     let member = |key| {
         html! {
             div.row {
@@ -136,7 +149,7 @@ async fn one(console: &Console, id: &str, room: &Room) -> Page {
         div.card { (list(shown.iter().copied().map(member), "Only the room's members see them.")) (pages) }
         @if console.is_admin() { (forms::of_room(console, id).await?) }
         h2 { "Latest events" }
-        @if is_open { (events::selectable(console, &latest).await?) } @else { p.card.none { "To read a private room, sign in with the key of a member or an admin." } }
+        @if may_read { (events::selectable(console, &latest).await?) } @else { p.card.none { "To read a private room, sign in with the key of a member or an admin." } }
     };
     console.page("Rooms", &name(id, room), body).await
 }

@@ -1,4 +1,7 @@
-//! Rooms as a part of the relay's state (RELAY-100 to 103).
+//! Rooms as a part of the relay's state: how they are checked, repaired, copied and restored, and how they
+//! forget a key (RELAY-100 to 103).
+//!
+//! The state consists of *records*, the numbered events in which the relay signs each change of a room.
 
 use esker_db_api::BoxFuture;
 use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey};
@@ -30,7 +33,8 @@ use crate::{
 const AT_ONCE: usize = 100;
 
 impl Part for Rooms {
-    /// The records are events. The progress in giving audiences is an offset, so a copy makes its own.
+    /// The records are events. The only other item is the progress in assigning audiences. That is an offset,
+    /// so a copy makes its own.
     fn owns(&self, item: Item<'_>) -> bool {
         matches!(item, Item::Blob("audiences"))
     }
@@ -48,9 +52,12 @@ impl Part for Rooms {
             if !node.settings().rules.has_rooms && !has_records(node).await? {
                 return Ok(Vec::new());
             }
+
             node.signer().await?;
             self.read(node).await?;
             let mut problems = Vec::from_iter(self.check_records(node, repair).await?);
+
+            // The check signs the wrong lists in a turn, and commits that turn only for a repair.
             for part in self.all().chunks(AT_ONCE) {
                 let mut turn = node.begin_short().await?;
                 let mut draft = RoomDraft::begin(node, &mut turn).await?;
@@ -71,7 +78,7 @@ impl Part for Rooms {
     }
 
     fn is_damaged(&self, _: &Node) -> bool {
-        self.health().lost > 0
+        self.health().unrepaired_records > 0
     }
 
     fn carry_over<'n>(&'n self, restore: &'n Restore) -> Work<'n> {
@@ -95,7 +102,8 @@ impl Part for Rooms {
         Box::pin(super::republishing::republish(node, went_back))
     }
 
-    /// An event that changes a room would contradict the state, except for an invite that the state has.
+    /// Refuses to merge an event that changes a room, because it would contradict the state. An invite that
+    /// the state has is the exception.
     fn admits(&self, event: &Event) -> bool {
         let is_welcome = |id: &str| {
             self.get(id).is_none_or(|room| {
@@ -103,13 +111,14 @@ impl Part for Rooms {
                 // Undoing the deletion of a room must not bring back what an author has withdrawn.
                 let must_apply = room.about.is_deleted && is_withdrawal(event.kind());
                 let awaits_undo = room.undoable_since().is_some() && !room.erased.contains(&event.id());
-                must_apply || fits && (awaits_undo || room.needs(event, &[]).is_some())
+                must_apply || fits && (awaits_undo || room.rank_to_read(event, &[]).is_some())
             })
         };
         event.kind() != ROOM_RECORD && rooms_of(event).all(is_welcome)
     }
 
-    /// An event whose room is missing would have no guard.
+    /// Returns `true` if more people could read an event here than in the source. For example, nothing would
+    /// protect an event whose room is missing here.
     fn exposes(&self, source: &Node, event: &Event) -> bool {
         let theirs = source.part::<Self>();
         let is_exposed = |id: &str| match (self.get(id), theirs.get(id)) {
@@ -119,7 +128,7 @@ impl Part for Rooms {
                     || super::restore::has_more_readers(&room, &their)
             }
             (Some(_), None) => false,
-            (None, their) => their.is_some() || theirs.health().lost > 0,
+            (None, their) => their.is_some() || theirs.health().unrepaired_records > 0,
         };
         rooms_of(event).any(is_exposed)
     }
@@ -134,7 +143,9 @@ impl Part for Rooms {
             if !self.has_records() {
                 return Ok(());
             }
-            let (mut rooms, now) = (self.all(), node.clock.now());
+
+            let mut rooms = self.all();
+            let now = node.clock.now();
             rooms.retain(|(_, room)| leavers(room, vanished, now).next().is_some());
             for part in rooms.chunks(AT_ONCE) {
                 let mut edits = Edits::new();
@@ -147,6 +158,8 @@ impl Part for Rooms {
                 draft.finish(&mut turn).await?;
                 turn.commit().await?;
             }
+
+            // The notices about a key stay as long as it is still a member of any room.
             let rooms = self.all();
             let is_gone = |key: &&PublicKey| rooms.iter().all(|(_, room)| room.rank(key) == Rank::Stranger);
             Ok(lists::delete_notices(node, [PUT_USER, REMOVE_USER], vanished.keys().filter(is_gone)).await?)
@@ -159,7 +172,8 @@ async fn has_records(node: &Node) -> Result<bool, esker_events_api::Error> {
     Ok(kinds.iter().any(|stats| stats.kind == ROOM_RECORD))
 }
 
-/// The edits for the members of a room who have vanished. A key that was removed stays removed.
+/// Returns the edits that end the memberships of vanished keys in a room. A key that was removed stays
+/// removed.
 fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = Edit> {
     vanished.iter().filter_map(move |(key, at)| {
         let member = room
@@ -176,25 +190,28 @@ fn leavers(room: &Room, vanished: &Vanished, now: i64) -> impl Iterator<Item = E
 }
 
 impl Rooms {
+    /// Reports lost records, and rebuilds their rooms if `repair` is set.
     async fn check_records(&self, node: &Node, repair: bool) -> Result<Option<Problem>, ServiceError> {
         let health = self.health();
         if health.is_foreign {
             let text = "the store's rooms belong to another relay key; move a relay with `esker copy` or `esker backup`, which keep its key";
             return Ok(Some(Problem::unrepaired(text.to_owned())));
         }
-        if health.lost == 0 {
+        if health.unrepaired_records == 0 {
             return Ok(None);
         }
+
         let mut closed = self.all();
         closed.retain(|(_, room)| room.is_damaged);
         let names: Vec<_> = closed.iter().take(5).map(|(id, _)| format!(" `{id}`")).collect();
         let text = format!(
             "{} of the records of rooms (kind {ROOM_RECORD}) were deleted or damaged, which closes {} rooms{}; restore a backup, or \
              let `esker check --repair` rebuild them from their signed lists, without their invites",
-            health.lost,
+            health.unrepaired_records,
             closed.len(),
             names.concat()
         );
+
         if repair {
             let mut turn = node.begin_short().await?;
             let mut draft = RoomDraft::begin(node, &mut turn).await?;
@@ -206,6 +223,7 @@ impl Rooms {
                 Filter::default().kinds(ROOM_LISTS).tag('d', ids),
             )
             .await?;
+
             let mut edits = Edits::new();
             for (id, room) in &closed {
                 edits.extend(
@@ -214,14 +232,16 @@ impl Rooms {
                         .map(|edit| (id.clone(), edit)),
                 );
             }
-            insert_own(&mut turn, vec![draft.give_up(edits, health.lost_in_all)]).await?;
+
+            insert_own(&mut turn, vec![draft.repair(edits, health.lost_records)]).await?;
             draft.finish(&mut turn).await?;
             turn.commit().await?;
             self.read(node).await?;
             if let Some(quarantine) = node.store.quarantine() {
-                quarantine.set_aside(health.damaged).await?;
+                quarantine.set_aside(health.damaged_offsets).await?;
             }
         }
+
         Ok(Some(Problem {
             text,
             is_repaired: repair,
@@ -230,7 +250,8 @@ impl Rooms {
     }
 }
 
-/// The edits that make a room agree with its lists. Without them, it is closed to all but its members.
+/// Returns the edits that make a room agree with its signed lists. If the list with its metadata is gone, the
+/// room gets every flag, so that only its members can use it.
 fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
     let list = |kind| lists.get(kind, id);
     let mut about = Description {
@@ -249,6 +270,8 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
     }
     let pins = list(ROOM_PINS).into_iter().flat_map(Event::tags);
     about.pins = pins.filter(|tag| tag.name() != "d").map(owned).collect();
+
+    // A lost record may have revoked any invite.
     let mut edits = vec![Edit::About(about)];
     edits.extend(room.invites.keys().map(|id| Edit::Erase(id.to_string())));
 
@@ -266,7 +289,9 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
             },
         )
     };
-    // A list that is cut short proves nobody's removal. Later edits replace earlier ones.
+
+    // Every known member is removed first, and the edits after that bring back the listed ones. A list that
+    // is cut short proves nobody's removal.
     if members.tags().count() < TAGS_MAX {
         edits.extend(
             room.members()
@@ -281,7 +306,8 @@ fn rebuilt(id: &str, room: &Room, lists: &SignedLists, now: i64) -> Vec<Edit> {
     edits
 }
 
-/// The records move with the other events, as long as they continue those of the destination.
+/// The records are copied with the other events. This copier only checks that they continue the destination's
+/// records.
 struct RoomCopier;
 
 impl Copier for RoomCopier {
@@ -290,8 +316,9 @@ impl Copier for RoomCopier {
             if !has_records(&transfer.source).await? {
                 return Ok(());
             }
+
             transfer.source.inspect().await?;
-            if transfer.source.part::<Rooms>().health().lost > 0 {
+            if transfer.source.part::<Rooms>().health().unrepaired_records > 0 {
                 return Err("a record of the rooms is damaged or missing, and the copy could open a private one; run `esker check` first".into());
             }
             if transfer.has_same_key().await? == Some(false) {
@@ -299,6 +326,8 @@ impl Copier for RoomCopier {
                             copy to a new store"
                     .into());
             }
+
+            // The source must have every record of the destination.
             let mut ids: Vec<EventId> = Vec::new();
             each_record(&*transfer.target.store, |json| {
                 ids.push(Canonical::new(&json).id());

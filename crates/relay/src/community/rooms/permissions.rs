@@ -1,4 +1,8 @@
 //! May this author send this event to a room, and what does it change? (RELAY-55, 56)
+//!
+//! [`evidence`] names the stored events that a decision needs, and [`Request::decide`] makes the decision.
+//! Neither does I/O or reads a clock. Comments name NIP-29's events by their kinds: 9000 adds a member, 9001
+//! removes one, 9002 edits the metadata, and 9009 creates an invite.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,7 +30,7 @@ use crate::{
     text::duration,
 };
 
-/// The seconds for which an event that changes a room may have been on its way.
+/// The maximum age in seconds of an event that changes a room.
 const CONTROL_AGE: i64 = 600;
 /// The most bytes of a room's id, and of an event that changes a room. Every node keeps these in memory.
 pub(super) const ID_BYTES: usize = 256;
@@ -62,9 +66,9 @@ const DAMAGED: &str =
 pub(crate) struct Request<'r> {
     pub(crate) event: &'r Event,
     pub(crate) rooms: Lookup<'r>,
-    /// The author is an admin of the relay, and so of every room.
+    /// True if the author is an admin of the relay, and so of every room.
     pub(crate) is_operator: bool,
-    /// A 9002 without `private` must say `public`.
+    /// True if a 9002 must say `public` to remove a room's flag `private`.
     pub(crate) keeps_private: bool,
     /// The maximum age in seconds of an event that does not change the room, or 0 for no limit.
     pub(crate) max_age: u32,
@@ -75,16 +79,21 @@ pub(crate) struct Request<'r> {
 
 /// The filters for the stored events that the decision about an event depends on.
 pub(super) fn evidence(event: &Event, id: &str, room: &Room, now: i64) -> Vec<Filter> {
-    let (author, in_room) = (event.pubkey(), Filter::default().tag('h', [id]));
+    let author = event.pubkey();
+    let in_room = Filter::default().tag('h', [id]);
+
     match event.kind() {
         DELETE_EVENT => vec![Filter::default().ids(values(event, "e").filter_map(EventId::from_hex))],
+        // At the limit, the invites that are no longer stored make way for the new one.
         CREATE_INVITE if room.invites.size() >= INVITES_MAX => {
             vec![Filter::default().ids(room.invites.keys().copied())]
         }
+        // A member who asks again may lack the notice that says so.
         JOIN_ROOM if room.rank(&author) > Rank::Stranger => {
             let notices = in_room.kinds([PUT_USER, REMOVE_USER]);
             vec![notices.tag('p', [author.to_string()]).limit(1)]
         }
+        // A closed room needs the invite, and the requests that already wait.
         JOIN_ROOM if room.is(Flag::Closed) => {
             let named: HashSet<_> = values(event, "code").collect();
             let invites = room
@@ -103,7 +112,10 @@ pub(super) fn evidence(event: &Event, id: &str, room: &Room, now: i64) -> Vec<Fi
 }
 
 impl Request<'_> {
-    /// Returns the edits that storing the event makes. A request to join that makes none waits for a moderator. Whether the author may create rooms is decided before.
+    /// Returns the edits that storing the event makes, or the reason for refusing it.
+    ///
+    /// A request to join that makes no edit waits for a moderator. The caller checks whether the author may
+    /// create rooms.
     pub(crate) fn decide(&self) -> Result<Edits, Reason> {
         let id = self.check_form()?;
         match ((self.rooms)(id), self.event.kind()) {
@@ -128,12 +140,13 @@ impl Request<'_> {
         }
     }
 
-    /// Flotilla forgives this refusal for the word `already`.
+    /// The refusal of a room's id that is in use. Flotilla ignores this refusal, because it has the word
+    /// `already`.
     pub(crate) const TAKEN: &'static str = "a group with this id already exists";
 
     pub(super) const SWITCHED_OFF: &'static str = "this relay no longer hosts groups";
 
-    /// The answer to a request to join that is kept. NIP-29 demands a refusal.
+    /// The answer to a request to join that is stored for the moderators. NIP-29 demands a refusal.
     pub(crate) fn pending(request: &Event) -> Reason {
         Reason::restricted(if values(request, "code").any(|code| !code.is_empty()) {
             "this invite code is not valid, and the group is closed; your request is pending until a moderator adds you"
@@ -142,6 +155,7 @@ impl Request<'_> {
         })
     }
 
+    /// Checks the event's kind, `h` tags, age and size, and returns the id of its room.
     fn check_form(&self) -> Result<&str, Reason> {
         let event = self.event;
         let kind = event.kind();
@@ -193,6 +207,7 @@ impl Request<'_> {
         }
     }
 
+    /// Decides about an event for a room that exists and is intact.
     fn decide_in(&self, id: &str, room: &Room) -> Result<Edits, Reason> {
         let event = self.event;
         let kind = event.kind();
@@ -201,9 +216,9 @@ impl Request<'_> {
                 (Rank::Moderator, "admins and moderators may do this")
             }
             EDIT_METADATA | DELETE_ROOM | SET_PINS => (Rank::Admin, "admins may do this"),
-            // The id of an event shows no more than that the sender has seen it.
+            // An answer without an `h` tag shows only that its sender knows an event's id.
             ZAP_RECEIPT | REPORT if values(event, "h").next().is_none() => (Rank::Stranger, ""),
-            // A member's wallet signs it.
+            // A member's wallet signs the receipt, and wallets are not members.
             ZAP_RECEIPT
                 if values(event, "p")
                     .filter_map(PublicKey::from_hex)
@@ -248,6 +263,7 @@ impl Request<'_> {
         Ok(edits.into_iter().map(|edit| (id.to_owned(), edit)).collect())
     }
 
+    /// Checks an ordinary event, which changes nothing in the room.
     fn post(&self, room: &Room) -> Result<(), Reason> {
         if !self.is_operator && room.has_removed(&self.event.pubkey()) {
             return Err(Reason::restricted("you were removed from this group"));
@@ -270,7 +286,8 @@ impl Request<'_> {
         Err(Reason::blocked(detail))
     }
 
-    /// The edit of a person. Unless the event itself is the newest 9000 or 9001 about the key, the relay signs one at `dated`.
+    /// Returns the edit of one person. Its date is the event's own, if the event is the newest 9000 or 9001
+    /// about the key. Otherwise, the relay signs such a notice with that date.
     fn person(&self, room: &Room, key: PublicKey, standing: Standing, roles: Vec<String>) -> Edit {
         let before = room.people.get(&key).map_or(-1, |person| person.dated);
         let own = Some(self.event.created_at())
@@ -320,6 +337,7 @@ impl Request<'_> {
             .collect())
     }
 
+    /// Returns the edit that admits the author, or `None` if the request waits for a moderator.
     fn join(&self, room: &Room) -> Result<Option<Edit>, Reason> {
         let key = self.event.pubkey();
         let is_invited = self
@@ -330,7 +348,8 @@ impl Request<'_> {
         let known = room.people.get(&key);
         match known.map(|person| (person.standing, &person.roles)) {
             Some((Standing::Member, roles)) => {
-                // Without that event, the client takes its user for a stranger.
+                // Without a stored 9000, the client takes its user for a stranger, so the relay signs a new
+                // one.
                 let newest = self.targets.iter().max_by_key(|notice| notice.created_at());
                 if newest.is_some_and(|notice| notice.kind() == PUT_USER) {
                     return Err(Reason::duplicate("you are already a member"));
@@ -349,7 +368,8 @@ impl Request<'_> {
         Ok(Some(self.person(room, key, Standing::Member, Vec::new())))
     }
 
-    /// Fails unless a request to join a closed room is to be stored. In a hidden room, that would show that the room exists.
+    /// Fails unless a request to join a closed room is to be stored. A hidden room stores none, because that
+    /// would show that the room exists.
     fn keep_request(&self, room: &Room) -> Result<(), Reason> {
         let is_waiting = |request: &&Arc<Event>| {
             let person = room.people.get(&request.pubkey());
@@ -384,6 +404,7 @@ impl Request<'_> {
         };
 
         let mut edits = Vec::new();
+        // At the limit, the invites that have expired or were withdrawn make way.
         if room.invites.size() >= INVITES_MAX {
             let in_force = self
                 .targets
@@ -402,6 +423,7 @@ impl Request<'_> {
         Ok(edits)
     }
 
+    /// Returns the edits with which a moderator deletes events of the room.
     fn erase(&self, id: &str, room: &Room) -> Result<Vec<Edit>, Reason> {
         let mut edits = Vec::new();
         for named in values(self.event, "e") {
@@ -440,6 +462,7 @@ impl Request<'_> {
         let mut metadata = metadata(self.event);
         let is_guarded = self.keeps_private && room.is(Flag::Private);
         let is_confirmed = is_guarded && take_confirmation(room, &mut metadata);
+
         if is_guarded && !has("private") && !has("public") && !is_confirmed {
             return Err(Reason::restricted(format!(
                 "this edit would make the group's history public; keep the group private, or confirm by adding \
@@ -475,7 +498,8 @@ impl Request<'_> {
         }
 
         let is_hidden = has("hidden");
-        // The list of a visible subgroup names its parent.
+
+        // The metadata of a visible subgroup would name its hidden parent.
         let has_hidden_parent = parent
             .and_then(self.rooms)
             .is_some_and(|parent| parent.is(Flag::Hidden));
@@ -499,6 +523,7 @@ impl Request<'_> {
         Ok(edits)
     }
 
+    /// Checks that the author may put the room `id` under `parent`, and that no cycle results.
     fn check_parent(&self, id: &str, parent: &str) -> Result<(), Reason> {
         let room = (self.rooms)(parent).filter(|room| !room.about.is_deleted);
         if room.is_none_or(|room| self.rank(&room) < Rank::Admin) {
@@ -526,7 +551,8 @@ impl Request<'_> {
         self.edit_about(room.about.parent.as_ref()?, |about| about.forget_child(id))
     }
 
-    /// A deleted room keeps its id, and the flags and members that decide who learns of its end.
+    /// Returns the edits that delete a room. It keeps its id, and the flags and members that decide who
+    /// learns of the deletion.
     fn delete(&self, id: &str, room: &Room) -> Edits {
         let flags = room
             .about
@@ -541,6 +567,8 @@ impl Request<'_> {
             has_freed_place: self.is_operator,
             ..Description::default()
         };
+
+        // Its subgroups stay, without a parent.
         let orphans = room
             .about
             .children
@@ -562,7 +590,8 @@ pub(super) fn metadata(event: &Event) -> Tags {
     tags.map(owned).collect()
 }
 
-/// Removes the confirmation from the new name of a room, unless it only repeats that of the old name.
+/// Removes [`CONFIRMATION`] from the new name of a room, and returns whether the name had it. An occurrence
+/// that the old name has too does not count.
 fn take_confirmation(room: &Room, metadata: &mut Tags) -> bool {
     let count = |name: &str| name.to_ascii_lowercase().matches(CONFIRMATION).count();
     let name = metadata
@@ -572,6 +601,8 @@ fn take_confirmation(room: &Room, metadata: &mut Tags) -> bool {
     let Some(name) = name.filter(|name| count(name) > room.text("name").map_or(0, count)) else {
         return false;
     };
+
+    // Removing one occurrence can join the letters of another, so the name is rebuilt letter by letter.
     let mut rest = String::new();
     for letter in name.chars() {
         rest.push(letter);

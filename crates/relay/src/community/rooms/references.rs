@@ -1,4 +1,8 @@
 //! Refuses an event of a room whose `previous` tags name events that the relay has never had (RELAY-59).
+//!
+//! NIP-29 calls these tags timeline references. Each has the first four bytes of an id, which no index can
+//! look up. The policy therefore caches the prefixes of recent events, and searches the newest events for a
+//! prefix that the cache lacks.
 
 use std::{collections::HashSet, fmt, hash::BuildHasher, hash::RandomState, sync::Arc};
 
@@ -15,11 +19,12 @@ use crate::{
     settings::is_withdrawal,
 };
 
-/// The newest events of a room that are searched, and the newest changes of the log. An older reference is believed.
+/// The number of a room's newest events that are searched, and of the log's newest changes. In a room with
+/// more events, an unknown reference is accepted.
 const SEARCHED: u64 = 10_000;
-/// The author's other rooms that are searched, and the newest events of each.
+/// The number of the author's other rooms that are searched, and of the newest events in each.
 const OTHERS: usize = 100;
-/// The references that are remembered, in each of two generations.
+/// The number of prefixes in each of the cache's two generations.
 const REMEMBERED: usize = 100_000;
 
 /// The first four bytes of an id.
@@ -33,9 +38,10 @@ fn prefix(id: EventId) -> Prefix {
 pub(crate) struct TimelineReferences {
     node: Arc<Node>,
     hasher: RandomState,
-    /// Hashes of a room's id with a prefix. An event that was found elsewhere has no room.
+    /// The cache, with its newer generation first. Each entry is the hash of a room's id and a prefix. An
+    /// entry without a room is valid in every room.
     known: Arc<Mutex<[HashSet<u64>; 2]>>,
-    /// The offset up to which the log's events are among them.
+    /// The offset up to which the cache has the events of the change log.
     read_to: Arc<tokio::sync::Mutex<i64>>,
 }
 
@@ -58,16 +64,15 @@ impl TimelineReferences {
     }
 
     fn knows(&self, room: &str, prefix: Prefix) -> bool {
-        let (hashes, known) = (
-            [Some(room), None].map(|room| self.hasher.hash_one((room, prefix))),
-            self.known.lock(),
-        );
+        let hashes = [Some(room), None].map(|room| self.hasher.hash_one((room, prefix)));
+        let known = self.known.lock();
         known
             .iter()
             .any(|known| hashes.iter().any(|hash| known.contains(hash)))
     }
 
-    /// Returns `false` if one of the events is not where a client could have seen it.
+    /// Searches for the `missing` prefixes. Returns `false` if one of them matches no event that the client
+    /// could have seen.
     async fn look_up(
         &self,
         id: &str,
@@ -87,27 +92,33 @@ impl TimelineReferences {
                     read += 1;
                 }
             }
+
             if missing.is_empty() || read == SEARCHED {
                 return Ok(true);
             }
         }
+
+        // The event may have been deleted since, or belong to another of the author's rooms.
         self.read_log().await?;
         if !missing.iter().all(|missing| self.knows(id, *missing)) {
             self.read_rooms_of(author).await?;
         }
+
         let is_erased = |missing| room.erased.iter().any(|id| prefix(*id) == missing);
         Ok(missing
             .into_iter()
             .all(|missing| self.knows(id, missing) || is_erased(missing)))
     }
 
-    /// Some clients name the events that they have seen last, in whichever room.
+    /// Caches the newest events of the author's rooms. Some clients name the events that they have seen last,
+    /// in whichever room.
     async fn read_rooms_of(&self, author: PublicKey) -> Result<(), Error> {
         let rooms = self.node.part::<Rooms>().all().into_iter();
         let own = rooms
             .filter(|(_, room)| room.rank(&author) > Rank::Stranger)
             .take(OTHERS);
         let filters = own.map(|(id, _)| Filter::default().tag('h', [id]).limit(OTHERS as u64));
+
         let mut pager = Pager::new(Query::new(filters.collect::<Vec<_>>()));
         let outline = |query| self.node.store.outline(query, Detail::Positions);
         while let Some(part) = pager.read(outline).await? {
@@ -118,16 +129,20 @@ impl TimelineReferences {
         Ok(())
     }
 
+    /// Caches the ids in the newest part of the change log, including those of removed events.
     async fn read_log(&self) -> Result<(), Error> {
-        let (log, mut read_to) = (self.node.store.log(), self.read_to.lock().await);
+        let log = self.node.store.log();
+        let mut read_to = self.read_to.lock().await;
         let end = log.end().await?;
         let mut position =
             LogPosition::new(end.epoch(), (*read_to).max(end.offset() - SEARCHED.cast_signed()));
+
         while position.offset() < end.offset() {
             let LogPage::Changes { changes, next, .. } =
                 log.changes(Some(position), PageLimits::default()).await?
             else {
-                // The log has forgotten the oldest of these removals.
+                // The log has forgotten the oldest of these removals, so the search skips half of what is
+                // left.
                 position = position.at(position.offset().midpoint(end.offset() + 1));
                 continue;
             };
@@ -139,6 +154,7 @@ impl TimelineReferences {
             }
             position = next;
         }
+
         *read_to = end.offset();
         Ok(())
     }
@@ -161,7 +177,7 @@ impl Policy for TimelineReferences {
 
     fn check(&self, OfferedEvent { event, client, .. }: &OfferedEvent<'_>) -> Answer {
         let rooms = self.node.part::<Rooms>();
-        // A mirror brings the newest events first.
+        // Events from mirrors are exempt, because a mirror brings the newest events first.
         let id = (rooms.has_records() && client.is_some())
             .then(|| room_of(event))
             .flatten();
@@ -169,7 +185,7 @@ impl Policy for TimelineReferences {
             return Answer::ACCEPT;
         };
 
-        // The answer would tell a stranger what the room has.
+        // A refusal would tell a stranger which events the room has.
         let is_secret = room.is_damaged
             || (room.is(Flag::Private) || room.is(Flag::Hidden))
                 && room.rank(&event.pubkey()) == Rank::Stranger;

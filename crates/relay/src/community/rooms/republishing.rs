@@ -1,4 +1,4 @@
-//! Signs the lists and notices again by which clients find their rooms, after a recovery (RELAY-166).
+//! After a recovery, signs the lists and notices again by which clients find their rooms (RELAY-166).
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -8,13 +8,15 @@ use esker_nostr::{Event, EventFields as _, Filter, PublicKey};
 use super::{Room, RoomDraft, Rooms};
 use crate::{community::lists::tag, kinds::PUT_USER, node::Node, services::ServiceError, tags::values};
 
-/// The rooms of one turn, and the notices of one commit.
+/// The number of rooms in one turn, and of notices in one commit.
 const AT_ONCE: usize = 100;
 
-/// If the store `went_back`, clients may have newer lists than it has, so all lists get a new date.
+/// Signs the missing and outdated lists and notices. `went_back` is true if the store was restored to an
+/// earlier state. Clients may then have newer lists, so all lists get a new date.
 pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), ServiceError> {
     let mut rooms = node.part::<Rooms>().all();
     rooms.retain(|(_, room)| !room.about.is_deleted && !room.is_damaged);
+
     for part in rooms.chunks(AT_ONCE) {
         let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
@@ -27,6 +29,8 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
         draft.finish(&mut turn).await?;
         turn.commit().await?;
     }
+
+    // Announcing the ids first keeps hooks from taking the notices for new events.
     for (id, room) in &rooms {
         let notices = missing_notices(node, id, room).await?;
         for part in notices.chunks(AT_ONCE) {
@@ -38,7 +42,8 @@ pub(super) async fn republish(node: &Node, went_back: bool) -> Result<(), Servic
     Ok(node.announce(&[]).await?)
 }
 
-/// Signs a 9000 for each member whose latest one is gone. Without it, a client takes its user for a stranger.
+/// Signs a notice (kind 9000) for each member whose latest one is gone. Without it, a client takes its user
+/// for a stranger.
 async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<Event>>, ServiceError> {
     let mut confirmed: HashSet<PublicKey> = HashSet::new();
     let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds([PUT_USER]).tag('h', [id])]));
@@ -56,6 +61,7 @@ async fn missing_notices(node: &Node, id: &str, room: &Room) -> Result<Vec<Arc<E
             );
         }
     }
+
     let keys = node.signer().await?.keys();
     let mut notices = Vec::new();
     for (key, person) in room.members().filter(|(key, _)| !confirmed.contains(*key)) {

@@ -1,4 +1,12 @@
-//! The changes of rooms that a restore must not undo, and the later members that it can carry over (RELAY-104, 163).
+//! Carries the later changes of rooms over into a restored store (RELAY-104, 163).
+//!
+//! A restore replaces the *previous* store by an older backup. In this file, `room` is a room's state in the
+//! restored store, and `later` is its state in the previous store, or in the source of a merge.
+//!
+//! - Restrictions always carry over: removals, lost roles, flags such as `private`, and deletions. A restore
+//!   must not let anybody read what they have lost the right to.
+//! - Grants, which are new members and roles, carry over only if the operator asks for them.
+//! - A room that the backup lacks is created again without its messages, so that nobody else can take its id.
 
 use esker_nostr::{EventFields as _, PublicKey};
 
@@ -9,17 +17,22 @@ use crate::{
     services::ServiceError,
 };
 
-/// The edits of one record.
+/// The most edits in one record.
 const AT_ONCE: usize = 500;
 
+/// Repeats the later restrictions of all rooms, and creates the rooms that the restored store lacks.
 pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
-    let (node, previous) = (&*restore.node, restore.previous.part::<Rooms>());
+    let node = &*restore.node;
+    let previous = restore.previous.part::<Rooms>();
+
+    // Nothing was lost if the restored store has the last record.
     let Some(last) = previous.last_record() else {
         return Ok(());
     };
     if node.store.contains(vec![last]).await? == [true] {
         return Ok(());
     }
+
     let mut edits = Edits::new();
     let mut undeleted = Vec::new();
     for (id, later) in previous.all() {
@@ -32,46 +45,50 @@ pub(super) async fn carry_over(restore: &Restore) -> Result<(), ServiceError> {
                 {
                     undeleted.push(id.clone());
                 }
-                restrictions(restore, &room, &later)
+                restriction_edits(restore, &room, &later)
             }
-            None => creation(restore, &later),
+            None => creation_edits(restore, &later),
         };
         edits.extend(changes.into_iter().map(|edit| (id.clone(), edit)));
     }
-    store(node, &edits).await?;
+
+    commit_edits(node, &edits).await?;
     for id in undeleted {
         deletion::undelete(node, &id).await?;
         restore.keep("undone deletions of rooms", 1);
     }
+
     restore.lose_to_damage(
         "unreadable changes of rooms",
-        usize::try_from(previous.health().lost)?,
+        usize::try_from(previous.health().unrepaired_records)?,
     );
     Ok(node.part::<Rooms>().read(node).await?)
 }
 
-/// Notes the later members and roles of rooms. If the operator has asked for them, repeats them and makes the missing rooms.
+/// Reports the later members and roles of rooms. If the operator has asked for them, it also repeats them and
+/// creates the missing rooms.
 pub(super) async fn carry_grants(restore: &Restore) -> Result<(), ServiceError> {
     let mut edits = Edits::new();
     for (id, later) in restore.previous.part::<Rooms>().all() {
         let changes = match restore.node.part::<Rooms>().get(&id) {
             _ if later.is_damaged => continue,
             Some(room) if !room.is_purged() && !room.is_damaged && !later.is_purged() => {
-                grants(restore, &id, &room, &later)
+                grant_edits(restore, &id, &room, &later)
             }
-            None if restore.takes_grants => creation(restore, &later),
+            None if restore.takes_grants => creation_edits(restore, &later),
             _ => continue,
         };
         edits.extend(changes.into_iter().map(|edit| (id.clone(), edit)));
     }
+
     if restore.takes_grants {
         note_members_of_missing_rooms(restore);
-        store(&restore.node, &edits).await?;
+        commit_edits(&restore.node, &edits).await?;
     }
     Ok(())
 }
 
-/// Names the members of the rooms that only the other store has.
+/// Reports the members of the rooms that only the previous store has.
 pub(super) fn note_members_of_missing_rooms(restore: &Restore) {
     for (id, later) in restore.previous.part::<Rooms>().all() {
         if later.is_damaged || later.is_purged() || restore.node.part::<Rooms>().get(&id).is_some() {
@@ -85,13 +102,16 @@ pub(super) fn note_members_of_missing_rooms(restore: &Restore) {
     }
 }
 
-fn grants(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Edit> {
+/// Returns the edits for the keys whose rank is higher in the later state, unless they were removed or
+/// banned, or have vanished.
+fn grant_edits(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Edit> {
     let mut edits = Vec::new();
     for (key, person) in later.members() {
         let is_later = room.people.get(key).is_none_or(|own| own.dated < person.dated);
         if !is_later || person.rank() <= room.rank(key) {
             continue;
         }
+
         if room.has_removed(key) || restore.shuts_out(key, person.dated) {
             restore.refuse_grant();
         } else {
@@ -103,19 +123,21 @@ fn grants(restore: &Restore, id: &str, room: &Room, later: &Room) -> Vec<Edit> {
 }
 
 /// Commits edits with their notices and lists.
-async fn store(node: &Node, edits: &[(String, Edit)]) -> Result<(), ServiceError> {
+async fn commit_edits(node: &Node, edits: &[(String, Edit)]) -> Result<(), ServiceError> {
     for part in edits.chunks(AT_ONCE).map(<[_]>::to_vec) {
         let mut turn = node.begin_short().await?;
         let mut draft = RoomDraft::begin(node, &mut turn).await?;
         let record = draft.edit(part.clone());
         let notices = draft.confirm(&part, &record);
-        // The store may have the very same notice.
+
+        // The store may already have the very same notice.
         let mut are_stored = node
             .store
             .contains(notices.iter().map(|notice| notice.id()).collect())
             .await?
             .into_iter();
         let notices = notices.into_iter().filter(|_| are_stored.next() == Some(false));
+
         insert_own(&mut turn, [record].into_iter().chain(notices).collect()).await?;
         draft.finish(&mut turn).await?;
         turn.commit().await?;
@@ -123,7 +145,7 @@ async fn store(node: &Node, edits: &[(String, Edit)]) -> Result<(), ServiceError
     Ok(node.part::<Rooms>().read(node).await?)
 }
 
-/// Returns `true` if a room lets somebody read whom another state of it has shut out since.
+/// Returns `true` if `room` lets somebody read who may not read in its `other` state.
 pub(super) fn has_more_readers(room: &Room, other: &Room) -> bool {
     let is_shut_out = |(key, person): (&PublicKey, &Participant)| {
         let is_back = |own: &Participant| own.standing == Standing::Member && own.dated <= person.dated;
@@ -132,17 +154,20 @@ pub(super) fn has_more_readers(room: &Room, other: &Room) -> bool {
     other.is(Flag::Private) && (!room.is(Flag::Private) || other.people.iter().any(is_shut_out))
 }
 
-/// The edits that make a later room again, so that nobody else can take its id. It is linked only to other such rooms.
-fn creation(restore: &Restore, later: &Room) -> Vec<Edit> {
+/// Returns the edits that create a room again which only the previous store has. Its parent and subgroups are
+/// kept only if they are such rooms too.
+fn creation_edits(restore: &Restore, later: &Room) -> Vec<Edit> {
     if later.is_damaged {
         restore.lose_to_damage("damaged rooms", 1);
         return Vec::new();
     }
+
     let is_new = |id: &String| restore.node.part::<Rooms>().get(id).is_none();
     let mut about = later.before_deletion.as_deref().unwrap_or(&later.about).clone();
     about.parent = about.parent.filter(is_new);
     about.children.retain(is_new);
     about.hidden_children.retain(is_new);
+
     let mut edits = vec![Edit::About(about)];
     if later.about.is_deleted {
         restore.keep("deleted rooms", 1);
@@ -150,6 +175,7 @@ fn creation(restore: &Restore, later: &Room) -> Vec<Edit> {
     } else {
         restore.keep("new rooms, without their messages", 1);
     }
+
     for (key, person) in &later.people {
         if person.standing == Standing::Removed || !restore.has_vanished(key, person.dated) {
             edits.push(Edit::Person(key.to_string(), person.clone()));
@@ -162,7 +188,7 @@ fn creation(restore: &Restore, later: &Room) -> Vec<Edit> {
     edits
 }
 
-/// Returns `true` if the later state of a room has a deletion that this state has not undone.
+/// Returns `true` if `later` has a deletion that `room` has not undone.
 pub(super) fn is_deleted_later(room: &Room, later: &Room) -> bool {
     later.about.is_deleted && later.about.undeletions >= room.about.undeletions
 }
@@ -174,6 +200,7 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
         let states = restore.node.part::<Rooms>().get(id).zip(previous.get(id));
         states.is_some_and(|(room, later)| is_deleted_later(&room, &later))
     };
+
     let flags: Vec<_> = later
         .flags()
         .filter(|flag| room.flags().all(|own| own != *flag))
@@ -188,11 +215,14 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
     let mut about = room.before_deletion.as_deref().unwrap_or(&room.about).clone();
     about.metadata.extend(flags.iter().cloned());
     about.undeletions = about.undeletions.max(later.about.undeletions);
+
+    // A room must not name a subgroup that is hidden or deleted, or a parent that is deleted.
     let is_concealed = |id: &mut String| {
         is_gone(id.as_str()) || previous.get(id).is_some_and(|child| child.is(Flag::Hidden))
     };
     let mut concealed: Vec<_> = about.children.extract_if(.., is_concealed).collect();
     let lost_parent = about.parent.take_if(|parent| is_gone(parent.as_str()));
+
     let differs = !flags.is_empty()
         || !concealed.is_empty()
         || lost_parent.is_some()
@@ -212,9 +242,10 @@ fn restricted_description(restore: &Restore, room: &Room, later: &Room) -> Vec<E
     edits
 }
 
-/// The edits after which a room permits no more than its later state.
-fn restrictions(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> {
+/// Returns the edits after which a room permits no more than its later state.
+fn restriction_edits(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> {
     let mut edits = restricted_description(restore, room, later);
+
     for (key, person) in &later.people {
         let own = room.people.get(key);
         let is_removed =
@@ -222,6 +253,7 @@ fn restrictions(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> {
         if own.is_some_and(|own| own.dated > person.dated) {
             continue;
         }
+
         if is_removed || person.rank() < room.rank(key) {
             restore.keep("withdrawn memberships and roles in rooms", 1);
             edits.push(Edit::Person(key.to_string(), person.clone()));
@@ -231,17 +263,21 @@ fn restrictions(restore: &Restore, room: &Room, later: &Room) -> Vec<Edit> {
             && own.is_none_or(|own| own.dated < person.dated)
             && !restore.has_vanished(key, person.dated)
         {
-            // The key has gained and lost a rank since, which no merge of a backup in between may bring back.
+            // The key has gained and lost a rank since the backup. The later date keeps a merge of a backup
+            // from that time from granting the rank again.
             edits.push(Edit::Person(key.to_string(), person.clone()));
         }
     }
+
     let erased: Vec<_> = later
         .erased
         .iter()
         .filter(|id| !room.erased.contains(id))
         .collect();
     edits.extend(erased.iter().map(|id| Edit::Erase(id.to_string())));
-    // Bringing a room back erases the event that deleted it, which is not a moderator's deletion.
+
+    // Undoing a room's deletion erases the event that deleted it, which does not count as a moderator's
+    // deletion.
     let undeletions = later.about.undeletions.saturating_sub(room.about.undeletions);
     restore.keep(
         "deletions by the moderators of rooms",

@@ -1,4 +1,7 @@
-//! The state of one room, who sees what of it, and its lists.
+//! The state of one room, who sees which of its events, and the lists that the relay signs for it.
+//!
+//! Comments name NIP-29's events by their kinds: 9000 adds a member, 9001 removes one, and 9009 creates an
+//! invite.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -51,22 +54,25 @@ pub(crate) struct Description {
     /// The tags of its metadata, without `d`, `parent` and `child`.
     pub(crate) metadata: Tags,
     pub(crate) parent: Option<String>,
-    /// The subgroups that its list names, and the hidden ones.
+    /// The visible subgroups, which its metadata names.
     pub(super) children: Vec<String>,
     pub(super) hidden_children: Vec<String>,
+    /// The tags that name its pinned events.
     pub(super) pins: Tags,
     pub(crate) is_deleted: bool,
     /// The time of its deletion, until it is purged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) deleted_at: Option<i64>,
-    /// The number of its deletions that were undone, which tells a restore whether a deletion still counts.
+    /// The number of its deletions that were undone. A restore compares these numbers to tell whether a
+    /// deletion still counts.
     pub(super) undeletions: u32,
-    /// An operator has deleted it, so it does not count among `rooms.max`.
+    /// True if an operator has deleted it, so that it does not count towards `rooms.max`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_freed_place: bool,
     /// The key of the relay from which it has moved here.
     pub(crate) origin: Option<String>,
-    /// The time at which it was made for events from elsewhere. Their authors need not be known here.
+    /// The time at which an operator created it for events that were already stored. Their authors need not
+    /// be members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) adopted_at: Option<i64>,
 }
@@ -78,6 +84,7 @@ impl Description {
     }
 }
 
+/// Whether a key is still a member, and if not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Standing {
@@ -108,11 +115,13 @@ impl Participant {
     }
 }
 
-/// A change of a room, as records have it. Keys and ids are hexadecimal.
+/// A change of a room, as it is stored in a record. Keys and ids are hexadecimal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Edit {
+    /// Replaces the description.
     About(Description),
+    /// Sets the standing and roles of a key.
     Person(String, Participant),
     /// The id of a 9009, and its code.
     Invite(String, String),
@@ -120,7 +129,7 @@ pub(crate) enum Edit {
     Erase(String),
 }
 
-/// A clone shares the collections, so a change costs the same in a room of any size.
+/// The state of one room. A clone shares the collections, so a change costs the same in a room of any size.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Room {
     pub(crate) about: Description,
@@ -131,9 +140,11 @@ pub(crate) struct Room {
     pub(super) people: Map<PublicKey, Participant>,
     /// The members, those with the most rights first.
     ranked: Set<(Reverse<Rank>, PublicKey)>,
+    /// The code of each invite, by the id of its event.
     pub(super) invites: Map<EventId, String>,
+    /// The events that moderators have deleted. They are never accepted again.
     pub(crate) erased: HashTrieSetSync<EventId>,
-    /// A record about it may be lost, so nobody reads or writes (RELAY-101).
+    /// True if a record about the room may be lost. Nobody then reads or writes in it (RELAY-101).
     pub(crate) is_damaged: bool,
 }
 
@@ -142,6 +153,7 @@ impl Room {
         match edit {
             Edit::About(about) => {
                 self.flags = Flag::NAMES.map(|name| about.metadata.iter().any(|tag| tag[0] == name));
+
                 let before = std::mem::replace(&mut self.about, about);
                 if self.about.deleted_at.is_none() {
                     self.before_deletion = None;
@@ -153,6 +165,7 @@ impl Room {
                 let Some(key) = PublicKey::from_hex(&key) else {
                     return;
                 };
+
                 self.ranked.remove_mut(&(Reverse(self.rank(&key)), key));
                 if person.standing == Standing::Member {
                     self.ranked.insert_mut((Reverse(person.rank()), key));
@@ -183,7 +196,7 @@ impl Room {
         self.about.is_deleted && self.about.deleted_at.is_none()
     }
 
-    /// True for a deleted room that can be brought back, or that still counts among `rooms.max`.
+    /// True for a deleted room that can be brought back, or that still counts towards `rooms.max`.
     pub(crate) fn awaits_operator(&self) -> bool {
         self.undoable_since().is_some() || self.about.is_deleted && !self.about.has_freed_place
     }
@@ -230,7 +243,7 @@ impl Room {
             .is_some_and(|person| person.standing == Standing::Removed)
     }
 
-    /// True if the author of an ordinary event could send it at its time, as far as the present state shows.
+    /// True if the room would have accepted an ordinary event at its time, as far as the present state shows.
     pub(crate) fn took(&self, event: &impl EventFields) -> bool {
         let standing = self
             .people
@@ -249,8 +262,9 @@ impl Room {
         admins.map(|(_, key)| key)
     }
 
-    /// The rank that a reader with these keys needs for an event of the room. `None` if nobody sees it (RELAY-58).
-    pub(crate) fn needs(&self, event: &impl EventFields, keys: &[PublicKey]) -> Option<Rank> {
+    /// The rank that a reader with these keys needs to see an event of the room. `None` if nobody sees the
+    /// event (RELAY-58).
+    pub(crate) fn rank_to_read(&self, event: &impl EventFields, keys: &[PublicKey]) -> Option<Rank> {
         let kind = event.kind();
         if self.is_damaged
             || self.about.is_deleted && kind != DELETE_ROOM
@@ -258,6 +272,7 @@ impl Room {
         {
             return None;
         }
+
         let is_own = |key: Option<PublicKey>| key.is_some_and(|key| keys.contains(&key));
         let is_about_reader = match kind {
             PUT_USER | REMOVE_USER => {
@@ -266,8 +281,10 @@ impl Room {
             CREATE_INVITE | JOIN_ROOM | LEAVE_ROOM | REPORT => is_own(Some(event.pubkey())),
             _ => false,
         };
-        // The lists could be rebuilt from the events that change them.
+
+        // The events that change a hidden room would reveal as much as its lists.
         let describes = ROOM_CONTROL.contains(&kind) && kind != DELETE_EVENT || ROOM_LISTS.contains(&kind);
+
         Some(match kind {
             _ if is_about_reader => Rank::Stranger,
             REPORT => Rank::Moderator,
@@ -281,7 +298,7 @@ impl Room {
         })
     }
 
-    /// The rank that its ordinary events need.
+    /// The rank that is needed to read the room's ordinary events.
     pub(super) fn readers(&self) -> Rank {
         if self.is(Flag::Private) {
             Rank::Member
@@ -303,9 +320,11 @@ impl Room {
         if *is_deleted {
             return Vec::new();
         }
+
         let parent = parent.iter().map(|parent| tag(["parent", parent]));
         let children = children.iter().map(|child| tag(["child", child]));
-        // A list that is cut short keeps those with rights.
+
+        // The members are sorted by rank, so a list that is cut short keeps those with rights.
         let members = &self.ranked;
         // nostr-tools refuses a list in which a key has a second role.
         let admins = members.iter().map_while(|(rank, key)| match rank.0 {
@@ -321,6 +340,7 @@ impl Room {
                 "Invites, adds and removes members without a role, and deletes their events",
             ]),
         ];
+
         vec![
             List::new(
                 ROOM_METADATA,

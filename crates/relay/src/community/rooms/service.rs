@@ -1,4 +1,5 @@
-//! The maintenance of rooms: a node's state after a fail-over, the audiences of older events, and the events of deleted rooms (RELAY-56).
+//! The background services of rooms (RELAY-56). They keep a node's state current, assign the audiences of
+//! older events, and remove the events of purged rooms.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,10 +15,10 @@ use crate::{
     settings::is_withdrawal,
 };
 
-/// The pause between two looks for deleted rooms. Nobody sees their events meanwhile.
+/// The pause between two checks for purged rooms. Nobody sees their events meanwhile.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The seconds between two looks for deletions that can no longer be undone.
+/// The seconds between two checks for deletions that can no longer be undone.
 const EXPIRY_INTERVAL: i64 = 600;
 
 pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
@@ -27,18 +28,27 @@ pub(crate) fn services(node: &Arc<Node>) -> [Service; 3] {
             node.part::<Rooms>().observe(changes);
         }
     });
+
     let follow = Service::on_every_node("rooms", move |node| {
+        // The service owns the observer, so both end together.
         let _ = &observing;
         follow(node)
     });
+
     let audiences = Service::on_every_node("audiences", assign).prepared(async |node| {
-        // A relay on a full disk or a standby must start all the same. The service says what is wrong.
+        // A relay on a full disk or a standby must still start. The service then reports the failure.
         let _failed = node.part::<Rooms>().assign(&node).await;
         Ok(())
     });
-    [follow, audiences, Service::on_leader("deleted rooms", clear)]
+
+    [
+        follow,
+        audiences,
+        Service::on_leader("deleted rooms", remove_purged),
+    ]
 }
 
+/// Reads the records from the store whenever the observer has missed one, as happens in a fail-over.
 async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let mut news = rooms.news.subscribe();
@@ -50,10 +60,11 @@ async fn follow(node: Arc<Node>) -> Result<(), ServiceError> {
     }
 }
 
-/// Has the stored events indexed by their rooms as soon as the relay hosts any.
+/// Assigns the stored events to their rooms, as soon as the relay hosts any.
 async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
-    let (mut news, mut swaps) = (rooms.news.subscribe(), node.swaps());
+    let mut news = rooms.news.subscribe();
+    let mut swaps = node.swaps();
     while !rooms.is_active(&node.settings()) {
         tokio::select! {
             changed = news.changed() => changed?,
@@ -63,20 +74,25 @@ async fn assign(node: Arc<Node>) -> Result<(), ServiceError> {
     Ok(rooms.assign(&node).await?)
 }
 
-async fn clear(node: Arc<Node>) -> Result<(), ServiceError> {
+/// Purges the rooms whose undo period is over, and removes the events of all purged rooms.
+async fn remove_purged(node: Arc<Node>) -> Result<(), ServiceError> {
     let rooms = node.part::<Rooms>();
     let mut news = rooms.news.subscribe();
+    // The start of the list of purged rooms, as far as their events have been removed.
     let mut cleared = Vec::new();
     let mut swaps = node.swaps();
+
     loop {
-        let next_look = node.clock.now().saturating_add(EXPIRY_INTERVAL);
+        let next_check = node.clock.now().saturating_add(EXPIRY_INTERVAL);
         deletion::purge_expired(&node).await?;
-        // A fail-over may have replaced the end of the list.
+
+        // If a fail-over has replaced the end of that list, the work starts again.
         let known = cleared.len().saturating_sub(1);
-        if rooms.deleted_from(known).first() != cleared.last() {
+        if rooms.purged_from(known).first() != cleared.last() {
             cleared.clear();
         }
-        for id in rooms.deleted_from(cleared.len()) {
+
+        for id in rooms.purged_from(cleared.len()) {
             if rooms
                 .get(&id)
                 .is_some_and(|room| room.is_purged() && !room.is_damaged)
@@ -85,16 +101,18 @@ async fn clear(node: Arc<Node>) -> Result<(), ServiceError> {
             }
             cleared.push(id);
         }
+
         sleep(PAUSE).await;
         tokio::select! {
             changed = news.changed() => changed?,
             changed = swaps.changed() => changed?,
-            () = node.clock.sleep_until(next_look) => {}
+            () = node.clock.sleep_until(next_check) => {}
         }
     }
 }
 
-/// Removes a room's events, a page at a time. Its 9008 stays, and so do requests to withdraw.
+/// Removes a room's events, a page at a time. The event that deleted the room stays, and so do deletion
+/// requests and requests to vanish.
 async fn remove_events(node: &Node, id: &str) -> Result<(), ServiceError> {
     let stays = |kind| kind == DELETE_ROOM || is_withdrawal(kind);
     let mut pages = RoomEvents::new(&*node.store, id);

@@ -1,7 +1,17 @@
 //! The rooms as this node knows them (RELAY-57).
 //!
-//! Each change is a numbered record: an event that the relay signs and stores right before the event that causes it. So the rooms
-//! change at one offset of the change log, on every node, and a copy of the store has them too.
+//! Each change is a numbered *record*: an event that the relay signs, and stores right before the event that
+//! causes it. So the rooms change at the same offset of the change log on every node, and a copy of the store
+//! has them too.
+//!
+//! [`Rooms::observe`] applies each record as it commits. [`Rooms::read`] fetches the records that the
+//! observer has missed, and `loading.rs` rebuilds everything at the start, after a gap and after a fail-over.
+//!
+//! # Invariants
+//!
+//! - Records are applied in the order of their numbers.
+//! - A node that has heard of a record that it has not applied is *behind*. Until it has caught up,
+//!   [`Rooms::ask`] denies everything, so an outdated state never lets anybody read.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -19,64 +29,73 @@ use tokio::sync::{Mutex, watch};
 use super::{Edit, Edits, Flag, Room, Standing, held::HeldAuthors, loading};
 use crate::{kinds::ROOM_RECORD, node::Node, settings::Settings, tags::values};
 
-/// The records that are asked for at once: at first, and while there are more.
+/// The number of records that one query asks for: in the first query, and in each further one.
 const WINDOWS: [u64; 2] = [4, 256];
-/// The readings of all records after which one call gives up. In a damaged file, two queries may never agree.
-const LOADS: u32 = 4;
+/// The most times that one call loads all records. In a damaged file, two queries may never agree.
+const MAX_LOADS: u32 = 4;
 const UNSTEADY: &str = "the records of the rooms differ from one query to the next; run `esker check`";
 
+/// All rooms of a relay.
 #[derive(Default)]
 pub(crate) struct Rooms {
+    /// The key with which the relay signs its records.
     pub(super) own_key: OnceLock<PublicKey>,
     pub(super) orphans: super::orphans::Orphans,
     pub(super) held_authors: HeldAuthors,
-    state: RwLock<State>,
+    state: RwLock<RoomsState>,
     has_records: AtomicBool,
-    /// Each stored event of a room has its audience.
+    /// True once each stored event of a room has its audience.
     are_assigned: AtomicBool,
     /// The state has every record up to this offset.
     known_to: AtomicI64,
-    /// Locked while records are read. True once all have been.
+    /// Locked while records are read. True once all records have been loaded.
     is_loaded: Mutex<bool>,
-    /// Tells of a new record, and of a state that is behind.
+    /// Signals each new record, and a state that has fallen behind.
     pub(crate) news: watch::Sender<()>,
 }
 
+/// The result of applying the records so far.
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct RoomsState {
     pub(super) rooms: HashMap<String, Arc<Room>>,
-    /// The ids of those that are not private, and of each key's own.
+    /// The ids of the rooms that are not private.
     open: BTreeSet<String>,
+    /// The ids of the rooms of each member.
     joined: HashMap<PublicKey, BTreeSet<String>>,
     /// The number of the last record, whether or not it is intact.
-    pub(super) number: u64,
+    pub(super) last_number: u64,
     /// The number and the id of the last record that was applied.
-    last: Option<(u64, EventId)>,
-    /// The number of the newest record that may exist. While it is greater, the state is behind.
-    heard: u64,
-    /// The records that are damaged or missing, and those of them that a repair has given up.
-    pub(super) lost: u64,
-    pub(super) given_up: u64,
-    /// The offsets of the damaged ones.
-    pub(super) damaged: Vec<i64>,
-    /// The records that another key has signed.
-    pub(super) foreign: u64,
+    last_applied: Option<(u64, EventId)>,
+    /// The number of the newest record that may exist. While it exceeds `last_number`, the state is behind.
+    newest_heard: u64,
+    /// How many records are damaged or missing.
+    pub(super) lost_records: u64,
+    /// How many of the lost records a repair has replaced.
+    repaired_records: u64,
+    /// The offsets of the damaged records.
+    pub(super) damaged_offsets: Vec<i64>,
+    /// How many records another key has signed.
+    pub(super) foreign_records: u64,
     /// The ids of the deleted rooms that are not purged yet.
     undoable: BTreeSet<String>,
-    /// The ids of the purged rooms.
-    deleted: Vec<String>,
-    /// The number of those that have freed their places.
+    /// The ids of the purged rooms, in the order of the records.
+    purged: Vec<String>,
+    /// How many deleted rooms do not count towards `rooms.max`.
     freed: usize,
 }
 
 /// The condition of the records, for a check.
-pub(super) struct Health {
-    pub(super) lost: u64,
-    pub(super) lost_in_all: u64,
-    pub(super) damaged: Vec<i64>,
+pub(super) struct RecordHealth {
+    /// How many records were lost since the last repair.
+    pub(super) unrepaired_records: u64,
+    /// How many records were ever lost.
+    pub(super) lost_records: u64,
+    pub(super) damaged_offsets: Vec<i64>,
+    /// True if another relay key has signed all records.
     pub(super) is_foreign: bool,
 }
 
+/// Parses the number in one of a record's tags.
 fn count_in(record: &Event, tag: &str) -> Option<u64> {
     values(record, tag).next()?.parse().ok()
 }
@@ -85,7 +104,7 @@ pub(super) fn number_of(record: &Event) -> u64 {
     count_in(record, "n").unwrap_or_default()
 }
 
-/// Signs the record with this number. That of a repair says how many are lost.
+/// Signs the record with this number. The record of a repair also says how many records are `lost`.
 pub(super) fn record(keys: &Keys, number: u64, lost: Option<u64>, edits: &Edits, now: i64) -> Event {
     let content = serde_json::to_string(edits).expect("edits are JSON");
     let counts = [("n", Some(number)), ("lost", lost)].into_iter();
@@ -93,6 +112,7 @@ pub(super) fn record(keys: &Keys, number: u64, lost: Option<u64>, edits: &Edits,
     keys.sign(ROOM_RECORD, now, &tags.collect::<Vec<_>>(), &content)
 }
 
+/// Adds an id to a set, or removes it.
 fn include(ids: &mut BTreeSet<String>, id: &str, is_included: bool) {
     if is_included {
         ids.insert(id.to_owned());
@@ -101,17 +121,24 @@ fn include(ids: &mut BTreeSet<String>, id: &str, is_included: bool) {
     }
 }
 
-impl State {
-    /// Returns `false` for a record that cannot be parsed.
+impl RoomsState {
+    /// Returns the number of lost records that no repair has replaced.
+    pub(super) fn unrepaired_records(&self) -> u64 {
+        self.lost_records.saturating_sub(self.repaired_records)
+    }
+
+    /// Applies a record's edits. Returns `false` if they cannot be parsed.
     pub(super) fn apply(&mut self, record: &Event) -> bool {
         let Ok(edits) = serde_json::from_str::<Edits>(&record.content()) else {
-            self.number = number_of(record);
+            self.last_number = number_of(record);
             return false;
         };
-        self.number = number_of(record);
-        self.last = Some((self.number, record.id()));
+
+        self.last_number = number_of(record);
+        self.last_applied = Some((self.last_number, record.id()));
         let lost = count_in(record, "lost");
-        self.given_up = lost.unwrap_or(self.given_up);
+        self.repaired_records = lost.unwrap_or(self.repaired_records);
+
         for (id, edit) in edits {
             let room = Arc::make_mut(self.rooms.entry(id.clone()).or_default());
             let was_purged = room.is_purged();
@@ -122,13 +149,15 @@ impl State {
                 let joined = self.joined.entry(key).or_default();
                 include(joined, &id, person.standing == Standing::Member);
             }
+
             room.apply(edit);
             include(&mut self.open, &id, !room.is(Flag::Private));
             self.freed = self.freed + usize::from(room.about.has_freed_place) - usize::from(had_freed);
+            // The record of a repair reopens the rooms that it edits.
             room.is_damaged &= lost.is_none();
             include(&mut self.undoable, &id, room.about.deleted_at.is_some());
             if room.is_purged() && !was_purged {
-                self.deleted.push(id);
+                self.purged.push(id);
             }
         }
         true
@@ -146,12 +175,13 @@ impl Rooms {
         self.has_records() || settings.rules.has_rooms || self.held_authors.has_any()
     }
 
-    /// True if a room is private, deleted ones included. A record that is lost or not yet applied may have made one so.
+    /// True if a room is private, deleted ones included. A record that is lost or not yet applied may have
+    /// made one so.
     pub(super) fn has_private(&self) -> bool {
         let state = self.state.read();
         state.open.len() < state.rooms.len()
-            || state.lost > state.given_up
-            || self.has_records() && state.heard > state.number
+            || state.unrepaired_records() > 0
+            || self.has_records() && state.newest_heard > state.last_number
     }
 
     pub(super) fn private_count(&self) -> usize {
@@ -172,7 +202,7 @@ impl Rooms {
         self.are_assigned.load(SeqCst)
     }
 
-    /// Gives the stored events their audiences, unless the relay has no rooms or that is done.
+    /// Assigns the stored events to their rooms, unless the relay has no rooms or has done that already.
     pub(crate) async fn assign(&self, node: &Node) -> Result<(), Error> {
         if !self.are_assigned() && self.is_active(&node.settings()) {
             self.are_assigned
@@ -181,7 +211,8 @@ impl Rooms {
         Ok(())
     }
 
-    /// Gives the ids of the rooms whose ordinary events some keys may read to a function, some of them twice.
+    /// Calls `take` with the ids of the rooms whose ordinary events these keys may read. An id may occur
+    /// twice.
     pub(super) fn readable_by<T>(
         &self,
         keys: &[PublicKey],
@@ -199,7 +230,7 @@ impl Rooms {
     /// Asks a question about a room. The answer is `false` while the state is behind.
     pub(super) fn ask(&self, id: &str, question: impl FnOnce(Option<&Room>) -> bool) -> bool {
         let state = self.state.read();
-        state.heard <= state.number && question(state.rooms.get(id).map(|room| &**room))
+        state.newest_heard <= state.last_number && question(state.rooms.get(id).map(|room| &**room))
     }
 
     /// All rooms, in the order of their ids.
@@ -209,24 +240,24 @@ impl Rooms {
         rooms
     }
 
-    /// The number of rooms that take a place, and of records.
+    /// Returns the number of rooms that count towards `rooms.max`, and the number of the last record.
     pub(crate) fn sizes(&self) -> (usize, u64) {
         let state = self.state.read();
-        (state.rooms.len() - state.freed, state.number)
+        (state.rooms.len() - state.freed, state.last_number)
     }
 
     /// The id of the last record that was applied.
     pub(super) fn last_record(&self) -> Option<EventId> {
-        self.state.read().last.map(|(_, id)| id)
+        self.state.read().last_applied.map(|(_, id)| id)
     }
 
-    pub(super) fn health(&self) -> Health {
+    pub(super) fn health(&self) -> RecordHealth {
         let state = self.state.read();
-        Health {
-            lost: state.lost.saturating_sub(state.given_up),
-            lost_in_all: state.lost,
-            damaged: state.damaged.clone(),
-            is_foreign: state.foreign > 0 && state.number == 0,
+        RecordHealth {
+            unrepaired_records: state.unrepaired_records(),
+            lost_records: state.lost_records,
+            damaged_offsets: state.damaged_offsets.clone(),
+            is_foreign: state.foreign_records > 0 && state.last_number == 0,
         }
     }
 
@@ -237,46 +268,46 @@ impl Rooms {
         state.undoable.iter().filter_map(since).collect()
     }
 
-    /// The purged rooms from a place in their list on, which is in the order of the records.
-    pub(super) fn deleted_from(&self, place: usize) -> Vec<String> {
-        self.state
-            .read()
-            .deleted
-            .get(place..)
-            .unwrap_or_default()
-            .to_vec()
+    /// Returns the ids of the purged rooms in the order of their records, without the first `start`.
+    pub(super) fn purged_from(&self, start: usize) -> Vec<String> {
+        self.state.read().purged.get(start..).unwrap_or_default().to_vec()
     }
 
     pub(crate) fn is_behind(&self) -> bool {
         let state = self.state.read();
-        state.heard > state.number
+        state.newest_heard > state.last_number
     }
 
-    /// Applies the records among a commit's changes. It must hear of them before the dispatcher does.
+    /// Applies the records among a commit's changes. Call this before the dispatcher hears of the commit, so
+    /// that a removed member gets no later event.
     pub(crate) fn observe(&self, changes: &[Change]) {
         if self.held_authors.observe(changes) {
             self.news.send_replace(());
         }
+
         if changes.is_empty() {
-            // A fail-over may have lost records.
+            // An empty list announces a fail-over, which may have lost records.
             let mut state = self.state.write();
-            state.heard = state.number + 1;
+            state.newest_heard = state.last_number + 1;
             self.news.send_replace(());
         }
+
         for change in changes {
             if let Change::Accepted(accepted) = change
                 && accepted.event.kind() == ROOM_RECORD
                 && self.own_key.get() == Some(&accepted.event.pubkey())
             {
                 self.has_records.store(true, SeqCst);
-                let (number, mut state) = (number_of(&accepted.event), self.state.write());
-                if number == state.number + 1 && state.heard <= state.number {
+                let number = number_of(&accepted.event);
+                let mut state = self.state.write();
+                if number == state.last_number + 1 && state.newest_heard <= state.last_number {
                     state.apply(&accepted.event);
                 }
-                state.heard = state.heard.max(number);
+                state.newest_heard = state.newest_heard.max(number);
                 self.news.send_replace(());
             }
         }
+
         if let Some(offset) = changes.iter().rev().find_map(Change::offset) {
             self.known_to.fetch_max(offset, SeqCst);
         }
@@ -297,29 +328,34 @@ impl Rooms {
             return Ok(());
         };
         self.own_key.get_or_init(|| own);
+
         let mut is_loaded = self.is_loaded.lock().await;
-        let (mut window, mut loads) = (WINDOWS[0], 0);
+        let mut window = WINDOWS[0];
+        let mut loads = 0;
         loop {
             if !*is_loaded {
                 loads += 1;
-                if loads > LOADS {
+                if loads > MAX_LOADS {
                     return Err(Error::Engine(UNSTEADY.into()));
                 }
+
                 Box::pin(self.held_authors.load(&*node.store)).await?;
                 let loaded = loading::load(node, own).await?;
-                self.has_records.fetch_or(loaded.number > 0, SeqCst);
+                self.has_records.fetch_or(loaded.last_number > 0, SeqCst);
                 let mut state = self.state.write();
-                *state = State {
-                    heard: state.heard.max(state.number),
+                *state = RoomsState {
+                    newest_heard: state.newest_heard.max(state.last_number),
                     ..loaded
                 };
                 self.news.send_replace(());
                 *is_loaded = true;
             }
+
             let (from, last, heard) = {
                 let state = self.state.read();
-                (state.number, state.last, state.heard)
+                (state.last_number, state.last_applied, state.newest_heard)
             };
+
             // The last record is read again, which shows that the store still has it.
             let numbers = (from + 1..=from + window).chain(last.map(|(number, _)| number));
             let filter = Filter::default()
@@ -340,14 +376,16 @@ impl Rooms {
                 self.has_records.store(true, SeqCst);
                 for record in &records {
                     let number = number_of(record);
-                    // Only a reading of all records tells what a gap means.
+                    // Only loading all records shows what a gap means.
                     *is_loaded = *is_loaded
-                        && (number <= state.number || number == state.number + 1 && state.apply(record));
+                        && (number <= state.last_number
+                            || number == state.last_number + 1 && state.apply(record));
                 }
                 window = WINDOWS[1];
                 self.news.send_replace(());
-            } else if state.heard == heard || state.heard <= state.number {
-                state.heard = state.number;
+            } else if state.newest_heard == heard || state.newest_heard <= state.last_number {
+                // The store has no further record, and the observer has reported none since the query began.
+                state.newest_heard = state.last_number;
                 return Ok(());
             }
         }

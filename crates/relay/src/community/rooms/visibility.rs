@@ -1,4 +1,7 @@
-//! The events of rooms that a reader sees (RELAY-58).
+//! Decides which events of rooms a reader sees (RELAY-58).
+//!
+//! `sees` is the authority, and checks every event that a reader gets. `reach` only narrows the index scans,
+//! so it may include too much, but must include everything that `sees` allows.
 
 use std::sync::Arc;
 
@@ -18,11 +21,13 @@ use crate::{
     settings::{Operator, Settings, has, is_withdrawal},
 };
 
-/// A filter that has authors or tags finds its events sooner by those than in so many rooms.
+/// With more readable rooms than this, a filter that has authors or tags finds its events faster by those
+/// than by the rooms.
 const MANY_ROOMS: usize = 32;
 
 pub(crate) struct RoomVisibility(pub(crate) Arc<Rooms>);
 
+/// Returns `true` if a viewer has at least a rank in a room. The relay's admins have every rank.
 fn has_rank(viewer: &Viewer, id: &str, room: &Room, needed: Rank) -> bool {
     let is_guest = || viewer.guest_of.iter().any(|own| **own == *id);
     needed == Rank::Stranger
@@ -31,6 +36,7 @@ fn has_rank(viewer: &Viewer, id: &str, room: &Room, needed: Rank) -> bool {
         || is_any(viewer, Settings::is_admin)
 }
 
+/// Returns `true` if any of a viewer's keys passes a test, such as [`Settings::is_admin`].
 fn is_any(viewer: &Viewer, is: fn(&Settings, Operator) -> bool) -> bool {
     viewer
         .keys
@@ -39,12 +45,14 @@ fn is_any(viewer: &Viewer, is: fn(&Settings, Operator) -> bool) -> bool {
 }
 
 /// The rank that a viewer needs for an event of a room. `None` if nobody sees it.
-fn needs(viewer: &Viewer, room: &Room, event: Canonical<'_>) -> Option<Rank> {
-    let needed = room.needs(&event, &viewer.keys)?;
+fn rank_to_read(viewer: &Viewer, room: &Room, event: Canonical<'_>) -> Option<Rank> {
+    let needed = room.rank_to_read(&event, &viewer.keys)?;
     if event.kind() == REPORT && (viewer.reads_reports || is_any(viewer, Settings::is_operator)) {
         return Some(needed.min(room.readers()));
     }
-    // The rules could not refuse it, as it came before the event that it answers (RELAY-117).
+
+    // An early answer arrived before its parent, so the room's rules could not refuse it. If they would have,
+    // only moderators see it (RELAY-117).
     let is_unwelcome = event.is_early()
         && !room.took(&event)
         && room
@@ -56,27 +64,34 @@ fn needs(viewer: &Viewer, room: &Room, event: Canonical<'_>) -> Option<Rank> {
 }
 
 impl RoomVisibility {
+    /// Returns `false` if the relay has no rooms and no held replies, so that every event is visible.
     fn is_needed(&self, viewer: &Viewer) -> bool {
         viewer.is_host || self.0.has_records() || self.0.held_authors.has_any()
     }
 
+    /// Returns `true` if a viewer sees an event as part of the room `id`.
     fn sees_in(&self, viewer: &Viewer, id: &str, event: Canonical<'_>) -> bool {
         if id == HELD {
             return viewer.keys.contains(&event.pubkey());
         }
         self.0.ask(id, |room| match room {
-            Some(room) => needs(viewer, room, event).is_some_and(|needed| has_rank(viewer, id, room, needed)),
+            Some(room) => {
+                rank_to_read(viewer, room, event).is_some_and(|needed| has_rank(viewer, id, room, needed))
+            }
             None => !viewer.is_host,
         })
     }
 
-    /// True if a filter asks only for rooms that are closed to this reader. Without a key, a room that does not exist counts as
-    /// closed, and with one a hidden room does not, so the answer never tells the two apart.
+    /// Returns `true` if a filter asks only for rooms that are closed to this reader.
+    ///
+    /// The answer must not tell a hidden room from one that does not exist. For an anonymous reader, a
+    /// missing room therefore counts as closed. For a reader with a key, a hidden room does not.
     fn is_closed(&self, viewer: &Viewer, filter: &Filter) -> bool {
         // A former member finds the events about their own key.
         let Some(ids) = rooms_of(filter).filter(|ids| !ids.is_empty() && named(filter, 'p').is_none()) else {
             return false;
         };
+
         let is_anonymous = viewer.keys.is_empty() && viewer.is_host;
         let is_shut = |id: &str, room: Option<&Room>| match room
             .filter(|room| !room.about.is_deleted && !room.is_damaged)
@@ -89,6 +104,7 @@ impl RoomVisibility {
     }
 }
 
+/// Returns the values that a filter demands of a tag.
 fn named(filter: &Filter, name: char) -> Option<&SortedList<Box<str>>> {
     filter
         .tags
@@ -152,13 +168,18 @@ impl VisibilityRule for RoomVisibility {
         if reads_all || !self.0.are_assigned() {
             return Reach::ALL;
         }
-        let (kinds, asked) = (filter.kinds.as_deref(), named(filter, 'h'));
+
+        // Only two kinds can have an `h` tag and be public.
+        let kinds = filter.kinds.as_deref();
+        let asked = named(filter, 'h');
         let public = asked.is_none()
             || kinds.is_none_or(|kinds| {
                 [kind::GROUP_MESSAGE, kind::VANISH]
                     .iter()
                     .any(|kind| kinds.contains(kind))
             });
+
+        // The readable rooms that the filter can match, or `None` if they are too many to be worth naming.
         let is_selective = filter.authors.is_some() || asked.is_none() && !filter.tags.is_empty();
         let names = self.0.readable_by(&viewer.keys, |ids| {
             let ids = ids
@@ -168,12 +189,17 @@ impl VisibilityRule for RoomVisibility {
                 .map(|(number, id)| (number < MANY_ROOMS || !is_selective).then(|| Name::Room(id).into()));
             names.collect::<Option<SortedList<Box<str>>>>()
         });
-        let is_needed = |names: &SortedList<_>| {
+
+        // Naming the rooms gains nothing if the filter has ids, or asks only for readable rooms.
+        let is_narrower = |names: &SortedList<_>| {
             filter.ids.is_none() && asked.is_none_or(|asked| asked.len() > names.len())
         };
-        let Some(names) = names.filter(is_needed) else {
+        let Some(names) = names.filter(is_narrower) else {
             return Reach::new(public, Among::Everything);
         };
+
+        // In other rooms, a reader still sees the metadata and the events about their own keys. Their own
+        // held replies are visible too.
         let own_key = self.0.own_key.get().filter(|_| self.0.has_records());
         let is_by_relay =
             own_key.is_some_and(|own| filter.authors.as_ref().is_none_or(|authors| has(authors, own)));
@@ -182,6 +208,7 @@ impl VisibilityRule for RoomVisibility {
         let others = viewer.keys.iter().copied().map(Name::Person).chain(metadata);
         let others = others.chain(has_held.then_some(Name::Room(HELD)));
         let others = others.filter(|name| name.may_have(kinds)).map(Into::into);
+
         let names: SortedList<_> = names.iter().cloned().chain(others).collect();
         Reach::new(
             public,
@@ -220,7 +247,7 @@ impl VisibilityRule for RoomVisibility {
             return None;
         }
 
-        // The order of changes is unknown, so they would contradict the state.
+        // The order of these changes is unknown, so they could contradict the state.
         if kind == ROOM_RECORD || ROOM_CONTROL.contains(&kind) || !settings.rules.has_rooms {
             return Some(Err(Reason::blocked(CLIENTS_ONLY)));
         }

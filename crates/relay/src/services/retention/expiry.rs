@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{node::Node, services::Service, settings::Cause};
 
-/// The seconds between two records of how many events a case has.
+/// The seconds between two records with the number of events in the sweep's case.
 const RECOUNT: i64 = 600;
 
 pub(crate) fn service() -> Service {
@@ -27,7 +27,10 @@ pub(crate) fn service() -> Service {
     })
 }
 
-/// Events that are long overdue, and all of them after a jump of the clock, may not have expired at all.
+/// Removes the expired events, and returns their number.
+///
+/// An event that is long overdue may not have expired at all, because the clock may be wrong. It goes into
+/// the quarantine, and so does every expired event after a jump of the clock. The others are deleted.
 pub(super) async fn sweep(node: &Node) -> Result<u64, Error> {
     let timeline = Timeline::advance(node).await?;
     let is_doubtful = timeline.has_jumped_within(node.settings().undo_seconds());
@@ -36,13 +39,15 @@ pub(super) async fn sweep(node: &Node) -> Result<u64, Error> {
     } else {
         timeline.now - SLACK
     };
+
     let mut removal = SuddenRemoval::new(node, Cause::Expiry);
     let mut removed = 0;
     if let Some(quarantine) = node.store.quarantine() {
         while let ids @ [_, ..] = &*quarantine.expired(until, 1000).await? {
             let held = removal.remove(ids).await?;
             if held == 0 {
-                // Their authors have vanished.
+                // The authors of these events have vanished, so the events cannot move. Finishing those
+                // removals clears the way.
                 node.store.finish_removals().await?;
                 if quarantine.expired(until, 1).await?.first() == ids.first() {
                     break;
@@ -52,5 +57,6 @@ pub(super) async fn sweep(node: &Node) -> Result<u64, Error> {
         }
     }
     removal.finish(RECOUNT).await?;
+
     Ok(removed + node.store.delete_expired().await?)
 }

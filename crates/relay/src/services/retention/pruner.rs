@@ -1,4 +1,13 @@
 //! One run over a store: the retention rules, and then the size limit (RELAY-28, 95).
+//!
+//! A run tells ageing from *sudden* removals, which may be mistakes and go into the quarantine. For that, it
+//! compares the settings with those of the last run ([`AppliedSettings`]). A removal is sudden in these
+//! cases:
+//!
+//! - The event is long overdue.
+//! - The rules or the clock have changed within `undo_days`.
+//! - The author has other events in the quarantine, and so may have left a group by mistake.
+//! - The size limit was lowered, or shows other signs of a mistake (`size.rs`).
 
 use std::collections::HashMap;
 
@@ -23,9 +32,9 @@ use crate::{
 pub struct Pruned {
     /// The events that each rule has removed.
     pub by_rule: Vec<u64>,
-    /// Those that the size limit has.
+    /// The events that the size limit has removed.
     pub by_size: u64,
-    /// The numbers of the changes whose cases have got some of them.
+    /// The numbers of the changes under which some of these events are in the quarantine.
     pub changes: Vec<i64>,
     /// The events that have come back from the quarantine.
     pub restored: u64,
@@ -36,9 +45,10 @@ pub struct Pruned {
 pub(crate) struct AppliedSettings {
     /// A hash of the rules and their groups.
     rules: String,
-    /// The time of the first run with these rules, unless they seem to have been there before.
+    /// The time of the first run with these rules. `None` if they seem to have always been in force.
     changed_at: Option<i64>,
     pub(super) max_bytes: Option<u64>,
+    /// How far the size limit has removed events.
     pub(crate) cut: Option<SizeCut>,
     drastic_cut: Option<DrasticCut>,
 }
@@ -50,7 +60,7 @@ struct DrasticCut {
     at: i64,
 }
 
-/// The size limit has removed all that it could of the events up to an offset and before a time.
+/// The size limit has removed every event that it could up to this offset and before this time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SizeCut {
     pub(super) created_at: i64,
@@ -61,11 +71,13 @@ impl AppliedSettings {
     pub(crate) const BLOB: &str = "relay.retention";
 }
 
+/// Returns a hash that changes with the retention rules, and with the groups if any rule names one.
 fn fingerprint(rules: &Rules) -> String {
     let mut hash = Sha256::new();
     for rule in &rules.retention.rules {
         hash.update(serde_json::json!([rule.days, *rule.kinds, rule.group]).to_string());
     }
+
     let names_groups = rules.retention.rules.iter().any(|rule| rule.group.is_some());
     for group in rules.groups.iter().filter(|_| names_groups) {
         hash.update(serde_json::json!([group.name, group.steps, group.authors.len()]).to_string());
@@ -75,6 +87,7 @@ fn fingerprint(rules: &Rules) -> String {
             .chain(group.follows_of.iter())
             .for_each(|key| hash.update(key.0));
     }
+
     hex::encode(&hash.finalize()[..8])
 }
 
@@ -83,6 +96,7 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     let timeline = Timeline::read(node).await?;
     let settings = node.snapshot();
     let earlier: Option<AppliedSettings> = node.blob(AppliedSettings::BLOB).await?;
+
     let rules = fingerprint(&settings.rules);
     let changed_at = match &earlier {
         Some(earlier) if earlier.rules == rules => earlier.changed_at.map(|at| at.min(timeline.now)),
@@ -91,6 +105,8 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
             .await?
             .then_some(timeline.now),
     };
+
+    // A drastic cut stays in doubt until the limit is raised, its case is purged, or its time is over.
     let undo = settings.undo_seconds();
     let earlier_limit = earlier.as_ref().and_then(|earlier| earlier.max_bytes);
     let drastic_cut = earlier
@@ -101,6 +117,7 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
                 && matches!(settings.hold(cut.case), Hold::Since(_))
                 && timeline.elapsed(cut.at) < undo
         });
+
     let mut pruner = Pruner::new(&*node.store, &settings, timeline.now, only_count).await?;
     pruner.caution = Some(Caution {
         is_unsettled: timeline.has_jumped_within(undo)
@@ -110,7 +127,10 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
         earlier: earlier.clone(),
         ..Caution::of(node)
     });
+
     let result = pruner.run().await?;
+
+    // The next run compares its settings with these.
     let case = pruner.caution.as_ref().and_then(|caution| caution.by_size.case);
     let is_drastic = drastic_cut.is_none() && Some(pruner.suddenly_cut) > settings.size_limit();
     let at = timeline.now;
@@ -130,7 +150,8 @@ pub(crate) async fn prune(node: &Node, only_count: bool) -> Result<Pruned, Error
     Ok(result)
 }
 
-/// True if the rules cannot have been in force until now. That is the only way to tell before the first run.
+/// Returns `true` if some events are so overdue that the rules cannot have been in force so far. Before the
+/// first run, nothing else shows that the rules are new.
 async fn has_overdue_events(node: &Node, now: i64) -> Result<bool, Error> {
     let mut dry_run = Pruner::new(&*node.store, &node.snapshot(), now - SLACK, true).await?;
     for rule in 0..dry_run.settings.rules.retention.rules.len() {
@@ -157,16 +178,17 @@ impl Node {
     }
 }
 
-/// What a node knows beyond its events, in order to tell sudden removals from ageing.
+/// What a node knows beyond its events, with which it tells sudden removals from ageing.
 pub(super) struct Caution<'r> {
-    /// Its groups may gain members during the run, and its clock may be set back.
+    /// The node's groups may gain members during the run, and its clock may be set back.
     node: &'r Node,
-    /// The rules or the clock have changed within `undo_days`, and may be wrong.
+    /// True if the rules or the clock have changed within `undo_days`, and so may be wrong.
     is_unsettled: bool,
-    /// The events of a drastic cut can still come back.
+    /// True while the events of a drastic cut can still come back.
     pub(super) is_limit_doubtful: bool,
-    /// Whether authors have events in the quarantine, if a sudden removal has any there. They may have left a group by mistake.
+    /// Caches whether an author has events in the quarantine. `None` if no sudden removal has any there.
     held_owners: Option<HashMap<PublicKey, bool>>,
+    /// The settings of the last run.
     pub(super) earlier: Option<AppliedSettings>,
     by_rule: SuddenRemoval<'r>,
     by_size: SuddenRemoval<'r>,
@@ -186,18 +208,18 @@ impl<'r> Caution<'r> {
     }
 }
 
-/// Removes an event only if every view of the groups agrees.
+/// One run. It removes an event only if the rules outdate it under every view of the groups' members.
 pub(super) struct Pruner<'r> {
     pub(super) store: &'r dyn EventStore,
     /// The settings with the members that the stored contact lists give.
     pub(super) settings: Settings,
-    /// The same with the members that undoing a ban would bring back.
+    /// The settings with the members that undoing a ban would bring back, too.
     pub(super) restorable: Settings,
     pub(super) now: i64,
     pub(super) only_count: bool,
-    /// Without it, every removal deletes.
+    /// Without this, no removal is sudden, so every removed event is deleted.
     pub(super) caution: Option<Caution<'r>>,
-    /// The bytes under the size limit that the rules of a dry run would have freed.
+    /// In a dry run, the bytes that the rules would have freed under the size limit.
     pub(super) freed: u64,
     pub(super) cut: Option<SizeCut>,
     /// The bytes that the size limit has removed suddenly.
@@ -218,6 +240,7 @@ impl<'r> Pruner<'r> {
             }
             Ok::<_, Error>(settings)
         };
+
         Ok(Self {
             store,
             settings: with(Lists::Stored).await?,
@@ -231,6 +254,7 @@ impl<'r> Pruner<'r> {
         })
     }
 
+    /// Applies each rule, and then the size limit.
     pub(super) async fn run(&mut self) -> Result<Pruned, Error> {
         for (group, key) in self.missing_lists().await? {
             let key = nip19::npub(key);
@@ -238,11 +262,13 @@ impl<'r> Pruner<'r> {
                 "the store has no contact list of {key}, so its contacts are not in the group `{group}`; fetch the list with `esker sync`"
             );
         }
+
         let mut pruned = Pruned::default();
         for rule in 0..self.settings.rules.retention.rules.len() {
             pruned.by_rule.push(self.apply(rule).await?);
         }
         pruned.by_size = self.shrink().await?;
+
         if let Some(caution) = &self.caution {
             caution.by_rule.finish(0).await?;
             caution.by_size.finish(0).await?;
@@ -253,10 +279,12 @@ impl<'r> Pruner<'r> {
         Ok(pruned)
     }
 
-    /// The groups that rules name, each with a key whose contact list it lacks.
+    /// Returns each key without a stored contact list, with the name of its group, for the groups that rules
+    /// name.
     pub(super) async fn missing_lists(&self) -> Result<Vec<(&str, PublicKey)>, Error> {
         let rules = &self.settings.rules;
         let mut missing = Vec::new();
+
         let is_named = |group: &&Group| {
             rules
                 .retention
@@ -264,6 +292,7 @@ impl<'r> Pruner<'r> {
                 .iter()
                 .any(|rule| rule.group.as_ref() == Some(&group.name))
         };
+
         for group in rules.groups.iter().filter(is_named) {
             for key in group.follows_of.iter() {
                 let list = Filter::default().authors([*key]).kinds([kind::CONTACTS]);
@@ -275,7 +304,7 @@ impl<'r> Pruner<'r> {
         Ok(missing)
     }
 
-    /// The rule that removes an event.
+    /// Returns the index of the rule that removes an event, if all views of the settings agree on a removal.
     pub(super) fn outdating_rule(&self, event: Canonical<'_>) -> Option<usize> {
         let rule = |settings: &Settings, now| match settings.retention(&event, event.owner(), now) {
             RetentionDecision::Outdated { rule, .. } => Some(rule),
@@ -288,14 +317,17 @@ impl<'r> Pruner<'r> {
         })
     }
 
+    /// Applies the rule with this index, and returns the number of events that it has removed.
     async fn apply(&mut self, index: usize) -> Result<u64, Error> {
         let Some(until) = self.settings.rules.retention.rules[index].removes_until(self.now) else {
             return Ok(0);
         };
+
         let stored = self.store.stats().await?.kinds;
         let kinds = stored.iter().map(|stats| stats.kind);
         let kinds = kinds.filter(|kind| self.settings.may_apply(index, *kind));
         let mut pager = Pager::unbudgeted(Query::new([Filter::default().kinds(kinds).until(until)]));
+
         let mut removed = 0;
         while let Some(page) = pager.page(self.store).await? {
             let mut ids = Vec::new();
@@ -315,11 +347,12 @@ impl<'r> Pruner<'r> {
         Ok(removed)
     }
 
-    /// True if the settings that make an author's events age may be a mistake.
+    /// Returns `true` if the settings that outdate an author's events may be a mistake.
     async fn is_doubtful(&mut self, owner: PublicKey) -> Result<bool, Error> {
         let Some(caution) = &mut self.caution else {
             return Ok(false);
         };
+
         let has_groups = self
             .settings
             .rules
@@ -343,19 +376,22 @@ impl<'r> Pruner<'r> {
         if self.only_count {
             return Ok(ids.len() as u64);
         }
+
         let is_careful = self.caution.is_some();
-        let those = |sudden| -> Vec<_> {
+        let ids_where = |sudden| -> Vec<_> {
             let found = ids
                 .iter()
                 .filter(|(_, is_sudden)| (*is_sudden && is_careful) == sudden);
             found.map(|(id, _)| *id).collect()
         };
+
         let mut removed = match &mut self.caution {
-            Some(caution) if cause == Cause::Size => caution.by_size.remove(&those(true)).await?,
-            Some(caution) => caution.by_rule.remove(&those(true)).await?,
+            Some(caution) if cause == Cause::Size => caution.by_size.remove(&ids_where(true)).await?,
+            Some(caution) => caution.by_rule.remove(&ids_where(true)).await?,
             None => 0,
         };
-        let aged = those(false);
+
+        let aged = ids_where(false);
         if !aged.is_empty() {
             removed += self.store.delete([Filter::default().ids(aged)].into()).await?;
         }

@@ -1,4 +1,7 @@
-//! Moves events that are removed suddenly into the quarantine, as one entry of the changes (RELAY-95).
+//! Moves suddenly removed events into the quarantine (RELAY-95).
+//!
+//! A removal is *sudden* if ageing does not explain it, so a setting or the clock may be wrong. Its events
+//! form a *case* of the quarantine, which operators see as one entry in the list of changes.
 
 use esker_events_api::{Error, PageLimits, Quarantine};
 use esker_nostr::{EventId, Filter};
@@ -8,10 +11,11 @@ use crate::{
     settings::{Cause, Change, DAY, Hold, Operator, Record, Subject, Value},
 };
 
-/// The events that one commit moves. Other writes wait for at most one slice.
+/// The number of events that one commit moves. Other writes wait for at most one such slice.
 pub(super) const SLICE: usize = 125;
 
-/// The bytes of the smallest case that a full store gives up. Less space would be used up at once.
+/// The size in bytes of the smallest case that a full store purges early. Less space would be used up again
+/// at once.
 const WORTH_PURGING: usize = 512 << 10;
 
 pub(super) fn engine_error(error: impl std::error::Error + Send + Sync + 'static) -> Error {
@@ -22,7 +26,7 @@ pub(super) fn engine_error(error: impl std::error::Error + Send + Sync + 'static
 pub(super) struct SuddenRemoval<'n> {
     node: &'n Node,
     cause: Cause,
-    /// The case that has got events.
+    /// The case into which this run has moved events.
     pub(super) case: Option<i64>,
 }
 
@@ -35,13 +39,15 @@ impl<'n> SuddenRemoval<'n> {
         }
     }
 
-    /// Takes events out of the store, and returns their number. A full store deletes them.
+    /// Moves events into the quarantine, and returns their number. They are deleted instead if the store is
+    /// full or `undo_days` is 0.
     pub(super) async fn remove(&mut self, ids: &[EventId]) -> Result<u64, Error> {
         let node = self.node;
         let quarantine = node
             .store
             .quarantine()
             .filter(|_| node.settings().rules.undo_days > 0);
+
         let mut removed = 0;
         for slice in ids.chunks(SLICE) {
             if let Some(quarantine) = quarantine {
@@ -56,6 +62,7 @@ impl<'n> SuddenRemoval<'n> {
                     }
                 }
             }
+
             removed += node
                 .store
                 .delete([Filter::default().ids(slice.iter().copied())].into())
@@ -64,7 +71,7 @@ impl<'n> SuddenRemoval<'n> {
         Ok(removed)
     }
 
-    /// The case of this run, or of the last day, or a new one.
+    /// Returns the case for further events: that of this run, an open one from the last day, or a new one.
     async fn open(&mut self) -> Result<i64, Error> {
         let settings = self.node.snapshot();
         let now = self.node.clock.now();
@@ -78,6 +85,7 @@ impl<'n> SuddenRemoval<'n> {
                 removal.cause == self.cause
                     && removal.open_since.is_some_and(|at| (at..at + DAY).contains(&now))
             });
+
         let known = self.case.or(recent.map(|(case, _)| *case));
         let case = if let Some(case) = known.filter(|case| settings.hold(*case) != Hold::Purged) {
             case
@@ -94,15 +102,18 @@ impl<'n> SuddenRemoval<'n> {
             );
             case
         };
+
         self.case = Some(case);
         Ok(case)
     }
 
-    /// Records the size of the case, and starts its time anew. That is skipped if it was done within so many seconds.
+    /// Records the size of the case, and restarts the time in which it can be undone. Does nothing if that
+    /// was done within `unless_within` seconds.
     pub(super) async fn finish(&self, unless_within: i64) -> Result<(), Error> {
         let Some((change, quarantine)) = self.case.zip(self.node.store.quarantine()) else {
             return Ok(());
         };
+
         let settings = self.node.snapshot();
         let at = self.node.clock.now();
         let is_counted = settings
@@ -115,6 +126,7 @@ impl<'n> SuddenRemoval<'n> {
         {
             return Ok(());
         }
+
         let events = quarantine.size(change).await?;
         self.node
             .publish([Record::Done { change, events, at }])
@@ -134,6 +146,7 @@ pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Er
     else {
         return Ok(Vec::new());
     };
+
     let mut cases = quarantine.cases().await?;
     cases.retain(|case| {
         settings.stored.removals.contains_key(&case.number)
@@ -143,11 +156,13 @@ pub(super) async fn cases(node: &Node) -> Result<Vec<(i64, &dyn Quarantine)>, Er
 }
 
 impl Node {
-    /// Purges the oldest such case that is worth it, if the store is full. Returns the number of that change, which is not carried out yet.
+    /// If the store is full, orders the purge of the oldest sudden removal that is large enough. Returns the
+    /// number of that change, which is not carried out yet.
     pub(crate) async fn reclaim_space(&self) -> Result<Option<i64>, Error> {
         if self.settings().stored.removals.is_empty() || !self.is_full().await {
             return Ok(None);
         }
+
         for (case, quarantine) in cases(self).await? {
             if is_worth_purging(quarantine, case).await? {
                 tracing::warn!(
@@ -165,7 +180,8 @@ impl Node {
 }
 
 async fn is_worth_purging(quarantine: &dyn Quarantine, case: i64) -> Result<bool, Error> {
-    let (mut after, mut bytes) = (0, 0);
+    let mut after = 0;
+    let mut bytes = 0;
     while bytes < WORTH_PURGING
         && let page @ [.., last] = &*quarantine.read(case, after, PageLimits::default()).await?
     {

@@ -1,4 +1,7 @@
-//! Brings back the events of sudden removals that the settings keep again (RELAY-95).
+//! Brings events back from the quarantine if the settings keep them again (RELAY-95).
+//!
+//! This concerns the events of *sudden removals*, which a wrong retention rule, size limit or clock may have
+//! caused.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -14,10 +17,11 @@ use crate::{
     settings::{Record, RetentionDecision, Settings},
 };
 
-/// An event that comes back if the size limit has space for it. They sort from the newest to the oldest.
+/// An event that comes back if it fits under the size limit. The order puts the events that need no space
+/// first, and then the newest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Returning {
-    /// False if it comes back in any case.
+struct ReturningEvent {
+    /// False if the event comes back whatever the size limit.
     needs_space: bool,
     created_at: Reverse<i64>,
     id: Reverse<EventId>,
@@ -25,13 +29,13 @@ struct Returning {
     case: i64,
 }
 
-/// Returns the number of events that have come back.
+/// Brings back all events that the settings keep, and returns their number.
 pub(super) async fn bring_back(node: &Node) -> Result<u64, Error> {
     let mut restored = 0;
     loop {
         let returned = bring_back_once(node).await?;
         restored += returned;
-        // Contact lists among them may have made further authors members.
+        // A contact list among the events may have added members to a group, whose events then come back too.
         if returned == 0
             || node
                 .settings()
@@ -45,16 +49,19 @@ pub(super) async fn bring_back(node: &Node) -> Result<u64, Error> {
     }
 }
 
+/// Makes one pass through the cases of sudden removals.
 async fn bring_back_once(node: &Node) -> Result<u64, Error> {
     let cases = removals::cases(node).await?;
     if cases.is_empty() {
         return Ok(0);
     }
+
     let mut settings = Settings::clone(&node.settings());
     Lists::Stored
         .resolve(&*node.store, &settings.rules)
         .await?
         .apply(&mut settings);
+
     let now = node.clock.now();
     let mut returning = Vec::new();
     for &(case, quarantine) in &cases {
@@ -65,6 +72,8 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
             returning.extend(events.filter_map(|event| decide(&settings, &event, case, now)));
         }
     }
+
+    // The newest events come back until the size limit is reached.
     if let Some(limit) = settings.size_limit().filter(|_| !returning.is_empty()) {
         let mut bytes = size::counted_bytes(&*node.store, &settings, 0).await?;
         returning.sort_unstable();
@@ -73,17 +82,21 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
             !event.needs_space || bytes <= limit
         });
     }
+
     let mut by_case = BTreeMap::<i64, Vec<EventId>>::new();
     for event in returning {
         by_case.entry(event.case).or_default().push(event.id.0);
     }
+
     let mut restored = 0;
     for (case, ids) in by_case {
         let mut events = 0;
         for slice in ids.chunks(SLICE) {
             events += restore(node, slice).await?;
         }
+        // An empty list announces the end of the restored events.
         node.restore(Vec::new()).await.map_err(engine_error)?;
+
         let at = node.clock.now();
         node.publish([Record::Returned { case, events, at }])
             .await
@@ -98,14 +111,14 @@ async fn bring_back_once(node: &Node) -> Result<u64, Error> {
 }
 
 /// `None` if the event stays in the quarantine.
-fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<Returning> {
+fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<ReturningEvent> {
     let is_expired = event.expiration().is_some_and(|at| at <= now);
     let is_outdated = matches!(
         settings.retention_by_rules(event, event.owner(), now),
         RetentionDecision::Outdated { .. }
     );
     let counts = size::counts(settings, event);
-    (!is_expired && !is_outdated).then(|| Returning {
+    (!is_expired && !is_outdated).then(|| ReturningEvent {
         needs_space: counts && !settings.keeps_forever(event.kind(), event.owner()),
         created_at: Reverse(event.created_at()),
         id: Reverse(event.id()),
@@ -114,9 +127,10 @@ fn decide(settings: &Settings, event: &Event, case: i64, now: i64) -> Option<Ret
     })
 }
 
-/// An event that a ban hides must not appear even for a moment.
+/// Restores events, and returns their number. An event that a ban hides moves into that ban's case instead,
+/// so that it never appears.
 async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
-    let mut free = ids.to_vec();
+    let mut unbanned = ids.to_vec();
     if let Some(quarantine) = node
         .store
         .quarantine()
@@ -132,12 +146,13 @@ async fn restore(node: &Node, ids: &[EventId]) -> Result<u64, Error> {
                     .await
                     .map_err(engine_error)?;
                 quarantine.release(vec![held.id], Destination::Case(ban)).await?;
-                free.retain(|id| *id != held.id);
+                unbanned.retain(|id| *id != held.id);
             }
         }
     }
-    if free.is_empty() {
+
+    if unbanned.is_empty() {
         return Ok(0);
     }
-    node.restore(free).await.map_err(engine_error)
+    node.restore(unbanned).await.map_err(engine_error)
 }

@@ -1,4 +1,7 @@
 //! The size limit: removes the oldest events until the others fit (RELAY-28, 95).
+//!
+//! Queries return the newest events first, so the oldest are read in windows of time, each of which is
+//! sorted. A removal is *sudden*, and goes into the quarantine, unless the store's growth explains it.
 
 use esker_events_api::{Error, EventStore, Query, Stats, internal::Pager};
 use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
@@ -6,25 +9,28 @@ use esker_nostr::{Canonical, EventFields, EventId, Filter, kind};
 use super::pruner::{Pruner, SizeCut};
 use crate::settings::{Cause, Settings};
 
-/// The events that are read and sorted at once, unless one second has more.
+/// The most events that are read and sorted at once, unless a single second has more.
 const WINDOW: u64 = 2000;
 
 fn is_exempt(settings: &Settings, kind: u16) -> bool {
     kind::is_replaceable(kind) || kind::is_addressable(kind) || settings.spares(kind)
 }
 
-/// True if an event counts towards the limit. Strangers with a budget of their own must not push out the events of members.
+/// True if an event counts towards the limit. Strangers with a budget of their own must not push out the
+/// events of members.
 pub(super) fn counts(settings: &Settings, event: &impl EventFields) -> bool {
     !is_exempt(settings, event.kind())
         && (settings.rules.stranger_daily_bytes == 0 || settings.is_member(&event.pubkey()))
 }
 
+/// Returns a filter for the stored kinds that count towards the limit.
 fn counted_kinds(settings: &Settings, stats: &Stats) -> Filter {
     let kinds = stats.kinds.iter().map(|stats| stats.kind);
     Filter::default().kinds(kinds.filter(|kind| !is_exempt(settings, *kind)))
 }
 
-/// The bytes that count. A result of up to `enough` may be too high.
+/// Returns the bytes that count towards the limit. A result of up to `enough` may be too high, which saves
+/// reading the events.
 pub(super) async fn counted_bytes(
     store: &dyn EventStore,
     settings: &Settings,
@@ -39,6 +45,8 @@ pub(super) async fn counted_bytes(
     if all <= enough || settings.rules.stranger_daily_bytes == 0 {
         return Ok(all);
     }
+
+    // The statistics do not tell strangers from members, so the events have to be read.
     let mut pager = Pager::unbudgeted(Query::new([counted_kinds(settings, &stats)]));
     let mut bytes = 0;
     while let Some(page) = pager.page(store).await? {
@@ -51,9 +59,9 @@ pub(super) async fn counted_bytes(
     Ok(bytes)
 }
 
-/// An event that the limit may remove. They sort from the oldest to the newest.
+/// An event that the limit may remove. The order is from the oldest to the newest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
+struct RemovalCandidate {
     created_at: i64,
     id: EventId,
     offset: i64,
@@ -61,16 +69,18 @@ struct Candidate {
 }
 
 impl Pruner<'_> {
-    /// Returns the number of events that were removed.
+    /// Removes the oldest events until the rest fits the limit, and returns their number.
     pub(super) async fn shrink(&mut self) -> Result<u64, Error> {
         let Some(limit) = self.settings.size_limit() else {
             return Ok(0);
         };
+
         let offset = self.store.log().end().await?.offset();
         let mut bytes = counted_bytes(self.store, &self.settings, limit)
             .await?
             .saturating_sub(self.freed);
         let stats = self.store.stats().await?;
+
         let earlier = self.caution.as_ref().and_then(|caution| caution.earlier.clone());
         let is_doubtful = self
             .caution
@@ -80,15 +90,18 @@ impl Pruner<'_> {
             .as_ref()
             .and_then(|earlier| earlier.max_bytes)
             .unwrap_or(u64::MAX);
-        // An earlier run has spared such an event, so a rule or a group has changed.
+        // If an earlier run has spared an event that was older than its cut, a rule or a group has changed
+        // since.
         let last_cut = earlier.and_then(|earlier| earlier.cut);
-        let was_spared = |event: &Candidate| {
+        let was_spared = |event: &RemovalCandidate| {
             last_cut.is_some_and(|cut| event.created_at < cut.created_at && event.offset <= cut.offset)
         };
+
         let mut from = stats.oldest.unwrap_or(0);
         let mut seconds = 3600;
         let mut removed = 0;
         while bytes > limit && Some(from) <= stats.newest {
+            // The window halves while it has too many events, and doubles after it had few.
             let window = counted_kinds(&self.settings, &stats)
                 .since(from)
                 .until(from.saturating_add(seconds - 1));
@@ -100,11 +113,13 @@ impl Pruner<'_> {
                 seconds /= 2;
                 continue;
             }
+
             let mut ids = Vec::new();
             for event in self.candidates(window).await? {
                 if bytes <= limit {
                     break;
                 }
+                // Below the earlier limit, only a lowered limit explains a removal.
                 let is_sudden = is_doubtful || bytes <= earlier_limit || was_spared(&event);
                 self.suddenly_cut += if is_sudden { event.bytes } else { 0 };
                 ids.push((event.id, is_sudden));
@@ -113,12 +128,14 @@ impl Pruner<'_> {
                 self.cut = Some(SizeCut { created_at, offset });
             }
             removed += self.remove(Cause::Size, &ids).await?;
+
             let Some(next) = from.checked_add(seconds) else {
                 break;
             };
             from = next;
             seconds = seconds.saturating_mul(if events < WINDOW / 2 { 2 } else { 1 });
         }
+
         if bytes > limit {
             tracing::warn!(
                 bytes,
@@ -129,7 +146,8 @@ impl Pruner<'_> {
         Ok(removed)
     }
 
-    async fn candidates(&self, window: Filter) -> Result<Vec<Candidate>, Error> {
+    /// Returns the events of a window that the limit may remove, the oldest first.
+    async fn candidates(&self, window: Filter) -> Result<Vec<RemovalCandidate>, Error> {
         let may_go = |event: Canonical<'_>| {
             let is_spared = |settings: &Settings| settings.keeps_forever(event.kind(), event.owner());
             let is_gone = self.only_count && self.outdating_rule(event).is_some();
@@ -138,12 +156,13 @@ impl Pruner<'_> {
                 && !is_spared(&self.restorable)
                 && !is_gone
         };
+
         let mut pager = Pager::unbudgeted(Query::new([window]));
         let mut candidates = Vec::new();
         while let Some(page) = pager.page(self.store).await? {
             for (json, offset) in page.events.iter().zip(page.offsets) {
                 let event = Canonical::new(json);
-                candidates.extend(may_go(event).then(|| Candidate {
+                candidates.extend(may_go(event).then(|| RemovalCandidate {
                     created_at: event.created_at(),
                     id: event.id(),
                     offset,
@@ -151,6 +170,7 @@ impl Pruner<'_> {
                 }));
             }
         }
+
         candidates.sort_unstable();
         Ok(candidates)
     }

@@ -427,7 +427,8 @@ async fn relay_95_a_changed_limit_quarantines_and_arrivals_delete() {
     let notes: Vec<_> = (0..30).map(|age| sized(1, 100 - age, 1000)).collect();
     let size = notes[0].json().len() as u64;
     let node = node_with(settings(|_| {}), &notes[..20]).await;
-    // The limit in notes, the arrivals before the run, the oldest note that is left, and the notes in the quarantine.
+    // The limit in notes, the arrivals before the run, the oldest note that is left, and the notes in the
+    // quarantine.
     for (limit, arrivals, oldest, quarantined) in [
         (20, 0..0, 0, 0),
         (20, 20..23, 3, 0),

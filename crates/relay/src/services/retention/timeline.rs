@@ -1,4 +1,7 @@
-//! The times at which the relay has run (RELAY-97). A clock that jumps ahead looks like a time with the machine off.
+//! Records the times at which the relay has run (RELAY-97).
+//!
+//! The time in which a removal can be undone counts only while the relay runs. A clock that jumps ahead looks
+//! like a time with the machine off, so such a jump deletes nothing from the quarantine.
 
 use std::time::Duration;
 
@@ -11,24 +14,25 @@ use crate::node::Node;
 /// The seconds by which a running relay may be late. An event that is overdue for longer has not simply aged.
 pub(super) const SLACK: i64 = 3 * 3600;
 
-/// The seconds between two notes of the time.
+/// The seconds between two saves of the timeline.
 const TICK: i64 = 600;
 
 /// The seconds by which the clocks of two nodes may differ.
-const SKEW: i64 = 60;
+const MAX_CLOCK_SKEW: i64 = 60;
 
-/// The skipped times that are remembered.
-const SKIPS: usize = 500;
+/// The most periods without a running relay that are remembered.
+const MAX_SKIPS: usize = 500;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Timeline {
     /// The latest time at which the relay has run.
     pub(crate) now: i64,
-    /// The times in which it has not, in order.
+    /// The periods in which the relay has not run, in order.
     skips: Vec<(i64, i64)>,
     /// The end of the latest jump ahead.
     jumped_at: Option<i64>,
-    /// The times from a backup to its restore, however short, whose changes the store may never have had.
+    /// The period from each restored backup to its restore, however short. The store may lack the changes of
+    /// those periods.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     restore_gaps: Vec<(i64, i64)>,
 }
@@ -36,18 +40,20 @@ pub(crate) struct Timeline {
 impl Timeline {
     pub(crate) const BLOB: &str = "relay.timeline";
 
-    /// The timeline up to the present, and whether the stored one is out of date.
+    /// Returns the timeline up to the present, and whether the stored one is out of date.
     async fn load(node: &Node) -> Result<(Self, bool), Error> {
         let stored: Option<Self> = node.blob(Self::BLOB).await?;
         let now = node.clock.now();
-        // Nobody knows how long the relay has run so far.
+
+        // Without a stored timeline, no earlier time counts as running.
         let mut timeline = stored.clone().unwrap_or_else(|| Self {
             now,
             skips: vec![(0, now)],
             ..Self::default()
         });
         timeline.move_to(now);
-        let is_recent = |stored: Self| (stored.now - SKEW..stored.now + TICK).contains(&now);
+
+        let is_recent = |stored: Self| (stored.now - MAX_CLOCK_SKEW..stored.now + TICK).contains(&now);
         Ok((timeline, !stored.is_some_and(is_recent)))
     }
 
@@ -55,7 +61,7 @@ impl Timeline {
         Ok(Self::load(node).await?.0)
     }
 
-    /// Also notes that the relay runs now. Only the leader does that.
+    /// Like [`read`](Self::read), and also saves that the relay runs now. Only the leader calls this.
     pub(crate) async fn advance(node: &Node) -> Result<Self, Error> {
         let (timeline, is_new) = Self::load(node).await?;
         if is_new && let Err(error) = node.save_blob(Self::BLOB, &timeline).await {
@@ -73,7 +79,8 @@ impl Timeline {
         node.save_blob(Self::BLOB, &timeline).await
     }
 
-    /// True if the relay ran on this state of the store at about this time. Ask the stored timeline, which does not reach the present.
+    /// True if the relay ran on this state of the store at about this time. Call it on the stored timeline,
+    /// which is not extended to the present.
     #[cfg(feature = "media")]
     pub(crate) fn has_witnessed(&self, time: i64) -> bool {
         let before = time.saturating_sub(2 * TICK);
@@ -86,19 +93,24 @@ impl Timeline {
                 .any(|(from, to)| (*from..=*to).contains(&time))
     }
 
+    /// Extends the timeline to `now`, or cuts it off there if the clock was set back.
     fn move_to(&mut self, now: i64) {
         if now.saturating_sub(self.now) > SLACK {
             self.skips.push((self.now, now));
             self.jumped_at = Some(now);
         }
+
         self.skips.retain_mut(|(from, to)| {
             *to = now.min(*to);
             from < to
         });
-        if self.skips.len() > SKIPS {
+
+        // Joining the two oldest periods counts less time as running, which deletes nothing early.
+        if self.skips.len() > MAX_SKIPS {
             let (from, _) = self.skips.remove(0);
             self.skips[0].0 = from;
         }
+
         self.jumped_at = self.jumped_at.map(|at| at.min(now));
         self.now = now;
     }
@@ -113,27 +125,28 @@ impl Timeline {
         (self.now.saturating_sub(since) - skipped).max(0)
     }
 
-    /// True if the clock has jumped ahead within so many seconds of running, so that it may still be wrong.
+    /// True if the clock has jumped ahead within the last `seconds` of running, so that it may still be
+    /// wrong.
     pub(super) fn has_jumped_within(&self, seconds: i64) -> bool {
         self.jumped_at.is_some_and(|at| self.elapsed(at) < seconds)
     }
 
-    /// True for a time that the clock has been set back from.
+    /// True for a time that lies ahead, because the clock was set back.
     pub(crate) fn is_future(&self, time: i64) -> bool {
-        time > self.now.saturating_add(SKEW)
+        time > self.now.saturating_add(MAX_CLOCK_SKEW)
     }
 }
 
-/// Returns when the clock shows a time before this one.
+/// Returns when the clock has been set back to a time before `from`.
 pub(crate) async fn set_back(clock: &Clock, from: i64) {
-    while clock.now() >= from.saturating_sub(SKEW) {
+    while clock.now() >= from.saturating_sub(MAX_CLOCK_SKEW) {
         sleep(Duration::from_secs(1)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{SKIPS, SLACK, Timeline};
+    use super::{MAX_SKIPS, SLACK, Timeline};
 
     #[test]
     fn relay_97_only_time_in_which_the_relay_has_run_counts() {
@@ -165,10 +178,10 @@ mod tests {
     #[test]
     fn relay_97_old_skips_merge_so_that_no_event_is_deleted_early() {
         let mut timeline = Timeline::default();
-        for _ in 0..SKIPS + 2 {
+        for _ in 0..MAX_SKIPS + 2 {
             timeline.move_to(timeline.now + SLACK + 1);
             timeline.move_to(timeline.now + 1);
         }
-        assert_eq!((timeline.skips.len(), timeline.elapsed(0)), (SKIPS, 500));
+        assert_eq!((timeline.skips.len(), timeline.elapsed(0)), (MAX_SKIPS, 500));
     }
 }
