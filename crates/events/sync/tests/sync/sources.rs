@@ -1,20 +1,25 @@
-//! Downloads with a key from a relay that is closed to strangers (RELAY-196, 198, 222).
+//! Downloads with a key from a relay that is closed to strangers (RELAY-196, 198, 222, 223).
 
 use std::{
     io,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
 };
 
 use esker_events_api::audience::{Lacking, held};
-use esker_events_sync::{Connection, Direction, Status, Synchronisation, internal::HoldCriteria};
+use esker_events_sync::{Connection, Direction, Phase, Status, Synchronisation, internal::HoldCriteria};
 use esker_nostr::{Event, EventFields as _, Filter, Keys, testing::unsigned};
-use esker_testing::relay::{Auth, Fault, Script, ScriptedRelay};
+use esker_testing::{
+    log::Log,
+    relay::{Auth, Fault, Script, ScriptedRelay},
+};
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
 
-use crate::support::{Mirror, NOW, Pair, script};
+use crate::support::{MINUTE, Mirror, NOW, Pair, script};
 
 const NO_ROOMS: Option<&str> = Some(r#"{"supported_nips":[1,28,30,42]}"#);
 
@@ -75,6 +80,39 @@ async fn fetch_reactions(sync: &mut Synchronisation<'static>) -> Status {
         .unwrap();
     sync.finish().await.unwrap();
     sync.status().clone()
+}
+
+async fn are_stored<const N: usize>(pair: &Pair, events: &[Event; N]) -> [bool; N] {
+    let stored = pair.store.contains(events.iter().map(Event::id).collect()).await;
+    stored.unwrap().try_into().unwrap()
+}
+
+/// Adds a new orphan to the source, and returns whether another run of the download stores it.
+async fn stores_orphan(pair: &Pair, sync: &mut Synchronisation<'static>, name: &str) -> bool {
+    let orphans = [orphan(&format!("t {name}"))];
+    pair.add_there(&orphans);
+    fetch_reactions(sync).await;
+    are_stored(pair, &orphans).await == [true]
+}
+
+/// Downloads an orphan from a source without rooms that refuses the first check whose filter is selected.
+/// Returns whether the orphan is stored.
+async fn stores_orphan_despite_refusal(is_selected: fn(&Value) -> bool) -> bool {
+    let run = async |checks: Script| {
+        let pair = closed_source(Script::default());
+        let checked = closed_source(checks).relay;
+        let is_stored = stores_orphan(&pair, &mut download_with_checks_at(&pair, &checked), "first").await;
+        (is_stored, checked)
+    };
+
+    let (is_stored, checked) = run(Script::default()).await;
+    assert!(is_stored);
+    let number = checked.number_of(|message| message[0] == "REQ" && is_selected(&message[2]));
+
+    let mut refusing = Script::default();
+    let refusal = Fault::Refuse("blocked: not this one".into());
+    refusing.faults.insert(number.unwrap(), refusal);
+    run(refusing).await.0
 }
 
 #[tokio::test(start_paused = true)]
@@ -235,6 +273,140 @@ async fn relay_196_a_mirror_retries_after_a_failed_check_and_notices_the_first_r
 }
 
 #[tokio::test(start_paused = true)]
+async fn relay_196_the_document_and_a_failed_check_count_for_a_minute() {
+    for first_document in [NO_ROOMS, Some(r#"{"supported_nips":[29]}"#), None] {
+        let (log, _collecting) = Log::of_thread();
+        let pair = closed_source(Script::default());
+        let fetches = Arc::new(Mutex::new(Vec::new()));
+        let times = Arc::clone(&fetches);
+        let mut sync = download(&pair, None).fetching_document_with(Arc::new(move || {
+            let mut times = times.lock().unwrap();
+            let document = if times.is_empty() {
+                first_document
+            } else {
+                NO_ROOMS
+            };
+            times.push(Instant::now());
+            let answer = document
+                .map(Vec::from)
+                .ok_or_else(|| io::Error::other("no answer"));
+            Box::pin(async move { answer })
+        }));
+        let fetch_count = || fetches.lock().unwrap().len();
+
+        // A batch that loses no event needs no check.
+        pair.add_there(&[sign(7, &[])]);
+        fetch_reactions(&mut sync).await;
+        assert_eq!(fetch_count(), 0);
+
+        let has_no_rooms = first_document == NO_ROOMS;
+        assert_eq!(stores_orphan(&pair, &mut sync, "first").await, has_no_rooms);
+        let has_warned = log
+            .text()
+            .contains("cannot check whether the other relay has rooms");
+        assert_eq!(has_warned, first_document.is_none());
+
+        let fetched_at = fetches.lock().unwrap()[0];
+        sleep_until(fetched_at + Duration::from_secs(58)).await;
+        assert_eq!(stores_orphan(&pair, &mut sync, "second").await, has_no_rooms);
+        assert_eq!(fetch_count(), 1, "{first_document:?}");
+
+        sleep_until(fetched_at + MINUTE).await;
+        assert!(stores_orphan(&pair, &mut sync, "third").await);
+        assert_eq!(fetch_count(), 2, "{first_document:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_one_missing_target_is_enough_for_an_answer_or_a_deletion_request() {
+    let note = sign(1, &[]);
+    let present = parent_tag(&note);
+    let missing_address = format!("a 30023:{}:missing", note.pubkey());
+
+    for kind in [7, 5] {
+        let pair = closed_source(Script::default());
+        let events = [
+            sign(kind, &[&present, "k 11"]),
+            sign(kind, &[&present, &missing_address, "k 1"]),
+            sign(kind, &[&present, &missing_address, "k 11"]),
+            // The targets are looked up in the order of their ids.
+            sign(kind, &[&present, &format!("e {}", "00".repeat(32)), "k 11"]),
+            sign(kind, &[&present, &format!("e {}", "ff".repeat(32)), "k 11"]),
+        ];
+        pair.add_there(std::slice::from_ref(&note));
+        pair.add_there(&events);
+
+        let mut sync = download(&pair, NO_ROOMS);
+        let filter = Filter::default().kinds([kind]);
+        Box::pin(sync.run(vec![filter])).await.unwrap();
+        sync.finish().await.unwrap();
+        let expected = [true, true, false, false, false];
+        assert_eq!(are_stored(&pair, &events).await, expected, "{kind}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_an_answer_to_a_held_reply_is_not_ordinary() {
+    let pair = closed_source(Script::default());
+    let replies = ["t held", "t public"].map(|tag| sign(1, &[&parent_tag(&sign(1, &[tag]))]));
+    let marked = held::mark(Arc::new(replies[0].clone()));
+    pair.add_here(&[Event::clone(&marked), replies[1].clone()]).await;
+    let reactions = replies.map(|reply| sign(7, &[&parent_tag(&reply)]));
+    pair.add_there(&reactions);
+
+    fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+    assert_eq!(are_stored(&pair, &reactions).await, [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_an_address_is_private_if_its_version_on_either_side_is() {
+    for (tag_here, tag_there, is_stored) in [
+        ("t open", "t newer", true),
+        ("t open", "h pond", false),
+        ("h pond", "t open", false),
+    ] {
+        for (kind, name) in [(30_023, "news"), (10_001, "")] {
+            let pair = closed_source(Script::default());
+            let version = |tag| match name {
+                "" => sign(kind, &[tag]),
+                _ => sign(kind, &[&format!("d {name}"), tag]),
+            };
+            let address = format!("a {kind}:{}:{name}", Keys::from_seed(2).public());
+            let reactions = [sign(7, &[&address])];
+            pair.add_here(&[version(tag_here)]).await;
+            pair.add_there(&[version(tag_there)]);
+            pair.add_there(&reactions);
+
+            fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+            let stored = are_stored(&pair, &reactions).await;
+            assert_eq!(stored, [is_stored], "{kind} {tag_here} {tag_there}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_an_ancestor_that_the_source_refuses_to_look_up_may_be_private() {
+    assert!(!stores_orphan_despite_refusal(|filter| filter["ids"].is_array()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_196_a_batch_follows_50000_references() {
+    // The reaction's own reference to the note is one of them.
+    for (grandparents, stored) in [(49_999, 1), (50_000, 0)] {
+        let pair = closed_source(Script::default());
+        let tags: Vec<_> = (0..grandparents)
+            .map(|number: u32| vec!["e".to_owned(), format!("{number:064x}")])
+            .collect();
+        let note = Keys::from_seed(2).sign(1, NOW - 1, &tags, "");
+        pair.add_there(&[sign(7, &[&parent_tag(&note)])]);
+        pair.add_here(&[note]).await;
+
+        let status = fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+        assert_eq!(status.figures.stored, stored, "{grandparents}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn relay_198_a_status_counts_withheld_events_and_names_the_remedy() {
     for (kind, reason) in [(9, "private"), (20_001, "ephemeral")] {
         let pair = closed_source(Script::default());
@@ -254,6 +426,15 @@ async fn relay_198_a_status_counts_withheld_events_and_names_the_remedy() {
         );
         assert!(line.contains(&format!("2 declined here ({reason}: ")), "{line}");
         assert!(line.contains("`include_private = true`"), "{line}");
+
+        // A new connection does not bring the declined events.
+        pair.relay.set_down(true);
+        mirror
+            .reaches(|status| matches!(status.phase, Phase::Interrupted(_)))
+            .await;
+        pair.relay.set_down(false);
+        let status = mirror.reaches(|status| status.phase == Phase::CaughtUp).await;
+        assert!(status.to_string().starts_with("incomplete; "), "{status}");
     }
 }
 
@@ -346,7 +527,7 @@ async fn relay_222_a_source_that_refuses_to_list_the_kinds_of_rooms_may_have_the
 
 #[tokio::test(start_paused = true)]
 async fn relay_222_a_mirror_notices_a_copy_that_arrives_outside_its_filter() {
-    for (kind, pause) in [(9, Duration::ZERO), (1, Duration::from_hours(1))] {
+    for (kind, pause, stored) in [(9, Duration::ZERO, 1), (1, 59 * MINUTE, 2), (1, 60 * MINUTE, 1)] {
         let pair = closed_source(Script::default());
         pair.add_there(&[orphan("t first")]);
         let mut mirror = Mirror::start(download(&pair, NO_ROOMS), Filter::default().kinds([7]));
@@ -358,6 +539,122 @@ async fn relay_222_a_mirror_notices_a_copy_that_arrives_outside_its_filter() {
         tokio::time::sleep(pause).await;
         pair.add_there(&[orphan("t second")]);
         let status = mirror.reaches(|status| status.figures.received == 2).await;
-        assert_eq!(status.figures.stored, 1, "{kind}");
+        assert_eq!(status.figures.stored, stored, "{kind} {pause:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_a_list_of_a_room_counts_without_an_h_tag() {
+    for (kind, is_stored) in [(39_001, false), (39_005, false), (39_009, false), (39_010, true)] {
+        let pair = closed_source(Script::default());
+        pair.add_there(&[sign(kind, &["d pond"])]);
+
+        let mut sync = download(&pair, NO_ROOMS);
+        assert_eq!(
+            stores_orphan(&pair, &mut sync, "first").await,
+            is_stored,
+            "{kind}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_each_batch_reads_the_newest_100_events_of_the_kinds_of_rooms() {
+    let found = [9, 10, 11, 12, 9000, 9001, 9002, 9005, 9007].map(|kind| (kind, 0, false));
+    let missed = [8, 13, 9003, 9004, 9006, 9008].map(|kind| (kind, 0, true));
+    let deep = [(9, 99, false), (9, 100, true)];
+
+    for (kind, newer_messages, is_stored) in [&found[..], &missed, &deep].concat() {
+        let pair = closed_source(Script::default());
+        let mut sync = download(&pair, NO_ROOMS);
+        assert!(stores_orphan(&pair, &mut sync, "first").await);
+
+        pair.add_there(&history(9, newer_messages));
+        pair.add_there(&[old_room_event(kind)]);
+        let stored = stores_orphan(&pair, &mut sync, "second").await;
+        assert_eq!(stored, is_stored, "{kind} {newer_messages}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_a_full_search_ends_after_10000_events_or_100_requests() {
+    // Each page of 500 repeats the oldest event of the page before, so 10,000 events take 21 requests.
+    for (cap, messages, requests) in [(None, 10_500, 21), (Some(2), 200, 100)] {
+        let pair = closed_source(Script::default());
+        let checked = closed_source(script(|script| script.cap = cap)).relay;
+        for message in history(9, messages) {
+            checked.add(message.json());
+        }
+        assert!(stores_orphan(&pair, &mut download_with_checks_at(&pair, &checked), "first").await);
+
+        let mut pages = checked.heard("REQ");
+        pages.retain(|request| request[2]["limit"] == 500);
+        let by_kinds = pages.iter().filter(|page| page[2]["kinds"].is_array()).count();
+        assert_eq!([by_kinds, pages.len() - by_kinds], [requests; 2], "{cap:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_222_a_source_may_refuse_to_list_all_kinds_but_not_those_of_rooms() {
+    let is_for_all_kinds = |filter: &Value| filter["limit"] == 500 && filter["kinds"].is_null();
+    assert!(stores_orphan_despite_refusal(is_for_all_kinds).await);
+    assert!(!stores_orphan_despite_refusal(|filter| filter["kinds"][0] == 9).await);
+}
+
+/// The deleted comment may have been copied before its room became private.
+#[tokio::test(start_paused = true)]
+async fn relay_222_beside_a_rooms_events_a_removal_in_public_clears_no_answer() {
+    for (kind, is_stored) in [(9, false), (445, true)] {
+        let pair = closed_source(Script::default());
+        let audiences = pair.store.audiences().unwrap();
+        audiences.assign(Lacking::default()).await.unwrap();
+        let comment = sign(1111, &[&parent_tag(&sign(11, &[]))]);
+        let names_comment = parent_tag(&comment);
+        pair.add_here(&[comment, sign(5, &[&names_comment])]).await;
+        let reactions = [sign(7, &[&names_comment, "K 11"])];
+        pair.add_there(&reactions);
+        pair.add_there(&[old_room_event(kind)]);
+
+        fetch_reactions(&mut download(&pair, NO_ROOMS)).await;
+        assert_eq!(are_stored(&pair, &reactions).await, [is_stored], "{kind}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn relay_223_a_closed_store_keeps_a_deletion_request_only_if_it_fits_one_room_or_none() {
+    let pair = closed_source(Script::default());
+    let in_room = |room, name| sign(9, &[&format!("h {room}"), name]).with_audience(room, None, false);
+    let targets = [
+        in_room("pond", "t first"),
+        in_room("pond", "t second"),
+        in_room("pond", "t third"),
+        in_room("well", "t fourth"),
+        sign(1, &[]),
+    ];
+    pair.add_here(&targets).await;
+
+    let [first, second, third, in_other_room, public] = targets.each_ref().map(parent_tag);
+    let missing = parent_tag(&sign(9, &["h pond"]));
+    let requests = [
+        sign(5, &[&first, &second]),
+        sign(5, &[&third, &in_other_room]),
+        sign(5, &[&public]),
+        sign(5, &[&missing]),
+        sign(5, &[&missing, "h pond"]),
+    ];
+    pair.add_there(&requests);
+
+    let rule = || HoldCriteria {
+        checks_deletions: true,
+        ..HoldCriteria::default()
+    };
+    let mut sync = download(&pair, Some(r#"{"supported_nips":[29]}"#)).holding_replies(Arc::new(rule));
+    Box::pin(sync.run(vec![Filter::default()])).await.unwrap();
+    sync.finish().await.unwrap();
+
+    assert_eq!(
+        are_stored(&pair, &requests).await,
+        [true, false, true, false, true]
+    );
+    assert_eq!(are_stored(&pair, &targets).await, [false; 5]);
 }
