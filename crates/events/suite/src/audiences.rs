@@ -82,8 +82,11 @@ pub async fn store_a01_an_event_belongs_to_the_room_that_it_names_or_answers(wor
 
     assign(&*world.store).await;
 
-    let (chat, article, public) = (in_room("x", 9, 10), in_room("y", 30023, 10), note(ALICE, 10, ""));
-    let (address, list) = (format!("30023:{}:name", key(ALICE)), in_room("x", 39000, 10));
+    let chat = in_room("x", 9, 10);
+    let article = in_room("y", 30023, 10);
+    let public = note(ALICE, 10, "");
+    let address = format!("30023:{}:name", key(ALICE));
+    let list = in_room("x", 39000, 10);
     let reply = answer(1111, "E", &chat);
     let expected = [
         (&chat, "x"),
@@ -159,7 +162,8 @@ pub async fn store_a02_an_audience_outlives_the_event_that_gave_it(world: World)
     );
 
     // It is copied through the log, also to a store that gives none yet.
-    let (copy, log) = (world.open_with(|_| ()).await, world.store.log());
+    let copy = world.open_with(|_| ()).await;
+    let log = world.store.log();
     let Ok(LogPage::Changes { changes, .. }) = log.changes(None, PageLimits::default()).await else {
         panic!("the log cannot be read");
     };
@@ -176,7 +180,8 @@ pub async fn store_a03_answers_follow_an_event_that_arrives_after_them(world: Wo
     assign(&*world.store).await;
     let parent = in_room("x", 11, 10);
     let reply = answer(1111, "E", &parent);
-    let (reaction, other) = (answer(7, "e", &reply), answer(7, "p", &reply));
+    let reaction = answer(7, "e", &reply);
+    let other = answer(7, "p", &reply);
     world.put([&reaction, &reply, &other]).await;
 
     let before = world.store.log().end().await.expect("a position");
@@ -209,8 +214,10 @@ pub async fn store_a03_answers_follow_an_event_that_arrives_after_them(world: Wo
 pub async fn store_a03_within_a_batch_no_answer_is_public_for_a_moment(world: World) {
     assign(&*world.store).await;
     let parent = in_room("x", 11, 10);
-    let (reply, doomed) = (answer(1111, "E", &parent), answer(7, "e", &parent));
-    let (reaction, request) = (answer(7, "e", &reply), deletion(BOB, 20, &[&doomed]));
+    let reply = answer(1111, "E", &parent);
+    let doomed = answer(7, "e", &parent);
+    let reaction = answer(7, "e", &reply);
+    let request = deletion(BOB, 20, &[&doomed]);
     world.put([&doomed]).await;
     let batch = vec![reaction.clone(), reply.clone(), parent.clone(), request.clone()];
     assert_eq!(
@@ -241,10 +248,8 @@ pub async fn store_a03_stored_events_get_their_audiences_once(world: World) {
     world.store.insert_batch(many.collect()).await;
 
     let second = world.second().await.unwrap_or_else(|| world.store.clone());
-    let (everything, stats) = (
-        second.query([Filter::default()].into()).await.expect("events"),
-        second.stats().await,
-    );
+    let everything = second.query([Filter::default()].into()).await.expect("events");
+    let stats = second.stats().await;
 
     assign(&*world.store).await;
     assert_eq!(

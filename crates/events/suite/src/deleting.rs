@@ -322,12 +322,14 @@ pub async fn store_d06_a_request_acts_for_this_relay_or_all(world: World) {
 }
 
 pub async fn store_d09_a_request_may_name_any_url_of_the_store(world: World) {
-    let urls = format!("{RELAY} WS://Other.example:80/");
+    let urls = format!("{RELAY}  wss://middle.example WS://Other.example:80/");
     for (named, acts) in [
         (RELAY, true),
+        ("wss://middle.example", true),
         ("ws://other.example", true),
         ("wss://other.example", false),
         (&*urls, false),
+        ("", false),
     ] {
         let world = world
             .open_with(|options| options.relay_url = Some(urls.clone()))
@@ -338,6 +340,7 @@ pub async fn store_d09_a_request_may_name_any_url_of_the_store(world: World) {
 
         let late = world.submit(&note(ALICE, 5, "late")).await;
         assert_eq!(late, if acts { VANISHED } else { Outcome::Stored }, "{named}");
+        assert_eq!(world.check(false).await, [], "{named}");
     }
 }
 

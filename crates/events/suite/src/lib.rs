@@ -141,6 +141,7 @@ macro_rules! all_rules {
             replies: [
                 store_a02_a_marked_reply_is_public_only_if_its_removed_parent_was,
                 store_a02_a_removal_before_the_first_audience_proves_nothing,
+                store_a02_the_log_tells_where_each_event_was_last_removed_until_it_forgets,
                 store_a02_a_held_reply_waits_only_for_the_parents_that_were_never_stored,
                 store_a06_a_marked_reply_ends_with_its_parent_in_any_order,
                 store_a06_a_reply_and_its_answers_are_held_until_a_release,

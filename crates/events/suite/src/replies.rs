@@ -1,17 +1,17 @@
 //! Rules for held replies: STORE-A02 and A06.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use esker_events_api::{
     Query,
     audience::{self, Reaches, held},
 };
-use esker_nostr::{Event, EventFields as _, Filter};
+use esker_nostr::{Event, EventFields as _, EventId, Filter};
 
 use crate::{
     audiences::assign,
     events::{ALICE, BOB, deletion, event, id, key, note},
-    world::World,
+    world::{NOW, World},
 };
 
 fn answer(parent: &Event) -> Arc<Event> {
@@ -154,4 +154,49 @@ pub async fn store_a02_a_held_reply_waits_only_for_the_parents_that_were_never_s
     world.put([&thread]).await;
     assert_eq!(settle(&world).await, 0);
     assert_eq!(places(&world, &[reply]).await, "-");
+}
+
+pub async fn store_a02_the_log_tells_where_each_event_was_last_removed_until_it_forgets(world: World) {
+    // Its move into the room removes it while it has no audience yet, which does not make it public.
+    let moved = event(ALICE, 11, 1, &[["h", "x"]], "");
+    world.put([&moved]).await;
+    assign(&*world.store).await;
+    let audiences = world.store.audiences().expect("audiences");
+
+    // Each event is stored and removed once for each of its audiences.
+    let mut ids = vec![moved.id()];
+    let histories: [&[Option<&str>]; 5] = [
+        &[None],
+        &[Some("x")],
+        &[Some("x"), Some("y")],
+        &[None, Some(held::HELD)],
+        &[Some(held::HELD), None],
+    ];
+    for (time, history) in (10..).zip(histories) {
+        let reply = answer(&note(ALICE, time, ""));
+        ids.push(reply.id());
+        for room in history {
+            let stored = room.map(|room| Arc::new(reply.with_audience(room, None, false)));
+            world.put([stored.as_ref().unwrap_or(&reply)]).await;
+            let filter = format!(r#"{{"ids":["{}"]}}"#, id(&reply));
+            assert_eq!(world.delete(&[&filter]).await, 1);
+        }
+    }
+
+    let rooms = audiences.of_removed(ids.clone()).await.expect("rooms");
+    let expected = [(ids[2], "x".to_owned()), (ids[3], "y".to_owned())];
+    assert_eq!(BTreeSet::from_iter(rooms), expected.into());
+    let public = audiences.removed_in_public(ids.clone()).await.expect("ids");
+    assert_eq!(BTreeSet::from_iter(public), [ids[1], ids[5]].into());
+
+    // One batch asks about all of them.
+    let reply_to = |parent: &EventId| held::mark(event(ALICE, 7, 50, &[["e", &parent.to_string()]], ""));
+    let replies: Vec<_> = ids.iter().map(reply_to).collect();
+    world.store.insert_batch(replies.clone()).await;
+    assert_eq!(places(&world, &replies).await, "x-xy?-");
+
+    world.clock.set(NOW + 31 * 86_400);
+    world.store.delete_expired().await.expect("a sweep");
+    assert_eq!(audiences.of_removed(ids.clone()).await.expect("rooms"), []);
+    assert_eq!(audiences.removed_in_public(ids).await.expect("ids"), []);
 }
