@@ -54,6 +54,12 @@ fn riff_chunk(kind: &str, parts: &[&[u8]]) -> Vec<u8> {
     .concat()
 }
 
+/// Builds a WebP file in the extended format, with these flags and chunks.
+fn extended_webp(flags: u8, chunks: &[&[u8]]) -> Vec<u8> {
+    let header = riff_chunk("VP8X", &[&[flags], &[0; 9]]);
+    riff_chunk("RIFF", &[b"WEBP", &header, &chunks.concat()])
+}
+
 fn exif(orientation: u8) -> Vec<u8> {
     [
         &b"MM\0*\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0"[..],
@@ -159,6 +165,14 @@ fn relay_183_png_keeps_only_allowed_chunks() {
         ("cHRM", 32),
         ("tRNS", 256),
         ("PLTE", 768),
+        ("sBIT", 4),
+        ("bKGD", 6),
+        ("acTL", 8),
+        ("cLLI", 8),
+        ("pHYs", 9),
+        ("IHDR", 13),
+        ("mDCV", 24),
+        ("fcTL", 26),
     ] {
         let with_chunk = |picture, size| insert(picture, PNG_HEADER_BYTES, &png_chunk(kind, &vec![1; size]));
         assert_eq!(strip(&with_chunk(PNG, size)), Ok(with_chunk(&cleaned, size)));
@@ -201,6 +215,10 @@ fn relay_183_a_file_that_cannot_be_cleaned_is_refused() {
         &insert(JPEG, JPEG.len() - 2, JPEG),
         &insert(PNG, PNG_HEADER_BYTES, b"\0\0\0\0IDATcrc?"),
         &insert(PNG, PNG_HEADER_BYTES, &png_chunk("IEND", b"")),
+        &insert(PNG, PNG.len() - 12, &png_chunk("IEND", b"SECRET")),
+        &[&PNG[..8], &PNG[PNG_HEADER_BYTES..]].concat(),
+        &riff_chunk("RIFF", &[b"WEBP", &riff_chunk("ALPH", &[b"alpha"])]),
+        &extended_webp(0, &[&riff_chunk("ALPH", &[b"alpha"])]),
         &riff_chunk("RIFF", &[b"WEBP", &riff_chunk("VP8X", &[&[0; 10]])]),
     ] {
         assert_eq!(strip(file), Err(Error::Malformed));
@@ -214,6 +232,7 @@ fn relay_183_a_file_that_cannot_be_cleaned_is_refused() {
 
 #[test]
 fn relay_183_the_size_limit_is_exact() {
+    assert_eq!(MAX_BYTES, 32 * 1024 * 1024);
     let mut padded = vec![0; MAX_BYTES + 1];
     padded[..JPEG.len()].copy_from_slice(JPEG);
     let padded = Bytes::from(padded);
@@ -245,5 +264,127 @@ fn relay_183_memory_does_not_grow_with_the_number_of_parts() {
             allocated.bytes_total < picture.len() as u64 + 1024,
             "{allocated:?}"
         );
+    }
+}
+
+#[test]
+fn relay_183_jpeg_keeps_the_frames_and_tables_of_standard_codings() {
+    let cleaned = strip(JPEG).unwrap();
+    for marker in (0xc0..=0xcf).chain(0xdb..=0xdf) {
+        let part = segment(marker, b"table");
+        let expected = match marker {
+            // Hierarchical frames and their segments, and a reserved marker.
+            0xc5..=0xc8 | 0xcd..=0xcf | 0xde | 0xdf => Err(Error::Unsupported),
+            _ => Ok(insert(&cleaned, 2, &part)),
+        };
+        assert_eq!(strip(&insert(JPEG, 2, &part)), expected, "{marker:x}");
+    }
+}
+
+#[test]
+fn relay_183_jpeg_keeps_colour_information_only_whole_and_in_its_own_segment() {
+    let cleaned = strip(JPEG).unwrap();
+    for (own_marker, contents) in [
+        (0xe0, &b"JFIF\0\x01\x01\0\0\x01\0\x01\0\0"[..]),
+        (0xe2, b"ICC_PROFILE\0"),
+        (0xee, b"Adobe\0d\0\0\0\0\x01"),
+    ] {
+        for marker in 0xe0..=0xef {
+            let part = segment(marker, contents);
+            let kept = if marker == own_marker { &part[..] } else { &[] };
+            assert_eq!(
+                strip(&insert(JPEG, 2, &part)),
+                Ok(insert(&cleaned, 2, kept)),
+                "{marker:x}"
+            );
+        }
+
+        let cut_short = segment(own_marker, &contents[..contents.len() - 1]);
+        assert_eq!(strip(&insert(JPEG, 2, &cut_short)).unwrap(), cleaned);
+    }
+}
+
+#[test]
+fn relay_183_an_orientation_is_read_only_from_a_numeric_entry_of_the_directory() {
+    let width = b"\x01\0\0\x03\0\0\0\x01\0\x03\0\0";
+    for (entry_count, value_type, is_kept) in [(2, 3, true), (1, 3, false), (2, 2, false)] {
+        let orientation = [1, 0x12, 0, value_type, 0, 0, 0, 1, 0, 5, 0, 0];
+        let header = b"Exif\0\0MM\0*\0\0\0\x08\0";
+        let block = [&header[..], &[entry_count], width, &orientation, &[0; 4]].concat();
+
+        let cleaned = strip(&insert(JPEG, 2, &segment(0xe1, &block))).unwrap();
+        assert_eq!(find_last(&cleaned, b"Exif").is_some(), is_kept);
+        assert_eq!(find_last(&cleaned, &exif(5)).is_some(), is_kept);
+    }
+}
+
+#[test]
+fn relay_183_png_and_webp_keep_only_their_first_orientation() {
+    let cleaned = strip(&insert(PNG, PNG_HEADER_BYTES, &png_chunk("eXIf", &exif(3)))).unwrap();
+    assert!(find_last(&cleaned, &exif(3)).is_some());
+    assert_eq!(find_last(&cleaned, &exif(6)), None);
+
+    let pixels = riff_chunk("VP8L", &[b"odd"]);
+    let [first, second] = [3, 6].map(|orientation| riff_chunk("EXIF", &[&exif(orientation)]));
+    assert_eq!(
+        strip(&extended_webp(0, &[&pixels, &first, &second])),
+        Ok(extended_webp(0x08, &[&pixels, &first]))
+    );
+}
+
+#[test]
+fn relay_183_webp_keeps_both_codings_with_their_transparency_and_profile() {
+    let alpha = riff_chunk("ALPH", &[b"alpha"]);
+    let profile = riff_chunk("ICCP", &[b"profile"]);
+    let frame = |chunks: &[&[u8]]| riff_chunk("ANMF", &[&[1; 16], &chunks.concat()]);
+
+    for coding in ["VP8 ", "VP8L"] {
+        let pixels = riff_chunk(coding, &[b"odd"]);
+        let simple = riff_chunk("RIFF", &[b"WEBP", &pixels]);
+        let still = extended_webp(0x30, &[&profile, &alpha, &pixels]);
+        assert_eq!(strip(&simple), Ok(simple));
+        assert_eq!(strip(&still), Ok(still));
+
+        // Chunks of a fixed size lose their further bytes, and a frame has no profile of its own.
+        let padded = [
+            riff_chunk("VP8X", &[&[0x12], &[0; 9], b"SECRET"]),
+            riff_chunk("ANIM", &[&[1; 6], b"SECRET"]),
+            frame(&[&profile, &alpha, &pixels]),
+        ];
+        let expected = extended_webp(
+            0x12,
+            &[&riff_chunk("ANIM", &[&[1; 6]]), &frame(&[&alpha, &pixels])],
+        );
+        assert_eq!(
+            strip(&riff_chunk("RIFF", &[b"WEBP", &padded.concat()])),
+            Ok(expected)
+        );
+    }
+}
+
+#[test]
+fn relay_183_a_samsung_trailer_begins_at_its_earliest_block_and_contains_every_block() {
+    // Each entry of the directory has a block's type, its distance before the directory, and its length.
+    let panorama = |entries: [[u32; 3]; 2]| {
+        let fields: Vec<u8> = [&[103, 2], entries.as_flattened()]
+            .concat()
+            .into_iter()
+            .flat_map(u32::to_le_bytes)
+            .collect();
+        let blocks = b"\x01\0\0\0SECRET\x02\0\0\0SECRET";
+        [
+            &JPEG[..JPEG.len() - 2],
+            blocks,
+            b"SEFH",
+            &fields,
+            b"\x24\0\0\0SEFT",
+        ]
+        .concat()
+    };
+
+    assert_eq!(strip(&panorama([[1, 20, 10], [2, 10, 10]])), strip(JPEG));
+    assert_eq!(strip(&panorama([[2, 10, 10], [1, 20, 10]])), strip(JPEG));
+    for damaged in [[[1, 20, 10], [2, 10, 11]], [[3, 20, 10], [2, 10, 10]]] {
+        assert_eq!(strip(&panorama(damaged)), Err(Error::Malformed), "{damaged:?}");
     }
 }
