@@ -510,10 +510,13 @@ fn relay_50_values_that_contradict_each_other_are_refused() {
 fn relay_220_a_group_that_may_only_write_needs_its_own_name() {
     for (write, other_name, is_refused) in [("only", "a", true), ("only", "b", false), ("allow", "a", false)]
     {
-        let text = format!("[[group]]\nname = 'a'\nwrite = '{write}'\n[[group]]\nname = '{other_name}'");
-        let mut problems = Problems::default();
-        read(&text).0.check_conflicts(&mut problems);
-        assert_eq!(problems.0.concat().contains("its own name"), is_refused, "{text}");
+        let own = format!("[[group]]\nname = 'a'\nwrite = '{write}'\n");
+        let other = format!("[[group]]\nname = '{other_name}'\n");
+        for text in [format!("{own}{other}"), format!("{other}{own}")] {
+            let mut problems = Problems::default();
+            read(&text).0.check_conflicts(&mut problems);
+            assert_eq!(problems.0.concat().contains("its own name"), is_refused, "{text}");
+        }
     }
 }
 
@@ -527,6 +530,11 @@ fn relay_221_a_group_is_too_wide_if_it_has_follows_and_there_is_more_to_gain_tha
             Some("read this closed relay"),
         ),
         ("media.enabled = true", "follows_of", Some("upload files")),
+        (
+            "media.enabled = true\npolicy.readers = 'allowed'",
+            "follows_of",
+            Some("read this closed relay and upload files"),
+        ),
         ("media.enabled = true", "authors", None),
         ("policy.writers = 'allowed'", "follows_of", None),
     ] {
@@ -556,4 +564,29 @@ fn a_key_that_is_declared_with_an_option_sets_that_option() {
         let rules = crate::commands::serve::policies::rules(&read(text).0);
         assert_eq!(format!("{rules:?}"), format!("{expected:?}"), "{text}");
     }
+}
+
+#[test]
+fn relay_221_each_group_that_allows_follows_gets_its_own_warning() {
+    let key = "ab".repeat(32);
+    let groups = [
+        ("a", "write = 'allow'"),
+        ("b", "write = 'only'"),
+        ("c", "write = 'deny'"),
+        ("d", ""),
+        ("e", "write = 'allow'"),
+    ]
+    .map(|(name, write)| format!("[[group]]
+name = '{name}'
+follows_of = '{key}'
+{write}
+"));
+
+    let text = format!("media.enabled = true
+{}", groups.concat());
+    let warnings = read(&text).0.wide_group_warnings();
+    let names = warnings
+        .iter()
+        .filter_map(|(warning, _)| warning.split('`').nth(1));
+    assert_eq!(names.collect::<Vec<_>>(), ["a", "e"]);
 }

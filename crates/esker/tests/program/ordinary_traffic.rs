@@ -193,5 +193,6 @@ async fn relay_198_operators_see_what_their_own_rules_keep_from_a_mirror() {
 
     until(async || page("work").contains("esker room move-in")).await;
     assert!(page("work").contains(" declined here ("));
+    assert!(page("work").contains("up to date; "));
     until(async || page("health").contains("events were declined here (")).await;
 }

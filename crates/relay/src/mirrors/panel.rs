@@ -153,3 +153,65 @@ fn mirrors(text: &mut String, mirrors: &[MirrorHandle], shows_urls: bool) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use esker_events_sync::Phase;
+    use tokio::sync::watch;
+
+    use super::*;
+
+    /// The status of a mirror that has caught up, and has declined two events for a reason.
+    fn declining(reason: &str) -> Status {
+        let mut status = Status::default();
+        status.phase = Phase::CaughtUp;
+        status.declined.entry(reason.to_owned()).or_default().events = 2;
+        status
+    }
+
+    /// The line of the health report for running mirrors that have declined events for these reasons.
+    fn finding(reasons: [&str; 2]) -> Finding {
+        // A mirror runs while its service and its task each hold a reference.
+        let service = Arc::new(());
+        let _task = Arc::clone(&service);
+        let handles = reasons.map(|reason| MirrorHandle {
+            url: String::new(),
+            status: watch::channel(declining(reason)).1,
+            running: Arc::downgrade(&service),
+        });
+        let statuses = reasons.map(|reason| ServiceStatus {
+            name: String::new(),
+            health: crate::mirrors::health(&declining(reason)),
+            text: String::new(),
+        });
+
+        let panel = MirrorPanel(handles.into());
+        panel
+            .health(&mut statuses.into(), &Inspection::default())
+            .unwrap()
+    }
+
+    #[test]
+    fn relay_198_the_health_report_counts_the_declined_events_of_all_mirrors() {
+        for (reasons, level, text) in [
+            (
+                ["blocked", "blocked"],
+                Level::Ok,
+                "2 of 2 are up to date; events were declined here (4 so far)",
+            ),
+            (
+                ["blocked", "ephemeral"],
+                Level::Ok,
+                "1 of 2 are up to date; events were declined here (4 so far)",
+            ),
+            (["blocked", "private"], Level::Warning, "left out (2 so far)"),
+            (["private", "private"], Level::Warning, "left out (4 so far)"),
+        ] {
+            let finding = finding(reasons);
+            assert_eq!(finding.status, level, "{reasons:?}");
+            assert!(finding.found.contains(text), "{finding:?}");
+        }
+    }
+}

@@ -75,3 +75,37 @@ impl Info {
         !self.url.is_empty()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+    use esker_nostr::{Keys, kind};
+
+    use crate::{node::Node, settings::tests::settings};
+
+    #[tokio::test]
+    async fn relay_224_a_key_vanishes_by_each_url_with_either_scheme() {
+        let settings = settings(|rules| {
+            rules.info.url = "wss://main.example".into();
+            rules.info.other_urls = vec!["wss://second.example".into(), "ws://third.example/a".into()];
+        });
+        let node = Node::in_memory(Arc::new(MemoryStore::open(Options::default())), settings);
+
+        for (place, is_own) in [
+            ("main.example", true),
+            ("second.example", true),
+            ("third.example/a", true),
+            ("third.example", false),
+        ] {
+            for scheme in ["ws", "wss"] {
+                let url = format!("{scheme}://{place}");
+                let request = Keys::from_seed(1).sign(kind::VANISH, 1, &[vec!["relay", &url]], "");
+                let vanished = node.vanished_by([&request].into_iter());
+                assert_eq!(!vanished.is_empty(), is_own, "{url}");
+            }
+        }
+    }
+}

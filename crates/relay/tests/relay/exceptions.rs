@@ -241,6 +241,23 @@ async fn relay_99_only_a_members_key_lifts_the_rate_and_the_budget_of_strangers(
 }
 
 #[tokio::test]
+async fn relay_220_a_group_that_may_only_write_keeps_to_the_rate_of_strangers() {
+    let relay = closed(|rules| {
+        rules.stranger_events_per_minute = 1;
+        rules.write_only_groups = vec!["guests".into()];
+        rules.groups.push(Group {
+            name: "guests".into(),
+            authors: public_keys(&[STRANGER]),
+            ..Group::default()
+        });
+    });
+    for (content, expected) in [("first", ACCEPTED), ("second", "rate-limited")] {
+        let event = note(STRANGER, 0, content);
+        assert_eq!(outcome(&relay, &[STRANGER], &event).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn relay_55_without_rooms_and_members_their_exceptions_admit_no_stranger() {
     let relay = closed(|_| {});
     // These are a zap receipt, and the requests to leave a room, to join the relay and to leave it.

@@ -167,10 +167,12 @@ async fn relay_194_a_private_deletion_request_stays_in_its_room() {
     let host = Folder::new();
     configure(&host, "rooms.enabled = true");
     host.ok(&["room", "move-in", &source.url, "pond", "--key-file", "member.key"]);
+
     let never_copied = sign(2, 9, &["h pond"]);
     let requests = [&message, &never_copied].map(|target| sign(2, 5, &[&format!("e {}", target.id())]));
     offer(&source, &[never_copied]).await;
     offer(&source, &requests).await;
+
     let report = host.ok(&[
         "sync",
         "--key-file",
@@ -180,6 +182,7 @@ async fn relay_194_a_private_deletion_request_stays_in_its_room() {
     ]);
     assert!(report.contains("applied but not stored"), "{report}");
     assert_eq!(stored(&host), [0, 0]);
+
     let relay = Relay::start(&host, &[]);
     for (reader, expected) in [(2, 1), (9, 0)] {
         let mut client = Client::connect_as(&relay, &keys(reader)).await;
@@ -304,8 +307,8 @@ async fn relay_223_a_community_shows_no_deletion_request_of_a_private_room_to_it
 
     let readers = format!("['{}', '{}']", keys(2).public(), keys(9).public());
     let settings = format!("{CLOSED}\npolicy.allowed_authors = {readers}\nrooms.enabled = true");
-    let [synced, mirrored] = [Folder::new(), Folder::new()];
-    for host in [&synced, &mirrored] {
+    let [synced, mirrored, complete] = [(); 3].map(|()| Folder::new());
+    for host in [&synced, &mirrored, &complete] {
         configure(host, &settings);
         host.ok(&["room", "move-in", &source.url, "pond", "--key-file", "member.key"]);
     }
@@ -323,6 +326,15 @@ async fn relay_223_a_community_shows_no_deletion_request_of_a_private_room_to_it
 
     let (url, filter) = (&source.url, r#"{"kinds":[5]}"#);
     synced.ok(&["sync", "--key-file", "member.key", url, filter]);
+
+    // The rule applies neither with `--include-private` nor on a closed relay without rooms.
+    let without_rooms = Folder::new();
+    configure(&without_rooms, CLOSED);
+    for (host, flags) in [(&complete, &["--include-private"][..]), (&without_rooms, &[])] {
+        host.ok(&[&["sync", "--key-file", "member.key", url, filter], flags].concat());
+        assert_eq!(host.ok(&["count", filter]), "4\n", "{flags:?}");
+    }
+
     let mirror = format!("[[mirror]]\nurl = '{url}'\nfilter = '{filter}'\nkey_file = 'member.key'");
     configure(&mirrored, &format!("{settings}\n{mirror}"));
 

@@ -1,16 +1,20 @@
 //! The edges of who may upload, read, list and report files (RELAY-140 to 142, 146).
 
-use std::{io::Write as _, net::TcpStream};
+use std::{
+    io::{BufRead as _, Write as _},
+    net::TcpStream,
+};
 
 use esker_coord::Clock;
 use esker_nostr::{Keys, kind};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
     ANN, Answer, BEN, OPERATOR, PICTURE, STRANGER, ask, begin, configured, get, hash, key, serve, stored,
     token, token_with, upload,
 };
-use crate::support::{Client, Folder, Relay, lines, until, wait_for_line};
+use crate::support::{Client, Folder, Relay, lines, signal, until, wait_for_line};
 
 /// Begins uploads of the picture, and returns when the relay waits for all their bodies.
 async fn running(folder: &Folder, relay: &Relay, person: u64, count: usize) -> Vec<TcpStream> {
@@ -164,7 +168,8 @@ fn relay_149_only_a_present_operator_sees_files_in_the_console() {
 fn with_friends(write: &str) -> (Folder, Relay) {
     let operator = key(OPERATOR);
     let folder = configured(&format!(
-        "policy.readers = 'allowed'\n[[group]]\nname = 'friends'\nfollows_of = '{operator}'\nwrite = '{write}'"
+        "policy.readers = 'allowed'\n[[group]]\nname = 'guests'\nwrite = 'only'\n\
+         [[group]]\nname = 'friends'\nfollows_of = '{operator}'\nwrite = '{write}'"
     ));
     let contacts = Keys::from_seed(OPERATOR).sign(3, 1, &[vec!["p", &key(STRANGER)]], "");
     folder.write("contacts.jsonl", lines([&contacts]));
@@ -205,4 +210,16 @@ fn relay_221_doctor_and_the_log_warn_of_a_group_that_opens_the_relay_to_follows(
             wait_for_line(&mut relay.stderr, "write = \"only\"");
         }
     }
+}
+
+#[test]
+fn relay_221_a_reload_warns_of_the_new_configuration() {
+    let (folder, mut relay) = with_friends("only");
+    let configuration = String::from_utf8(folder.read("esker.toml")).unwrap();
+    folder.write("esker.toml", configuration.replace("'only'", "'allow'"));
+    signal(&relay.process, Signal::HUP);
+
+    let lines = (&mut relay.stderr).lines().map(Result::unwrap);
+    let mut reload = lines.take_while(|line| !line.contains("the configuration was reloaded"));
+    assert!(reload.any(|line| line.contains("write = \"only\"")));
 }

@@ -35,11 +35,12 @@ async fn relay_209_an_export_warns_of_private_rooms_even_if_the_index_by_kind_is
     .await;
     assert!(relay.stop().success());
 
-    let damages: [fn(&Folder); 4] = [
+    let damages: [fn(&Folder); 5] = [
         |_| {},
         |copy| lose_first_pages(copy, &["esker_events_by_kind"]),
         |copy| lose_first_pages(copy, &["esker_events_by_kind", "esker_event_kinds"]),
         |copy| sql(&copy.path("esker.db"), "DELETE FROM esker_events_by_kind"),
+        |copy| lose_first_pages(copy, &["esker_event_kinds"]),
     ];
     for (case, damage) in damages.into_iter().enumerate() {
         let copy = folder("search.enabled = false");

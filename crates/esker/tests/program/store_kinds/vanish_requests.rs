@@ -1,6 +1,7 @@
 //! Requests to vanish that name the relay's other URLs, and commands that do not know its URL.
 
-use esker_nostr::{Event, Keys, kind};
+use esker_events_api::Query;
+use esker_nostr::{Event, Filter, Keys, kind};
 use esker_testing::postgres::Database;
 
 use crate::support::{Client, Folder, Relay, lines, note, until, words};
@@ -137,17 +138,35 @@ async fn relay_224_a_relay_with_only_other_urls_refuses_requests_that_it_cannot_
 }
 
 #[test]
-fn relay_224_an_import_and_a_sync_honour_the_other_urls() {
+fn relay_224_an_import_a_sync_and_a_merge_honour_the_other_urls() {
     let source_folder = with_files();
     source_folder.ok(&["import", "requests.jsonl"]);
+    source_folder.ok(&["backup", "backup.db"]);
     let source = Relay::start(&source_folder, &[]);
 
-    for command in ["import requests.jsonl".to_owned(), format!("sync {}", source.url)] {
+    let sync = format!("sync {}", source.url);
+    for command in ["import requests.jsonl", &sync, "restore --merge backup.db"] {
         let folder = with_files();
+        folder.write("backup.db", source_folder.read("backup.db"));
         folder.ok(&["import", "notes.jsonl"]);
         folder.ok(&words(&format!("{command} {WITH_OTHER_URL}")));
         assert_blocked(&folder, "esker.db");
     }
+}
+
+#[tokio::test]
+async fn relay_224_a_mirror_honours_the_other_urls() {
+    let source_folder = with_files();
+    source_folder.ok(&["import", "requests.jsonl"]);
+    let source = Relay::start(&source_folder, &[]);
+
+    let folder = with_files();
+    folder.ok(&["import", "notes.jsonl"]);
+    folder.write("esker.toml", format!("[[mirror]]\nurl = '{}'", source.url));
+    let relay = Relay::start(&folder, &words(WITH_OTHER_URL));
+    until(async || folder.ok(&["count", r#"{"kinds":[62]}"#]) == "2\n").await;
+    assert!(relay.stop().success());
+    assert_blocked(&folder, "esker.db");
 }
 
 async fn assert_carries_out_earlier_requests(store: &str) {
@@ -176,4 +195,47 @@ async fn relay_225_the_leader_carries_out_a_request_that_was_stored_without_effe
 async fn relay_225_the_leader_carries_out_a_request_that_was_stored_without_effect_on_postgres() {
     let database = Database::new();
     assert_carries_out_earlier_requests(&database.url()).await;
+}
+
+/// The offsets of the stored requests to vanish, the newest request first.
+async fn offsets_of_requests(folder: &Folder) -> Vec<i64> {
+    let events = esker_events::open_path(folder.path("esker.db")).await.unwrap();
+    let query = Query::new([Filter::default().kinds([kind::VANISH])]);
+    let page = events.store().page(query).await.unwrap();
+    events.close().await;
+    page.offsets
+}
+
+#[tokio::test]
+async fn relay_225_only_the_ignored_requests_that_name_the_relay_get_new_offsets() {
+    let cases = [
+        ("wss://here.example", false),
+        ("ALL_RELAYS", false),
+        ("wss://other.example", false),
+        ("ws://here.example", true),
+        ("wss://main.example", true),
+    ];
+    let mut requests = Vec::new();
+    let mut notes = Vec::new();
+    for (author, (url, _)) in (1_u8..).zip(cases) {
+        let time = TIME - i64::from(author);
+        requests.push(Keys::from_seed(author.into()).sign(kind::VANISH, time, &[vec!["relay", url]], ""));
+        notes.push(note(author.into(), time, ""));
+    }
+
+    // The first request arrives while the store knows its URL, so it is already in force.
+    let folder = Folder::new();
+    folder.write("honoured.jsonl", lines(&requests[..1]));
+    folder.write("others.jsonl", lines(notes[1..].iter().chain(&requests[1..])));
+    folder.ok(&words(&format!("import honoured.jsonl {WITH_URL}")));
+    folder.ok(&["import", "others.jsonl"]);
+    let before = offsets_of_requests(&folder).await;
+
+    let relay = Relay::start(&folder, &words(WITH_OTHER_URL));
+    until(async || folder.ok(&["count", r#"{"kinds":[1]}"#]) == "1\n").await;
+    assert!(relay.stop().success());
+
+    let after = offsets_of_requests(&folder).await;
+    let have_moved: Vec<_> = before.iter().zip(&after).map(|(old, new)| new > old).collect();
+    assert_eq!(have_moved, cases.map(|(_, is_moved)| is_moved));
 }

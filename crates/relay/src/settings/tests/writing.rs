@@ -53,12 +53,14 @@ fn relay_25_lists_decide_by_owner_and_kind() {
         writers(&authors(&[1, 2], &[2]), [1, 2, 3, OWNER]),
         [true, false, false, true]
     );
+
     for kind in [1059, 21_059] {
         let wrap = event(9, kind, 0, &[3]);
         let taken =
             [authors(&[3], &[]), authors(&[], &[3]), authors(&[3], &[9])].map(|lists| takes(&lists, &wrap));
         assert_eq!(taken, [true, false, false]);
     }
+
     let of_kinds = |allowed: &[u16], denied: &[u16], changes: &[_]| {
         let lists = settings(|rules| {
             (rules.lists.kinds.allowed, rules.lists.kinds.denied) = (kinds(allowed), kinds(denied));
@@ -116,8 +118,55 @@ fn relay_220_a_group_that_may_only_write_gains_no_other_right() {
     for (person, expected) in [(1, ""), (2, "blocked")] {
         assert_eq!(prefix(&family, &[6], &event(6, 1, 0, &[person])), expected);
         assert_eq!(prefix(&family, &[6], &event(6, 1059, 0, &[person])), expected);
+        assert_eq!(prefix(&family, &[6], &event(6, 21_059, 0, &[person])), expected);
         assert_eq!(prefix(&family, &[person], &event(6, 445, 0, &[])), expected);
     }
+}
+
+#[test]
+fn relay_220_the_name_of_a_group_that_may_only_write_overrides_its_setting() {
+    for writes in [None, Some(true), Some(false)] {
+        let family = settings(|rules| {
+            rules.lists.authors.allowed = keys(&[1]);
+            rules.groups = vec![group(&[1, 2], writes)];
+            rules.write_only_groups = vec!["others".into(), "friends".into()];
+        });
+        assert_eq!(writers(&family, [1, 2, 3]), [true, true, false], "{writes:?}");
+        assert_eq!([1, 2].map(|person| family.is_member(&key(person))), [true, false]);
+    }
+}
+
+#[test]
+fn relay_206_a_group_message_needs_a_members_connection_and_passes_every_other_check() {
+    let closed = settings(|rules| {
+        rules.accept_group_messages = true;
+        rules.lists.authors.allowed = keys(&[1]);
+        rules.groups = vec![group(&[2], None)];
+        rules.write_only_groups = vec!["friends".into()];
+    });
+    let message = event(9, 445, 0, &[]);
+
+    for (senders, expected) in [([1, 3], ""), ([3, 1], ""), ([2, 3], "blocked")] {
+        assert_eq!(prefix(&closed, &senders, &message), expected, "{senders:?}");
+    }
+    // A mirror has no client that could authenticate.
+    assert!(refusal(&closed, None, &message).starts_with("blocked:"));
+
+    for change in [
+        ban(Subject::Author, &key(1)),
+        ban(Subject::Author, &key(9)),
+        ban(Subject::Event, &message.id()),
+        ban(Subject::Kind, &445),
+    ] {
+        let banning = closed.clone().with([change.clone()]);
+        assert_eq!(prefix(&banning, &[1], &message), "blocked", "{change:?}");
+    }
+
+    // Where everybody may write, the setting demands nothing.
+    assert!(takes(
+        &settings(|rules| rules.accept_group_messages = true),
+        &message
+    ));
 }
 
 #[test]
@@ -128,6 +177,7 @@ fn relay_27_operators_decide_before_groups_and_groups_before_lists() {
         rules.groups = vec![circle(2), group(&[4, 6, 7], Some(false))];
     });
     assert_eq!(writers(&settings, [1, 2, 3]), [true, false, false]);
+
     let lists = [event(1, 3, 0, &[2]), event(2, 3, 0, &[3, 1])];
     assert!(settings.follow(&lists) && !settings.follow(&lists));
     assert_eq!(
@@ -139,6 +189,7 @@ fn relay_27_operators_decide_before_groups_and_groups_before_lists() {
         [true, true, false, false]
     );
     assert!(settings.has_read(&lists[1].id()) && !settings.has_read(&event(3, 3, 0, &[]).id()));
+
     let changes = [
         ban(Subject::Author, &key(2)),
         allow(Subject::Author, &key(7)),

@@ -277,6 +277,13 @@ async fn relay_197_only_the_ok_of_a_held_reply_says_that_it_is_held(engine: Engi
         assert_eq!(text.starts_with("held: "), is_held, "{text:?} for {reply:?}");
     }
 
+    // Only a new reply gets the text, and so does each one in a burst.
+    assert!(ada.send(&orphan).await.unwrap().starts_with("duplicate:"));
+    let orphans = ["k 9", "k 10", "k 12"].map(|kind| ada.sign(7, &[&missing, kind]));
+    for text in ada.send_all(&orphans).await {
+        assert!(text.unwrap().starts_with("held: "));
+    }
+
     // A reply may also wait behind an event for a room.
     let burst = [ada.sign(9, &["h a"]), ada.sign(7, &[&missing, "k 11"])];
     let texts = ada.send_all(&burst).await;
