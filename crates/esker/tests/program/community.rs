@@ -31,7 +31,8 @@ fn sign(seed: u8, kind: u16, tags: &[&str]) -> Event {
 /// Makes a private room of the admin 1 and the moderator 2, from which 3 was removed. Returns its message, and one that was deleted.
 async fn fill(relay: &Relay) -> (Event, Event) {
     let mut client = Client::connect(relay).await;
-    let (kept, spam) = (sign(2, 9, &["h pond"]), sign(3, 9, &["h pond"]));
+    let kept = sign(2, 9, &["h pond"]);
+    let spam = sign(3, 9, &["h pond"]);
     for event in [
         sign(1, 9007, &["h pond", "name Pond", "private", "restricted"]),
         sign(
@@ -58,6 +59,7 @@ async fn has_the_room(folder: &Folder, spam: &Event) {
     let admins = [keys(1).public().to_string()];
     let room = json!({ "id": "pond", "name": "Pond", "flags": ["private", "restricted"], "parent": null, "members": 2, "admins": admins });
     assert_eq!(folder.json(&["room", "list"]), json!([room]));
+
     let relay = Relay::start(folder, &[]);
     for (seed, messages) in [(2, 1), (3, 0)] {
         assert_eq!(
@@ -68,6 +70,7 @@ async fn has_the_room(folder: &Folder, spam: &Event) {
             messages
         );
     }
+
     let mut client = Client::connect(&relay).await;
     assert!(
         client
@@ -80,6 +83,7 @@ async fn has_the_room(folder: &Folder, spam: &Event) {
         .offer(&sign(2, 9000, &["h pond", &format!("p {}", keys(3).public())]))
         .await
         .unwrap();
+
     assert!(
         client
             .offer(spam)
@@ -101,7 +105,8 @@ async fn keeps_answers_private(folder: &Folder, answers: [u64; 2]) {
 
 #[tokio::test]
 async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
-    let (old, new) = (community(""), community(""));
+    let old = community("");
+    let new = community("");
     let relay = Relay::start(&old, &[]);
     let (kept, spam) = fill(&relay).await;
     let refused = new.run(&["room", "move-in", &relay.url, "pond"]);
@@ -116,7 +121,8 @@ async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
     assert!(new.json(&arguments)["copied"].as_u64().unwrap() >= 6);
     assert_eq!(new.json(&arguments)["copied"], 0);
 
-    let (mut client, late) = (Client::connect(&relay).await, sign(1, 9, &["h pond"]));
+    let mut client = Client::connect(&relay).await;
+    let late = sign(1, 9, &["h pond"]);
     client.offer(&late).await.unwrap();
     assert_eq!(new.json(&arguments)["copied"], 1);
     client
@@ -141,7 +147,8 @@ async fn relay_60_a_room_moves_in_with_its_members_roles_and_deletions() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
 async fn relay_57_a_copy_has_the_rooms_and_a_sync_only_what_is_public() {
-    let (old, database) = (community(""), Database::new());
+    let old = community("");
+    let database = Database::new();
     let relay = Relay::start(&old, &[]);
     let (kept, spam) = fill(&relay).await;
     // The second answer outlives what it answers.
@@ -196,7 +203,8 @@ async fn relay_53_an_operator_invites_on_the_command_line() {
             .request("GET / HTTP/1.1\r\nAccept: application/nostr+json", "")
             .contains(r#""amount":21"#)
     );
-    let (mut client, claim) = (Client::connect(&relay).await, format!("claim {}", code.trim()));
+    let mut client = Client::connect(&relay).await;
+    let claim = format!("claim {}", code.trim());
     client.offer(&sign(1, 28934, &[&claim])).await.unwrap();
     client.offer(&sign(1, 1, &[])).await.unwrap();
     assert!(
@@ -231,7 +239,8 @@ async fn relay_57_the_state_is_neither_deleted_nor_exported() {
     let database = Database::new();
     for folder in [community(""), community(&format!("store = {:?}", database.url()))] {
         fill(&Relay::start(&folder, &[])).await;
-        let (rooms, exported) = (folder.json(&["room", "list"]), folder.run(&["export"]));
+        let rooms = folder.json(&["room", "list"]);
+        let exported = folder.run(&["export"]);
         assert!(
             exported.stdout.contains(r#""kind":9,"#)
                 && !exported.stdout.contains(r#""kind":9029"#)
@@ -251,18 +260,17 @@ async fn relay_57_the_state_is_neither_deleted_nor_exported() {
 
 #[tokio::test]
 async fn relay_115_sync_and_move_in_store_only_what_a_room_takes() {
-    let (folder, other) = (community(""), community(""));
+    let folder = community("");
+    let other = community("");
     let relay = Relay::start(&folder, &[]);
     fill(&relay).await;
     let plain = Folder::new();
     let put = sign(9, 9000, &["h pond", &format!("p {} admin", keys(9).public())]);
-    let (taken, refused) = (
-        [
-            keys(2).sign(9, 1_700_000_000, &[vec!["h", "pond"]], ""),
-            sign(9, 1, &[]),
-        ],
-        [sign(9, 9, &["h pond"]), put],
-    );
+    let taken = [
+        keys(2).sign(9, 1_700_000_000, &[vec!["h", "pond"]], ""),
+        sign(9, 1, &[]),
+    ];
+    let refused = [sign(9, 9, &["h pond"]), put];
     let further = [
         sign(3, 9, &["h pond"]),
         sign(2, 9, &["h none"]),
@@ -298,7 +306,8 @@ async fn relay_115_sync_and_move_in_store_only_what_a_room_takes() {
 
 #[tokio::test]
 async fn relay_115_a_relay_for_members_sends_its_events_only_if_asked_to() {
-    let (other, note) = (Folder::new(), sign(1, 1, &[]));
+    let other = Folder::new();
+    let note = sign(1, 1, &[]);
     let public = Relay::start(&other, &[]);
     let folder = Folder::new();
     let settings = format!(
@@ -330,7 +339,8 @@ async fn relay_115_a_relay_for_members_sends_its_events_only_if_asked_to() {
 
 #[tokio::test]
 async fn relay_114_an_operator_revokes_deletes_and_adopts_on_the_command_line() {
-    let (old, new) = (community(""), community(""));
+    let old = community("");
+    let new = community("");
     let relay = Relay::start(&old, &[]);
     let (_, spam) = fill(&relay).await;
     let mut client = Client::connect(&relay).await;
@@ -384,10 +394,13 @@ async fn relay_114_an_operator_revokes_deletes_and_adopts_on_the_command_line() 
 
 #[test]
 fn relay_116_a_moderator_signs_in_with_a_link_that_has_only_their_rights() {
-    let (folder, key) = (community(""), keys(7).public().to_string());
+    let folder = community("");
+    let key = keys(7).public().to_string();
     let relay = Relay::start(&folder, &[]);
+
     assert_eq!(folder.run(&["admin", "--for", &key]).code, Some(1));
     folder.ok(&["role", "grant", &key, "moderator"]);
+
     let post =
         |cookie: &str, path: &str| relay.request(&format!("POST {path} HTTP/1.1\r\nCookie: {cookie}"), "");
     let desktop = relay.sign_in(&folder, &["--for", &key]);
@@ -404,10 +417,12 @@ fn relay_116_a_moderator_signs_in_with_a_link_that_has_only_their_rights() {
         .next()
         .unwrap();
     assert!(open().starts_with("HTTP/1.1 403"));
+
     for cookie in [&desktop, phone] {
         assert!(post(cookie, "/admin/rooms").starts_with("HTTP/1.1 403"));
     }
     assert!(post("none=", "/admin/session/link").starts_with("HTTP/1.1 401"));
+
     folder.ok(&["role", "revoke", &key, "moderator"]);
     assert!(post(phone, "/admin/session/link").starts_with("HTTP/1.1 401"));
 }
@@ -463,8 +478,11 @@ async fn relay_11_a_client_reconciles_a_hundred_favourite_rooms_by_default() {
 
 #[tokio::test]
 async fn relay_115_sync_makes_no_room_elsewhere_and_warns_of_private_events_that_lose_their_room() {
-    let (folder, other, plain) = (community(""), community(""), Folder::new());
-    let (relay, host) = (Relay::start(&folder, &[]), Relay::start(&other, &[]));
+    let folder = community("");
+    let other = community("");
+    let plain = Folder::new();
+    let relay = Relay::start(&folder, &[]);
+    let host = Relay::start(&other, &[]);
     fill(&relay).await;
     Client::connect(&relay)
         .await

@@ -144,13 +144,12 @@ async fn relay_35_the_leader_hides_late_events_and_gives_them_the_full_time() {
 
 #[tokio::test]
 async fn relay_35_a_ban_reaches_an_event_once_its_author_is_no_operator() {
-    let (node, own) = (
-        node_with(settings(|_| {}), &notes(2, 1)).await,
-        event(6, 1, 0, &[]),
-    );
+    let node = node_with(settings(|_| {}), &notes(2, 1)).await;
+    let own = event(6, 1, 0, &[]);
     let leader = tokio::spawn(run(Arc::clone(&node)));
     make(&node, grant(5, "moderator")).await;
     let (role, _) = make(&node, grant(6, "moderator")).await;
+
     for change in [ban(Subject::Event, &own.id()), ban(Subject::Author, &key(2))] {
         let number = node.change(operator(5), change).await.unwrap();
         until(async || {
@@ -164,12 +163,14 @@ async fn relay_35_a_ban_reaches_an_event_once_its_author_is_no_operator() {
         })
         .await;
     }
+
     node.store.insert(Arc::new(own.clone())).await;
     assert!(
         node.change(operator(5), ban(Subject::Event, &own.id()))
             .await
             .is_err()
     );
+
     node.undo(Operator::Local, &[role]).await.unwrap();
     until(async || counts(&node).await == (0, vec![1, 1])).await;
     leader.abort();

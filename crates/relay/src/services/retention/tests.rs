@@ -66,6 +66,7 @@ async fn relay_28_a_ban_that_can_be_undone_takes_the_protection_from_nobody() {
         old(6, 62),
     ];
     let node = node_with(settings(configure), &events).await;
+
     let case = node
         .change(Operator::Local, ban(Subject::Author, &key(1)))
         .await
@@ -75,6 +76,7 @@ async fn relay_28_a_ban_that_can_be_undone_takes_the_protection_from_nobody() {
         assert_eq!(prune(&node, only_count).await, [1, 0, 1, 0]);
     }
     assert_eq!(kept(&node, &events[2..]).await, [true, false, false, true, true]);
+
     node.change(Operator::Local, ban(Subject::Quarantine, &case))
         .await
         .unwrap();
@@ -113,6 +115,7 @@ async fn relay_28_the_size_limit_removes_as_few_as_it_must_and_no_withdrawal() {
     let notes: Vec<_> = (0..10).map(|age| event(1, 1, age * 1000, &[])).collect();
     let exempt = [0, 5, 62, 30_023].map(|kind| event(2, kind, 99 * DAY, &[]));
     let size = notes[0].json().len() as u64;
+
     for (max, removed) in [
         (10 * size, 0),
         (10 * size - 1, 1),
@@ -128,6 +131,7 @@ async fn relay_28_the_size_limit_removes_as_few_as_it_must_and_no_withdrawal() {
             [prune(&node, true).await, prune(&node, false).await],
             [[removed], [removed]]
         );
+
         let expected: Vec<_> = (0..10).map(|age| age < 10 - removed).collect();
         assert_eq!(
             (kept(&node, &notes).await, kept(&node, &exempt).await),
@@ -220,10 +224,12 @@ async fn relay_95_only_an_event_that_has_just_aged_is_deleted_at_once() {
     let node = node_with(settings(keep_days(30)), &[]).await;
     node.prune_once(false).await.unwrap();
     insert(&node, &events).await;
+
     assert_eq!(
         (node.prune_once(true).await.unwrap().by_rule, held(&node).await),
         (vec![3], 0)
     );
+
     let pruned = node.prune_once(false).await.unwrap();
     assert_eq!(
         (pruned.by_rule, pruned.changes, held(&node).await),
@@ -232,11 +238,13 @@ async fn relay_95_only_an_event_that_has_just_aged_is_deleted_at_once() {
     let entry = node.settings().stored.history.get(1).cloned().unwrap();
     assert_eq!((entry.verb(), entry.events), ("removed", Some(1)));
     assert!(node.undo(Operator::Local, &[1]).await.is_err());
+
     // Steady pruning writes nothing into the quarantine or the settings.
     let records = node.settings().stored.number;
     pass(&node, PAUSE).await;
     assert_eq!(node.prune_once(false).await.unwrap().by_rule, [1]);
     assert_eq!((held(&node).await, node.settings().stored.number), (1, records));
+
     node.reconfigure(keep_days(31)).await.unwrap();
     assert_eq!(node.prune_once(false).await.unwrap().restored, 1);
     assert_eq!(kept(&node, &events).await, [false, false, false, true]);
@@ -260,9 +268,11 @@ async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final(
         let limit = |notes| move |rules: &mut Rules| rules.retention.max_bytes = Some(notes * size);
         let node = node_with(settings(limit(10)), &notes[..21]).await;
         let case = node.prune_once(false).await.unwrap().changes[0];
+
         pass(&node, PAUSE).await;
         insert(&node, &notes[21..26]).await;
         node.prune_once(false).await.unwrap();
+
         if end == "purge" {
             node.change(Operator::Local, ban(Subject::Quarantine, &case))
                 .await
@@ -272,9 +282,11 @@ async fn relay_95_after_a_drastic_cut_arrivals_delete_nothing_until_it_is_final(
             node.reconfigure(limit(11)).await.unwrap();
             node.prune_once(false).await.unwrap();
         }
+
         pass(&node, 7 * DAY - PAUSE - i64::from(end != "time")).await;
         insert(&node, &notes[26..]).await;
         assert_eq!(node.prune_once(false).await.unwrap().by_size, 4);
+
         node.reconfigure(limit(30)).await.unwrap();
         node.prune_once(false).await.unwrap();
         assert_eq!(node.store.stats().await.unwrap().events, back, "{end}");
@@ -388,18 +400,22 @@ async fn relay_95_friends_notes_come_back_when_the_contact_list_is_repaired() {
     let node = node_with(settings(configure), &list(9, &[2])).await;
     node.prune_once(false).await.unwrap();
     insert(&node, &notes).await;
+
     let leader = tokio::spawn(run(Arc::clone(&node)));
     until(async || held(&node).await == 1).await;
+
     insert(&node, &list(8, &[])).await;
     for expected in [5, 6] {
         node.resolve_groups().await.unwrap();
         pass(&node, PAUSE).await;
         until(async || held(&node).await == expected).await;
     }
+
     let banned = node
         .change(Operator::Local, ban(Subject::Event, &notes[5].id()))
         .await
         .unwrap();
+
     insert(&node, &list(7, &[2])).await;
     node.resolve_groups().await.unwrap();
     until(async || kept(&node, &notes).await == [true, true, true, true, false, false]).await;
@@ -427,6 +443,7 @@ async fn relay_95_a_changed_limit_quarantines_and_arrivals_delete() {
     let notes: Vec<_> = (0..30).map(|age| sized(1, 100 - age, 1000)).collect();
     let size = notes[0].json().len() as u64;
     let node = node_with(settings(|_| {}), &notes[..20]).await;
+
     // The limit in notes, the arrivals before the run, the oldest note that is left, and the notes in the
     // quarantine.
     for (limit, arrivals, oldest, quarantined) in [
@@ -441,6 +458,7 @@ async fn relay_95_a_changed_limit_quarantines_and_arrivals_delete() {
             .await
             .unwrap();
         node.prune_once(false).await.unwrap();
+
         let first = kept(&node, &notes).await.iter().position(|kept| *kept);
         let stored = node.store.stats().await.unwrap().events;
         assert_eq!(
@@ -463,16 +481,19 @@ async fn relay_28_the_size_limit_spares_what_a_rule_keeps_forever() {
     let events = [&hers[..], &[event(1, 3, 9, &[2])]].concat();
     let node = node_with(settings(limited(100_000)), &events).await;
     node.prune_once(false).await.unwrap();
+
     insert(&node, &flood).await;
     assert_eq!(node.prune_once(false).await.unwrap().by_size, 28);
     assert_eq!(
         (kept(&node, &hers).await, held(&node).await),
         (vec![true; 200], 0)
     );
+
     // She loses her protection by mistake, and more arrives.
     insert(&node, &[event(1, 3, 8, &[]), sized(9, -1, 10_000)]).await;
     let removed = node.prune_once(false).await.unwrap().by_size;
     assert!(removed > 0 && held(&node).await == removed);
+
     insert(&node, &[event(1, 3, 7, &[2])]).await;
     node.reconfigure(limited(2000)).await.unwrap();
     node.prune_once(false).await.unwrap();

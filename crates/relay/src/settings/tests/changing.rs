@@ -5,7 +5,10 @@ use crate::settings::{Change, Operator, Subject, Value};
 
 #[test]
 fn relay_10_an_entry_is_stored_in_one_form() {
-    let (hex, npub, id) = (key(1).to_string(), nip19::npub(key(1)), event(1, 1, 0, &[]).id());
+    let hex = key(1).to_string();
+    let npub = nip19::npub(key(1));
+    let id = event(1, 1, 0, &[]).id();
+
     for (change, entry) in [
         (ban(Subject::Author, &format!(" nostr:{npub} ")), &*hex),
         (clear(Subject::Author, &hex.to_uppercase()), &hex),
@@ -27,6 +30,7 @@ fn relay_10_an_entry_is_stored_in_one_form() {
         assert_eq!(Subject::named(change.subject.name()), Some(change.subject));
         assert_eq!(change.checked().unwrap().entry, entry);
     }
+
     for by in [Operator::Local, operator(1)] {
         assert_eq!(Operator::from(String::from(by)), by);
     }
@@ -85,10 +89,12 @@ fn relay_10_the_latest_change_of_an_entry_can_be_undone_among_a_thousand() {
         (set(Subject::Role, "scribe", ""), "set"),
         (clear(Subject::Role, &"scribe"), "deleted"),
     ];
+
     for (change, verb) in changes {
         let offset = settings.make(change);
         assert_eq!(settings.stored.history.get(offset).unwrap().verb(), verb);
     }
+
     let undoing = settings.stored.history.undoable(2).unwrap().undoing();
     assert_eq!(
         undoing,
@@ -108,6 +114,7 @@ fn relay_10_the_latest_change_of_an_entry_can_be_undone_among_a_thousand() {
                 .contains(reason)
         );
     }
+
     // An action leaves once 1,000 changes have followed that are younger by more than the undo days.
     for (later, changes, is_listed) in [
         (7 * DAY, 1000, true),
@@ -116,7 +123,8 @@ fn relay_10_the_latest_change_of_an_entry_can_be_undone_among_a_thousand() {
     ] {
         let mut settings = settings.clone();
         for kind in 0..changes {
-            let (change, by) = (ban(Subject::Kind, &kind), crate::settings::Operator::Local);
+            let change = ban(Subject::Kind, &kind);
+            let by = crate::settings::Operator::Local;
             settings.record(crate::settings::Record::Change {
                 change,
                 by,

@@ -16,7 +16,8 @@ fn relay_37_readers_are_the_allowed_authors_or_any_key_that_is_not_banned() {
         [&[][..], &[1], &[2], &[3], &[4], &[5], &[OWNER], &[3, 1]]
             .map(|people| prefix(settings, people, Filter::default()))
     };
-    let (ask, no) = ("auth-required", "restricted");
+    let ask = "auth-required";
+    let no = "restricted";
     let family = settings(|rules| {
         (rules.only_allowed_read, rules.demands.auth_to_read) = (true, true);
         rules.lists.authors.allowed = keys(&[1, 2, 3]);
@@ -62,7 +63,8 @@ fn relay_26_a_relay_for_wallets_answers_only_addressed_filters() {
 
 #[test]
 fn relay_13_the_filter_alone_says_whether_another_key_would_reveal_more() {
-    let (settings, all) = (settings(|_| {}), Filter::default);
+    let settings = settings(|_| {});
+    let all = Filter::default;
     let to = |person| all().tag('p', [key(person).to_string()]);
     for (people, mut filter, is_restricted, gains) in [
         (&[][..], all(), true, false),

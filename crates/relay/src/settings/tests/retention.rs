@@ -35,11 +35,13 @@ fn relay_28_the_first_rule_decides_and_none_while_its_group_is_unknown() {
             keep(Some(30), &[], None),
         ];
     });
+
     let outdated = |rule, days| RetentionDecision::Outdated { rule, days };
     assert_eq!(
         retention(&settings, &event(3, 1, 99 * DAY, &[])),
         RetentionDecision::Kept
     );
+
     settings.follow(&[event(1, 3, 0, &[2])]);
     for (author, kind, age, expected) in [
         (2, 7, DAY, RetentionDecision::Kept),
@@ -62,6 +64,7 @@ fn relay_28_the_first_rule_decides_and_none_while_its_group_is_unknown() {
         );
     }
     assert_eq!(settings.longest_retention(), Some(60 * DAY));
+
     settings.configure(Rules {
         groups: Vec::new(),
         ..Rules::clone(&settings.rules)
@@ -88,7 +91,8 @@ fn relay_28_some_events_have_no_age_limit_unless_a_rule_is_for_all() {
 
 #[test]
 fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
-    let (mut settings, note) = (settings(|_| {}), event(1, 1, 0, &[]));
+    let mut settings = settings(|_| {});
+    let note = event(1, 1, 0, &[]);
     let case = settings.make(ban(Subject::Author, &key(1)));
     settings.make(ban(Subject::Author, &key(1)));
     assert_eq!(
@@ -140,10 +144,8 @@ fn relay_35_a_case_lasts_from_a_ban_until_it_is_lifted() {
 
 #[test]
 fn relay_32_only_an_admins_ban_hides_the_events_of_an_operator() {
-    let (mut settings, note) = (
-        settings(|_| {}).with([grant(5, "moderator"), grant(6, "moderator")]),
-        event(6, 1, 0, &[]),
-    );
+    let mut settings = settings(|_| {}).with([grant(5, "moderator"), grant(6, "moderator")]);
+    let note = event(6, 1, 0, &[]);
     let case = settings.make_as(operator(5), ban(Subject::Event, &note.id()));
     assert_eq!(settings.hides(&note), None);
     let demoted = settings
@@ -190,6 +192,7 @@ fn relay_28_a_rule_that_keeps_applies_through_any_membership() {
             keep(Some(30), &[], None),
         ];
     });
+
     let days = |(author, kind)| match retention(&settings, &event(author, kind, 999 * DAY, &[])) {
         RetentionDecision::Outdated { days, .. } => Some(days),
         _ => None,
@@ -212,6 +215,7 @@ fn relay_96_a_setting_that_is_almost_certainly_a_mistake_warns_and_removes_nothi
             (limit, usize::from(limit.is_none()))
         );
     }
+
     for (first, second, is_mistake) in [
         (keep(Some(30), &[], None), keep(None, &[], Some("friends")), true),
         (keep(Some(30), &[1, 7], None), keep(Some(90), &[1], None), true),
@@ -223,6 +227,7 @@ fn relay_96_a_setting_that_is_almost_certainly_a_mistake_warns_and_removes_nothi
             rules.groups = vec![group(&[1], None)];
             rules.retention.rules = vec![first, second];
         });
+
         let is_kept = retention(&settings, &event(1, 1, 40 * DAY, &[])) == RetentionDecision::Kept;
         let warnings = retention_warnings(&settings.rules.retention).len();
         assert_eq!((is_kept, warnings), (is_mistake, usize::from(is_mistake)));

@@ -31,13 +31,16 @@ fn refusal(settings: &Settings, by: u64, change: &Change) -> String {
 
 #[test]
 fn relay_32_each_operator_may_what_its_methods_do() {
-    let (settings, people) = (staffed(), [OWNER, ADMIN, MODERATOR, SCRIBE, 8]);
+    let settings = staffed();
+    let people = [OWNER, ADMIN, MODERATOR, SCRIBE, 8];
     let may = |action| people.map(|person| u8::from(settings.may(operator(person), action).is_ok()));
+
     assert_eq!(
         [Action::Look, Action::Inspect].map(may),
         [[1, 1, 1, 1, 0], [1, 1, 0, 0, 0]]
     );
     assert_eq!(settings.may(Operator::Local, Action::Inspect), Ok(()));
+
     for (change, expected) in [
         (ban(Subject::Author, &key(1)), [1, 1, 1, 0, 0]),
         (clear(Subject::Author, &key(1)), [1, 1, 1, 1, 0]),
@@ -57,9 +60,11 @@ fn relay_32_each_operator_may_what_its_methods_do() {
             "{change:?}"
         );
     }
+
     let kind = settings.clone().with([allow(Subject::Kind, &1)]);
     assert!(!refusal(&kind, SCRIBE, &clear(Subject::Kind, &1)).is_empty());
     assert!(refusal(&settings, SCRIBE, &ban(Subject::Kind, &1)).ends_with("`disallowkind`"));
+
     let counts = [ADMIN, MODERATOR, SCRIBE].map(|person| settings.methods_of(operator(person)).len());
     // The three methods for invites need members.
     assert_eq!(counts, [METHODS.len() - 3, 23, 13]);
@@ -92,7 +97,9 @@ fn relay_32_a_change_that_could_not_keep_its_promise_is_refused() {
     settings.own_key = Some(key(9));
     let case = settings.make(ban(Subject::Author, &key(3)));
     settings.make(ban(Subject::Quarantine, &case));
-    let (right, npub) = (|text: &str| allow(Subject::Right, &text), key(1).to_string());
+    let right = |text: &str| allow(Subject::Right, &text);
+    let npub = key(1).to_string();
+
     for (change, reason) in [
         (ban(Subject::Author, &key(SCRIBE)), "is an operator"),
         (ban(Subject::Author, &key(9)), "own key"),
@@ -116,6 +123,7 @@ fn relay_32_a_change_that_could_not_keep_its_promise_is_refused() {
             "{change:?}: {refusal}"
         );
     }
+
     for change in [
         grant(1, "scribe"),
         right("scribe allowkind"),

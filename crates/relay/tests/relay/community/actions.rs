@@ -89,6 +89,7 @@ async fn relay_65_adding_a_member_asks_before_it_lifts_a_ban_or_drops_an_end(eng
     let relay = nodes.relay(0);
     invite_ada(&nodes, &browser).await;
     ban(&browser, relay, 2..3).await;
+
     let form = form_of(&browser.html(relay, "/members").await, "Add the member");
     let add = async |person| {
         browser
@@ -107,6 +108,7 @@ async fn relay_65_adding_a_member_asks_before_it_lifts_a_ban_or_drops_an_end(eng
             .await;
         assert!(!browser.read(relay, "/members").await.contains(before));
     }
+
     assert_eq!(add(3).await.0, 303);
 }
 
@@ -203,6 +205,7 @@ async fn relay_67_the_question_before_a_purge_names_the_banned(engine: Engine) {
 async fn relay_67_pages_stop_counting_the_events_of_a_busy_author(engine: Engine) {
     let (nodes, browser) = start(engine).await;
     let relay = nodes.relay(0);
+
     // Ada has a profile already.
     for (numbers, button) in [
         (1..2000, "Ban and hide 2,000 events"),
@@ -212,6 +215,7 @@ async fn relay_67_pages_stop_counting_the_events_of_a_busy_author(engine: Engine
             .map(|number| sign(1, 1, &[], &number.to_string()))
             .collect();
         relay.store(&events).await;
+
         has(
             &browser.read(relay, &format!("/author/{}", key(1))).await,
             &[button],

@@ -46,11 +46,9 @@ async fn seen(nodes: &Nodes, person: &mut Person, events: &[Event]) -> usize {
 
 async fn relay_117_answers_stay_in_a_private_room_when_what_they_answer_is_gone(engine: Engine) {
     let mut nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob, mut eve) = (
-        nodes.person(0, 1).await,
-        nodes.person(1, 2).await,
-        nodes.person(1, 3).await,
-    );
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
+    let mut eve = nodes.person(1, 3).await;
     ada.does(9007, &["h a", "private"]).await;
     ada.does(9000, &["h a", &p(2)]).await;
     let thread = ada.does(11, &["h a"]).await;
@@ -91,17 +89,21 @@ async fn relay_117_answers_stay_in_a_private_room_when_what_they_answer_is_gone(
 
 async fn relay_117_answers_pass_the_rules_of_their_room(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut eve) = (nodes.person(0, 1).await, nodes.person(1, 3).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut eve = nodes.person(1, 3).await;
     ada.does(9007, &["h a", "restricted", "supported_kinds 11 1111"])
         .await;
     ada.does(9007, &["h b"]).await;
-    let (thread, chat) = (e(&ada.does(11, &["h a"]).await), e(&ada.does(9, &["h b"]).await));
+    let thread = e(&ada.does(11, &["h a"]).await);
+    let chat = e(&ada.does(9, &["h b"]).await);
+
     eve.cannot(1111, &[&thread], "only members may write").await;
     eve.does(9735, &[&thread]).await;
     eve.does(1984, &[&thread]).await;
     eve.does(1, &[&format!("{thread}  mention")]).await;
     eve.does(10003, &[&thread]).await;
     eve.does(7, &[&chat]).await;
+
     ada.cannot(7, &[&thread], "does not take events of kind 7").await;
     ada.cannot(1111, &[&thread, &chat], "only one group").await;
     for (age, is_accepted) in [(3600, true), (3601, false)] {
@@ -110,10 +112,12 @@ async fn relay_117_answers_pass_the_rules_of_their_room(engine: Engine) {
             is_accepted
         );
     }
+
     ada.does(9001, &["h b", &p(3)]).await;
     eve.cannot(7, &[&chat], "you were removed").await;
     ada.does(9000, &["h a", &p(3)]).await;
     eve.does(1111, &[&thread]).await;
+
     nodes.all[1]
         .reloader
         .update(|rules| rules.has_rooms = false)
@@ -137,11 +141,13 @@ async fn relay_117_an_answer_may_follow_a_join_without_waiting(engine: Engine) {
 
 async fn relay_117_a_moderator_deletes_answers_and_so_does_the_rooms_end(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut eve) = (nodes.person(0, 1).await, nodes.person(1, 3).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut eve = nodes.person(1, 3).await;
     for room in ["h a", "h b"] {
         ada.does(9007, &[room]).await;
     }
-    let (thread, note) = (ada.does(11, &["h a"]).await, ada.does(1, &[]).await);
+    let thread = ada.does(11, &["h a"]).await;
+    let note = ada.does(1, &[]).await;
     let replies = [comment(&mut eve, &thread).await, comment(&mut eve, &thread).await];
     let public = comment(&mut eve, &note).await;
     ada.cannot(9005, &["h b", &e(&replies[0])], "no such event").await;
@@ -172,7 +178,8 @@ async fn relay_117_answers_follow_an_event_that_arrives_later_and_get_one_job(en
     let nodes = Nodes::start(engine, move |builder| community(builder).hook(hook())).await;
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h a"]).await;
-    let (thread, mut eve) = (ada.sign(11, &["h a"]), nodes.person(1, 3).await);
+    let thread = ada.sign(11, &["h a"]);
+    let mut eve = nodes.person(1, 3).await;
     let reply = comment(&mut ada, &thread).await;
     let answers = [ada.does(7, &[&e(&reply)]).await, reply];
     assert_eq!(jobs_before(&nodes, "mine", &answers[0]).await, [id(&answers[1])]);
@@ -186,21 +193,22 @@ async fn relay_117_answers_follow_an_event_that_arrives_later_and_get_one_job(en
 
 async fn relay_117_an_early_answer_that_the_room_would_refuse_reaches_only_its_moderators(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob, mut eve) = (
-        nodes.person(0, 1).await,
-        nodes.person(1, 2).await,
-        nodes.person(1, 3).await,
-    );
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
+    let mut eve = nodes.person(1, 3).await;
     ada.does(9007, &["h a", "restricted"]).await;
     ada.does(9000, &["h a", &p(2)]).await;
+
     let [thread, synced, imported] = ["h a", "h a", "h b"].map(|room| ada.sign(11, &[room]));
     let welcome = [
         comment(&mut bob, &thread).await,
         eve.does(9735, &[&e(&thread)]).await,
     ];
     let unwelcome = [comment(&mut eve, &thread).await, eve.sign(7, &[&e(&synced)])];
+
     bob.watch(json!({ "kinds": [7, 1111, 9] })).await;
     ada.send(&thread).await.unwrap();
+
     // A sync stores an event together with the answers that it has let pass.
     let history = [eve.sign(7, &[&e(&imported)])];
     let batch = [synced, unwelcome[1].clone(), imported, history[0].clone()];
@@ -211,6 +219,7 @@ async fn relay_117_an_early_answer_that_the_room_would_refuse_reaches_only_its_m
         .await;
     let last = ada.does(9, &["h a"]).await;
     assert_eq!(bob.live_before(&last).await, welcome[..1]);
+
     nodes
         .commands()
         .await
@@ -218,6 +227,7 @@ async fn relay_117_an_early_answer_that_the_room_would_refuse_reaches_only_its_m
         .await
         .unwrap();
     ada.does(9000, &["h b", &p(2)]).await;
+
     for (who, expected) in [(1, [2, 2, 1]), (2, [2, 0, 1]), (3, [2, 0, 0])] {
         for (events, expected) in [&welcome[..], &unwelcome, &history].into_iter().zip(expected) {
             assert_eq!(
@@ -250,7 +260,8 @@ async fn relay_117_older_events_get_their_rooms_when_rooms_are_switched_on(engin
 
 async fn relay_117_sync_and_move_in_hold_back_a_strangers_answer(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (member, stranger) = (nodes.person(0, 1).await, nodes.person(0, 3).await);
+    let member = nodes.person(0, 1).await;
+    let stranger = nodes.person(0, 3).await;
     let thread = member.sign_ago(9_000, 11, &["h a"]);
     let [own, foreign] = [&member, &stranger].map(|person| person.sign_ago(9_000, 1111, &[&e(&thread)]));
     let lists = [
@@ -299,9 +310,11 @@ async fn relay_117_sync_and_move_in_hold_back_a_strangers_answer(engine: Engine)
 
 async fn relay_117_answers_to_deleted_events_are_not_public_in_a_store_that_never_had_these(engine: Engine) {
     let nodes = Nodes::start(engine, |builder| builder).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     let [banned, withdrawn] = [(); 2].map(|()| ada.sign(11, &["h a"]));
-    let (stored, elsewhere) = (bob.does(1, &[]).await, nodes.person(0, 3).await.sign(1, &[]));
+    let stored = bob.does(1, &[]).await;
+    let elsewhere = nodes.person(0, 3).await.sign(1, &[]);
     let article = format!("30023:{}:x", key(1));
     let answers = [
         comment(&mut bob, &banned).await,
@@ -344,7 +357,8 @@ async fn relay_117_answers_to_deleted_events_are_not_public_in_a_store_that_neve
 
 async fn relay_117_an_author_cannot_take_public_comments_into_a_room(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a"]).await;
     let [discussed, deleted, alone] = ["d 1", "d 2", "d 3"].map(|name| ada.sign_ago(60, 30023, &[name]));
     for article in [&discussed, &deleted, &alone] {
@@ -369,7 +383,9 @@ async fn relay_118_a_report_reaches_only_moderators_and_its_author(engine: Engin
     let hook = || Hook::queue("reports", Filter::default().kinds([1984]), "mine");
     let nodes = Nodes::start(engine, move |builder| community(builder).hook(hook())).await;
     let browser = Browser::of(&nodes, MODERATOR).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
+
     let mut reports = Vec::new();
     for tags in [&["h open"][..], &["h secret", "private"]] {
         ada.does(9007, tags).await;
@@ -381,6 +397,7 @@ async fn relay_118_a_report_reaches_only_moderators_and_its_author(engine: Engin
             bob.does(1984, &[&spam, tags[0]]).await,
         ]);
     }
+
     for (who, expected) in [(1, 4), (2, 4), (3, 0), (4, 4), (5, 0), (MODERATOR, 2)] {
         assert_eq!(
             seen(&nodes, &mut nodes.person(0, who).await, &reports).await,
@@ -388,10 +405,12 @@ async fn relay_118_a_report_reaches_only_moderators_and_its_author(engine: Engin
             "{who}"
         );
     }
+
     // Its author finds a report also after leaving.
     bob.does(9022, &["h secret"]).await;
     assert_eq!(seen(&nodes, &mut bob, &reports).await, 4);
     has(&browser.read(nodes.relay(0), "/reports").await, &["spam"]);
+
     let about_a_person = bob.does(1984, &[&p(1)]).await;
     let jobs = jobs_before(&nodes, "mine", &about_a_person).await;
     assert_eq!(sorted(jobs), sorted(reports[..2].iter().map(id)));

@@ -26,7 +26,9 @@ const HINT: &str = "wss://elsewhere.example/";
 
 /// Comments on a thread or on a calendar event.
 pub(super) async fn comment(person: &mut Person, root: &Event) -> Event {
-    let (kind, id, author) = (root.kind(), root.id(), root.pubkey());
+    let kind = root.kind();
+    let id = root.id();
+    let author = root.pubkey();
     let mut values = vec![
         format!("k {kind}"),
         format!("p {author} {HINT}"),
@@ -54,11 +56,9 @@ async fn relay_117_what_flotilla_sends_stays_in_a_private_room(engine: Engine) {
     })
     .await;
     invite(&nodes, "all", |_| {}).await;
-    let (mut ada, mut bob, mut eve) = (
-        nodes.person(0, 1).await,
-        nodes.person(0, 2).await,
-        nodes.person(1, 3).await,
-    );
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(0, 2).await;
+    let mut eve = nodes.person(1, 3).await;
     for person in [&mut ada, &mut bob, &mut eve] {
         person.cannot(28934, &["claim "], "invite code").await;
         person.does(28934, &["claim all"]).await;
@@ -124,9 +124,11 @@ async fn relay_117_what_flotilla_sends_stays_in_a_private_room(engine: Engine) {
 
 async fn relay_117_what_a_general_client_sends_stays_public_beside_rooms(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a", "private"]).await;
     ada.does(1, &["h a", "t rowing"]).await;
+
     let note = ada.does(1, &["t rowing"]).await;
     let named = |event: &Event, marker| format!("{}  {marker}{}", e(event), event.pubkey());
     let reply = bob.does(1, &[&named(&note, "root "), &p(1)]).await;
@@ -136,8 +138,11 @@ async fn relay_117_what_a_general_client_sends_stays_public_beside_rooms(engine:
     for kind in [6, 7, 10003] {
         bob.does(kind, &[&named(&note, ""), &p(1)]).await;
     }
-    let (mut reader, feed) = (nodes.anonymous(0).await, [1, 6, 16, 20, 1111, 30023]);
-    let (of_note, to_ada) = ([id(&note)], [key(1)]);
+
+    let mut reader = nodes.anonymous(0).await;
+    let feed = [1, 6, 16, 20, 1111, 30023];
+    let of_note = [id(&note)];
+    let to_ada = [key(1)];
     for (filter, expected) in [
         (json!({ "kinds": feed, "limit": 200 }), &[1, 1, 1, 1, 6][..]),
         (json!({ "kinds": feed, "authors": to_ada, "limit": 200 }), &[1, 1]),
@@ -157,6 +162,7 @@ async fn relay_117_what_a_general_client_sends_stays_public_beside_rooms(engine:
     ] {
         assert_eq!(kinds(&mut reader, &filter).await, expected, "{filter}");
     }
+
     ada.does(5, &["k 1", &e(&note)]).await;
     assert_eq!(
         kinds(&mut reader, &json!({ "ids": of_note, "limit": 1 })).await,

@@ -46,7 +46,8 @@ fn wave(bots: std::ops::Range<u64>) -> Vec<Event> {
 
 async fn relay_61_an_authors_page_says_why_it_lists_fewer_events_than_it_counts(engine: Engine) {
     let nodes = Nodes::start(engine, |builder| builder).await;
-    let (relay, browser) = (nodes.relay(0), Browser::of(&nodes, MODERATOR).await);
+    let relay = nodes.relay(0);
+    let browser = Browser::of(&nodes, MODERATOR).await;
     let path = format!("/author/{}", key(1));
     relay.store(&[note(1, 0, "hello")]).await;
     assert!(!browser.read(relay, &path).await.contains("leaves out"));
@@ -60,6 +61,7 @@ async fn relay_61_an_authors_page_says_why_it_lists_fewer_events_than_it_counts(
 async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engine: Engine) {
     let mut nodes = Nodes::start(engine, |builder| builder).await;
     let browser = Browser::of(&nodes, OPERATOR).await;
+
     // A key that has been here for two days.
     nodes.clock.advance(-2 * 86_400);
     nodes.person(0, 1).await.does(1, &[]).await;
@@ -67,6 +69,7 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
         browser.sees(nodes.relay(node), "", "1 event arrived").await;
     }
     nodes.clock.advance(2 * 86_400);
+
     let mut client = nodes.anonymous(0).await;
     for answer in client
         .send_all(&[vec![note(1, 0, "hello")], wave(1000..1020)].concat())
@@ -74,6 +77,7 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
     {
         answer.unwrap();
     }
+
     let page = browser.sees(nodes.relay(0), "", "Review 20 new keys").await;
     has(
         &page,
@@ -90,6 +94,7 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
             .await,
         &["22 events arrived"],
     );
+
     for path in ["keys=new", "word=COINS"] {
         let page = browser.html(nodes.relay(0), &format!("/arrivals?{path}")).await;
         assert!(
@@ -109,6 +114,7 @@ async fn relay_62_a_backdated_wave_shows_on_every_node_and_after_a_restart(engin
             .await,
         &["None in this period"],
     );
+
     for _ in 0..2 {
         let page = browser.sees(nodes.relay(1), "", "Review 20 new keys").await;
         has(
@@ -150,6 +156,7 @@ async fn relay_62_private_events_are_not_counted(engine: Engine) {
     owner.does(9007, &["h club"]).await;
     owner.does(9002, &["h club", "private"]).await;
     let browser = Browser::of(&nodes, MODERATOR).await;
+
     nodes.relay(0).store(&[note(2, 0, "first")]).await;
     let before = browser.sees(nodes.relay(0), "", "first").await;
     let count = |page: &str| {
@@ -162,6 +169,7 @@ async fn relay_62_private_events_are_not_counted(engine: Engine) {
             .parse::<u32>()
             .unwrap()
     };
+
     for kind in [4, 1059] {
         owner.does(kind, &[&format!("p {}", key(2))]).await;
     }
@@ -175,7 +183,10 @@ async fn relay_62_private_events_are_not_counted(engine: Engine) {
 
 async fn relay_63_reports_are_grouped_by_target_until_they_are_dismissed(engine: Engine) {
     let nodes = Nodes::start(engine, |builder| builder).await;
-    let (relay, rude, troll) = (nodes.relay(0), note(1, 0, "barnacles"), key(1));
+    let relay = nodes.relay(0);
+    let rude = note(1, 0, "barnacles");
+    let troll = key(1);
+
     let of_event = |by, comment| {
         sign(
             by,
@@ -193,6 +204,7 @@ async fn relay_63_reports_are_grouped_by_target_until_they_are_dismissed(engine:
         of_person(3, "not him"),
         absent,
     ];
+
     relay
         .store(
             &[
@@ -202,6 +214,7 @@ async fn relay_63_reports_are_grouped_by_target_until_they_are_dismissed(engine:
             .concat(),
         )
         .await;
+
     let browser = Browser::of(&nodes, MODERATOR).await;
     let page = browser.read(relay, "/reports").await;
     let (event, person) = page.split_once("A person, reported by 1 key").unwrap();
@@ -221,6 +234,7 @@ async fn relay_63_reports_are_grouped_by_target_until_they_are_dismissed(engine:
         ask(relay, "listeventsneedingmoderation", json!([])).await,
         json!([{ "id": id(&rude), "reason": "spam" }])
     );
+
     for _ in 0..2 {
         let dismissal = form_of(&browser.html(relay, "/reports").await, "Dismiss");
         assert_eq!(browser.post(relay, "/change", &dismissal).await.0, 303);
@@ -229,6 +243,7 @@ async fn relay_63_reports_are_grouped_by_target_until_they_are_dismissed(engine:
         &browser.read(nodes.relay(1), "/reports").await,
         &["No reports are open"],
     );
+
     // Nothing is removed, nobody has become a member, and a new report counts.
     assert_eq!(relay.store.stats().await.unwrap().events, 8);
     assert_eq!(ask(relay, "listallowedpubkeys", json!([])).await, json!([]));
@@ -237,6 +252,7 @@ async fn relay_63_reports_are_grouped_by_target_until_they_are_dismissed(engine:
         &browser.read(relay, "/reports").await,
         &["A person, reported by 1 key", "again"],
     );
+
     ask(relay, "banpubkey", json!([troll])).await;
     has(&browser.read(relay, "/reports").await, &["No reports are open"]);
 }
@@ -260,8 +276,10 @@ async fn relay_64_the_settings_show_each_value_with_its_origin(engine: Engine) {
     relay
         .store(&[profile(1, "Ada"), profile(2, "Ben"), profile(OPERATOR, "Olga")])
         .await;
+
     ask(relay, "allowpubkey", json!([key(1), "forgiven"])).await;
     ask(relay, "changerelayname", json!(["Harbour"])).await;
+
     let page = Browser::of(&nodes, OPERATOR)
         .await
         .read(nodes.relay(1), "/settings")
@@ -282,6 +300,7 @@ async fn relay_64_the_settings_show_each_value_with_its_origin(engine: Engine) {
             "Keys with their defaults policy.writers",
         ],
     );
+
     let page = Browser::of(&nodes, MODERATOR)
         .await
         .read(relay, "/settings")
@@ -294,7 +313,8 @@ async fn relay_65_an_invite_is_a_link_and_a_member_leaves_with_their_roles(engin
         community(builder).rules(|rules| rules.lists.only_allowed = true)
     })
     .await;
-    let (relay, browser) = (nodes.relay(0), Browser::of(&nodes, OPERATOR).await);
+    let relay = nodes.relay(0);
+    let browser = Browser::of(&nodes, OPERATOR).await;
     assert_eq!(browser.post(relay, "/invites", "uses=many").await.0, 400);
     assert_eq!(
         browser
@@ -374,10 +394,9 @@ async fn relay_65_a_moderator_sees_rooms_as_a_client_would(engine: Engine) {
         owner.does(9002, &[room, flag]).await;
         owner.does(9, &[room]).await;
     }
-    let (admin, moderator) = (
-        Browser::of(&nodes, OPERATOR).await,
-        Browser::of(&nodes, MODERATOR).await,
-    );
+
+    let admin = Browser::of(&nodes, OPERATOR).await;
+    let moderator = Browser::of(&nodes, MODERATOR).await;
     let relay = nodes.relay(1);
     has(
         &admin.read(relay, "/rooms").await,
@@ -389,6 +408,7 @@ async fn relay_65_a_moderator_sees_rooms_as_a_client_would(engine: Engine) {
             .await
             .ends_with("open closed 1 member quiet private")
     );
+
     for (browser, room, sees) in [
         (&admin, "quiet", true),
         (&moderator, "open", true),
@@ -428,6 +448,7 @@ async fn relay_66_every_node_shows_the_state_of_the_leaders_services(engine: Eng
         }))
     })
     .await;
+
     let browser = Browser::of(&nodes, OPERATOR).await;
     for node in [0, 1] {
         browser
@@ -441,6 +462,7 @@ async fn relay_66_every_node_shows_the_state_of_the_leaders_services(engine: Eng
             )
             .await;
     }
+
     other.stop();
     for node in [0, 1] {
         browser
@@ -455,7 +477,8 @@ async fn relay_66_every_node_shows_the_state_of_the_leaders_services(engine: Eng
 
 async fn relay_67_many_bans_are_one_action_with_one_undo(engine: Engine) {
     let nodes = Nodes::start(engine, |builder| builder).await;
-    let (relay, browser) = (nodes.relay(1), Browser::of(&nodes, MODERATOR).await);
+    let relay = nodes.relay(1);
+    let browser = Browser::of(&nodes, MODERATOR).await;
     relay
         .store(
             &[
@@ -517,12 +540,14 @@ async fn relay_67_many_bans_are_one_action_with_one_undo(engine: Engine) {
 
 async fn relay_67_a_selection_is_changed_as_a_whole_or_not_at_all(engine: Engine) {
     let nodes = Nodes::start(engine, |builder| builder).await;
-    let (relay, browser) = (nodes.relay(0), Browser::of(&nodes, OPERATOR).await);
+    let relay = nodes.relay(0);
+    let browser = Browser::of(&nodes, OPERATOR).await;
     let entries = |keys: Vec<String>| {
         keys.iter()
             .map(|key| ["&entry=", key].concat())
             .collect::<String>()
     };
+
     for (entries, reason) in [
         (entries(vec![key(1), key(OPERATOR)]), "is an operator"),
         (
@@ -545,6 +570,7 @@ async fn relay_67_a_selection_is_changed_as_a_whole_or_not_at_all(engine: Engine
         assert_eq!(status, 400);
         has(&page, &["Nothing was changed", reason]);
     }
+
     assert_eq!(ask(relay, "listbannedpubkeys", json!([])).await, json!([]));
 }
 
@@ -553,7 +579,8 @@ async fn relay_68_a_banned_word_is_refused_on_every_node(engine: Engine) {
         builder.rules(|rules| rules.denied_words = vec!["casino".into()])
     })
     .await;
-    let (relay, browser) = (nodes.relay(0), Browser::of(&nodes, MODERATOR).await);
+    let relay = nodes.relay(0);
+    let browser = Browser::of(&nodes, MODERATOR).await;
     let earlier = wave(1000..1003);
     relay.store(&earlier).await;
     browser.sees(relay, "", "3 events arrived").await;

@@ -49,9 +49,11 @@ impl Handler for Tickets {
                     answers.push(Handled::Refused("blocked: no ticket".into()));
                     continue;
                 }
+
                 answers.push(Handled::Inserted(turn.insert(Event::clone(event)).await?));
                 turn.save_state("tickets", Some(vec![given + 1])).await?;
                 turn.effects().enqueue("tickets", "print").await?;
+
                 match tags(event, "then").concat().as_str() {
                     "fail" => return Err("out of paper".into()),
                     "panic" => panic!("a bug in the handler"),

@@ -160,12 +160,15 @@ async fn relay_52_a_program_answers_once_and_never_itself(engine: Engine) {
     let command = format!("{}; echo '{}'", answering(1, ""), text(&signed));
     let hook = move || Hook::program("bot", filter(r#"{"kinds":[1]}"#), command.clone());
     let nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
-    let (mut ada, mut asked) = (nodes.person(0, 1).await, Vec::new());
+    let mut ada = nodes.person(0, 1).await;
+
+    let mut asked = Vec::new();
     for _ in 0..5 {
         let question = id(&ada.does(1, &[]).await);
         until(async || ada.count(json!({ "#e": [question] })).await["count"] != 0).await;
         asked.push(question);
     }
+
     // Jobs for the earlier answers would have come before that of the last question.
     until(async || {
         nodes
@@ -179,6 +182,7 @@ async fn relay_52_a_program_answers_once_and_never_itself(engine: Engine) {
             .all(|queue| queue.ready + queue.running == 0)
     })
     .await;
+
     let stored = ada.find(json!({ "kinds": [1] })).await.unwrap();
     assert!(stored.contains(&signed));
     assert_eq!(
@@ -208,6 +212,7 @@ async fn relay_52_a_failed_delivery_stores_nothing_and_ends_as_a_dead_job(engine
             "none was stored: invalid: this event has expired",
         ),
     ];
+
     let nodes = Nodes::start(engine, move |builder| {
         cases.iter().fold(builder, |builder, (name, command, _)| {
             let seconds = if *name == "slow" { 1 } else { 60 };
@@ -219,6 +224,7 @@ async fn relay_52_a_failed_delivery_stores_nothing_and_ends_as_a_dead_job(engine
         })
     })
     .await;
+
     let mut ada = nodes.person(0, 1).await;
     let note = ada.does(1, &[]).await;
     for (name, _, words) in cases {
@@ -277,8 +283,10 @@ async fn serve_with(
         .filter_map(|line| line.split_once(": "))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
+
     let mut body = vec![0; headers["content-length"].parse().unwrap()];
     stream.read_exact(&mut body).await.unwrap();
+
     let response = format!("HTTP/1.1 {status} X\r\n{header}\r\ncontent-length: 0\r\n\r\n");
     stream.write_all(response.as_bytes()).await.unwrap();
     (
@@ -303,6 +311,7 @@ async fn relay_52_a_web_hook_is_signed_and_retried(engine: Engine) {
     let nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
     let mut ada = nodes.person(0, 1).await;
     let note = ada.does(1, &[]).await;
+
     for status in [302, 204] {
         let (line, headers, body) = serve(&listener, status).await;
         assert_eq!(
@@ -318,6 +327,7 @@ async fn relay_52_a_web_hook_is_signed_and_retried(engine: Engine) {
             format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
         );
     }
+
     ada.does(1, &[]).await;
     serve(&listener, 410).await;
     assert_eq!(
@@ -364,6 +374,7 @@ async fn relay_52_an_event_that_is_banned_while_its_job_waits_is_not_delivered(e
         .queue("hook.bot", QueueOptions::default())
         .unwrap();
     queue.pause().await.unwrap();
+
     nodes.person(0, 1).await.does(1, &[]).await;
     let mut ben = nodes.person(0, 2).await;
     let wanted = id(&ben.does(1, &[]).await);
@@ -372,11 +383,13 @@ async fn relay_52_an_event_that_is_banned_while_its_job_waits_is_not_delivered(e
         queues.iter().any(|queue| queue.ready == 2)
     })
     .await;
+
     // Each node knows of the ban before the queue goes on.
     nodes.stop(1).await;
     ask(nodes.relay(0), "banpubkey", json!([key(1)])).await;
     nodes.resume(1).await;
     queue.resume().await.unwrap();
+
     assert_eq!(
         dead(&nodes, "hook.bot", 1).await,
         ["the event or its author was banned before the delivery"]
@@ -450,7 +463,8 @@ async fn relay_52_an_event_that_goes_before_the_hook_reads_it_gets_no_job(engine
         .rev()
         .map(|ago| ada.sign_ago(ago, 30000, &["d a"]))
         .collect();
-    let (newest, deleted) = (id(&events[99]), ada.sign(1, &[]));
+    let newest = id(&events[99]);
+    let deleted = ada.sign(1, &[]);
     events.extend([deleted.clone(), ada.sign(5, &[&format!("e {}", deleted.id())])]);
     drop(ada);
     while_down(&mut nodes, &events).await;
@@ -463,13 +477,16 @@ async fn relay_52_a_waiting_job_outlives_its_event_unless_a_moderator_deletes_it
     let nodes = Nodes::start(engine, move |builder| community(builder).hook(hook())).await;
     let queue = queue_of(&nodes, "hook.bot");
     queue.pause().await.unwrap();
+
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h pond"]).await;
     let replaced = ada.sign_ago(1, 30000, &["d a"]);
     ada.send(&replaced).await.unwrap();
-    let (withdrawn, pruned) = (ada.does(1, &[]).await, ada.does(1, &[]).await);
+    let withdrawn = ada.does(1, &[]).await;
+    let pruned = ada.does(1, &[]).await;
     let erased = ada.does(9, &["h pond"]).await;
     until(async || queue.jobs(JobPage::default()).await.unwrap().len() == 4).await;
+
     let newest = ada.does(30000, &["d a"]).await;
     ada.does(5, &[&format!("e {}", withdrawn.id())]).await;
     let store = nodes.node(0).store();
@@ -478,9 +495,11 @@ async fn relay_52_a_waiting_job_outlives_its_event_unless_a_moderator_deletes_it
         .await
         .unwrap();
     ada.does(9005, &["h pond", &format!("e {}", erased.id())]).await;
+
     // Each node knows of the deletion when it has answered a query.
     nodes.person(1, 1).await.find(json!({})).await.unwrap();
     queue.resume().await.unwrap();
+
     assert!(dead(&nodes, "hook.bot", 1).await[0].contains("a moderator deleted the event"));
     until(async || ada.count(json!({ "kinds": [7] })).await["count"] == 4).await;
     let answers = ada.find(json!({ "kinds": [7] })).await.unwrap();
@@ -526,12 +545,16 @@ async fn relay_112_retry_after_holds_back_the_retry_and_the_other_jobs(engine: E
             &format!("whsec_{}", STANDARD.encode([9; 32])),
         )
     };
+
     let mut nodes = Nodes::start(engine, move |builder| builder.hook(hook())).await;
     nodes.stop(0).await;
-    let (mut ada, queue) = (nodes.person(1, 1).await, queue_of(&nodes, "hook.web"));
+    let mut ada = nodes.person(1, 1).await;
+    let queue = queue_of(&nodes, "hook.web");
+
     ada.does(1, &[]).await;
     ada.does(1, &[]).await;
     serve_with(&listener, 429, "retry-after: 7200").await;
+
     let mut jobs = Vec::new();
     until(async || {
         jobs = queue.jobs(JobPage::default()).await.unwrap();

@@ -25,7 +25,8 @@ on_every_engine! {
 
 async fn relay_56_a_code_ends_with_its_invite_however_that_goes(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut max) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut max = nodes.person(0, 2).await;
     ada.does(9007, &["h a", "closed", "private"]).await;
     ada.does(9000, &["h a", &format!("{} moderator", p(2))]).await;
     let end = format!("expiration {}", 4_000_000_000_i64);
@@ -36,7 +37,8 @@ async fn relay_56_a_code_ends_with_its_invite_however_that_goes(engine: Engine) 
     max.does(9009, &["h a", "code author"]).await;
     ada.does(9009, &["h a", "code good"]).await;
 
-    let (commands, store) = (nodes.commands().await, nodes.node(0).store());
+    let commands = nodes.commands().await;
+    let store = nodes.node(0).store();
     ada.does(5, &[&e(&withdrawn)]).await;
     store
         .delete([Filter::default().ids([deleted.id()])].into())
@@ -72,10 +74,8 @@ async fn relay_56_a_code_ends_with_its_invite_however_that_goes(engine: Engine) 
         .cannot(9021, &["h a", "code removed"], "invite code is not valid")
         .await;
     // These may share a turn.
-    let (invite, request) = (
-        ada.sign(9009, &["h a", "code brief"]),
-        nodes.person(0, 5).await.sign(9021, &["h a", "code brief"]),
-    );
+    let invite = ada.sign(9009, &["h a", "code brief"]);
+    let request = nodes.person(0, 5).await.sign(9021, &["h a", "code brief"]);
     let answers = ada
         .send_all(&[invite.clone(), ada.sign(5, &["h a", &e(&invite)]), request])
         .await;
@@ -104,11 +104,13 @@ async fn relay_56_an_ended_invite_frees_a_slot_for_a_new_one(engine: Engine) {
 
 async fn relay_56_a_closed_room_keeps_one_request_of_each_key_for_its_moderators(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a", "closed"]).await;
     ada.does(9007, &["h b", "closed", "hidden"]).await;
     ada.does(9000, &["h a", &p(3)]).await;
-    let (requests, first) = (json!({ "kinds": [9021], "limit": 500 }), bob.sign(9021, &["h a"]));
+    let requests = json!({ "kinds": [9021], "limit": 500 });
+    let first = bob.sign(9021, &["h a"]);
     assert!(bob.send(&first).await.unwrap_err().contains("pending"));
     bob.cannot(9021, &["h a"], "pending").await;
     bob.cannot(9021, &["h b"], "no such group").await;
@@ -132,7 +134,8 @@ async fn relay_56_a_closed_room_keeps_one_request_of_each_key_for_its_moderators
 
 async fn relay_56_a_member_whose_notice_is_gone_gets_a_new_one(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a", "closed"]).await;
     let put = ada.does(9000, &["h a", &format!("{} moderator", p(2))]).await;
     bob.cannot(9021, &["h a"], "duplicate:").await;
@@ -158,6 +161,7 @@ async fn relay_28_pruning_spares_the_events_that_memberships_and_codes_need(engi
         rules: Vec::new(),
         max_bytes: Some(1024),
     };
+
     for retention in [by_age, by_size] {
         let nodes = Nodes::start(engine, community).await;
         let mut ada = nodes.person(0, 1).await;
@@ -166,6 +170,7 @@ async fn relay_28_pruning_spares_the_events_that_memberships_and_codes_need(engi
             ada.does(kind, &["h a", &tag]).await;
         }
         ada.does(9, &["h a"]).await;
+
         nodes.clock.set(NOW + 3 * 86_400);
         for _ in 0..5 {
             ada.does(1, &[]).await;
@@ -177,6 +182,7 @@ async fn relay_28_pruning_spares_the_events_that_memberships_and_codes_need(engi
                 .await
                 .unwrap();
         }
+
         until(async || ada.count(json!({ "kinds": [9, 9007] })).await["count"] == 0).await;
         assert_eq!(
             ada.count(json!({ "kinds": [9000, 9001, 9009] })).await["count"],
@@ -187,7 +193,8 @@ async fn relay_28_pruning_spares_the_events_that_memberships_and_codes_need(engi
 
 async fn relay_58_a_new_member_of_a_hidden_room_gets_its_lists_at_once(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a", "hidden", "private"]).await;
     bob.watch(json!({ "kinds": [1, 39000, 39001, 39002] })).await;
     for (role, expected) in [("", &[39000, 39001, 39002][..]), (" cook", &[])] {

@@ -66,6 +66,7 @@ async fn relay_53_of_200_who_race_on_two_nodes_for_10_uses_exactly_10_join(engin
     for seed in 1000..1200 {
         people.push((seed, nodes.person(usize::from(seed % 2 == 0), seed).await));
     }
+
     let race = people
         .iter_mut()
         .map(async |(seed, person)| (*seed, person.send(&person.sign(28934, &["-", "claim ten"])).await));
@@ -79,6 +80,7 @@ async fn relay_53_of_200_who_race_on_two_nodes_for_10_uses_exactly_10_join(engin
             .iter()
             .all(|(_, answer)| *answer == Err("restricted: this invite code is used up".into()))
     );
+
     let joined = sorted(joined.iter().map(|(seed, _)| key(*seed)));
     assert_eq!(members(&nodes).await, joined);
     let added = people[0].1.find(json!({ "kinds": [8000] })).await.unwrap();
@@ -90,7 +92,8 @@ async fn relay_53_a_key_joins_with_a_code_and_leaves(engine: Engine) {
     let nodes = Nodes::start(engine, closed).await;
     invite(&nodes, "old", |invite| invite.expires = Some(NOW)).await;
     ask(nodes.relay(1), "createclaim", json!(["welcome"])).await;
-    let (mut ada, mut watcher) = (nodes.person(0, 1).await, nodes.anonymous(0).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut watcher = nodes.anonymous(0).await;
     watcher.watch(json!({ "authors": [key(1)] })).await;
     ada.cannot(1, &[], "blocked:").await;
     // Flotilla tests its access with an empty claim, and looks for these words.
@@ -265,7 +268,8 @@ async fn relay_54_the_lists_follow_every_change_in_its_commit(engine: Engine) {
             .rules(|rules| (rules.fees, rules.payments_url) = (Some(fees), "https://pay.example".into()))
     })
     .await;
-    let (relay, mut reader) = (nodes.relay(0), nodes.anonymous(1).await);
+    let relay = nodes.relay(0);
+    let mut reader = nodes.anonymous(1).await;
     let (_, document) = send(relay, "GET / HTTP/1.1\r\nAccept: application/nostr+json", "").await;
     let document: Value = serde_json::from_str(&document).unwrap();
     assert_eq!(
@@ -328,19 +332,23 @@ async fn relay_54_a_membership_ends_with_its_role_and_can_be_renewed(engine: Eng
         })
         .await;
     }
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(0, 2).await;
     ada.does(28934, &["claim hour"]).await;
     bob.does(28934, &["claim hour"]).await;
     assert_eq!(
         bob.send(&bob.sign(28934, &["claim more"])).await.unwrap(),
         "info: your membership was renewed"
     );
+
     nodes.clock.advance(3600);
     until(async || members(&nodes).await.len() < 2).await;
     assert_eq!(members(&nodes).await, [format!("{} moderator", key(2))]);
     nodes.node(0).refresh().await.unwrap();
     ada.cannot(1, &[], "blocked:").await;
     bob.does(1, &[]).await;
+
     nodes.clock.advance(3600);
     until(async || members(&nodes).await.is_empty()).await;
 }
@@ -359,7 +367,8 @@ async fn relay_54_neither_a_ban_nor_an_undo_prolongs_a_membership_or_its_role(en
             .change(Change::new(Subject::Author, key, Some(value)))
             .await
     };
-    let (ban, allow) = (Setting::Denied(String::new()), Setting::Allowed(String::new()));
+    let ban = Setting::Denied(String::new());
+    let allow = Setting::Allowed(String::new());
     for (seed, value, is_undone) in [(1, &ban, true), (2, &allow, true), (3, &ban, false)] {
         nodes.person(0, seed).await.does(28934, &["claim hour"]).await;
         let change = decide(key(seed), value.clone()).await.unwrap();
@@ -392,7 +401,8 @@ async fn relay_55_a_former_member_of_the_relay_can_still_leave_a_room(engine: En
     })
     .await;
     invite(&nodes, "code", |_| {}).await;
-    let (mut operator, mut ada) = (nodes.person(0, OPERATOR).await, nodes.person(0, 1).await);
+    let mut operator = nodes.person(0, OPERATOR).await;
+    let mut ada = nodes.person(0, 1).await;
     operator.does(9007, &["h a", "private"]).await;
     ada.does(28934, &["claim code"]).await;
     ada.does(9021, &["h a"]).await;
@@ -464,11 +474,13 @@ async fn relay_113_a_burst_of_members_dates_no_list_far_ahead(engine: Engine) {
         person.does(28934, &["claim all"]).await;
         person.does(9021, &["h a"]).await;
     }
+
     let lists = [(13534, "", "member", 41), (39002, "a", "p", 41)];
     for (kind, name, tag, members) in lists {
         let list = ada.list(kind, name).await;
         assert_eq!((list.created_at(), tags(&list, tag).len()), (NOW + 30, members));
     }
+
     // Those who have the first version of that date get a later one.
     nodes.clock.advance(1);
     for (kind, name, tag, members) in lists {
@@ -476,6 +488,7 @@ async fn relay_113_a_burst_of_members_dates_no_list_far_ahead(engine: Engine) {
         let list = ada.list(kind, name).await;
         assert_eq!((&*list.content(), tags(&list, tag).len()), ("", members));
     }
+
     let mut last = nodes.person(0, 49).await;
     last.does(28936, &[]).await;
     last.does(28934, &["claim all"]).await;
@@ -499,7 +512,8 @@ async fn relay_55_a_community_takes_the_zap_receipts_of_its_members(engine: Engi
     })
     .await;
     invite(&nodes, "all", |_| {}).await;
-    let (mut ada, mut wallet) = (nodes.person(0, 1).await, nodes.anonymous(0).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut wallet = nodes.anonymous(0).await;
     ada.does(28934, &["claim all"]).await;
     nodes.person(0, 2).await.does(28934, &["claim all"]).await;
     ada.does(9007, &["h a", "restricted", "supported_kinds 9"]).await;

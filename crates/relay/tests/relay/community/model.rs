@@ -41,7 +41,7 @@ const ROLES: [&str; 4] = ["", "", "moderator", "admin"];
 const FLAGS: [&str; 4] = ["private", "restricted", "hidden", "closed"];
 
 #[derive(Debug, Clone)]
-enum Act {
+enum RoomAction {
     Create(Vec<&'static str>),
     Edit(Vec<&'static str>),
     Put(u64, &'static str),
@@ -70,7 +70,7 @@ struct Step {
     node: usize,
     who: u64,
     room: &'static str,
-    act: Act,
+    act: RoomAction,
 }
 
 #[derive(Clone)]
@@ -83,26 +83,28 @@ impl histories::History for History {
         let random = &mut Random::new(seed);
         let step = |number: usize| {
             let flags = FLAGS.into_iter().filter(|_| random.once_in(2)).collect();
-            let (other, role) = (random.pick(&PEOPLE), random.pick(&ROLES));
+            let other = random.pick(&PEOPLE);
+            let role = random.pick(&ROLES);
             let act = match random.below(60) {
-                _ if number < 3 => Act::Create(flags),
-                0..4 => Act::Edit(flags),
-                4..14 => Act::Put(other, role),
-                14..19 => Act::Remove(other),
-                19..22 => Act::Invite,
-                22..30 => Act::Join {
+                _ if number < 3 => RoomAction::Create(flags),
+                0..4 => RoomAction::Edit(flags),
+                4..14 => RoomAction::Put(other, role),
+                14..19 => RoomAction::Remove(other),
+                19..22 => RoomAction::Invite,
+                22..30 => RoomAction::Join {
                     with_code: random.once_in(2),
                 },
-                30..33 => Act::Leave,
-                33..39 => Act::Chat,
-                39..43 => Act::Reply,
-                43..45 => Act::ChatAfterReply,
-                45..47 => Act::SyncedReply,
-                47..51 => Act::Erase,
-                51 if number > steps / 2 => Act::Delete,
-                52 => Act::Restart,
-                _ => Act::Read,
+                30..33 => RoomAction::Leave,
+                33..39 => RoomAction::Chat,
+                39..43 => RoomAction::Reply,
+                43..45 => RoomAction::ChatAfterReply,
+                45..47 => RoomAction::SyncedReply,
+                47..51 => RoomAction::Erase,
+                51 if number > steps / 2 => RoomAction::Delete,
+                52 => RoomAction::Restart,
+                _ => RoomAction::Read,
             };
+
             Step {
                 node: random.below(2),
                 who: random.pick(&[1, 1, 2, 3, 4]),
@@ -139,7 +141,7 @@ impl fmt::Display for History {
 }
 
 #[derive(Clone, Default)]
-struct Room {
+struct ExpectedRoom {
     flags: Vec<&'static str>,
     roles: BTreeMap<u64, &'static str>,
     removed: BTreeSet<u64>,
@@ -150,7 +152,7 @@ struct Room {
     newest: Option<EventId>,
 }
 
-impl Room {
+impl ExpectedRoom {
     fn is(&self, flag: &str) -> bool {
         self.flags.contains(&flag)
     }
@@ -168,33 +170,35 @@ impl Room {
 
     /// The room after an act, if it is allowed.
     fn after(mut self, Step { who, act, .. }: &Step, event: &Event) -> Option<Self> {
-        let (rank, is_removed) = (self.rank(*who), self.removed.contains(who));
+        let rank = self.rank(*who);
+        let is_removed = self.removed.contains(who);
         let outranks = |other| rank == 3 || rank == 2 && self.rank(other) < 2;
+
         match act {
             _ if self.is_deleted => return None,
-            Act::Edit(flags) if rank == 3 => self.flags.clone_from(flags),
-            Act::Put(other, role) if outranks(*other) && (rank == 3 || role.is_empty()) => {
+            RoomAction::Edit(flags) if rank == 3 => self.flags.clone_from(flags),
+            RoomAction::Put(other, role) if outranks(*other) && (rank == 3 || role.is_empty()) => {
                 self.roles.insert(*other, role);
                 self.removed.remove(other);
             }
-            Act::Remove(other) if outranks(*other) => {
+            RoomAction::Remove(other) if outranks(*other) => {
                 self.roles.remove(other);
                 self.removed.insert(*other);
             }
-            Act::Invite if rank >= 2 => self.has_invite = true,
-            Act::Join { with_code }
+            RoomAction::Invite if rank >= 2 => self.has_invite = true,
+            RoomAction::Join { with_code }
                 if rank == 0 && !is_removed && (!self.is("closed") || *with_code && self.has_invite) =>
             {
                 self.roles.insert(*who, "");
             }
-            Act::Leave if rank > 0 => drop(self.roles.remove(who)),
-            Act::Chat | Act::Reply | Act::ChatAfterReply | Act::SyncedReply
+            RoomAction::Leave if rank > 0 => drop(self.roles.remove(who)),
+            RoomAction::Chat | RoomAction::Reply | RoomAction::ChatAfterReply | RoomAction::SyncedReply
                 if !is_removed && (rank > 0 || !self.is("restricted")) =>
             {
                 self.chat.push((*who, event.clone()));
                 self.newest = Some(event.id());
             }
-            Act::Erase
+            RoomAction::Erase
                 if self
                     .chat
                     .last()
@@ -202,37 +206,40 @@ impl Room {
             {
                 self.chat.pop();
             }
-            Act::Delete if rank == 3 => self.is_deleted = true,
+            RoomAction::Delete if rank == 3 => self.is_deleted = true,
             _ => return None,
         }
         self.roles.values().any(|role| *role == "admin").then_some(self)
     }
 }
 
-fn event_of(step: &Step, room: Option<&Room>, person: &Person) -> Event {
+fn event_of(step: &Step, room: Option<&ExpectedRoom>, person: &Person) -> Event {
     let flags = |flags: &[&str]| flags.iter().chain(&["public"]).map(ToString::to_string).collect();
     let (kind, mut tags): (u16, Vec<String>) = match &step.act {
-        Act::Create(own) => (9007, flags(own)),
-        Act::Edit(own) => (9002, flags(own)),
-        Act::Put(other, role) => (9000, vec![format!("{} {role}", p(*other))]),
-        Act::Remove(other) => (9001, vec![p(*other)]),
-        Act::Invite => (9009, vec!["code sesame".into()]),
-        Act::Join { with_code } => (
+        RoomAction::Create(own) => (9007, flags(own)),
+        RoomAction::Edit(own) => (9002, flags(own)),
+        RoomAction::Put(other, role) => (9000, vec![format!("{} {role}", p(*other))]),
+        RoomAction::Remove(other) => (9001, vec![p(*other)]),
+        RoomAction::Invite => (9009, vec!["code sesame".into()]),
+        RoomAction::Join { with_code } => (
             9021,
             with_code.then(|| "code sesame".into()).into_iter().collect(),
         ),
-        Act::Leave => (9022, Vec::new()),
-        Act::Erase => (
+        RoomAction::Leave => (9022, Vec::new()),
+        RoomAction::Erase => (
             9005,
             room.and_then(|room| room.chat.last())
                 .map(|(_, last)| format!("e {}", last.id()))
                 .into_iter()
                 .collect(),
         ),
-        Act::Delete => (9008, Vec::new()),
+        RoomAction::Delete => (9008, Vec::new()),
         _ => (9, Vec::new()),
     };
-    if let (Act::Reply | Act::SyncedReply, Some(newest)) = (&step.act, room.and_then(|room| room.newest)) {
+
+    if let (RoomAction::Reply | RoomAction::SyncedReply, Some(newest)) =
+        (&step.act, room.and_then(|room| room.newest))
+    {
         return person.sign(kind, &[&format!("e {newest}")]);
     }
     tags.push(format!("h {}", step.room));
@@ -256,7 +263,7 @@ async fn watchers(nodes: &Nodes) -> Vec<(u64, Person)> {
     watchers
 }
 
-async fn read(nodes: &Nodes, rooms: &BTreeMap<&str, Room>, step: &Step) -> Result<(), String> {
+async fn read(nodes: &Nodes, rooms: &BTreeMap<&str, ExpectedRoom>, step: &Step) -> Result<(), String> {
     let mut person = nodes.person(step.node, step.who).await;
     by_every_path(&mut person, &stored(nodes).await).await;
     let chat = person.find(json!({ "kinds": [9], "limit": 5000 })).await?;
@@ -302,40 +309,38 @@ async fn read(nodes: &Nodes, rooms: &BTreeMap<&str, Room>, step: &Step) -> Resul
 }
 
 async fn synchronise(nodes: &Nodes, event: &Event) -> bool {
-    let (screen, event) = (
-        nodes.commands().await.screen().await.unwrap(),
-        Arc::new(event.clone()),
-    );
+    let screen = nodes.commands().await.screen().await.unwrap();
+    let event = Arc::new(event.clone());
     screen(event.clone()).await.is_ok() && nodes.node(0).store().insert(event).await.reply().0
 }
 
 async fn run(engine: Engine, history: History) -> Result<(), String> {
-    let (mut nodes, mut rooms) = (
-        Nodes::start(engine, community).await,
-        BTreeMap::<&str, Room>::new(),
-    );
+    let mut nodes = Nodes::start(engine, community).await;
+    let mut rooms = BTreeMap::<&str, ExpectedRoom>::new();
     let mut watching = watchers(&nodes).await;
     for step in &history.0 {
         match step.act {
-            Act::Read => read(&nodes, &rooms, step).await?,
-            Act::Restart => {
+            RoomAction::Read => read(&nodes, &rooms, step).await?,
+            RoomAction::Restart => {
                 watching.clear();
                 nodes.restart(step.node).await;
                 watching = watchers(&nodes).await;
             }
             _ => {
-                let (mut person, room) = (nodes.person(step.node, step.who).await, rooms.get(step.room));
+                let mut person = nodes.person(step.node, step.who).await;
+                let room = rooms.get(step.room);
                 let event = event_of(step, room, &person);
                 let mut after = match (&step.act, room) {
-                    (Act::Create(flags), None) => Some(Room {
+                    (RoomAction::Create(flags), None) => Some(ExpectedRoom {
                         flags: flags.clone(),
                         roles: [(step.who, "admin")].into(),
-                        ..Room::default()
+                        ..ExpectedRoom::default()
                     }),
                     (_, room) => room.and_then(|room| room.clone().after(step, &event)),
                 };
+
                 let mut live = vec![event.clone()];
-                if let (Act::ChatAfterReply, Some(room)) = (&step.act, &mut after) {
+                if let (RoomAction::ChatAfterReply, Some(room)) = (&step.act, &mut after) {
                     let early = person.does(9, &[&format!("e {}", event.id())]).await;
                     for (_, watcher) in &mut watching {
                         same(step, &watcher.live_before(&early).await, &Vec::new())?;
@@ -343,11 +348,13 @@ async fn run(engine: Engine, history: History) -> Result<(), String> {
                     room.chat.insert(room.chat.len() - 1, (step.who, early.clone()));
                     live.insert(0, early);
                 }
+
                 let is_accepted = match step.act {
-                    Act::SyncedReply => synchronise(&nodes, &event).await,
+                    RoomAction::SyncedReply => synchronise(&nodes, &event).await,
                     _ => person.send(&event).await.is_ok(),
                 };
                 same(step, &is_accepted, &after.is_some())?;
+
                 let last = person.does(1, &[]).await;
                 for (who, watcher) in &mut watching {
                     let gets = event.kind() == 9 && after.as_ref().is_some_and(|room| room.shows_chat(*who));
@@ -361,6 +368,7 @@ async fn run(engine: Engine, history: History) -> Result<(), String> {
             }
         }
     }
+
     nodes.check().await;
     drop(watching);
     for index in 0..2 {

@@ -70,6 +70,7 @@ impl Nodes {
             (_, Some(database)) => open(&database.url()).await,
             _ => open(self.folder.path().join("esker.db").to_str().unwrap()).await,
         };
+
         let mut config = Config {
             clock: self.clock.clone(),
             coordination: Some(coordination),
@@ -80,7 +81,9 @@ impl Nodes {
         let server = (self.build)(Server::builder().config(config))
             .build(Arc::clone(&events))
             .unwrap();
-        let (node, reloader) = (Arc::clone(server.node()), server.reloader());
+        let node = Arc::clone(server.node());
+        let reloader = server.reloader();
+
         for event in early_events {
             events.insert(Arc::clone(event)).await;
         }
@@ -137,7 +140,8 @@ impl Nodes {
 
     /// The relay as its commands see it, with members and rooms.
     pub(super) async fn commands(&self) -> Administration {
-        let (node, mut rules) = (self.node(0), esker_relay::Rules::default());
+        let node = self.node(0);
+        let mut rules = esker_relay::Rules::default();
         (rules.has_members, rules.has_rooms) = (true, true);
         rules.operators.push(Keys::from_seed(OPERATOR).public());
         Administration::open(Arc::clone(node.store()), node.coordination().clone(), rules)

@@ -34,6 +34,7 @@ pub(super) async fn by_every_path(person: &mut Person, stored: &[Event]) -> Vec<
     let chat = ids(found.iter().filter(|event| event.kind() == 9).cloned().collect());
     let newest: Vec<_> = found.iter().take(2).cloned().collect();
     let expected = ids(found);
+
     let all: Vec<_> = stored.iter().map(id).collect();
     assert_eq!(
         ids(person.find(json!({ "ids": all, "limit": 5000 })).await.unwrap()),
@@ -53,6 +54,7 @@ pub(super) async fn by_every_path(person: &mut Person, stored: &[Event]) -> Vec<
             .unwrap()),
         chat
     );
+
     assert_eq!(person.count(json!({})).await["count"], expected.len());
     assert_eq!(person.count(json!({ "kinds": [9] })).await["count"], chat.len());
     assert_eq!(ids(person.changes().await), expected);
@@ -85,7 +87,8 @@ fn is_inside(event: &Event) -> bool {
 
 async fn relay_58_a_stranger_learns_nothing_of_a_private_room_by_any_path(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut watcher) = (nodes.person(0, 1).await, nodes.person(1, 3).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut watcher = nodes.person(1, 3).await;
     watcher.watch(json!({})).await;
     ada.does(9007, &["h open"]).await;
     let public = ada.does(9, &["h open"]).await;
@@ -150,6 +153,7 @@ async fn relay_58_a_hidden_room_answers_like_none(engine: Engine) {
     ada.does(9007, &["h a", "private", "hidden", "closed", "restricted"])
         .await;
     let chat = ada.does(9, &["h a"]).await;
+
     for mut stranger in [nodes.anonymous(1).await, nodes.person(1, 3).await] {
         let mut answers = Vec::new();
         for room in ["a", "none"] {
@@ -164,6 +168,7 @@ async fn relay_58_a_hidden_room_answers_like_none(engine: Engine) {
             let events: Vec<_> = events
                 .map(|(kind, previous)| stranger.sign(kind, &[&h, previous]))
                 .collect();
+
             let reads = [
                 stranger.find(json!({ "#h": [room] })).await,
                 stranger.find(json!({ "kinds": [39000], "#d": [room] })).await,
@@ -188,23 +193,24 @@ async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_only_what_a_roo
     })
     .await;
     nodes.stop(1).await;
+
     nodes
         .person(0, 1)
         .await
         .does(9007, &["h a", "private", "restricted"])
         .await;
+
     // The events are new for the mirror, and then old.
     for round in 0..2 {
         let mut ada = nodes.person(0, 1).await;
-        let (intruder, theirs) = (
-            sign(3, 9, &[vec!["h", "a"]], &round.to_string()),
-            note(3, round, ""),
-        );
+        let intruder = sign(3, 9, &[vec!["h", "a"]], &round.to_string());
+        let theirs = note(3, round, "");
         let own = ada.sign_ago(7200, 9, &["h a", "previous 00000000"]);
         let change = ada.sign(9000, &["h a", &format!("p {}", key(3))]);
         other
             .store(&[intruder.clone(), change.clone(), own.clone(), theirs.clone()])
             .await;
+
         ada.does(9, &["h a"]).await;
         ada.does(20001, &["h a"]).await;
         let ours = ada.does(1, &[]).await;
@@ -217,6 +223,7 @@ async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_only_what_a_roo
                 .iter()
                 .all(|event| *event != intruder && *event != change)
         );
+
         other
             .store
             .delete([Filter::default().ids([own.id(), change.id()])].into())
@@ -224,6 +231,7 @@ async fn relay_58_a_mirror_sends_what_a_stranger_sees_and_brings_only_what_a_roo
             .unwrap();
         nodes.restart(0).await;
     }
+
     let sent = other.store.query([Filter::default()].into()).await.unwrap();
     let sent = sent.into_iter().flat_map(Event::from_canonical);
     assert_eq!(
@@ -243,9 +251,11 @@ async fn relay_58_rooms_stay_private_when_they_are_switched_off(engine: Engine) 
         .update(|rules| rules.has_rooms = true)
         .await
         .unwrap();
+
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h a", "private"]).await;
     let chat = ada.does(9, &["h a"]).await;
+
     nodes.restart(1).await;
     assert_eq!(
         nodes
@@ -256,6 +266,7 @@ async fn relay_58_rooms_stay_private_when_they_are_switched_off(engine: Engine) 
             .unwrap(),
         []
     );
+
     let mut ada = nodes.person(1, 1).await;
     assert_eq!(ada.find(json!({ "kinds": [9] })).await.unwrap(), [chat]);
     ada.cannot(9, &["h a"], "no longer hosts groups").await;
@@ -264,7 +275,8 @@ async fn relay_58_rooms_stay_private_when_they_are_switched_off(engine: Engine) 
 
 async fn relay_58_fault_4_a_private_room_closes_only_requests_for_nothing_else(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut eve) = (nodes.person(0, 1).await, nodes.person(1, 3).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut eve = nodes.person(1, 3).await;
     for tags in [&["h a", "private"][..], &["h b"], &["h c"]] {
         ada.does(9007, tags).await;
     }
@@ -282,7 +294,8 @@ async fn relay_58_fault_4_a_private_room_closes_only_requests_for_nothing_else(e
     let several = json!({ "kinds": [9], "#h": ["a", "b", "c"] });
     eve.watch(several.clone()).await;
     ada.does(9, &["h a"]).await;
-    let (b, c) = (ada.does(9, &["h b"]).await, ada.does(9, &["h c"]).await);
+    let b = ada.does(9, &["h b"]).await;
+    let c = ada.does(9, &["h c"]).await;
     assert_eq!(eve.live_before(&c).await, [b]);
     assert_eq!(anonymous.find(several).await.unwrap().len(), 2);
 
@@ -316,18 +329,21 @@ async fn relay_58_fault_9_a_removed_member_gets_nothing_later_on_any_node(engine
     for bob in &mut bobs {
         bob.watch(json!({ "kinds": [1, 9, 9001] })).await;
     }
+
     for _ in 0..10 {
         ada.does(9000, &["h a", &p(2)]).await;
         let before = ada.does(9, &["h a"]).await;
         for bob in &mut bobs {
             bob.live_before(&before).await;
         }
+
         // These may share a commit.
         let mut events = vec![ada.sign(9001, &["h a", &p(2)])];
         events.extend((0..5).map(|_| ada.sign(9, &["h a"])));
         assert!(ada.send_all(&events).await.iter().all(Result::is_ok));
         assert_eq!(bobs[1].find(json!({ "kinds": [9] })).await.unwrap(), []);
         bobs[1].cannot(9, &["h a"], "restricted:").await;
+
         let last = ada.does(1, &[]).await;
         for bob in &mut bobs {
             let live = bob.live_before(&last).await;
@@ -341,7 +357,8 @@ async fn relay_58_fault_9_a_removed_member_gets_nothing_later_on_any_node(engine
 
 async fn relay_58_the_lists_of_a_hidden_room_cannot_be_rebuilt_from_its_events(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut ben) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut ben = nodes.person(0, 2).await;
     ada.does(9007, &["h a", "hidden"]).await;
     ben.does(9021, &["h a"]).await;
     let chat = ada.does(9, &["h a"]).await;

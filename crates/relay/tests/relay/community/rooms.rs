@@ -52,6 +52,7 @@ async fn relay_55_an_event_needs_one_known_room_a_recent_time_and_a_supported_ki
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h a", "supported_kinds 9 11"]).await;
     ada.does(9007, &["h b", "supported_kinds"]).await;
+
     ada.does(9, &["h a", "h a"]).await;
     ada.cannot(9, &["h a", "h b"], "only one group").await;
     ada.cannot(9, &["h c"], "no such group").await;
@@ -61,6 +62,7 @@ async fn relay_55_an_event_needs_one_known_room_a_recent_time_and_a_supported_ki
     ada.cannot(9003, &["h a"], "does not know kind 9003").await;
     ada.cannot(39000, &["d a"], "only the relay signs").await;
     ada.cannot(9029, &["n 1"], "for itself").await;
+
     let marmot = ada.does(445, &["h c"]).await;
     assert_eq!(
         nodes
@@ -71,6 +73,7 @@ async fn relay_55_an_event_needs_one_known_room_a_recent_time_and_a_supported_ki
             .unwrap(),
         [marmot]
     );
+
     for (kind, most) in [(9, 3600), (9010, 600)] {
         assert!(ada.send(&ada.sign_ago(most, kind, &["h a"])).await.is_ok());
         assert!(
@@ -106,10 +109,12 @@ async fn relay_55_the_configuration_limits_who_creates_how_many_rooms(engine: En
 
 async fn relay_55_an_author_can_always_withdraw(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a", "restricted"]).await;
     bob.does(9021, &["h a"]).await;
-    let (own, other) = (bob.does(9, &["h a"]).await, ada.does(9, &["h a"]).await);
+    let own = bob.does(9, &["h a"]).await;
+    let other = ada.does(9, &["h a"]).await;
     ada.does(9001, &["h a", &p(2)]).await;
     bob.cannot(5, &["h a", &e(&other)], "only members").await;
     bob.does(5, &["h a", &e(&own)]).await;
@@ -119,6 +124,7 @@ async fn relay_55_an_author_can_always_withdraw(engine: Engine) {
 async fn relay_56_fault_3_the_creator_is_admin_at_once(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
     let mut ada = nodes.person(0, 1).await;
+
     // Flotilla sends these in a row, each time, and forgives the word `already`.
     for is_first in [true, false] {
         let events = [
@@ -139,6 +145,7 @@ async fn relay_56_fault_3_the_creator_is_admin_at_once(engine: Engine) {
             ]
         );
     }
+
     let mut reader = nodes.anonymous(1).await;
     let metadata = reader.list(39000, "a").await;
     assert_eq!(
@@ -161,7 +168,9 @@ async fn relay_56_fault_6_a_deleted_event_stays_out_for_good(engine: Engine) {
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h a"]).await;
     ada.does(9007, &["h b"]).await;
-    let (elsewhere, outside) = (ada.does(9, &["h b"]).await, ada.does(1, &[]).await);
+    let elsewhere = ada.does(9, &["h b"]).await;
+    let outside = ada.does(1, &[]).await;
+
     let spam = ada.sign(9, &["h a"]);
     let answers = ada
         .send_all(&[spam.clone(), ada.sign(9005, &["h a", &e(&spam)])])
@@ -170,6 +179,7 @@ async fn relay_56_fault_6_a_deleted_event_stays_out_for_good(engine: Engine) {
     for other in [&elsewhere, &outside] {
         ada.cannot(9005, &["h a", &e(other)], "no such event").await;
     }
+
     assert_eq!(
         nodes
             .node(1)
@@ -179,6 +189,7 @@ async fn relay_56_fault_6_a_deleted_event_stays_out_for_good(engine: Engine) {
             .unwrap(),
         [false, true]
     );
+
     nodes.clock.advance(3000);
     nodes.restart(1).await;
     assert!(
@@ -194,12 +205,11 @@ async fn relay_56_fault_6_a_deleted_event_stays_out_for_good(engine: Engine) {
 
 async fn relay_56_fault_7_moderators_do_not_reach_admins_and_rooms_do_not_reach_each_other(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob, mut eve) = (
-        nodes.person(0, 1).await,
-        nodes.person(1, 2).await,
-        nodes.person(0, 3).await,
-    );
-    let (a, b) = ("h ../../etc/passwd\0'", "h b");
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
+    let mut eve = nodes.person(0, 3).await;
+    let a = "h ../../etc/passwd\0'";
+    let b = "h b";
     for room in [a, b] {
         ada.does(9007, &[room]).await;
         eve.does(9021, &[room]).await;
@@ -208,7 +218,8 @@ async fn relay_56_fault_7_moderators_do_not_reach_admins_and_rooms_do_not_reach_
     ada.does(9000, &[a, &format!("{} gardener moderator", p(2))])
         .await;
     assert!(tags(&eve.list(39001, &a[2..]).await, "p").contains(&format!("{} moderator", key(2))));
-    let (of_admin, of_member) = (ada.does(9, &[a]).await, eve.does(9, &[a]).await);
+    let of_admin = ada.does(9, &[a]).await;
+    let of_member = eve.does(9, &[a]).await;
     bob.cannot(9001, &[a, &p(1)], "only admins").await;
     bob.cannot(9000, &[a, &p(1)], "only admins").await;
     bob.cannot(9000, &[a, &format!("{} admin", p(3))], "only admins")
@@ -239,7 +250,8 @@ async fn relay_56_fault_7_moderators_do_not_reach_admins_and_rooms_do_not_reach_
 
 async fn relay_56_a_closed_room_needs_a_code_until_its_invite_is_deleted(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a", "closed"]).await;
     ada.does(9007, &["h b"]).await;
     ada.does(9009, &["h b", "code other"]).await;
@@ -305,7 +317,8 @@ async fn relay_56_an_edit_keeps_unknown_tags_and_makes_nothing_public_by_acciden
 
 async fn relay_56_subgroups_form_a_tree(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h root"]).await;
     ada.does(9007, &["h a", "parent root"]).await;
     ada.does(9007, &["h b"]).await;
@@ -365,6 +378,7 @@ async fn relay_56_a_deleted_room_loses_its_events_and_keeps_its_id(engine: Engin
     ada.does(9007, &["h a"]).await;
     ada.does(9, &["h a"]).await;
     let end = ada.does(9008, &["h a"]).await;
+
     assert_eq!(
         nodes
             .person(1, 2)
@@ -376,6 +390,7 @@ async fn relay_56_a_deleted_room_loses_its_events_and_keeps_its_id(engine: Engin
     );
     ada.cannot(9, &["h a"], "no such group").await;
     ada.cannot(9007, &["h a"], "already exists").await;
+
     nodes.commands().await.purge_room("a").await.unwrap();
     let rest = [
         Filter::default().tag('h', ["a"]),
@@ -392,6 +407,7 @@ async fn relay_57_fault_1_the_list_names_everybody_who_got_an_ok(engine: Engine)
         .await
         .does(9007, &["h a", "restricted", "private"])
         .await;
+
     let join = async |seed: u64| {
         let here = usize::from(seed.is_multiple_of(2));
         let (mut person, mut there) = (nodes.person(here, seed).await, nodes.person(1 - here, seed).await);
@@ -400,6 +416,7 @@ async fn relay_57_fault_1_the_list_names_everybody_who_got_an_ok(engine: Engine)
         there.does(9, &["h a"]).await;
     };
     join_all((2..=60).map(join)).await;
+
     // Flotilla asks so, and the default limit would cut the answer.
     let state = nodes
         .person(1, 1)
@@ -413,8 +430,10 @@ async fn relay_57_fault_1_the_list_names_everybody_who_got_an_ok(engine: Engine)
 
 async fn relay_57_fault_2_within_one_second_the_last_commit_wins(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(1, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(1, 2).await;
     ada.does(9007, &["h a"]).await;
+
     for (kind, ago, is_member) in [
         (9021, 0, true),
         (9022, 0, false),
@@ -433,6 +452,7 @@ async fn relay_57_fault_2_within_one_second_the_last_commit_wins(engine: Engine)
             is_member,
             "{kind}"
         );
+
         // Clients go by the newest event about themselves.
         let own = bob
             .find(json!({ "kinds": [9000, 9001], "#p": [key(2)] }))
@@ -452,6 +472,7 @@ async fn relay_57_the_state_outlives_the_events_that_made_it(engine: Engine) {
     ada.does(9007, &["h a", "private", "restricted"]).await;
     let put = ada.does(9000, &["h a", &p(2)]).await;
     ada.does(5, &[&e(&put)]).await;
+
     let rules = vec![Keep {
         days: Some(1),
         ..Keep::default()
@@ -467,6 +488,7 @@ async fn relay_57_the_state_outlives_the_events_that_made_it(engine: Engine) {
         .prune(&**nodes.node(0).store(), NOW + 1_000_000, false)
         .await
         .unwrap();
+
     nodes.restart(1).await;
     let mut bob = nodes.person(1, 2).await;
     bob.does(9, &["h a"]).await;
@@ -493,7 +515,9 @@ async fn relay_57_a_check_finds_and_repairs_a_wrong_list(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
     let mut ada = nodes.person(0, 1).await;
     ada.does(9007, &["h a"]).await;
-    let (node, commands) = (nodes.node(0), nodes.commands().await);
+    let node = nodes.node(0);
+    let commands = nodes.commands().await;
+
     nodes.clock.advance(10);
     let wrong = node
         .signer()
@@ -505,6 +529,7 @@ async fn relay_57_a_check_finds_and_repairs_a_wrong_list(engine: Engine) {
         .delete([Filter::default().kinds([13534])].into())
         .await
         .unwrap();
+
     for repair in [false, false, true] {
         let expected = ["kind 13534", "kind 39002 for `a`"].map(|list| {
             (
@@ -520,6 +545,7 @@ async fn relay_57_a_check_finds_and_repairs_a_wrong_list(engine: Engine) {
             expected
         );
     }
+
     nodes.check().await;
     assert_eq!(members(&mut ada, "a").await, [key(1)]);
 }
@@ -538,9 +564,8 @@ async fn relay_59_fault_5_previous_may_name_any_event_that_the_relay_has_had(eng
     ada.does(5, &[&e(&old[1])]).await;
     nodes.restart(1).await;
 
-    let (mut bob, short) = (nodes.person(1, 2).await, |event: &Event| {
-        id(event)[..8].to_owned()
-    });
+    let mut bob = nodes.person(1, 2).await;
+    let short = |event: &Event| id(event)[..8].to_owned();
     let [erased, withdrawn, oldest] = [0, 1, 149].map(|index| short(&old[index]));
     // nostr-tools has one tag with all values, and others one tag for each.
     bob.does(
@@ -571,8 +596,10 @@ async fn relay_59_fault_5_previous_may_name_any_event_that_the_relay_has_had(eng
 
 async fn relay_57_a_join_writes_as_much_in_a_large_room_apart_from_its_list(engine: Engine) {
     let nodes = Nodes::start(engine, community).await;
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(0, 2).await;
     let mut written = Vec::new();
+
     for (room, members) in [("h a", 400), ("h b", 4_000)] {
         ada.does(9007, &[room]).await;
         let people: Vec<_> = (1..members).map(|number| format!("p {number:064x}")).collect();
@@ -581,6 +608,7 @@ async fn relay_57_a_join_writes_as_much_in_a_large_room_apart_from_its_list(engi
             ada.does(9000, &[room].into_iter().chain(people).collect::<Vec<_>>())
                 .await;
         }
+
         let before = stored(&nodes).await;
         bob.does(9021, &[room]).await;
         let new = stored(&nodes)
@@ -592,6 +620,7 @@ async fn relay_57_a_join_writes_as_much_in_a_large_room_apart_from_its_list(engi
         let bytes: usize = others.iter().map(|event| event.json().len()).sum();
         written.push((sorted(others.iter().map(Event::kind)), bytes));
     }
+
     assert_eq!([&written[0].0, &written[1].0], [&[9000, 9021, 9029]; 2]);
     assert!(written[1].1.abs_diff(written[0].1) < 10, "{written:?}");
 }

@@ -69,7 +69,9 @@ async fn fill(nodes: &Nodes) {
             .await
             .unwrap();
     }
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(0, 2).await;
     ada.does(9007, &["h den", "private"]).await;
     ada.does(9007, &["h hall"]).await;
     bob.does(9021, &["h den"]).await;
@@ -78,6 +80,7 @@ async fn fill(nodes: &Nodes) {
         person.does(9, &["h den"]).await;
         person.does(9, &["h hall"]).await;
     }
+
     until(async || jobs(nodes, "hook.bot", Some(Phase::Dead)).await.len() == 2).await;
 }
 
@@ -158,7 +161,8 @@ async fn relay_102_neither_an_invite_nor_an_undo_outlives_a_request(engine: Engi
     nodes.person(0, 3).await.does(1, &[]).await;
     let case = commands.change(ban(3)).await.unwrap();
     commands.carry_out(case).await.unwrap();
-    let (mut ada, mut bob) = (nodes.person(0, 1).await, nodes.person(0, 2).await);
+    let mut ada = nodes.person(0, 1).await;
+    let mut bob = nodes.person(0, 2).await;
     ada.does(9007, &["h den", "closed"]).await;
     ada.does(9000, &["h den", &format!("p {} admin", key(2))]).await;
     ada.does(9009, &["h den", "code hers"]).await;
@@ -202,6 +206,7 @@ async fn relay_97_a_membership_comes_back_with_the_clock(engine: Engine) {
             .does(28_934, &[&format!("claim {seed}")])
             .await;
     }
+
     let listed = async |nodes: &Nodes| {
         let found = nodes
             .node(0)
@@ -216,9 +221,11 @@ async fn relay_97_a_membership_comes_back_with_the_clock(engine: Engine) {
         )
     };
     assert_eq!(listed(&nodes).await.0, [true, true]);
+
     nodes.clock.set(NOW + YEARS);
     until(async || listed(&nodes).await.0 == [false, false]).await;
     nodes.commands().await.change(ban(2)).await.unwrap();
+
     // Neither a clock that is far behind nor a later decision is overruled.
     for (now, expected) in [(1, [false, false]), (NOW + 10, [true, false])] {
         nodes.stop(0).await;
@@ -228,6 +235,7 @@ async fn relay_97_a_membership_comes_back_with_the_clock(engine: Engine) {
         nodes.resume(1).await;
         assert_eq!(listed(&nodes).await.0, expected);
     }
+
     assert!(listed(&nodes).await.1 < NOW + 100);
     let until = nodes.commands().await.member_until(&Keys::from_seed(1).public());
     assert_eq!(until, Some(NOW + 1000));
@@ -248,6 +256,7 @@ async fn relay_67_bans_can_be_undone_however_many_changes_follow(engine: Engine)
             .await
             .unwrap();
     }
+
     let commands = nodes.commands().await;
     let mut actions: Vec<_> = commands.changes(2000).iter().map(|made| made.action).collect();
     actions.dedup();
@@ -260,6 +269,7 @@ async fn relay_67_bans_can_be_undone_however_many_changes_follow(engine: Engine)
         assert_eq!(numbers.len(), 400);
         commands.undo_all(&numbers).await.unwrap();
     }
+
     assert_eq!(commands.entries(Subject::Author), []);
 }
 
@@ -460,6 +470,7 @@ async fn relay_101_a_flipped_bit_in_a_rooms_record_closes_that_room_until_it_is_
     ada.does(9, &["h hall"]).await;
     ada.does(9, &["h den"]).await;
     ada.does(9002, &["h den", "private"]).await;
+
     let last = "SELECT seq, json FROM esker_events WHERE kind = 9029 ORDER BY seq DESC";
     let (seq, json): (i64, Vec<u8>) = sql(&nodes).query_row(last, [], |row| row.try_into()).unwrap();
     let write = |json: Vec<u8>| {
@@ -481,6 +492,7 @@ async fn relay_101_a_flipped_bit_in_a_rooms_record_closes_that_room_until_it_is_
             .position(|own| own == text.as_bytes())
             .unwrap()
     };
+
     let mut flips: Vec<_> = [
         ("9029", 3),
         (r#""n","3""#, 5),
@@ -495,6 +507,7 @@ async fn relay_101_a_flipped_bit_in_a_rooms_record_closes_that_room_until_it_is_
     let step = esker_testing::thorough::scaled(61, 3);
     flips.extend((0..place(r#""sig""#)).step_by(step).map(|byte| (byte, byte % 8)));
     flips.push((place("private") + 2, 1));
+
     let seen = async |nodes: &Nodes, seed| {
         let found = nodes
             .person(0, seed)
@@ -504,6 +517,7 @@ async fn relay_101_a_flipped_bit_in_a_rooms_record_closes_that_room_until_it_is_
             .unwrap();
         super::person::sorted(found.iter().flat_map(|event| tags(event, "h")))
     };
+
     for (byte, bit) in flips {
         damage(&mut nodes, write(flipped(byte, bit))).await;
         assert_eq!(seen(&nodes, 2).await, ["hall"], "bit {bit} of byte {byte}");
@@ -514,11 +528,13 @@ async fn relay_101_a_flipped_bit_in_a_rooms_record_closes_that_room_until_it_is_
             "bit {bit} of byte {byte}: {found:?}"
         );
     }
+
     nodes
         .person(0, 1)
         .await
         .cannot(9, &["h den", "t x"], "damaged")
         .await;
+
     assert_eq!(problems(&nodes, true).await.len(), 1);
     for _ in 0..2 {
         nodes.node(0).refresh().await.unwrap();

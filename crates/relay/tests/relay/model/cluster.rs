@@ -33,6 +33,7 @@ pub(super) enum Engine<'d> {
     Postgres(&'d Database),
 }
 
+/// Where the stores of a cluster are.
 enum StoreLocation {
     Memory(Arc<dyn EventStore>, Store),
     File(TempDir),
@@ -75,7 +76,7 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<RunningNode>,
     /// The time of the relays. Locks keep the real one.
     pub(super) clock: Clock,
-    place: StoreLocation,
+    location: StoreLocation,
     /// The destination of the copies so far.
     copy: Option<StoreLocation>,
     database: Option<String>,
@@ -94,6 +95,7 @@ fn rules(file: &File) -> Rules {
     rules.demands.auth_to_write = file.auth_to_write;
     rules.accept_replies = file.accepts_replies;
     rules.accept_group_messages = file.accepts_group_messages;
+
     if let Some(name) = file.group {
         let follows_of = public(&[CENTRE]);
         rules.groups.push(Group {
@@ -108,6 +110,7 @@ fn rules(file: &File) -> Rules {
             ..Keep::default()
         });
     }
+
     if file.days.is_some() {
         rules.retention.rules.push(Keep {
             days: file.days,
@@ -119,7 +122,7 @@ fn rules(file: &File) -> Rules {
 
 impl Cluster {
     pub(super) async fn start(engine: Engine<'_>, searches: bool) -> Self {
-        let (place, database) = match engine {
+        let (location, database) = match engine {
             Engine::Memory => {
                 let coordination = Store::new(MemoryEngine::open(Options::default()));
                 (StoreLocation::Memory(Arc::new(memory()), coordination), None)
@@ -131,7 +134,7 @@ impl Cluster {
         let mut cluster = Self {
             nodes: Vec::new(),
             clock: Clock::manual(NOW),
-            place,
+            location,
             copy: None,
             database,
             searches,
@@ -144,7 +147,7 @@ impl Cluster {
     }
 
     async fn open(&self) -> (Arc<dyn EventStore>, Store) {
-        let (mut events, coordination) = self.place.open().await;
+        let (mut events, coordination) = self.location.open().await;
         if self.searches {
             events = with_search(events, None, Duration::from_mins(1), true)
                 .await
@@ -158,15 +161,17 @@ impl Cluster {
         let Some(database) = self.database.clone() else {
             return Vec::new();
         };
+
         if moves {
             self.stop_node(0).await;
             self.stop_node(1).await;
         }
-        let target = self.copy.take().unwrap_or_else(|| match self.place {
+        let target = self.copy.take().unwrap_or_else(|| match self.location {
             StoreLocation::File(_) => StoreLocation::schema(&database),
             _ => StoreLocation::file(),
         });
-        let stores = [self.place.open().await, target.open().await];
+
+        let stores = [self.location.open().await, target.open().await];
         let [from, to] = stores.clone();
         let mut copy = copy_store(from, to, CopySource::Relay, false).await.unwrap();
         while !copy.copy_events().await.unwrap() {}
@@ -175,8 +180,9 @@ impl Cluster {
             events.close().await;
             coordination.close().await;
         }
+
         if moves {
-            self.place = target;
+            self.location = target;
             self.nodes = vec![self.start_node(file).await, self.start_node(file).await];
         } else {
             self.copy = Some(target);
@@ -206,7 +212,8 @@ impl Cluster {
             .config(config)
             .rules(|rules| *rules = configured);
         let server = builder.build(Arc::clone(&events)).unwrap();
-        let (node, reloader) = (Arc::clone(server.node()), server.reloader());
+        let node = Arc::clone(server.node());
+        let reloader = server.reloader();
         RunningNode {
             relay: TestRelay::run(server, events),
             node,
@@ -218,7 +225,7 @@ impl Cluster {
         let RunningNode { relay, node, .. } = &mut self.nodes[index];
         relay.stop();
         (&mut relay.running).await.unwrap();
-        if !matches!(self.place, StoreLocation::Memory(..)) {
+        if !matches!(self.location, StoreLocation::Memory(..)) {
             node.store().close().await;
             node.coordination().close().await;
         }

@@ -69,7 +69,7 @@ pub(super) struct Ban {
 }
 
 /// A change that was made. A purge has no entry, and neither has a change about somebody who has vanished.
-pub(super) struct Made {
+pub(super) struct PastChange {
     pub(super) number: i64,
     entry: Option<Entry>,
     before: Option<bool>,
@@ -84,7 +84,7 @@ pub(super) struct Model {
     /// The events that have entered the store since somebody took them.
     pub(super) entered: Vec<Event>,
     pub(super) bans: BTreeMap<Entry, Ban>,
-    pub(super) made: Vec<Made>,
+    pub(super) made: Vec<PastChange>,
     /// The events that the rules have removed. No history is long enough for one to simply age.
     removed: Vec<Event>,
     /// The times of the latest decisions.
@@ -187,6 +187,7 @@ impl Model {
         if event.created_at() > self.now + DAY || self.file.auth_to_write && !keys.iter().any(counts) {
             return false;
         }
+
         let has_effect = || {
             self.stored
                 .iter()
@@ -196,6 +197,7 @@ impl Model {
         if is_withdrawal(event) && (self.is_member(owner) || has_effect()) {
             return true;
         }
+
         let is_open = self
             .decision(Entry::Writers)
             .unwrap_or(self.file.allowed.is_empty());
@@ -289,11 +291,12 @@ impl Model {
             None => self.decided.remove(&entry),
         };
         self.decided_at.insert(entry, self.now);
-        self.made.push(Made {
+        self.made.push(PastChange {
             number,
             entry: Some(entry),
             before,
         });
+
         if value == Some(false) && matches!(entry, Entry::Author(_) | Entry::Event(_)) {
             let new = Ban {
                 number,
@@ -314,7 +317,7 @@ impl Model {
 
     /// The decision that undoes the change at an index, if that is still the latest of its entry.
     pub(super) fn undoing(&self, index: usize) -> Option<(Entry, Option<bool>)> {
-        let Made { entry, before, .. } = self.made[index];
+        let PastChange { entry, before, .. } = self.made[index];
         let is_latest = self.made[index + 1..].iter().all(|later| later.entry != entry);
         entry.filter(|_| is_latest).map(|entry| (entry, before))
     }
@@ -324,7 +327,7 @@ impl Model {
     }
 
     pub(super) fn purge(&mut self, number: i64, entry: Entry) {
-        self.made.push(Made {
+        self.made.push(PastChange {
             number,
             entry: None,
             before: None,

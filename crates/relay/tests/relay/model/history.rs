@@ -163,6 +163,7 @@ fn step(random: &mut Random) -> Step {
         },
         _ => Action::Read,
     };
+
     let keys = match action {
         Action::Decide(..) | Action::Undo(_) | Action::Purge(_) => {
             vec![random.pick(&[OWNER, OWNER, OWNER, DEPUTY])]

@@ -58,7 +58,8 @@ fn mentioned(model: &Model, text: &str) -> BTreeSet<String> {
 
 impl Run {
     pub(super) async fn read(&mut self, node: usize, people: &[u64]) -> Checked {
-        let (mut client, model) = (self.connect(node, people).await, &self.model);
+        let mut client = self.connect(node, people).await;
+        let model = &self.model;
         let visible = |people: &[u64], test: Test| {
             let events = model
                 .stored
@@ -70,7 +71,8 @@ impl Run {
         };
         let ids: Vec<_> = model.events.iter().map(id).collect();
         let kinds = json!({ "kinds": [1, 3, 4, 5, 7, 62, 445, 1059, 10_002] });
-        let (relay, empty) = (&self.cluster.nodes[node].relay, "6100000200");
+        let relay = &self.cluster.nodes[node].relay;
+        let empty = "6100000200";
         let mut requests: Vec<(Value, Test)> = vec![
             (json!(["REQ", "ids", { "ids": ids }]), |_| true),
             (json!(["REQ", "kinds", kinds]), |_| true),
@@ -165,6 +167,7 @@ impl Run {
                     .filter(|event| before.sees(event) || access.sees(event))
                     .map(id),
             );
+
             client.say(r#"["COUNT","now",{"ids":[]}]"#).await;
             loop {
                 let message = client.hear().await;
@@ -183,7 +186,8 @@ impl Run {
     pub(super) async fn check_document(&mut self, node: usize) -> Checked {
         let relay = &self.cluster.nodes[node].relay;
         let (_, body) = send(relay, "GET / HTTP/1.1\r\nAccept: application/nostr+json", "").await;
-        let (document, model) = (serde_json::from_str::<Value>(&body).unwrap(), &self.model);
+        let document = serde_json::from_str::<Value>(&body).unwrap();
+        let model = &self.model;
         let article =
             esker_nostr::testing::unsigned(keys(7).public(), 30_023, model.now, &[] as &[Vec<&str>], "");
         let limitation =

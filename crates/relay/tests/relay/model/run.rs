@@ -56,6 +56,7 @@ pub(super) async fn run(engine: Engine<'_>, history: History) -> Checked {
         read_to: 0,
         jumps: 0,
     };
+
     let mut result = Ok(());
     for (index, step) in history.steps.iter().enumerate() {
         result = Box::pin(run.step(step))
@@ -65,6 +66,7 @@ pub(super) async fn run(engine: Engine<'_>, history: History) -> Checked {
             break;
         }
     }
+
     run.watchers.clear();
     for node in 0..2 {
         run.cluster.stop_node(node).await;
@@ -74,11 +76,14 @@ pub(super) async fn run(engine: Engine<'_>, history: History) -> Checked {
 
 impl Run {
     async fn step(&mut self, step: &Step) -> Checked {
-        let (node, people, now) = (step.node, &step.keys[..], self.model.now);
+        let node = step.node;
+        let people = &step.keys[..];
+        let now = self.model.now;
         let nth = |n: usize| n.checked_rem(self.model.events.len());
         let sign = |author, kind, at, tags: &[Vec<String>]| {
             keys(author).sign(kind, at, tags, &format!("word {} end", self.model.events.len()))
         };
+
         match step.action.clone() {
             Action::Write {
                 author,
@@ -139,6 +144,7 @@ impl Run {
             }
             Action::Read => return Box::pin(self.read(node, people)).await,
         }
+
         self.settle().await?;
         self.check_watchers().await?;
         self.check_document(1 - node).await
@@ -189,10 +195,8 @@ impl Run {
     /// The cookie of a new session, unless the key is refused.
     pub(super) async fn sign_in(&self, node: usize, person: u64) -> Option<String> {
         let relay = &self.cluster.nodes[node].relay;
-        let (url, nonce) = (
-            format!("http://{}/admin/session", relay.address),
-            fastrand::u64(..).to_string(),
-        );
+        let url = format!("http://{}/admin/session", relay.address);
+        let nonce = fastrand::u64(..).to_string();
         let tags = [vec!["u", &url], vec!["method", "POST"], vec!["nonce", &nonce]];
         let authorization = signed(&keys(person).sign(27_235, self.model.now, &tags, ""));
         let (head, _) = send(
@@ -214,6 +218,7 @@ impl Run {
     ) -> Result<Option<i64>, String> {
         let session = self.sign_in(node, by).await;
         same("signing in", &session.is_some(), &self.model.is_operator(by))?;
+
         let head = format!(
             "POST /admin/{path} HTTP/1.1\r\n{}",
             session.as_deref().unwrap_or("Cookie: none")
@@ -221,6 +226,7 @@ impl Run {
         let running = &self.cluster.nodes[node];
         let (head, _) = send(&running.relay, &head, form).await;
         same(form, &head.starts_with("HTTP/1.1 303 "), &expected)?;
+
         let stream = running.node.coordination().stream(SETTINGS_STREAM).unwrap();
         let records = stream.read_since(self.read_to, 1000).await.unwrap();
         self.read_to = records.last().map_or(self.read_to, |last| last.offset);
@@ -246,10 +252,8 @@ impl Run {
             (Some(true), _) => "allow",
             (Some(false), _) => "deny",
         };
-        let (form, expected) = (
-            format!("subject={subject}&decision={decision}"),
-            self.model.may_decide(by, entry, value),
-        );
+        let form = format!("subject={subject}&decision={decision}");
+        let expected = self.model.may_decide(by, entry, value);
         if let Some(number) = self.post((node, by), "change", &form, expected).await? {
             self.model.decide(number, by, entry, value).await;
         }
@@ -329,8 +333,10 @@ impl Run {
                 .unwrap();
             held.extend(page.into_iter().map(|held| held.json));
         }
+
         let stored = store.query(Filters::from([Filter::default()])).await.unwrap();
         let content = |json| Event::from_canonical(json).unwrap().content().into_owned();
+
         let requests = store
             .page(Query::new([Filter::default().kinds([62])]))
             .await
@@ -351,7 +357,9 @@ impl Run {
             self.model.stored.iter().map(content).collect(),
             self.model.held().map(content).collect(),
         ];
-        let (began, mut hours) = (Instant::now(), 0);
+
+        let began = Instant::now();
+        let mut hours = 0;
         loop {
             let (found, has_work) = self.contents().await;
             let compared = same(
@@ -362,6 +370,7 @@ impl Run {
             if compared.is_ok() || began.elapsed() > MAX_WAIT {
                 return compared;
             }
+
             if began.elapsed() > Duration::from_millis(20 << (2 * hours)) {
                 hours += 1;
                 self.an_hour_later().await;
