@@ -32,3 +32,32 @@ pub(super) async fn find(node: &Node, events: &[Arc<Event>]) -> HashSet<EventId>
         .map(Event::id)
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_events_api::{EventStore as _, Options};
+    use esker_events_memory::MemoryStore;
+    use esker_nostr::Keys;
+
+    use super::*;
+    use crate::settings::tests::{event, settings};
+
+    #[tokio::test]
+    async fn relay_197_every_held_reply_of_a_batch_is_found() {
+        let parents = [1, 2, 3].map(|age| Arc::new(event(1, 11, age, &[])));
+        let replies = parents.each_ref().map(|parent| {
+            let reply = Keys::from_seed(2).sign(7, 1, &[vec!["e", &parent.id().to_string()]], "");
+            held::mark(Arc::new(reply))
+        });
+
+        let store = MemoryStore::open(Options::default());
+        store.insert(Arc::clone(&parents[1])).await;
+        store.insert_batch(replies.to_vec()).await;
+        let node = Node::in_memory(Arc::new(store), settings(|_| {}));
+
+        assert_eq!(
+            find(&node, &replies).await,
+            [replies[0].id(), replies[2].id()].into()
+        );
+    }
+}
