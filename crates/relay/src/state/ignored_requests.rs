@@ -17,8 +17,13 @@ const REMEDY: &str =
 
 /// Stores each ignored request again, and warns of those that still have no effect.
 pub(super) async fn carry_out(node: &Node) -> Result<(), ServiceError> {
+    let ignored_requests = ignored(node).await?;
+    if ignored_requests.is_empty() {
+        return Ok(());
+    }
+
     let mut carried_out = 0;
-    for request in ignored(node).await? {
+    for request in ignored_requests {
         match store_again(node, request).await {
             Ok(is_stored) => carried_out += u64::from(is_stored),
             Err(TurnError::Separate) => break,
