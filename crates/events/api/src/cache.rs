@@ -20,9 +20,9 @@ use std::{
 
 use quick_cache::DefaultHashBuilder;
 
-use admission::Admission;
+use admission::AdmissionPolicy;
 
-/// The cache has a shard, with a lock of its own, for so many bytes.
+/// The bytes of the budget for each shard. Every shard has its own lock.
 const SHARD: usize = 4 << 20;
 const MOST_SHARDS: usize = 256;
 /// The size of a segment. A larger value is not kept.
@@ -32,12 +32,12 @@ const SHRINK_STEP: usize = SEGMENT / 8;
 /// Each read lets a value survive one reuse of its segment, up to this many. So one scan does not evict the
 /// popular values.
 const MOST_USES: u8 = 3;
-/// The cache remembers one offered key for so many bytes.
+/// The bytes of the budget for each offered key that the admission policy remembers.
 const BYTES_PER_OFFER: usize = 1 << 10;
 /// The bytes before a value: its key and its length.
 const HEADER: usize = 8 + size_of::<usize>();
 
-/// Values by keys whose last bits are random. Clones share them.
+/// A cache of byte strings. The last bits of its keys must be random. Clones share the cache.
 #[derive(Clone)]
 pub struct Cache {
     shards: Arc<[RwLock<Shard>]>,
@@ -46,7 +46,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// Takes up to a number of bytes, as it fills.
+    /// Creates a cache with a budget in bytes. It allocates memory as it fills.
     pub fn new(bytes: u64) -> Self {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let shards = (bytes / SHARD).clamp(1, MOST_SHARDS);
@@ -152,7 +152,7 @@ struct Shard {
     segment_bytes: usize,
     budget: usize,
     aside: Arc<AtomicUsize>,
-    admission: Admission,
+    admission: AdmissionPolicy,
 }
 
 impl Shard {
@@ -166,7 +166,7 @@ impl Shard {
             segment_bytes: SEGMENT.min(bytes / 8),
             budget: bytes - offers,
             aside,
-            admission: Admission::new(offers),
+            admission: AdmissionPolicy::new(offers),
         }
     }
 

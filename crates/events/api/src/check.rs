@@ -1,9 +1,13 @@
 //! Checks whether everything that a store keeps agrees with its events (STORE-K06).
 //!
-//! The index rows are compared without a lookup for each. An event's rows have hashes, and the check keeps the difference of two
-//! sums for each event, four bytes: one of the rows that the event should have, one of the rows that the tables have. Where the
-//! sums differ, and only there, the rows themselves are compared. So each table is read once, in its own order and in slices,
-//! while others write.
+//! Looking up every index row would be slow, so the check keeps a *balance* of four bytes for each event:
+//!
+//! 1. It reads the events, and adds the hashes of the rows that each should have.
+//! 2. It reads the index tables, and subtracts the hashes of the rows that they have.
+//! 3. Only for an event whose balance is not zero does it compare the rows themselves.
+//!
+//! In a healthy store, each table is read once, in its own order. Other writes continue between the slices, so step 3
+//! confirms each difference in a single transaction before it is reported.
 
 mod event;
 mod row_balance;
@@ -20,7 +24,7 @@ use crate::{
 /// The extent of a check.
 #[derive(Debug, Clone, Copy)]
 pub struct Check {
-    /// Mends everything that can be derived from the events again.
+    /// Repairs everything that can be derived from the events.
     pub repair: bool,
     /// Checks the signature of every event, which takes most of the time.
     pub signatures: bool,
@@ -70,7 +74,7 @@ pub struct Finding {
     pub part: Part,
     /// A sentence for the operator.
     pub text: String,
-    /// The check has mended it.
+    /// True if the check has repaired it.
     pub is_mended: bool,
 }
 
@@ -83,7 +87,7 @@ pub enum CheckReport {
         part: Part,
         /// The number of rows, pages or offsets that were read.
         done: u64,
-        /// Their number in all, about.
+        /// The estimated total.
         total: u64,
     },
     /// Something is wrong.
@@ -155,7 +159,7 @@ pub struct Incomplete {
     pub missing: Vec<IndexRow>,
 }
 
-/// The tables of an engine, as [`compare`] reads and mends them. Each call is one short transaction.
+/// The tables of an engine, as [`compare`] reads and repairs them. Each call is one short transaction.
 pub trait Tables: Send + Sync {
     /// The names of the index tables.
     const NAMES: &'static [&'static str];
@@ -163,7 +167,7 @@ pub trait Tables: Send + Sync {
     /// The newest offset.
     fn newest(&self) -> impl Future<Output = Result<i64, Error>> + Send;
 
-    /// The next stored events after a sequence number, in order. None are left if there are none.
+    /// Reads the next stored events after a sequence number, in order. The result is empty only at the end.
     fn events(&self, after: i64, check: Check) -> impl Future<Output = Result<Vec<Examined>, Error>> + Send;
 
     /// Prepares the reading of the index tables, after the events were read.
@@ -171,34 +175,34 @@ pub trait Tables: Send + Sync {
         async { Ok(()) }
     }
 
-    /// True if a row is compared. One that may come or go at any time is not.
+    /// Returns `false` for a row that may appear or disappear at any time, and so cannot be compared.
     fn compares(&self, _row: &IndexRow) -> bool {
         true
     }
 
-    /// The next rows of a table in its order. None are left if there are none.
+    /// Reads the next rows of a table, in its order. The result is empty only at the end.
     fn rows(
         &self,
         table: usize,
         after: Option<IndexRow>,
     ) -> impl Future<Output = Result<Vec<IndexRow>, Error>> + Send;
 
-    /// Those of the events that are stored, each with the rows that it lacks. They are added if this is a repair.
+    /// Returns each of these events that is still stored, with the rows that it lacks. `repair` adds those rows.
     fn incomplete(
         &self,
         seqs: Vec<i64>,
         repair: bool,
     ) -> impl Future<Output = Result<Vec<Incomplete>, Error>> + Send;
 
-    /// Those of the rows that are still there and belong to no stored event. They are deleted if this is a repair.
+    /// Returns each of these rows that still exists and belongs to no stored event. `repair` deletes those rows.
     fn extra(
         &self,
         rows: Vec<IndexRow>,
         repair: bool,
     ) -> impl Future<Output = Result<Vec<IndexRow>, Error>> + Send;
 
-    /// Compares some sums for reconciliations with the events, from the run that begins at `start`, and writes those that are wrong if
-    /// this is a repair. Gives the problems, and the beginning of the next run.
+    /// Compares some sums for reconciliations with the events, from the run that begins at `start`. `repair`
+    /// rewrites the wrong sums. Returns the problems, and the beginning of the next run.
     fn sums(
         &self,
         start: RunStart,
@@ -239,6 +243,7 @@ pub async fn compare<T: Tables>(tables: &T, check: Check, report: Reporter<'_>) 
     tables.prepare().await?;
     read_index(tables, check.repair, &mut balance, report).await?;
 
+    // Look for missing rows first. A balance that they do not explain shows stray rows.
     let mut after = 0;
     loop {
         let different = balance.different(after, AT_ONCE);
@@ -319,7 +324,7 @@ async fn read_index<T: Tables>(
 
         // A row beyond the last event is stray, unless its event was accepted after the check began.
         rows.retain(|row| row.seq > balance.last());
-        name_extra(tables, repair, rows, report).await?;
+        report_extra(tables, repair, rows, report).await?;
         report(CheckReport::Progress {
             part: Part::Index,
             done: done.min(total),
@@ -339,7 +344,7 @@ async fn find_extra<T: Tables>(
     let mut cursor = IndexCursor::default();
     while let Some(mut rows) = cursor.next(tables).await? {
         rows.retain(|row| balance.differs(row.seq) && tables.compares(row));
-        name_extra(tables, repair, rows, report).await?;
+        report_extra(tables, repair, rows, report).await?;
     }
     Ok(())
 }
@@ -366,7 +371,8 @@ async fn compare_sums<T: Tables>(tables: &T, repair: bool, report: Reporter<'_>)
     Ok(())
 }
 
-async fn name_extra<T: Tables>(
+/// Reports the rows among these that belong to no stored event.
+async fn report_extra<T: Tables>(
     tables: &T,
     repair: bool,
     rows: Vec<IndexRow>,

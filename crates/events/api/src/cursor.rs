@@ -28,7 +28,7 @@ impl Cursor {
 pub struct Progress {
     /// The filters.
     pub filters: Filters,
-    /// The number of events that each filter may still give.
+    /// The number of events that each filter may still return.
     pub remaining: Vec<u64>,
     /// The result continues after this position.
     pub after: Option<Position>,

@@ -8,9 +8,10 @@ use std::{
 use bytes::Bytes;
 use esker_nostr::{Canonical, Event};
 
-/// The most damaged events that a handle remembers, and the most bytes of each.
-const MOST: usize = 10_000;
-const MOST_BYTES: usize = 4 << 10;
+/// The maximum number of damaged events that a handle remembers.
+const MAX_EVENTS: usize = 10_000;
+/// The maximum number of bytes that it keeps of each.
+const MAX_BYTES: usize = 4 << 10;
 
 /// The checksum that is stored beside an event.
 pub fn checksum(json: &[u8]) -> i32 {
@@ -20,7 +21,7 @@ pub fn checksum(json: &[u8]) -> i32 {
 /// Returns `true` if these are the bytes that were stored. Older rows have no checksum, so their id stands in for it.
 pub fn is_intact(json: &[u8], stored: Option<i64>) -> bool {
     match stored {
-        // The damage may be in the checksum.
+        // If only the checksum is damaged, the id and the signature still prove the event.
         Some(stored) => {
             stored == i64::from(checksum(json))
                 || Canonical::new(json).has_own_id()
@@ -35,7 +36,7 @@ pub fn is_intact(json: &[u8], stored: Option<i64>) -> bool {
 pub struct Damage(Mutex<BTreeMap<i64, Bytes>>);
 
 impl Damage {
-    /// Returns `true` for an intact event, and notes another one.
+    /// Returns `true` if an event is intact. Otherwise records it as damaged.
     pub fn passes(&self, offset: i64, json: &[u8], checksum: Option<i64>) -> bool {
         let passes = is_intact(json, checksum);
         if !passes {
@@ -47,18 +48,15 @@ impl Damage {
     /// Notes an event with what could be read of it.
     pub fn note(&self, offset: i64, json: &[u8]) {
         let mut events = self.events();
-        if events.len() < MOST && !events.contains_key(&offset) {
+        if events.len() < MAX_EVENTS && !events.contains_key(&offset) {
             if events.is_empty() {
                 tracing::warn!(offset, "skipping a damaged event; run `esker check`");
             }
-            events.insert(
-                offset,
-                Bytes::copy_from_slice(&json[..json.len().min(MOST_BYTES)]),
-            );
+            events.insert(offset, Bytes::copy_from_slice(&json[..json.len().min(MAX_BYTES)]));
         }
     }
 
-    /// The offset and the first bytes of each.
+    /// The offset and the first bytes of each damaged event.
     pub fn list(&self) -> Vec<(i64, Bytes)> {
         self.events().clone().into_iter().collect()
     }

@@ -1,4 +1,15 @@
-//! The optional indexes of a store (STORE-I01). They are further keys in the tag index, so engines need no other mechanism for them.
+//! The optional indexes of a store, and the progress of building them (STORE-I01).
+//!
+//! Every store has a *tag index*, in which an event has a row for each tag with a one-letter name. An optional index
+//! adds further rows to it: for the tags with one long name, such as `title`, or for each tag together with its
+//! author. [`Indexes`] is what an app asks for, and [`IndexStates`] is what the store has.
+//!
+//! A new index covers new events at once. A *backfill* then adds the rows of the older events, from the newest to
+//! the oldest. Its *backfill offset* is the newest offset whose event it has yet to index, or 0 once it is complete.
+//!
+//! - An event has the rows of an index exactly if its offset is above that index's backfill offset.
+//! - Queries use only complete indexes, so no result depends on the backfill.
+//! - Each transaction reads the states from the store, so all processes write the same rows, whatever their settings.
 
 use std::{borrow::Cow, collections::BTreeSet, fmt};
 
@@ -8,8 +19,10 @@ use crate::keys::{EachTag, Secret, distinct};
 
 /// The name of the index of tags together with their authors. No tag can have it.
 const AUTHOR_TAGS: &str = "author+tag";
-/// The name under which an upgraded store records the events whose rows are yet to be written again, with their marks.
-const MARKS: &str = "+marks";
+/// The name of a backfill that rewrites rows instead of adding an index. Each row of the tag index has a *mark*: two
+/// bytes derived from the event's author, with which authors are counted and told apart without reading the event.
+/// Older versions wrote rows without marks, so their upgrade starts this backfill. No tag can have this name.
+const AUTHOR_MARKS: &str = "+marks";
 
 /// A choice of optional indexes. By default it has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,7 +37,8 @@ impl Indexes {
                 .all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte))
     }
 
-    /// Indexes each tag together with its author, or does not. That speeds up filters with both, and doubles the rows of tags.
+    /// Chooses whether each tag is also indexed together with its author. That speeds up filters with both, and
+    /// doubles the number of rows for tags.
     #[must_use]
     pub fn author_tags(mut self, is_wanted: bool) -> Self {
         if is_wanted {
@@ -35,7 +49,7 @@ impl Indexes {
         self
     }
 
-    /// Indexes the tags with this name, such as `title`. One letter is always indexed.
+    /// Indexes the tags with this name, such as `title`. Names of one letter are always indexed.
     ///
     /// # Panics
     ///
@@ -55,8 +69,8 @@ impl Indexes {
     }
 }
 
-/// The optional indexes that a store has, each with the offset up to which events still lack their keys. Every process reads it in the
-/// transaction in which it needs it, so all of them write the same rows whatever their own settings.
+/// The optional indexes that a store has, each with its backfill offset: the events up to that offset still lack
+/// its rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IndexStates(Vec<(String, i64)>);
 
@@ -65,13 +79,15 @@ impl IndexStates {
     pub fn parse(text: &str) -> Self {
         let state = |word: &str| {
             word.split_once('=')
-                .and_then(|(name, to)| Some((name.to_owned(), to.parse().ok()?)))
+                .and_then(|(name, offset)| Some((name.to_owned(), offset.parse().ok()?)))
         };
         Self(text.split(' ').filter_map(state).collect())
     }
 
-    /// The states with these indexes too, in a store with this newest offset. Only a store that never had an event loses the others,
-    /// because another process may rely on them.
+    /// Adds the wanted indexes that are missing. Their backfill starts at `newest`, the store's newest offset.
+    ///
+    /// Indexes that are not wanted stay, because another process may rely on them. Only a store that never had an
+    /// event drops them.
     #[must_use]
     pub fn with(&self, wanted: &Indexes, newest: i64) -> Self {
         let kept = self
@@ -79,41 +95,50 @@ impl IndexStates {
             .iter()
             .filter(|(name, _)| newest > 0 || wanted.0.contains(name))
             .cloned();
-        let added = wanted.0.iter().filter(|name| self.unbuilt_to(name).is_none());
+        let added = wanted
+            .0
+            .iter()
+            .filter(|name| self.backfill_offset(name).is_none());
         Self(kept.chain(added.map(|name| (name.clone(), newest))).collect())
     }
 
-    fn unbuilt_to(&self, name: &str) -> Option<i64> {
-        self.0.iter().find(|(own, _)| own == name).map(|(_, to)| *to)
+    /// The backfill offset of an index, or `None` if the store does not have that index.
+    fn backfill_offset(&self, name: &str) -> Option<i64> {
+        self.0
+            .iter()
+            .find(|(own, _)| own == name)
+            .map(|(_, offset)| *offset)
     }
 
-    /// The newest offset at which an event lacks keys, or 0 if all indexes are complete.
+    /// The highest backfill offset, or 0 if all indexes are complete.
     pub fn unbuilt(&self) -> i64 {
-        self.0.iter().map(|(_, to)| *to).max().unwrap_or(0)
+        self.0.iter().map(|(_, offset)| *offset).max().unwrap_or(0)
     }
 
-    /// The states once all events after this offset have their keys.
+    /// Returns the states after a backfill has indexed all events above this offset.
     #[must_use]
     pub fn built_after(&self, offset: i64) -> Self {
         Self(
             self.0
                 .iter()
-                .map(|(name, to)| (name.clone(), offset.min(*to)))
+                .map(|(name, backfill)| (name.clone(), offset.min(*backfill)))
                 .collect(),
         )
     }
 
     /// Returns `true` if the index of tags with their authors is complete.
     pub fn has_author_tags(&self) -> bool {
-        self.unbuilt_to(AUTHOR_TAGS) == Some(0)
+        self.backfill_offset(AUTHOR_TAGS) == Some(0)
     }
 
-    /// A filter without the conditions that no complete index has, for choosing an access path.
+    /// Removes a filter's conditions on long tag names that have no complete index. The query planner chooses its
+    /// index by the result.
     pub fn covered<'f>(&self, filter: &'f Filter) -> Cow<'f, Filter> {
-        let is_built = |name: &str| Indexes::is_tag_name(name) && self.unbuilt_to(name) == Some(0);
+        let is_built = |name: &str| Indexes::is_tag_name(name) && self.backfill_offset(name) == Some(0);
         if filter.long_names().all(is_built) {
             return Cow::Borrowed(filter);
         }
+
         let mut filter = filter.clone();
         for conditions in [&mut filter.tags, &mut filter.tags_all] {
             conditions.retain(|condition| condition.long_name().is_none_or(is_built));
@@ -121,13 +146,17 @@ impl IndexStates {
         Cow::Owned(filter)
     }
 
-    fn has(&self, name: &str, offset: i64) -> bool {
-        self.unbuilt_to(name).is_some_and(|to| offset > to)
+    /// Returns `true` if the event at an offset has the rows of an index.
+    fn is_indexed(&self, name: &str, offset: i64) -> bool {
+        self.backfill_offset(name)
+            .is_some_and(|backfill| offset > backfill)
     }
 
-    /// Returns `false` if the rows of the event at an offset may be those of an older version, which have no marks.
+    /// Returns `true` if the rows of the event at an offset have their author marks. Otherwise, an older version may
+    /// have written them, and the backfill has yet to rewrite them.
     pub fn has_marks(&self, offset: i64) -> bool {
-        self.unbuilt_to(MARKS).is_none_or(|to| offset > to)
+        self.backfill_offset(AUTHOR_MARKS)
+            .is_none_or(|backfill| offset > backfill)
     }
 
     /// The keys that the event at an offset has in the tag index, each once, in order.
@@ -135,14 +164,14 @@ impl IndexStates {
         distinct(|each| self.each_tag(secret, event, offset, each))
     }
 
-    /// Those of them that belong to tags with long names.
+    /// Like [`keys`](Self::keys), but only for the tags with long names.
     pub fn long_keys(&self, secret: Secret, event: &impl EventFields, offset: i64) -> Vec<i64> {
         distinct(|each| self.each_long_tag(secret, event, offset, each))
     }
 
-    /// Gives each of these [keys](Self::keys) with its tag's value, in no order and perhaps more than once.
+    /// Calls `each` with each of the event's [keys](Self::keys) and its tag's value. Keys come in any order, and may repeat.
     pub fn each_tag(&self, secret: Secret, event: &impl EventFields, offset: i64, each: EachTag<'_>) {
-        secret.letter_tags(event, self.has(AUTHOR_TAGS, offset), each);
+        secret.letter_tags(event, self.is_indexed(AUTHOR_TAGS, offset), each);
         self.each_long_tag(secret, event, offset, each);
     }
 
@@ -150,7 +179,7 @@ impl IndexStates {
         if self.0.iter().any(|(name, _)| Indexes::is_tag_name(name)) {
             secret.each_long_tag(
                 event,
-                |name| Indexes::is_tag_name(name) && self.has(name, offset),
+                |name| Indexes::is_tag_name(name) && self.is_indexed(name, offset),
                 each,
             );
         }
@@ -160,7 +189,11 @@ impl IndexStates {
 /// The stored form.
 impl fmt::Display for IndexStates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let states: Vec<_> = self.0.iter().map(|(name, to)| format!("{name}={to}")).collect();
+        let states: Vec<_> = self
+            .0
+            .iter()
+            .map(|(name, offset)| format!("{name}={offset}"))
+            .collect();
         f.write_str(&states.join(" "))
     }
 }
@@ -171,10 +204,8 @@ mod tests {
 
     #[test]
     fn store_i01_only_a_new_store_loses_an_index() {
-        let (states, wanted) = (
-            IndexStates::parse("author+tag=0 alt=3"),
-            Indexes::default().tag("title").tag("t"),
-        );
+        let states = IndexStates::parse("author+tag=0 alt=3");
+        let wanted = Indexes::default().tag("title").tag("t");
         assert_eq!(states.with(&wanted, 0).to_string(), "title=0");
         assert_eq!(states.with(&wanted, 9).to_string(), "author+tag=0 alt=3 title=9");
         assert_eq!(

@@ -88,8 +88,8 @@ pub(crate) fn id_prefix(id_order: i64) -> [u8; 8] {
     (!id_order.cast_unsigned() ^ SIGN).to_be_bytes()
 }
 
-/// An id's key in an index that it shares with tags and authors. Ids take a sixteenth of the range, because a look-up is faster among
-/// few pages.
+/// An id's key in the index that it shares with tags and authors. All ids lie in one sixteenth of the range of keys,
+/// so that lookups by id touch fewer pages.
 pub fn id(id: EventId) -> i64 {
     (id_order(id) >> 4) - (15 << 59)
 }
@@ -233,7 +233,7 @@ impl Secret {
 /// Takes the key of a tag, and its value.
 pub type EachTag<'e> = &'e mut dyn FnMut(i64, &str);
 
-/// The keys that a function gives, each once, in order.
+/// Collects the keys that a function passes to its callback, sorted and without duplicates.
 pub(crate) fn distinct(give: impl FnOnce(EachTag<'_>)) -> Vec<i64> {
     let mut keys = Vec::new();
     give(&mut |key, _| keys.push(key));

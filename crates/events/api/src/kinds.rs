@@ -1,15 +1,15 @@
-//! The figures that a store keeps for each kind (STORE-K01).
+//! The statistics that a store keeps for each kind (STORE-K01).
 
 use std::collections::BTreeMap;
 
 use esker_nostr::{Event, EventFields as _};
 
-/// Changes of each kind's events, of their bytes, and of its events with an audience.
+/// Changes to the three counters of each kind: its events, their bytes, and its events that belong to a room.
 #[derive(Debug, Default)]
 pub struct KindChanges(BTreeMap<u16, [i64; 3]>);
 
 impl KindChanges {
-    /// Notes an event that is stored, or with the `sign` -1 one that is removed.
+    /// Counts an event. `sign` is 1 if it is stored, and -1 if it is removed.
     pub fn add(&mut self, event: &Event, sign: i64) {
         let bytes = i64::try_from(event.stored().len()).unwrap_or(i64::MAX);
         let figures = [1, bytes, event.room().is_some().into()];
@@ -29,7 +29,7 @@ impl KindChanges {
         changes.map(|(kind, figures)| (*kind, *figures))
     }
 
-    /// The findings of a check, if these are what the stored figures lack.
+    /// Describes each change as the finding of a check. The changes must be the actual counters less the stored ones.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         self.iter().map(|(kind, figures)| match figures {
             [0, 0, of_rooms] => {

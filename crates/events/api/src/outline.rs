@@ -4,7 +4,7 @@ use esker_nostr::{Canonical, DistinctAuthors, EventFields as _, Filter, negentro
 
 use crate::{Error, EventStore, Page, Position, Query, admission::position};
 
-/// What an [`Outline`] tells of its events, beside their offsets.
+/// What an [`Outline`] reports about its events, besides their offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Detail {
@@ -25,7 +25,7 @@ pub struct Outline {
     pub offsets: Vec<i64>,
     /// The position of each event, for [`Detail::Positions`].
     pub positions: Option<Vec<Position>>,
-    /// The authors, for [`Detail::Authors`] and a single filter that has registers.
+    /// The authors, for [`Detail::Authors`] and a single filter for which NIP-45 defines a `HyperLogLog`.
     pub authors: Option<DistinctAuthors>,
     /// The newest offset that the query's first part saw.
     pub as_of: i64,

@@ -121,7 +121,7 @@ impl Case {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Held {
-    /// Its place in its case, for [`Quarantine::read`].
+    /// Its position in its case, for [`Quarantine::read`].
     pub cursor: i64,
     /// Its id.
     pub id: EventId,
@@ -151,7 +151,8 @@ impl Held {
     }
 }
 
-/// True if the quarantine takes an event. Without its requests to withdraw, a store would accept what they block.
+/// Returns `false` for deletion requests and requests to vanish. They stay in the store, which would otherwise
+/// accept the events that they block.
 pub fn takes(event: &impl EventFields) -> bool {
     !matches!(event.kind(), kind::DELETION | kind::VANISH)
 }
@@ -177,7 +178,7 @@ pub struct Withdrawn {
     pub until: i64,
 }
 
-/// The events that a request which is stored with these effects names.
+/// Lists the events to remove from the quarantine when a deletion request is stored with these effects.
 pub fn withdrawn(request: &Event, effects: &Effects) -> impl Iterator<Item = Withdrawn> {
     let owner = request.pubkey();
     let until = request.created_at();
@@ -196,6 +197,7 @@ pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'
                 let is_intact = Event::parse(&held.json).is_ok_and(|event| {
                     event.id() == held.id && (!check.signatures || event.verify().is_ok())
                 });
+
                 if !is_intact {
                     let id = held.id;
                     let case = case.number;
@@ -206,6 +208,7 @@ pub async fn check(quarantine: &dyn Quarantine, check: Check, report: Reporter<'
                     found(report, Part::Events, text, false);
                 }
             }
+
             page = quarantine
                 .read(case.number, last.cursor, PageLimits::default())
                 .await?;

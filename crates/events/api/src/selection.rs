@@ -16,12 +16,12 @@ pub struct Selection {
     filters: Filters,
     /// `None` at the end.
     query: Option<Query>,
-    end: End,
+    end: SelectionEnd,
 }
 
 /// The way in which a selection ends.
 #[derive(Debug)]
-enum End {
+enum SelectionEnd {
     /// The result continues until its last second is complete.
     WholeSecond(FilterProgress),
     /// The result ends where the store's does. Several filters end at different times, so no common `until`
@@ -45,9 +45,12 @@ impl Selection {
                 let extra = if limit > 1 { extra } else { 0 };
                 let mut progress = FilterProgress::new(filter, limit, extra);
                 let asked = [progress.next_filter(filter)].into();
-                (End::WholeSecond(progress), asked)
+                (SelectionEnd::WholeSecond(progress), asked)
             }
-            _ => (End::AsStored { selected: 0, limit }, Filters::clone(&filters)),
+            _ => (
+                SelectionEnd::AsStored { selected: 0, limit },
+                Filters::clone(&filters),
+            ),
         };
 
         Self {
@@ -80,23 +83,24 @@ impl Selection {
     /// After the last page, returns whether every matching stored event was sent, or `None` if unknown.
     pub fn completeness(&self) -> Option<Completeness> {
         match &self.end {
-            End::WholeSecond(progress) if progress.has_more => Some(Completeness::More),
-            End::WholeSecond(_) => Some(Completeness::Finish),
+            SelectionEnd::WholeSecond(progress) if progress.has_more => Some(Completeness::More),
+            SelectionEnd::WholeSecond(_) => Some(Completeness::Finish),
             // No filter has reached its limit.
-            End::AsStored { selected, limit } if selected < limit => Some(Completeness::Finish),
-            End::AsStored { .. } => None,
+            SelectionEnd::AsStored { selected, limit } if selected < limit => Some(Completeness::Finish),
+            SelectionEnd::AsStored { .. } => None,
         }
     }
 
     /// Selects a page's events, and sets the query for the next page.
     fn select_page(&mut self, page: Page) -> Vec<(i64, Bytes)> {
         let mut events: Vec<_> = zip(page.offsets, page.events).collect();
+
         match &mut self.end {
-            End::AsStored { selected, .. } => {
+            SelectionEnd::AsStored { selected, .. } => {
                 *selected += events.len() as u64;
                 self.query = page.next;
             }
-            End::WholeSecond(progress) => {
+            SelectionEnd::WholeSecond(progress) => {
                 events.retain(|(_, event)| progress.select(position(&Canonical::new(event))));
                 self.query = if progress.has_more {
                     None

@@ -13,7 +13,7 @@ use crate::{Change, Detail, Error, EventStore, Filters, LogPosition, Outline, Pa
 /// The index is read next if fewer than one in this many events of a page of the log matched.
 const SPARSE: usize = 8;
 
-/// The events that a reader wants, and what the index has told of their offsets.
+/// The events that a reader wants, and the offsets that the index has returned for them.
 pub(crate) struct SkipScan {
     filters: Filters,
     /// The outline that is being read, from its next part on.

@@ -1,7 +1,12 @@
 //! Sums of ids over runs of events, which a store keeps for its reconciliations (STORE-N02).
 //!
-//! A run begins at the bound that its row names, and ends at the next row's. The first begins at [`Item::START`]. A bound is a
-//! time and the first 64 bits of an id. Events with an audience are in no run.
+//! A reconciliation (NIP-77) compares fingerprints of ranges of events, and a fingerprint is derived from the sum of
+//! their ids. The store divides its events, ordered by time and id, into *runs*, and keeps a row with the sum of each.
+//! A fingerprint then needs only the events of the runs at both ends of its range.
+//!
+//! - A run begins at the bound that its row names, and ends at the next row's. The first begins at [`Item::START`].
+//! - A bound is a time and the first 64 bits of an id.
+//! - Events that belong to a room are in no run.
 
 use std::{collections::BTreeMap, ops::Add};
 
@@ -91,19 +96,21 @@ impl From<RunStart> for Item {
     }
 }
 
-/// Joins the neighbours among all runs that fit into one. Returns the runs that have grown, and the starts of those that are gone.
+/// Merges adjacent runs for as long as they fit into one. Returns the runs that have grown, and the starts of those that are gone.
 pub fn join(runs: impl IntoIterator<Item = (RunStart, RunSum)>) -> (Vec<(RunStart, RunSum)>, Vec<RunStart>) {
     let mut kept: Vec<(RunStart, RunSum, bool)> = Vec::new();
     let mut gone = Vec::new();
     for (start, sum) in runs {
         match kept.last_mut() {
             Some((_, last, has_grown)) if (*last + sum).all.count <= RUN_MAX => {
-                (*last, *has_grown) = (*last + sum, true);
+                *last = *last + sum;
+                *has_grown = true;
                 gone.push(start);
             }
             _ => kept.push((start, sum, false)),
         }
     }
+
     let grown = kept.into_iter().filter(|(_, _, has_grown)| *has_grown);
     (grown.map(|(start, sum, _)| (start, sum)).collect(), gone)
 }
@@ -158,7 +165,8 @@ impl SumChanges {
     }
 }
 
-/// Cuts a run into smaller ones, given all its events. At the newest end, the last one has free space for the events to come.
+/// Cuts a run into smaller ones of equal size, given all its events. The newest run is cut into full runs and a
+/// remainder instead, because new events arrive at its end.
 pub fn cut_run(start: RunStart, mut events: RunEvents, is_newest: bool) -> Vec<(RunStart, RunSum)> {
     events.sort();
     let count = events.all.len();
@@ -167,10 +175,13 @@ pub fn cut_run(start: RunStart, mut events: RunEvents, is_newest: bool) -> Vec<(
     } else {
         count.div_ceil(count.div_ceil(RUN).max(1)).max(1)
     };
+
     let mut runs: Vec<_> = cut(&events.all, size)
         .into_iter()
         .map(|(start, items)| (start.into(), events.sum(items)))
         .collect();
+
+    // The first piece keeps the bound of the whole run, even if it has no events.
     match runs.first_mut() {
         Some(first) => first.0 = start,
         None => runs.push((start, RunSum::default())),

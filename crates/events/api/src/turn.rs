@@ -1,4 +1,7 @@
-//! An engine's part of a write turn (STORE-T01 to T03). `esker-events-turn` joins it with a transaction of the coordination store.
+//! An engine's part of a write turn (STORE-T01 to T03).
+//!
+//! A *write turn* is a transaction in which a caller reads, decides and writes, while other writers wait.
+//! `esker-events-turn` joins this part with the coordination store's, so that events and jobs commit together.
 
 use std::{any::Any, sync::Arc};
 
@@ -40,7 +43,7 @@ pub trait EngineTurn: Send {
     fn committed(&mut self) -> BoxFuture<'_, ()>;
 }
 
-/// The transaction as the type that the engine has begun.
+/// Downcasts a lent transaction to the engine's own type.
 pub fn lent<T: Any>(held: Lent<'_>) -> Result<&mut T, Error> {
     let held = held.and_then(|held| held.downcast_mut());
     held.ok_or_else(|| Error::Engine("the turn was given another store's transaction".into()))

@@ -128,7 +128,7 @@ impl MemoryStore {
         }
     }
 
-    /// Removes events, and gives their number.
+    /// Removes events, and returns their number.
     pub(crate) fn remove(
         &self,
         rows: &mut Rows,

@@ -67,7 +67,7 @@ impl EngineTurn for Turn<'_> {
     fn committed(&mut self) -> BoxFuture<'_, ()> {
         // A closed store has no rows left to change.
         let _ = self.store.change(|rows, changes| {
-            // Readers save these without waiting for a turn.
+            // Consumers save their positions and states without waiting for a turn, so the copy may be out of date.
             self.rows.consumers = take(&mut rows.consumers);
             self.rows.reader_states = take(&mut rows.reader_states);
             *rows = take(&mut self.rows);

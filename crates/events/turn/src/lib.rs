@@ -41,6 +41,7 @@ pub struct Turn<'s> {
     transaction: Transaction,
     events: Box<dyn EngineTurn + 's>,
     store: &'s dyn EventStore,
+    /// The states that this turn has saved, which the store does not show before the commit.
     saved: HashMap<String, Option<Vec<u8>>>,
     /// True during a write, and after one that did not end well.
     is_broken: bool,
@@ -158,6 +159,7 @@ impl<'s> Turn<'s> {
         Ok(())
     }
 
+    /// Marks the turn as broken until the write succeeds, so that an error or a dropped future prevents the commit.
     fn begin_write(&mut self) -> Result<(), TurnError> {
         if std::mem::replace(&mut self.is_broken, true) {
             return Err(TurnError::Broken);

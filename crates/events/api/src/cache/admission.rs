@@ -1,7 +1,8 @@
-//! Chooses the values that a full cache takes.
+//! The admission policy of a full cache, which decides whether a missed value may evict others.
 //!
-//! While most reads hit, most misses are values that nobody reads again, and they would evict better ones. A value must then come twice.
-//! When the queries change, the hits stop, and every value is taken until they are back.
+//! While the hit rate is high, most missed values are never read again, and would evict better ones. A value is then
+//! admitted only when it is offered a second time. When the queries change, the hit rate falls, and every value is
+//! admitted until it recovers.
 
 use std::{
     mem::replace,
@@ -11,14 +12,14 @@ use std::{
 /// The cache is selective while it has more than this many hits for each miss.
 const HITS_PER_MISS: u8 = 3;
 
-pub(super) struct Admission {
+pub(super) struct AdmissionPolicy {
     /// Rises with the hits and falls with the misses. Readers may lose each other's updates.
     credit: AtomicU8,
-    /// Eight bits of each of the keys that were offered last.
+    /// A hash table with an 8-bit fingerprint of each recently offered key. Collisions overwrite each other.
     offered: Box<[u8]>,
 }
 
-impl Admission {
+impl AdmissionPolicy {
     /// Remembers about this many keys, with a byte for each.
     pub(super) fn new(keys: usize) -> Self {
         Self {
@@ -43,7 +44,7 @@ impl Admission {
 
     /// Notes an offer, and returns whether the key has had one recently.
     pub(super) fn was_offered(&mut self, key: i64) -> bool {
-        // The keys of a shard are alike in their last bits.
+        // The last bits of a key choose its shard, so the slot comes from the high bits of a multiplicative hash.
         let [bits, slot @ .., _, _, _] = key
             .cast_unsigned()
             .wrapping_mul(0x9E37_79B9_7F4A_7C15)

@@ -13,9 +13,9 @@ pub struct Examined {
     pub seq: i64,
     /// The event, unless its JSON is damaged.
     pub event: Option<Event>,
-    /// The columns beside the JSON, as the table has them.
+    /// The other columns of the event's own row, as they are stored.
     pub own: IndexRow,
-    /// The rows that the event should have, with the columns beside the JSON. `None` if its JSON is damaged.
+    /// The index rows that the event should have, and the right value of `own`. `None` if its JSON is damaged.
     pub rows: Option<Vec<IndexRow>>,
     /// The disagreements so far.
     pub problems: Vec<(Part, String)>,
@@ -36,7 +36,7 @@ impl Examined {
                 ),
             )),
             Some(event) => {
-                if let Some(wrong) = wrong(event, check.signatures) {
+                if let Some(wrong) = invalidity(event, check.signatures) {
                     let id = event.id();
                     let text =
                         format!("event {id} is invalid: {wrong}; remove it with `esker delete --id {id}`");
@@ -69,7 +69,8 @@ impl Examined {
     }
 }
 
-fn wrong(event: &Event, signatures: bool) -> Option<EventError> {
+/// Returns the error if an event's id is wrong or, with `signatures`, its signature.
+fn invalidity(event: &Event, signatures: bool) -> Option<EventError> {
     match Event::parse(event.json()) {
         Err(error @ EventError::Id(_)) => Some(error),
         // Older versions accepted events that are refused today.

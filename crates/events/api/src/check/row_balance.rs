@@ -7,11 +7,12 @@ use std::{
 
 use super::IndexRow;
 
-/// The events of a block.
+/// The number of consecutive sequence numbers whose balances are allocated together.
 const BLOCK: i64 = 4096;
 
-/// A number for each event up to `last`, in four bytes: the sum of the hashes of the rows that it needs, less those that it has.
-/// The lowest bit tells that the event is stored.
+/// A balance of four bytes for each event up to `last`: the sum of the hashes of the rows that it needs, less those
+/// of the rows that it has. The hashes are even, so the lowest bit is free to record that the event is stored. A
+/// balance above 1 therefore shows wrong rows.
 pub(super) struct RowBalance {
     last: i64,
     hash: RandomState,
@@ -93,7 +94,7 @@ impl RowBalance {
             .collect()
     }
 
-    /// An even number, so that the lowest bit of an entry stays.
+    /// The hash is even, so adding it leaves the lowest bit of a balance unchanged.
     fn hash_of(&self, row: &IndexRow) -> u32 {
         let [_, _, _, _, bytes @ ..] = self.hash.hash_one(row).to_le_bytes();
         u32::from_le_bytes(bytes) << 1

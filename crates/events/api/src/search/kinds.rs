@@ -2,7 +2,7 @@
 
 /// A part of an event's text.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Part {
+pub(super) enum TextPart {
     /// The content.
     Content,
     /// These members of the JSON object that the content is.
@@ -29,7 +29,7 @@ pub(super) enum Part {
     Captions,
 }
 
-use Part::{
+use TextPart::{
     Annotations, Captions, Content, Either, Inputs, Json, JsonOrContent, Labels, Parameter, Tag, Tags,
     ZapComment,
 };
@@ -41,7 +41,7 @@ const PROFILE: &[&str] = &["about", "nip05", "lud06", "lud16", "website", "pictu
 /// The parts of the text of each kind, besides its hashtags. Other kinds cannot be searched: reactions, reposts, lists of relays
 /// and keys, encrypted messages.
 #[rustfmt::skip]
-pub(super) fn parts(kind: u16) -> &'static [Part] {
+pub(super) fn parts(kind: u16) -> &'static [TextPart] {
     match kind {
         0 => &[Json(NAMES), Json(PROFILE)],
         1 | 14 | 1618 | 1621 => &[Tag("subject"), Content],

@@ -3,7 +3,7 @@
 use esker_nostr::{Event, EventFields as _};
 use serde_json::Value;
 
-use super::kinds::{NAMES, Part, parts};
+use super::kinds::{NAMES, TextPart, parts};
 
 /// The text by which an event is found, or `None` if its kind cannot be searched.
 pub fn text(event: &Event) -> Option<String> {
@@ -11,20 +11,20 @@ pub fn text(event: &Event) -> Option<String> {
     if parts.is_empty() {
         return None;
     }
-    Some(join(parts.iter().chain(&[Part::Tags("t")]), event))
+    Some(join(parts.iter().chain(&[TextPart::Tags("t")]), event))
 }
 
 /// The names of the person, the app or the group that an event describes. They rank above any other text (STORE-S02).
 pub fn name(event: &Event) -> Option<String> {
     let part = match event.kind() {
-        0 | 40 | 41 | 10_100 | 31_990 => Part::Json(NAMES),
-        34_550 | 39_000 => Part::Tag("name"),
+        0 | 40 | 41 | 10_100 | 31_990 => TextPart::Json(NAMES),
+        34_550 | 39_000 => TextPart::Tag("name"),
         _ => return None,
     };
     Some(join([part].iter(), event))
 }
 
-fn join<'p>(parts: impl Iterator<Item = &'p Part>, event: &Event) -> String {
+fn join<'p>(parts: impl Iterator<Item = &'p TextPart>, event: &Event) -> String {
     let mut text = String::new();
     for part in parts {
         part.read(event, &mut |found| {
@@ -35,13 +35,15 @@ fn join<'p>(parts: impl Iterator<Item = &'p Part>, event: &Event) -> String {
     text
 }
 
-impl Part {
+impl TextPart {
+    /// Calls `found` with each text that this part selects from an event.
     fn read(self, event: &Event, found: &mut dyn FnMut(&str)) {
         let first = |name: &str| event.tags().find(|tag| tag.name() == name)?.value();
         let all = |name: &'static str, element: usize| {
             let tags = event.tags().filter(move |tag| tag.name() == name);
             tags.filter_map(move |tag| tag.get(element))
         };
+
         match self {
             Self::Json(members) => read_members(&event.content(), members, found),
             Self::Tag(name) => first(name).into_iter().for_each(found),
@@ -84,7 +86,7 @@ impl Part {
     }
 }
 
-/// Reads members of a JSON object that are texts. Anything else has none.
+/// Calls `found` with each named member of a JSON object that is a string. Invalid JSON has no members.
 fn read_members(json: &str, members: &[&str], found: &mut dyn FnMut(&str)) {
     let object = serde_json::from_str::<Value>(json).unwrap_or_default();
     for text in members.iter().filter_map(|name| object.get(name)?.as_str()) {
