@@ -16,6 +16,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// The source and the line of each event.
 type Origins = Vec<(Arc<str>, u64)>;
 
+/// Collects events into batches. At most one batch is in the store's queue while the next one fills.
 pub(crate) struct BatchWriter<'a> {
     store: &'a dyn EventStore,
     pub(crate) observer: &'a mut dyn ImportObserver,
@@ -46,18 +47,19 @@ impl<'a> BatchWriter<'a> {
         self.events.len() >= BATCH_EVENTS || bytes >= BATCH_BYTES
     }
 
-    /// Gives the events to the store, and waits for the batch before them.
+    /// Passes the collected events to the store, and waits for the previous batch.
     pub(crate) async fn send(&mut self) -> Result<(), ImportError> {
         let mut outcomes = self.store.insert_batch(take(&mut self.events));
         // The first poll puts the batch into the queue.
         if let Some(done) = (&mut outcomes).now_or_never() {
             outcomes = Box::pin(ready(done));
         }
+
         let origins = take(&mut self.origins);
         let earlier = self.finish().await;
         self.in_flight = Some((outcomes, origins));
         if earlier.is_err() {
-            // The report counts this batch too, and the first failure is the one to tell.
+            // The observer must count this batch too, but the caller gets the earlier error.
             let _ = self.finish().await;
         }
         earlier
@@ -76,6 +78,7 @@ impl<'a> BatchWriter<'a> {
         let Some((outcomes, origins)) = self.in_flight.take() else {
             return Ok(());
         };
+
         let mut failure = None;
         for ((source, line), outcome) in origins.into_iter().zip(outcomes.await) {
             self.observer.inserted(&source, line, &outcome)?;
@@ -87,6 +90,7 @@ impl<'a> BatchWriter<'a> {
                 });
             }
         }
+
         self.observer.committed();
         failure.map_or(Ok(()), Err)
     }

@@ -12,7 +12,7 @@ use esker_terminal::text::from_windows_1252;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot};
 
-/// One event in this many shows whether a block has duplicates.
+/// Without signature checks, one event in this many is looked up to learn whether a block has duplicates.
 const SAMPLE_INTERVAL: usize = 32;
 
 /// Consecutive entries of one source, from the reading thread to a checking thread.
@@ -40,7 +40,7 @@ pub enum Verdict {
     Valid(Arc<Event>),
     /// An event that is already stored.
     Duplicate,
-    /// No valid event, for this reason.
+    /// The entry is not a valid event, for this reason.
     Invalid(String),
 }
 
@@ -56,8 +56,11 @@ pub(super) fn threads() -> usize {
 pub(super) fn start(store: &Arc<dyn EventStore>, verify: bool) -> io::Result<CheckQueue> {
     let (sender, receiver) = mpsc::sync_channel::<(Block, oneshot::Sender<CheckedBlock>)>(threads());
     let receiver = Arc::new(Mutex::new(receiver));
+
     for _ in 0..threads() {
-        let (receiver, store, runtime) = (Arc::clone(&receiver), Arc::clone(store), Handle::current());
+        let receiver = Arc::clone(&receiver);
+        let store = Arc::clone(store);
+        let runtime = Handle::current();
         thread::Builder::new().name("check".into()).spawn(move || {
             loop {
                 let next = receiver.lock().recv();
@@ -70,6 +73,7 @@ pub(super) fn start(store: &Arc<dyn EventStore>, verify: bool) -> io::Result<Che
     Ok(sender)
 }
 
+/// Parses the entries of a block, marks the stored events as duplicates, and verifies the others.
 fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -> CheckedBlock {
     let mut start = 0;
     let mut verdicts: Vec<(u64, Verdict)> = Vec::with_capacity(block.lines.len());
@@ -80,6 +84,7 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
             parsed.map_or_else(Verdict::Invalid, |event| Verdict::Valid(Arc::new(event))),
         ));
     }
+
     // Stored events need no signature check, so a second import of a file is fast.
     let ids = verdicts.iter().filter_map(|(_, verdict)| match verdict {
         Verdict::Valid(event) => Some(event.id()),
@@ -96,16 +101,18 @@ fn check(block: Block, store: &dyn EventStore, verify: bool, runtime: &Handle) -
             *verdict = Verdict::Invalid(error.to_string());
         }
     }
+
     CheckedBlock {
         source: block.source,
         verdicts,
     }
 }
 
-/// Tells which events are stored, or leaves that to the insertion, which also reports a failure of the store.
+/// Returns whether each event is stored. The list is empty if the lookup was skipped or has failed. The insert
+/// then finds the duplicates, or reports the store's failure.
 async fn are_stored(store: &dyn EventStore, ids: Vec<EventId>, verify: bool) -> Vec<bool> {
     let contains = async |ids| store.contains(ids).await.unwrap_or_default();
-    // Without signature checks to save, the look-up is worth its time only where there are duplicates.
+    // Without signature checks to save, the lookup pays off only if a sample has duplicates.
     if verify
         || contains(ids.iter().copied().step_by(SAMPLE_INTERVAL).collect())
             .await

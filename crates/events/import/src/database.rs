@@ -4,7 +4,7 @@ use std::path::Path;
 
 use esker_db_sqlite::rusqlite::{Connection, OpenFlags};
 
-use crate::{SourceError, source::Sink};
+use crate::{SourceError, source::EntrySink};
 
 /// Hidden events were deleted by their authors. The order is that of arrival.
 const EVENTS: &str = "SELECT id, CAST(content AS BLOB) FROM event WHERE hidden IS NOT 1 ORDER BY id";
@@ -15,6 +15,7 @@ pub(super) fn open(path: &Path) -> Result<Connection, SourceError> {
     if database.table_exists(None, "event")? && database.column_exists(None, "event", "event_hash")? {
         return Ok(database);
     }
+
     if database.table_exists(None, "esker_events")? || database.table_exists(None, "event_store")? {
         return Err(SourceError::Unsupported(
             "a store of Esker; use `esker copy --store FILE TARGET`, or `esker export --store FILE | esker import -`",
@@ -25,8 +26,8 @@ pub(super) fn open(path: &Path) -> Result<Connection, SourceError> {
     ))
 }
 
-/// Passes on the events. The number of each row stands for its line.
-pub(super) fn read(path: &Path, sink: &mut impl Sink) -> Result<(), SourceError> {
+/// Passes each event to the sink, with its row id in place of a line number.
+pub(super) fn read(path: &Path, sink: &mut impl EntrySink) -> Result<(), SourceError> {
     let database = open(path)?;
     let mut statement = database.prepare(EVENTS)?;
     let mut rows = statement.query([])?;

@@ -1,4 +1,6 @@
-//! The time for which a batch waits for more input. A pipe runs empty all the time, and small commits write the same pages again and again.
+//! Limits the time for which a batch waits for more input.
+//!
+//! A pipe runs empty all the time. Committing at each pause would write the same pages again and again.
 
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+/// The time from the start of a batch until it is committed without further input.
 const LINGER: Duration = Duration::from_millis(250);
 
 /// The end of one batch's wait.
@@ -17,7 +20,7 @@ impl BatchDeadline {
         Self(Instant::now() + LINGER)
     }
 
-    /// The next item, if it is there already or comes in time.
+    /// Returns the next item, if one is waiting or arrives before the deadline.
     pub(super) async fn receive<T>(&self, items: &mut Receiver<T>) -> Result<T, TryRecvError> {
         match timeout_at(self.0, items.recv()).await {
             Ok(item) => item.ok_or(TryRecvError::Disconnected),

@@ -29,16 +29,19 @@ pub use crate::{
     source::ImportSource,
 };
 
-/// Is told what happens to each entry. An error ends the import.
+/// Receives what happens to each entry. An error ends the import.
 pub trait ImportObserver {
     /// An entry was read and verified.
     fn checked(&mut self, source: &Arc<str>, line: u64, verdict: &Verdict) -> io::Result<()>;
+
     /// Returns the form in which a valid event goes to the store.
     fn prepare(&self, event: Arc<Event>) -> Arc<Event> {
         event
     }
+
     /// The store has decided about a valid event.
     fn inserted(&mut self, source: &str, line: u64, outcome: &Outcome) -> io::Result<()>;
+
     /// All outcomes of a batch were reported.
     fn committed(&self);
 }
@@ -58,10 +61,12 @@ pub fn import<'a>(
         let mut blocks = read::start(sources, check::start(store, verify_signatures)?, bar)?;
         let mut batch = BatchWriter::new(store.as_ref(), observer);
         let mut deadline = BatchDeadline::new();
+
         let result = loop {
             if stop.is_cancelled() {
                 blocks.close();
             }
+
             let next = match deadline.receive(&mut blocks).await {
                 Err(TryRecvError::Empty) => {
                     // The gathered events have waited long enough for more.
@@ -74,11 +79,13 @@ pub fn import<'a>(
                 }
                 next => next.ok(),
             };
+
             let block = match next {
                 None => break Ok(()),
                 Some(Err(error)) => break Err(error),
                 Some(Ok(block)) => block.await.map_err(|_| ImportError::VerifierExited)?,
             };
+
             for (line, verdict) in block.verdicts {
                 batch.observer.checked(&block.source, line, &verdict)?;
                 if let Verdict::Valid(event) = verdict {
@@ -91,6 +98,8 @@ pub fn import<'a>(
                 deadline = BatchDeadline::new();
             }
         };
+
+        // The events before an unreadable part of the input are kept.
         batch.commit().await?;
         result
     })

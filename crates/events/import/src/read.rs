@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     ImportError,
     check::{self, Block, CheckQueue, CheckedBlock},
-    source::{ImportSource, Sink},
+    source::{EntrySink, ImportSource},
 };
 
 /// A block that is being checked, or the reason why the input ends early.
@@ -18,7 +18,7 @@ pub(super) type PendingBlock = Result<oneshot::Receiver<CheckedBlock>, ImportErr
 const BLOCK_LINES: usize = 500;
 /// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 1 << 19;
-/// The blocks that are checked while a batch is written. They are more than the next batch needs.
+/// The number of blocks that are checked while a batch is written. This is more than the next batch needs.
 const BLOCKS_AHEAD: usize = 16;
 
 /// Starts reading the files, one after the other. Closing the receiver ends the thread at its next block.
@@ -34,10 +34,11 @@ pub(super) fn start(
             items: sender,
             block: Block::default(),
         };
+
         let read = sources
             .iter()
             .try_for_each(|source| source.read(&bar, &mut blocks));
-        // A failure to hand over says that the import was stopped, and then nobody waits for the error.
+        // `flush` fails only if the import was stopped, and then nobody waits for the error.
         if let (Ok(()), Err(error)) = (blocks.flush(), read) {
             let _ = blocks.items.blocking_send(Err(error));
         }
@@ -48,11 +49,12 @@ pub(super) fn start(
 /// Gathers entries into blocks.
 struct BlockBuilder {
     checkers: CheckQueue,
+    /// The import's queue, which keeps the blocks in input order.
     items: mpsc::Sender<PendingBlock>,
     block: Block,
 }
 
-impl Sink for BlockBuilder {
+impl EntrySink for BlockBuilder {
     fn begin(&mut self, source: &str) -> io::Result<()> {
         self.flush()?;
         self.block.source = source.into();
@@ -66,6 +68,7 @@ impl Sink for BlockBuilder {
             text.len()
         });
         lines.push((line, end));
+
         if lines.len() >= BLOCK_LINES || text.len() >= BLOCK_BYTES {
             self.flush()?;
         }
@@ -76,12 +79,13 @@ impl Sink for BlockBuilder {
     fn flush(&mut self) -> io::Result<()> {
         let block = mem::take(&mut self.block);
         self.block.source = Arc::clone(&block.source);
+
         let (answer, checked) = oneshot::channel();
-        let goes_on = !self.items.is_closed()
+        let is_running = !self.items.is_closed()
             && (block.lines.is_empty()
                 || self.checkers.send((block, answer)).is_ok()
                     && self.items.blocking_send(Ok(checked)).is_ok());
-        goes_on
+        is_running
             .then_some(())
             .ok_or_else(|| io::Error::other("the import was stopped"))
     }

@@ -17,18 +17,18 @@ use tempfile::NamedTempFile;
 
 use crate::{ImportError, SourceError, database, splitter};
 
-/// The most compressions and archives within each other.
+/// The maximum nesting depth of compressed files and archives.
 pub(crate) const LAYERS_MAX: u32 = 4;
 /// A source may unpack to this many times its size, plus [`UNPACKED_FREE`]. Real events shrink to a tenth at best.
 const RATIO_MAX: u64 = 1_000;
 const UNPACKED_FREE: u64 = 64 << 20;
 
 /// The receiver of the entries of sources. An error stops the reading.
-pub(super) trait Sink {
+pub(super) trait EntrySink {
     /// Names the source of the next entries.
     fn begin(&mut self, source: &str) -> io::Result<()>;
 
-    /// Takes the text of what may be an event, or the reason why the entry at this line is none.
+    /// Takes the text of what may be an event, or the reason why the entry at this line is invalid.
     fn add(&mut self, line: u64, entry: Result<&[u8], String>) -> io::Result<()>;
 
     /// Passes on the entries so far, because the input may pause.
@@ -43,18 +43,22 @@ pub struct ImportSource {
 }
 
 impl ImportSource {
-    /// Looks at a file, so that a wrong one is an error before any work begins. Call this before the store is opened, because
-    /// closing the store's own file would drop SQLite's locks.
+    /// Detects a file's format, so that an unusable file is an error before any work begins.
+    ///
+    /// Call this before the store is opened. If the path names the store's own file, closing it here would
+    /// drop SQLite's locks.
     pub fn examine(path: PathBuf) -> Result<Self, ImportError> {
         let file = Self::examine_file(&path)
             .map_err(|error| ImportError::Source(path.display().to_string(), error))?;
         Ok(Self { path, file })
     }
 
+    /// Returns the format and the size of a regular file, or `None` for a stream that can be read only once.
     fn examine_file(path: &Path) -> Result<Option<(Format, u64)>, SourceError> {
         if lines::is_pipe(path) {
             return Ok(None);
         }
+
         let data = fs::metadata(path)?;
         if data.is_dir() && path.join("data.mdb").exists() {
             return Err(SourceError::Unsupported(
@@ -65,6 +69,7 @@ impl ImportSource {
         } else if !data.is_file() {
             return Ok(None);
         }
+
         let (format, _) = content::recognise(File::open(path)?)?;
         match format {
             Format::Sqlite => drop(database::open(path)?),
@@ -82,60 +87,66 @@ impl ImportSource {
             .map(|(_, bytes)| bytes)
     }
 
-    /// Passes on all its entries.
-    pub(super) fn read(&self, bar: &ProgressBar, sink: &mut impl Sink) -> Result<(), ImportError> {
+    /// Passes all entries of the source to the sink.
+    pub(super) fn read(&self, bar: &ProgressBar, sink: &mut impl EntrySink) -> Result<(), ImportError> {
         let is_pipe = lines::is_pipe(&self.path);
         let name = if is_pipe {
             "standard input".into()
         } else {
             self.path.to_string_lossy()
         };
+
         let unpacker = Unpacker {
             bar,
             before: bar.position(),
             unpacked: Cell::new(0),
         };
+
         let mut read = || {
             sink.begin(&name)?;
             match self.file {
                 Some((Format::Sqlite, _)) => database::read(&self.path, sink),
                 Some((Format::Zip, _)) => {
-                    unpacker.zip(&name, ProgressFile(File::open(&self.path)?, bar), 0, sink)
+                    unpacker.read_zip(&name, ProgressFile(File::open(&self.path)?, bar), 0, sink)
                 }
-                _ if is_pipe => unpacker.any(&name, &mut bar.wrap_read(io::stdin()), 0, sink),
-                _ => unpacker.any(&name, &mut bar.wrap_read(File::open(&self.path)?), 0, sink),
+                _ if is_pipe => unpacker.read_any(&name, &mut bar.wrap_read(io::stdin()), 0, sink),
+                _ => unpacker.read_any(&name, &mut bar.wrap_read(File::open(&self.path)?), 0, sink),
             }
         };
         read().map_err(|error| ImportError::Source(name.into_owned(), error))
     }
 }
 
-/// The unpacking of one source.
+/// Unpacks one source, and counts its bytes to detect a decompression bomb.
 struct Unpacker<'b> {
     /// Counts the bytes that are read from the source.
     bar: &'b ProgressBar,
+    /// The position of `bar` at the start of this source.
     before: u64,
+    /// The bytes that all layers have yielded so far.
     unpacked: Cell<u64>,
 }
 
 impl Unpacker<'_> {
-    fn any(
+    /// Detects the format of `input`, which is inside `layers` archives or compressions, and reads it.
+    fn read_any(
         &self,
         name: &str,
         input: &mut dyn Read,
         layers: u32,
-        sink: &mut impl Sink,
+        sink: &mut impl EntrySink,
     ) -> Result<(), SourceError> {
         if layers > LAYERS_MAX {
             return Err(SourceError::TooManyLayers);
         }
+
         let (format, input) = content::recognise(LimitedReader {
             input,
             unpacker: self,
         })?;
         match format {
             Format::Compressed(compression) => {
-                self.any(name, &mut compression.decoder(input)?, layers + 1, sink)
+                self.read_any(name, &mut compression.decoder(input)?, layers + 1, sink)
             }
             Format::Tar => {
                 let mut archive = tar::Archive::new(input);
@@ -143,13 +154,13 @@ impl Unpacker<'_> {
                     let mut member = member?;
                     if member.header().entry_type().is_file() {
                         let path = member.path()?.to_string_lossy().into_owned();
-                        self.member(name, &path, &mut member, layers, sink)?;
+                        self.read_member(name, &path, &mut member, layers, sink)?;
                     }
                 }
                 Ok(())
             }
-            // These two cannot be read from front to back.
-            Format::Zip => self.zip(name, spool(input)?.reopen()?, layers, sink),
+            // Zip archives and databases need random access, so they are copied to a temporary file.
+            Format::Zip => self.read_zip(name, spool(input)?.reopen()?, layers, sink),
             Format::Sqlite => {
                 let folder = tempfile::tempdir()?;
                 let copy = folder.path().join("copy");
@@ -161,34 +172,36 @@ impl Unpacker<'_> {
         }
     }
 
-    fn zip(
+    fn read_zip(
         &self,
         name: &str,
         file: impl Read + Seek,
         layers: u32,
-        sink: &mut impl Sink,
+        sink: &mut impl EntrySink,
     ) -> Result<(), SourceError> {
         let mut archive = open_zip(file)?;
         for number in 0..archive.len() {
             let mut member = archive.by_index(number).map_err(SourceError::UnsupportedZip)?;
             if !member.is_dir() {
                 let path = String::from_utf8_lossy(member.name_raw()).into_owned();
-                self.member(name, &path, &mut member, layers, sink)?;
+                self.read_member(name, &path, &mut member, layers, sink)?;
             }
         }
         Ok(())
     }
 
     /// Reads a file of an archive, unless its name says that it has no events.
-    fn member(
+    fn read_member(
         &self,
         archive: &str,
         path: &str,
         input: &mut dyn Read,
         layers: u32,
-        sink: &mut impl Sink,
+        sink: &mut impl EntrySink,
     ) -> Result<(), SourceError> {
         let name = path.rsplit('/').next().unwrap_or(path);
+
+        // macOS adds these files to archives.
         if name.starts_with("._") || name == ".DS_Store" {
             return Ok(());
         }
@@ -204,9 +217,10 @@ impl Unpacker<'_> {
         if name.ends_with("-wal") || name.ends_with("-shm") {
             return Err(SourceError::DatabaseInUse(printable(path)));
         }
+
         let name = format!("{archive}/{}", printable(path));
         sink.begin(&name)?;
-        self.any(&name, input, layers + 1, sink)
+        self.read_any(&name, input, layers + 1, sink)
             .map_err(|error| SourceError::InArchive(printable(path), Box::new(error)))
     }
 }
@@ -233,7 +247,7 @@ fn spool(mut input: impl Read) -> Result<NamedTempFile, SourceError> {
     Ok(file)
 }
 
-/// A file whose reads advance a progress bar, wherever they are.
+/// A file whose reads advance a progress bar by their length, even after a seek.
 struct ProgressFile<'b>(File, &'b ProgressBar);
 
 impl Read for ProgressFile<'_> {
@@ -243,12 +257,12 @@ impl Read for ProgressFile<'_> {
 }
 
 impl Seek for ProgressFile<'_> {
-    fn seek(&mut self, place: io::SeekFrom) -> io::Result<u64> {
-        self.0.seek(place)
+    fn seek(&mut self, position: io::SeekFrom) -> io::Result<u64> {
+        self.0.seek(position)
     }
 }
 
-/// Fails once a source has unpacked to too much.
+/// A reader that fails once its source has unpacked to more than [`RATIO_MAX`] allows.
 struct LimitedReader<'u, R> {
     input: R,
     unpacker: &'u Unpacker<'u>,
@@ -263,6 +277,7 @@ impl<R: Read> Read for LimitedReader<'_, R> {
         } = self.unpacker;
         let read = self.input.read(buffer)?;
         unpacked.set(unpacked.get() + read as u64);
+
         if unpacked.get() > UNPACKED_FREE + RATIO_MAX.saturating_mul(bar.position().saturating_sub(*before)) {
             return Err(io::Error::other(format!(
                 "it unpacks to more than {RATIO_MAX} times its size; if that is right, unpack it first"

@@ -1,7 +1,11 @@
 //! Finds the events in a text, however they are laid out or wrapped, in constant memory (STORE-K08).
 //!
-//! An object with the keys of an event is an entry. Any other object or array is a wrapper, and is searched in turn. Whatever
-//! stands where an event is expected, and has none, is reported. After damage the search goes on, so it costs no other event.
+//! An *entry* is what the sink receives: the text of an event, or a report of something invalid. An object with
+//! the keys of an event is an entry. Any other object or array is a *wrapper*, and is searched for entries.
+//!
+//! - Nothing is dropped silently. Text that stands where an event is expected is reported, once for each line.
+//! - Malformed JSON (*damage*) costs no other event, because the search resumes behind it.
+//! - The work is bounded: the search ends after [`GAP_MAX`] bytes without an event.
 
 #[cfg(test)]
 mod tests;
@@ -15,18 +19,19 @@ use std::{
 use serde::{Deserialize, de::IgnoredAny};
 
 use self::window::{ENTRY_MAX, Parsed, Window};
-use super::source::Sink;
+use super::source::EntrySink;
 
-/// The most wrappers within each other.
+/// The maximum nesting depth of wrappers.
 const DEPTH_MAX: usize = 32;
 /// The most bytes that are searched in a row without finding an event.
 const GAP_MAX: u64 = 64 << 20;
-/// The bytes that count towards that for each entry that is not an event.
+/// The bytes that each invalid entry counts towards [`GAP_MAX`].
 const INVALID_COST: u64 = 256;
 /// The longest text before the JSON of a line, such as `< ` or `const data = `.
 const PREFIX_MAX: usize = 200;
 
-/// The beginnings of comments, and of the lines that command-line clients and event streams print between messages.
+/// The beginnings of comments, and of the lines that command-line clients and event streams print between
+/// messages. The first two begin comments.
 const CHATTER: &[&str] = &[
     "#",
     "//",
@@ -43,7 +48,7 @@ const CHATTER: &[&str] = &[
     "```",
 ];
 
-/// The keys that tell an event from a wrapper.
+/// The keys that distinguish an event from a wrapper.
 #[derive(Deserialize)]
 struct EventKeys {
     pubkey: Option<IgnoredAny>,
@@ -68,30 +73,33 @@ struct Wrapper {
     role: WrapperKind,
     /// The number of entries before it.
     entries: u64,
-    /// The place of its text, if it is an object that fits into the window.
+    /// The range of its text, if it is an object that fits into the window.
     text: Option<Range<usize>>,
     is_empty: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WrapperKind {
-    /// An array that is no message.
+    /// An array that is not a protocol message.
     Array,
     Object,
     /// A message of the protocol, and whether it is an `EVENT`.
     Message(bool),
 }
 
+/// The state of the search through one text.
 struct Splitter<'s, R, S> {
     window: Window<R>,
     sink: &'s mut S,
+    /// The open wrappers, outermost first.
     wrappers: Vec<Wrapper>,
+    /// The number of entries so far, valid or not.
     entries: u64,
     /// The line of the last report.
     reported: u64,
     /// The line of the damage, until the next event or the next line that is not indented.
     damaged: Option<u64>,
-    /// The work of the window at the last event, less the cost of the invalid entries since.
+    /// The value of [`Window::work`] at the last event, less [`INVALID_COST`] for each invalid entry since.
     gap_start: i128,
 }
 
@@ -100,8 +108,8 @@ struct Splitter<'s, R, S> {
 #[error("line {0}")]
 pub struct SplitError(u64, #[source] io::Error);
 
-/// Passes on the entries of a text.
-pub(super) fn split(input: impl Read, sink: &mut impl Sink) -> Result<(), SplitError> {
+/// Passes the entries of a text to the sink.
+pub(super) fn split(input: impl Read, sink: &mut impl EntrySink) -> Result<(), SplitError> {
     let window = Window::new(input);
     let mut splitter = Splitter {
         window,
@@ -128,7 +136,7 @@ fn begins_json(text: &[u8]) -> bool {
     }
 }
 
-impl<R: Read, S: Sink> Splitter<'_, R, S> {
+impl<R: Read, S: EntrySink> Splitter<'_, R, S> {
     fn run(&mut self) -> io::Result<()> {
         while let Some(byte) = self.window.peek(self.sink)? {
             if i128::from(self.window.work()) - self.gap_start > GAP_MAX.into() {
@@ -137,10 +145,12 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
                     GAP_MAX >> 20
                 )));
             }
+
             if let Some(line) = self.damaged {
                 self.recover(byte, line)?;
                 continue;
             }
+
             match byte {
                 // Also the record separator of RFC 7464.
                 b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' | b';' | 0x1e => self.window.skip(1),
@@ -155,6 +165,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
                 _ => self.word()?,
             }
         }
+
         if self.wrappers.is_empty() || self.damaged.is_some() {
             return Ok(());
         }
@@ -164,6 +175,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
         )
     }
 
+    /// Reads an object, as an event or as the start of a wrapper.
     fn object(&mut self) -> io::Result<()> {
         match self.window.parse::<EventKeys>(self.sink)? {
             Parsed::Value(keys, length) if keys.is_event() => self.event(length),
@@ -184,10 +196,12 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
 
     fn found_event(&mut self, length: usize) {
         self.window.skip(length);
-        (self.damaged, self.gap_start) = (None, self.window.work().into());
+        self.damaged = None;
+        self.gap_start = self.window.work().into();
         self.entries += 1;
     }
 
+    /// Enters the wrapper that begins at the next byte.
     fn open(&mut self, role: WrapperKind, text: Option<Range<usize>>) -> io::Result<()> {
         let is_in_message = self
             .wrappers
@@ -197,12 +211,14 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
             // The message on the line before was cut off.
             self.close_last()?;
         }
+
         if self.wrappers.len() >= DEPTH_MAX {
             return Err(io::Error::other(format!(
                 "it is nested more than {DEPTH_MAX} levels deep"
             )));
         }
-        self.take_first();
+
+        self.note_value();
         self.wrappers.push(Wrapper {
             line: self.window.line(),
             role,
@@ -214,8 +230,8 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
         Ok(())
     }
 
-    /// Notes a value in the current wrapper, and returns that if it is an array without an earlier value.
-    fn take_first(&mut self) -> Option<&mut Wrapper> {
+    /// Marks the innermost wrapper as not empty. Returns it if it is an array, and this is its first value.
+    fn note_value(&mut self) -> Option<&mut Wrapper> {
         let wrapper = self.wrappers.last_mut()?;
         let is_first = std::mem::take(&mut wrapper.is_empty) && wrapper.entries == self.entries;
         (is_first && wrapper.role == WrapperKind::Array).then_some(wrapper)
@@ -227,6 +243,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
         Ok(())
     }
 
+    /// Leaves the innermost wrapper. If it had no entry, and stands where an event is expected, it is reported.
     fn close_last(&mut self) -> io::Result<()> {
         let Some(wrapper) = self
             .wrappers
@@ -235,6 +252,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
         else {
             return Ok(());
         };
+
         let is_in_list = matches!(
             self.wrappers[..],
             [Wrapper {
@@ -243,7 +261,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
             }]
         );
         match (wrapper.role, wrapper.text) {
-            // The parser of events knows best what it lacks.
+            // The object is passed on as an event, so that the parser's error names the missing field.
             (WrapperKind::Object, Some(text)) if self.wrappers.is_empty() || is_in_list => {
                 self.count_invalid(wrapper.line);
                 Ok(self.sink.add(wrapper.line, Ok(self.window.text(text)))?)
@@ -266,6 +284,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
                 return self.damage("this is not JSON: a string is malformed or cut off");
             }
         };
+
         let text = self.window.text(self.window.next(length));
         if text.starts_with(b"\"{")
             && let Ok(json) = serde_json::from_slice::<String>(text)
@@ -277,13 +296,16 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
             self.found_event(length);
             return Ok(());
         }
+
         if self.wrappers.is_empty() {
             return self.damage("expected an event, which is a JSON object");
         }
+
+        // An array that begins with a verb, such as `EVENT` or `NEG-MSG`, is a message of the protocol.
         let name = &text[1..length - 1];
         let is_verb = name.len() >= 2 && name.iter().all(|byte| byte.is_ascii_uppercase() || *byte == b'-');
         let role = WrapperKind::Message(name == b"EVENT");
-        if let Some(wrapper) = self.take_first().filter(|_| is_verb) {
+        if let Some(wrapper) = self.note_value().filter(|_| is_verb) {
             wrapper.role = role;
         }
         self.window.skip(length);
@@ -294,19 +316,22 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
     fn word(&mut self) -> io::Result<()> {
         let text = self.window.ahead(PREFIX_MAX, self.sink)?;
         if text.starts_with("\u{feff}".as_bytes()) {
-            // Files were joined.
+            // A byte order mark occurs in the middle if files were concatenated.
             self.window.skip(3);
             return Ok(());
         }
+
         let literal = text
             .iter()
             .take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte))
             .count();
         if !self.wrappers.is_empty() && serde_json::from_slice::<IgnoredAny>(&text[..literal]).is_ok() {
-            self.take_first();
+            self.note_value();
             self.window.skip(literal);
             return Ok(());
         }
+
+        // JSON may follow a prefix such as a timestamp, but not the start of a comment.
         let is_comment = CHATTER[..2]
             .iter()
             .any(|start| text.starts_with(start.as_bytes()));
@@ -319,6 +344,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
         Ok(())
     }
 
+    /// Reports malformed text at the next byte, and begins to [`recover`](Self::recover).
     fn damage(&mut self, reason: &str) -> io::Result<()> {
         let line = self.window.line();
         self.damaged = Some(line);
@@ -326,7 +352,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
         self.report(line, reason)
     }
 
-    /// Takes a step towards the next event, or the next line that is not indented.
+    /// Skips some damaged text. The damage ends at the next event, or the next line that is not indented.
     fn recover(&mut self, byte: u8, line: u64) -> io::Result<()> {
         if self.window.is_at_line_start() && !matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b'}' | b']') {
             self.wrappers.retain(|wrapper| wrapper.line < line);
@@ -342,7 +368,7 @@ impl<R: Read, S: Sink> Splitter<'_, R, S> {
         Ok(())
     }
 
-    /// Reports what is not an event, once for each line.
+    /// Reports an invalid entry, unless its line was already reported.
     fn report(&mut self, line: u64, reason: &str) -> io::Result<()> {
         let is_new = line != self.reported;
         self.count_invalid(line);

@@ -2,13 +2,13 @@ use std::io::{self, Read};
 
 use esker_testing::{random::Random, thorough::sample};
 
-use super::{Sink, split};
+use super::{EntrySink, split};
 
 /// The line of each entry, with the event's content or the reason.
 #[derive(Default)]
 struct Entries(Vec<String>);
 
-impl Sink for Entries {
+impl EntrySink for Entries {
     fn begin(&mut self, _: &str) -> io::Result<()> {
         Ok(())
     }

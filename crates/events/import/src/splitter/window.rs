@@ -7,16 +7,17 @@ use std::{
 
 use serde::de::DeserializeOwned;
 
-use super::Sink;
+use super::EntrySink;
 
 /// The longest event in bytes, far above the size of real ones.
 pub(super) const ENTRY_MAX: usize = 8 << 20;
 /// The bytes that are read at once.
 const CHUNK: usize = 1 << 18;
 
+/// A sliding buffer over the input, which also counts lines.
 pub(super) struct Window<R> {
     input: R,
-    /// The text is `bytes[at..end]`.
+    /// The unread text is `bytes[at..end]`.
     bytes: Vec<u8>,
     at: usize,
     end: usize,
@@ -30,9 +31,11 @@ pub(super) struct Window<R> {
 pub(super) enum Parsed<T> {
     /// The value, and the length of its text.
     Value(T, usize),
+    /// The value is longer than [`ENTRY_MAX`].
     TooLong,
-    /// The text ends within it.
+    /// The text ends inside the value.
     Cut,
+    /// The value is malformed, for this reason.
     Invalid(String),
 }
 
@@ -63,38 +66,46 @@ impl<R: Read> Window<R> {
         self.work
     }
 
-    /// The place of the next bytes. It is valid until more text is read, which nothing within a parsed value needs.
+    /// The range of the next bytes. It stays valid until more input is read, which never happens inside a value
+    /// that was parsed whole.
     pub(super) fn next(&self, length: usize) -> Range<usize> {
         self.at..self.at + length
     }
 
-    pub(super) fn text(&self, place: Range<usize>) -> &[u8] {
-        &self.bytes[place]
+    pub(super) fn text(&self, range: Range<usize>) -> &[u8] {
+        &self.bytes[range]
     }
 
     fn rest(&self) -> &[u8] {
         &self.bytes[self.at..self.end]
     }
 
-    /// Reads more text, and returns whether there was any. The entries so far do not wait for it.
-    fn read(&mut self, sink: &mut impl Sink) -> io::Result<bool> {
+    /// Reads more input, and returns whether there was any. The sink is flushed first, because a read may block.
+    fn read(&mut self, sink: &mut impl EntrySink) -> io::Result<bool> {
         if self.has_ended {
             return Ok(false);
         }
+
         sink.flush()?;
         self.bytes.copy_within(self.at..self.end, 0);
-        (self.at, self.end) = (0, self.end - self.at);
-        // A long value is parsed again after each read, so its text doubles.
+        self.end -= self.at;
+        self.at = 0;
+
+        // A long value is parsed again after each read. Doubling its buffer keeps the total work linear.
         let wanted = if self.end > CHUNK {
             (2 * self.end).min(ENTRY_MAX + 1)
         } else {
             self.end + 1
         };
         self.bytes.resize(self.bytes.len().max(wanted + CHUNK), 0);
+
         let before = self.end;
         while self.end < wanted && !self.has_ended {
             match self.input.read(&mut self.bytes[self.end..wanted + CHUNK]) {
-                Ok(read) => (self.end, self.has_ended) = (self.end + read, read == 0),
+                Ok(read) => {
+                    self.end += read;
+                    self.has_ended = read == 0;
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -103,15 +114,15 @@ impl<R: Read> Window<R> {
     }
 
     /// The next byte, or `None` at the end.
-    pub(super) fn peek(&mut self, sink: &mut impl Sink) -> io::Result<Option<u8>> {
+    pub(super) fn peek(&mut self, sink: &mut impl EntrySink) -> io::Result<Option<u8>> {
         if self.at == self.end {
             self.read(sink)?;
         }
         Ok(self.rest().first().copied())
     }
 
-    /// The next bytes of this line, up to a number or to the end of an object.
-    pub(super) fn ahead(&mut self, most: usize, sink: &mut impl Sink) -> io::Result<&[u8]> {
+    /// Returns up to `most` of the next bytes, and stops before the end of the line or a `}`.
+    pub(super) fn ahead(&mut self, most: usize, sink: &mut impl EntrySink) -> io::Result<&[u8]> {
         let end = |text: &[u8]| {
             text.iter()
                 .take(most)
@@ -121,7 +132,8 @@ impl<R: Read> Window<R> {
         Ok(&self.rest()[..end(self.rest()).unwrap_or(most.min(self.rest().len()))])
     }
 
-    pub(super) fn parse<T: DeserializeOwned>(&mut self, sink: &mut impl Sink) -> io::Result<Parsed<T>> {
+    /// Parses the next JSON value without consuming it, and reads as much input as that needs.
+    pub(super) fn parse<T: DeserializeOwned>(&mut self, sink: &mut impl EntrySink) -> io::Result<Parsed<T>> {
         loop {
             let text = &self.bytes[self.at..self.end.min(self.at + ENTRY_MAX)];
             let mut values = serde_json::Deserializer::from_slice(text).into_iter();
@@ -130,8 +142,10 @@ impl<R: Read> Window<R> {
                 Some(Err(error)) => Some(error).filter(|error| !error.is_eof()),
                 None => None,
             };
-            let (length, is_full) = (text.len() as u64, text.len() == ENTRY_MAX);
-            let place = |error: &serde_json::Error| {
+
+            let length = text.len() as u64;
+            let is_full = text.len() == ENTRY_MAX;
+            let offset_of = |error: &serde_json::Error| {
                 let lines = text
                     .split(|byte| *byte == b'\n')
                     .take(error.line().saturating_sub(1));
@@ -139,11 +153,12 @@ impl<R: Read> Window<R> {
             };
             // The parser takes a number that is cut after its `.`, `e` or sign for a malformed one.
             let is_cut =
-                |place: u64| place >= length && text.last().is_some_and(|byte| b".eE+-".contains(byte));
-            let error = error.map(|error| (place(&error), error));
-            let failure = match error.filter(|(place, _)| !is_cut(*place)) {
-                Some((place, error)) => {
-                    self.work += place;
+                |offset: u64| offset >= length && text.last().is_some_and(|byte| b".eE+-".contains(byte));
+            let error = error.map(|error| (offset_of(&error), error));
+
+            let failure = match error.filter(|(offset, _)| !is_cut(*offset)) {
+                Some((offset, error)) => {
+                    self.work += offset;
                     // The position in the message counts from the value's beginning.
                     let message = error.to_string();
                     return Ok(Parsed::Invalid(
@@ -178,7 +193,7 @@ impl<R: Read> Window<R> {
         self.work += length as u64;
     }
 
-    /// Skips the next byte and, unless that ends a line, those before the next that passes a test.
+    /// Skips the next byte. Unless that byte is a newline, skips on until `is_end` accepts a byte.
     pub(super) fn skip_to(&mut self, is_end: impl Fn(u8) -> bool) {
         let others = self.rest()[1..].iter().take_while(|byte| !is_end(**byte));
         self.skip(
@@ -191,7 +206,7 @@ impl<R: Read> Window<R> {
     }
 
     /// Skips the rest of the line, or about `most` bytes of it.
-    pub(super) fn skip_line(&mut self, sink: &mut impl Sink, most: usize) -> io::Result<()> {
+    pub(super) fn skip_line(&mut self, sink: &mut impl EntrySink, most: usize) -> io::Result<()> {
         let end = self.work + most as u64;
         while self.work < end && self.peek(sink)?.is_some_and(|byte| byte != b'\n') {
             self.skip_to(|byte| byte == b'\n');
