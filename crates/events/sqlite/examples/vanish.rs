@@ -47,13 +47,15 @@ async fn measure(count: usize, with_another: bool) -> (Duration, Duration, Durat
     let another = with_another.then(|| tokio::spawn(write(store.clone(), Arc::clone(&ended))));
 
     let request = Keys::from_seed(0).sign(62, i64::MAX, &[vec!["relay", "ALL_RELAYS"]], "");
-    let (began, cpu) = (Instant::now(), cpu_time());
+    let began = Instant::now();
+    let cpu = cpu_time();
     assert_eq!(store.insert(Arc::new(request)).await, Outcome::Stored);
     let answered = began.elapsed();
     tokio::task::spawn_blocking(move || assert_eq!(removed.iter().take(count).count(), count))
         .await
         .unwrap();
-    let (until_removed, cpu) = (began.elapsed(), cpu_time().saturating_sub(cpu));
+    let until_removed = began.elapsed();
+    let cpu = cpu_time().saturating_sub(cpu);
     ended.store(true, Relaxed);
     let wait = match another {
         Some(another) => another.await.unwrap(),

@@ -18,11 +18,12 @@ pub(crate) struct Background {
 }
 
 impl Background {
-    /// Does the work on a new thread. If there is one already, it does the work once more.
+    /// Runs the work on a new thread. If a thread is already running, that thread repeats the work afterwards.
     pub(crate) fn start(&self, name: &str, work: impl AsyncFn() + Send + 'static) {
         if self.calls.fetch_add(1, SeqCst) > 0 {
             return;
         }
+
         let calls = Arc::clone(&self.calls);
         let until_done = move || {
             loop {
@@ -33,6 +34,7 @@ impl Background {
                 }
             }
         };
+
         if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(until_done) {
             tracing::warn!(%error, name, "cannot start a background thread; its work is postponed");
             self.calls.store(0, SeqCst);

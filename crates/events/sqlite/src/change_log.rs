@@ -1,4 +1,7 @@
-//! The change log as its readers use it (STORE-L02, L03).
+//! Implements [`ChangeLog`] with the statements of `log.rs` (STORE-L02, L03).
+//!
+//! Readers save the offsets that they get, so each call waits until the offsets that it returns are durable
+//! (STORE-L08). Otherwise a power cut could make the store reuse them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -100,7 +103,8 @@ impl ChangeLog for SqliteStore {
             let read = move |snapshot: &mut Snapshot<'_>| {
                 let saved = log::position_of(snapshot.connection(), &consumer)?;
                 let Some(saved) = saved else { return Ok(None) };
-                // A restored backup has what the consumer had done by then, and its position too.
+                // A restored backup has a new epoch. A position that was saved in the backup is still valid, because
+                // the consumer's work was restored with it.
                 let was_here = epoch::was(snapshot.connection(), saved.epoch())?;
                 Ok::<_, DatabaseError>(Some(if was_here { saved.in_copy(epoch) } else { saved }))
             };

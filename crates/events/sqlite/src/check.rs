@@ -18,20 +18,22 @@ impl SqliteStore {
         if !file::is_intact(&self.database, report).await.map_err(error)?
             || !self.check_runs(check.repair, report).await?
         {
-            // Everything else would fail, or find consequences of this.
+            // The other checks would fail, or report only consequences of this damage.
             return Ok(());
         }
+
         self.check_log(check.repair, report).await?;
-        let index = index::Index::new(self).await?;
+        let index = index::CheckedTables::new(self).await?;
         compare(&index, check, report).await?;
         if check.repair {
             self.finish_repair().await?;
         }
+
         quarantine::check(self, check, report).await?;
         self.check_figures(check.repair, report).await
     }
 
-    /// Runs a part of a check in a transaction that may write or not.
+    /// Runs a part of a check in a write if `writes` is true, and otherwise in a snapshot.
     async fn read_or_write<T: Send + 'static>(
         &self,
         writes: bool,

@@ -34,10 +34,10 @@ pub(crate) fn intact<'r>(row: &'r Row<'_>, seq: i64, damage: &Damage) -> Option<
     is_intact.then_some(json)
 }
 
-/// Gives the intact events after an offset to `each`, until it breaks. Returns `true` if it did.
+/// Passes the intact events after an offset to `each`, until it breaks. Returns `true` if it did.
 ///
-/// They come in the order of the file. An offset that is out of order is noted, but its event is given: the
-/// damage may be in the row before.
+/// Events come in the order of the file. An offset that is out of order is recorded as damage, but its event is
+/// still passed, because the previous row may be the damaged one.
 pub(crate) fn scan(
     sql: &Connection,
     damage: &Damage,
@@ -112,11 +112,11 @@ fn end_of_damage(sql: &Connection, after: i64, newest: i64) -> Result<i64, Error
 
     while good - bad > 1 {
         let middle = bad.midpoint(good);
-        *if seek(middle)?.is_some() {
-            &mut good
+        if seek(middle)?.is_some() {
+            good = middle;
         } else {
-            &mut bad
-        } = middle;
+            bad = middle;
+        }
     }
     Ok(good)
 }
@@ -135,14 +135,14 @@ pub(crate) fn is_kept_request(sql: &Connection, seq: i64) -> Result<bool, Error>
     Ok(sql.prepare_cached(kept)?.exists([seq])?)
 }
 
-/// Those of the offsets that were set aside.
+/// Keeps only the offsets whose events were set aside.
 pub(crate) fn aside(sql: &Connection, mut offsets: Vec<i64>) -> Result<Vec<i64>, Error> {
     let mut statement = sql.prepare_cached("SELECT 1 FROM esker_damaged_events WHERE seq = ?1")?;
     offsets.retain(|seq| statement.exists([seq]).unwrap_or(false));
     Ok(offsets)
 }
 
-/// Moves an event to the damaged ones. Returns `false` if there is none, or if it is intact.
+/// Moves an event to `esker_damaged_events`. Returns `false` if the event is missing or intact.
 pub(crate) fn set_aside(sql: &Connection, seq: i64) -> Result<bool, Error> {
     if fetch(sql, seq)?.is_some() {
         return Ok(false);

@@ -18,17 +18,17 @@ const FIND_COPY: &str = "
 
 /// The progress of one handle's inserts.
 #[derive(Default)]
-pub(crate) struct Inserts {
+pub(crate) struct InsertProgress {
     pending: AtomicUsize,
     /// The newest offset that a finished insert has seen. All commits up to it are durable (DB-31).
     durable: AtomicI64,
 }
 
 /// Counts an insert as pending until it is dropped.
-struct PendingInsert(Arc<Inserts>);
+struct PendingInsert(Arc<InsertProgress>);
 
 impl PendingInsert {
-    fn new(inserts: &Arc<Inserts>) -> Self {
+    fn new(inserts: &Arc<InsertProgress>) -> Self {
         inserts.pending.fetch_add(1, SeqCst);
         Self(Arc::clone(inserts))
     }

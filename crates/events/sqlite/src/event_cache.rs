@@ -18,11 +18,11 @@ const MOST_REMOVALS: usize = 2_000;
 /// The cache of one handle.
 pub(crate) struct EventCache {
     events: Recent,
-    log: RwLock<Followed>,
+    log: RwLock<FollowedOffsets>,
 }
 
 #[derive(Default)]
-struct Followed {
+struct FollowedOffsets {
     /// The cache has no event that was removed up to this offset.
     to: i64,
     /// A snapshot before this offset may have events whose removal the cache has passed already.
@@ -63,7 +63,7 @@ impl EventCache {
         Ok(Cached { cache: self, last })
     }
 
-    fn followed(&self) -> RwLockReadGuard<'_, Followed> {
+    fn followed(&self) -> RwLockReadGuard<'_, FollowedOffsets> {
         self.log.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -60,6 +60,7 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
         stats.json_bytes += kind.json_bytes;
         stats.kinds.push(kind);
     }
+
     let mut ends = sql.prepare_cached(ENDS)?;
     for half in Reach::ALL.halves(|| audiences::are_assigned(sql))? {
         let times = half.times(i64::MIN, i64::MAX);
@@ -74,7 +75,7 @@ pub(crate) fn stats(sql: &Connection) -> Result<Stats, Error> {
 /// an event of each author.
 pub(crate) fn authors_missing_outbox(sql: &Connection) -> Result<Vec<PublicKey>, Error> {
     let vanishing = Vanishing::read(sql)?;
-    // An author is done with the first event that is stored.
+    // Returns the authors of a statement's rows that are not in `done`. One stored event settles an author.
     let first_events = |statement: &str, done: &mut HashSet<i64>| {
         let mut statement = sql.prepare_cached(statement)?;
         let mut rows = statement.query([])?;
@@ -90,6 +91,8 @@ pub(crate) fn authors_missing_outbox(sql: &Connection) -> Result<Vec<PublicKey>,
         }
         Ok::<_, Error>(authors)
     };
+
+    // The authors with a relay list are marked as done first, so the second scan skips them.
     let mut done = HashSet::new();
     first_events(RELAY_LISTS, &mut done)?;
     let mut missing = first_events(OTHERS, &mut done)?;

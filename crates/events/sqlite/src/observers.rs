@@ -36,8 +36,8 @@ use crate::{
     writing::remove::parse_stored,
 };
 
-/// The time for which other processes believe that a follower runs. It renews its row after half of it.
-const FOLLOWS: Duration = Duration::from_hours(1);
+/// The time for which a follower's row is valid. The follower renews the row after half of that time.
+const REGISTRATION_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The time between two checks whether the row must be renewed. One long timer would ignore a suspend.
 const RENEWAL_CHECK: Duration = Duration::from_secs(5);
@@ -57,15 +57,15 @@ pub(crate) struct Observers {
     /// Locked while an observer is added or removed, which may start or stop the thread.
     changing: Mutex<()>,
     /// Locked while the observers are called, so that they receive the changes in order.
-    known: Mutex<Known>,
+    known: Mutex<FollowerState>,
     /// The offsets that may be given to readers who save them (STORE-L08).
     pub(crate) durable: Watermark,
     damage: Arc<Damage>,
 }
 
-/// The changes that the observers were told of.
+/// How far the observers were informed, and the state of the follower thread.
 #[derive(Default)]
-struct Known {
+struct FollowerState {
     /// The offset of the last reported change. `None` if this handle does not follow the log.
     offset: Option<i64>,
     /// The newest offset that this handle has committed.
@@ -136,7 +136,7 @@ impl Observers {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, FollowerState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -316,7 +316,7 @@ impl Observers {
 
     fn must_register(&self) -> bool {
         let registered_at = self.known().registered_at;
-        let lifetime = FOLLOWS.as_secs().cast_signed();
+        let lifetime = REGISTRATION_LIFETIME.as_secs().cast_signed();
         registered_at.is_none_or(|time| self.clock.now().saturating_sub(time) >= lifetime / 2)
     }
 
@@ -324,7 +324,7 @@ impl Observers {
     async fn register(&self, database: &Database) -> Result<(), Error> {
         let follower = self.follower;
         let now = self.clock.now();
-        let until = now.saturating_add(FOLLOWS.as_secs().cast_signed());
+        let until = now.saturating_add(REGISTRATION_LIFETIME.as_secs().cast_signed());
         let write_row = move |savepoint: &mut Savepoint<'_>| {
             let sql = savepoint.connection();
             sql.execute("DELETE FROM esker_event_followers WHERE until <= ?1", [now])?;

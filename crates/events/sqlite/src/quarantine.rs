@@ -45,7 +45,8 @@ fn held(row: &Row<'_>) -> Result<Held, DatabaseError> {
 
 /// Runs a statement for each key, and returns its rows in the order of their cursors.
 fn each(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held>, DatabaseError> {
-    let (mut statement, mut found) = (sql.prepare_cached(statement)?, BTreeMap::new());
+    let mut statement = sql.prepare_cached(statement)?;
+    let mut found = BTreeMap::new();
     for key in keys {
         let mut rows = statement.query([key])?;
         while let Some(row) = rows.next()? {
@@ -57,12 +58,12 @@ fn each(sql: &Connection, statement: &str, keys: &[[u8; 32]]) -> Result<Vec<Held
 }
 
 /// The reason why a restoration is rolled back.
-enum Undone {
+enum ReleaseFailure {
     Insert(String),
     Database(DatabaseError),
 }
 
-impl From<DatabaseError> for Undone {
+impl From<DatabaseError> for ReleaseFailure {
     fn from(error: DatabaseError) -> Self {
         Self::Database(error)
     }
@@ -78,21 +79,23 @@ impl SqliteStore {
         Box::pin(async move { self.database.read(Duration::MAX, read).await.map_err(error) })
     }
 
+    /// Takes events out of the quarantine, and returns how many reached the destination.
     fn release_in(
         &self,
         savepoint: &mut Savepoint<'_>,
         ids: &[[u8; 32]],
         to: Destination,
-    ) -> Result<u64, Undone> {
+    ) -> Result<u64, ReleaseFailure> {
         let taken = each(savepoint.connection(), TAKE, ids)?;
         let events = || taken.iter().filter_map(Held::event);
+
         match to {
             Destination::Store => {
                 let mut stored = 0;
                 let events: Vec<_> = events().map(Arc::new).collect();
                 for outcome in self.insert_with(savepoint, &events, Priority::Urgent)? {
                     match outcome {
-                        Outcome::Failed(reason) => return Err(Undone::Insert(reason)),
+                        Outcome::Failed(reason) => return Err(ReleaseFailure::Insert(reason)),
                         outcome => stored += u64::from(outcome == Outcome::Stored),
                     }
                 }
@@ -116,13 +119,17 @@ impl Quarantine for SqliteStore {
                 .into_values()
                 .collect();
             seqs.sort_unstable();
-            // The write flushes tag rows too.
+
+            // The write needs a complete memtable. Filling it here keeps that work off the writer.
             self.catch_up().await.map_err(error)?;
             self.database.checkpoint_early();
+
             let moved = self.write(move |writer, savepoint| {
                 let headroom = Headroom::measure(savepoint)?;
-                let (sql, mut moved) = (savepoint.connection(), Vec::new());
+                let sql = savepoint.connection();
                 let vanishing = Vanishing::read(sql)?;
+
+                let mut moved = Vec::new();
                 for seq in seqs {
                     let event = vanishing.stored(sql, seq)?.map(parse_stored).transpose()?;
                     if let Some(event) = event.filter(quarantine::takes) {
@@ -130,6 +137,7 @@ impl Quarantine for SqliteStore {
                         moved.push(seq);
                     }
                 }
+
                 let removed = writer.remove_slice(savepoint, &moved, Reason::Erased)?;
                 headroom.check(savepoint, Priority::Urgent)?;
                 Ok(removed)
@@ -147,13 +155,14 @@ impl Quarantine for SqliteStore {
     }
 
     fn release(&self, ids: Vec<EventId>, to: Destination) -> BoxFuture<'_, Result<u64, Error>> {
-        let (store, ids) = (self.clone(), ids.iter().map(|id| id.0).collect::<Vec<_>>());
+        let store = self.clone();
+        let ids: Vec<_> = ids.iter().map(|id| id.0).collect();
         let write = move |savepoint: &mut Savepoint<'_>| store.release_in(savepoint, &ids, to);
         Box::pin(async move {
             self.database.checkpoint_early();
-            self.database.write(write).await.map_err(|undone| match undone {
-                Undone::Insert(reason) => Error::Engine(reason.into()),
-                Undone::Database(failed) => error(failed),
+            self.database.write(write).await.map_err(|failure| match failure {
+                ReleaseFailure::Insert(reason) => Error::Engine(reason.into()),
+                ReleaseFailure::Database(failed) => error(failed),
             })
         })
     }
@@ -189,7 +198,10 @@ impl Quarantine for SqliteStore {
     fn read(&self, case: i64, after: i64, limits: PageLimits) -> BoxFuture<'_, Result<Vec<Held>, Error>> {
         self.read_snapshot(move |sql| {
             let mut statement = sql.prepare_cached(READ)?;
-            let (mut rows, mut page, mut bytes) = (statement.query([case, after])?, Vec::new(), 0);
+            let mut rows = statement.query([case, after])?;
+
+            let mut page = Vec::new();
+            let mut bytes = 0;
             while let Some(row) = rows.next()? {
                 let held = held(row)?;
                 bytes += held.json.len();

@@ -39,7 +39,7 @@ use crate::{
 
 /// The reason why [`execute`] returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum StopReason {
     /// There are no more events.
     Complete,
     /// No more events were wanted.
@@ -84,7 +84,7 @@ pub(crate) fn execute<S: Sink>(
     time: Duration,
     cost: &mut Cost,
     sink: &mut S,
-) -> Result<Ended, Error> {
+) -> Result<StopReason, Error> {
     let began = Instant::now();
     let hidden = if S::TAKES_ROWS { view.hidden()? } else { None };
     let proofs = hidden.as_ref().map(|_| sink.needs_ids());
@@ -137,7 +137,7 @@ pub(crate) fn execute<S: Sink>(
             })?;
         }
         if taken != Take::More {
-            return Ok(Ended::Full);
+            return Ok(StopReason::Full);
         }
 
         if since_clock_check >= CANDIDATES_PER_CLOCK_CHECK {
@@ -151,15 +151,15 @@ pub(crate) fn execute<S: Sink>(
                         shards: view.shards()?.clone(),
                     });
                 }
-                return Ok(Ended::OutOfTime);
+                return Ok(StopReason::OutOfTime);
             }
         }
     }
 
     Ok(if merge.is_stale {
-        Ended::Stale
+        StopReason::Stale
     } else {
-        Ended::Complete
+        StopReason::Complete
     })
 }
 

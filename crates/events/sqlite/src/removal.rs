@@ -11,7 +11,7 @@ use crate::{
     SqliteStore, log, maintenance, observers,
     queries::Take,
     store::error,
-    vanishing::Unfinished,
+    vanishing::UnfinishedVanish,
     view::Scope,
     writing::{SLICE, quarantine_rows},
 };
@@ -98,7 +98,7 @@ impl SqliteStore {
     /// Removes what is left of the events that vanished before this call.
     pub(crate) async fn remove_vanished(&self) -> Result<(), Error> {
         let unfinished = self.database.read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
-            Unfinished::all(snapshot.connection())
+            UnfinishedVanish::all(snapshot.connection())
         });
         for request in unfinished.await.map_err(error)? {
             self.remove_found(request.query(), Scope::Present, Reason::Vanished, move |event| {

@@ -25,7 +25,7 @@ use esker_nostr::{Canonical, Event, EventFields, EventId, Filter, PublicKey, neg
 
 use crate::{
     background::Background,
-    duplicates::Inserts,
+    duplicates::InsertProgress,
     event_cache::EventCache,
     maintenance,
     observers::Observers,
@@ -55,7 +55,7 @@ pub struct Settings {
     /// removals.
     pub background_removal: bool,
     /// The time for which a query with few look-ups may run on the thread of its caller, while a reader is
-    /// free. That saves two changes of thread. A reader continues a query that takes longer. With zero,
+    /// free. That saves two context switches. A reader continues a query that takes longer. With zero,
     /// readers do all the work.
     pub short_read: Duration,
 }
@@ -94,7 +94,7 @@ pub struct SqliteStore {
     pub(crate) database: Database,
     pub(crate) writer: EventWriter,
     pub(crate) observers: Arc<Observers>,
-    pub(crate) inserts: Arc<Inserts>,
+    pub(crate) inserts: Arc<InsertProgress>,
     pub(crate) last_cost: Arc<Mutex<Cost>>,
     /// Fills the memtable.
     catching_up: Background,
@@ -105,7 +105,7 @@ pub struct SqliteStore {
 }
 
 impl SqliteStore {
-    /// Opens or makes the file. An older one is brought up to date in one transaction (STORE-K04).
+    /// Opens or creates the file. A file of an older version is upgraded in one transaction (STORE-K04).
     pub fn open(path: &Path, options: Options, mut settings: Settings) -> Result<Self, Error> {
         let database = Database::open(path, take(&mut settings.database), &[SCHEMA]).map_err(error)?;
         Self::on(database, options, &settings)
@@ -310,12 +310,12 @@ impl EventStore for SqliteStore {
     }
 
     fn insert_together(&self, events: Vec<Arc<Event>>) -> BoxFuture<'_, Result<(), Refused>> {
-        /// An error undoes the write.
-        enum Undone {
+        /// The reason why the write is rolled back.
+        enum GroupFailure {
             Refused(Refused),
             Failed(DatabaseError),
         }
-        impl From<DatabaseError> for Undone {
+        impl From<DatabaseError> for GroupFailure {
             fn from(error: DatabaseError) -> Self {
                 Self::Failed(error)
             }
@@ -325,11 +325,11 @@ impl EventStore for SqliteStore {
             let store = self.clone();
             let write = move |savepoint: &mut Savepoint<'_>| {
                 let outcomes = store.insert_in(savepoint, &events)?;
-                Refused::check(&outcomes).map_err(Undone::Refused)
+                Refused::check(&outcomes).map_err(GroupFailure::Refused)
             };
-            self.write_inserts(write).await.map_err(|undone| match undone {
-                Undone::Refused(refused) => refused,
-                Undone::Failed(error) => Refused::failed(&error),
+            self.write_inserts(write).await.map_err(|failure| match failure {
+                GroupFailure::Refused(refused) => refused,
+                GroupFailure::Failed(error) => Refused::failed(&error),
             })
         })
     }

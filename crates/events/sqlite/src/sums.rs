@@ -22,9 +22,9 @@ use esker_nostr::{
 use crate::{
     SqliteStore,
     columns::blob,
-    queries::{Ended, Take, execute, index_scan::Cost},
+    queries::{StopReason, Take, execute, index_scan::Cost},
     store::error,
-    vanishing::Unfinished,
+    vanishing::UnfinishedVanish,
     view::{Scope, View},
     writing::{EventWriter, remove::fetch},
 };
@@ -344,7 +344,7 @@ fn hidden_items(
         }
     }
 
-    for request in Unfinished::all(sql)? {
+    for request in UnfinishedVanish::all(sql)? {
         let query = request.query();
         let mut progress = Progress {
             as_of: query.as_of,
@@ -374,7 +374,7 @@ fn hidden_items(
             Duration::MAX,
             cost,
             &mut ((), take),
-        )? == Ended::Stale
+        )? == StopReason::Stale
         {
             return Ok(None);
         }

@@ -41,7 +41,7 @@ mod step;
 mod tests;
 pub(crate) mod unpacked;
 
-pub(crate) use memtable::Newest;
+pub(crate) use memtable::NewestRows;
 pub use memtable::WAITING_ROW_BYTES;
 pub(crate) use rows::Row;
 
@@ -139,7 +139,7 @@ impl Memtable {
         shards: &Shards,
         tags: &[i64],
         kinds: Option<&[u16]>,
-        newest: &mut Newest,
+        newest: &mut NewestRows,
     ) -> bool {
         let rows = self.read();
         let kinds = Kinds::new(kinds);

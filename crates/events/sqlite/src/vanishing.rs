@@ -62,7 +62,7 @@ impl Vanishing {
 
 /// An unfinished request to vanish.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Unfinished {
+pub(crate) struct UnfinishedVanish {
     pub(crate) owner: PublicKey,
     /// The request's own sequence number. Events that are accepted after it stay.
     pub(crate) seq: i64,
@@ -70,7 +70,7 @@ pub(crate) struct Unfinished {
     pub(crate) before: i64,
 }
 
-impl Unfinished {
+impl UnfinishedVanish {
     /// All unfinished requests.
     pub(crate) fn all(sql: &Connection) -> Result<Vec<Self>, Error> {
         let mut statement = sql.prepare_cached("SELECT owner, seq, before FROM esker_vanishing")?;
@@ -86,7 +86,7 @@ impl Unfinished {
         Ok(all)
     }
 
-    /// Notes a new request. It takes over from older ones that remove no more than it does.
+    /// Records a new request. It replaces the owner's older requests that remove no more than it does.
     pub(crate) fn add(&self, sql: &Connection) -> Result<(), Error> {
         sql.prepare_cached("DELETE FROM esker_vanishing WHERE owner = ?1 AND before <= ?2")?
             .execute(params![self.owner.0, self.before])?;

@@ -25,7 +25,7 @@ use crate::{
     keys::{Key, Secret},
     maintenance,
     read_ahead::ReadAhead,
-    tag_index::{Memtable, Newest, heads::Heads, removed::Removed, runs::Runs, shards::Shards},
+    tag_index::{Memtable, NewestRows, heads::Heads, removed::Removed, runs::Runs, shards::Shards},
     vanishing::Vanishing,
 };
 
@@ -91,6 +91,7 @@ impl<'c> View<'c> {
     ) -> Result<Self, Error> {
         let last = newest_offset(sql)?;
         let cached = (scope == Scope::Visible).then(|| event_cache.at(sql, last));
+
         Ok(Self {
             sql,
             secret,
@@ -243,7 +244,7 @@ impl<'c> View<'c> {
         &self,
         tags: &[i64],
         kinds: Option<&[u16]>,
-        newest: &mut Newest,
+        newest: &mut NewestRows,
     ) -> Result<bool, Error> {
         if !self.may_run_long && self.is_memtable_behind() {
             return Ok(false);

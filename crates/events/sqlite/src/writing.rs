@@ -34,7 +34,7 @@ use crate::{
     keys::{self, Secret},
     rows,
     tag_index::{Memtable, rows::TagRows, runs::Runs, shards::SHARDS},
-    vanishing::{Unfinished, Vanishing},
+    vanishing::{UnfinishedVanish, Vanishing},
     view::newest_offset,
     writing::{
         added::Added,
@@ -377,7 +377,7 @@ impl EventWriter {
             rows::insert(sql, &row)?;
         }
         if let Some((owner, before)) = vanished {
-            Unfinished { owner, seq, before }.add(sql)?;
+            UnfinishedVanish { owner, seq, before }.add(sql)?;
         }
         Ok(seq)
     }

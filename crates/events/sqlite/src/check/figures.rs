@@ -1,4 +1,4 @@
-//! The number and size of the events of each kind (STORE-K01).
+//! Checks the statistics: the number and size of the events of each kind (STORE-K01).
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{Error, Part, Reporter, check::found, kinds::KindChanges};
@@ -6,8 +6,8 @@ use esker_events_api::{Error, Part, Reporter, check::found, kinds::KindChanges};
 use crate::{SqliteStore, writing::tally::Tally};
 
 impl SqliteStore {
-    /// One snapshot has the events and their figures. Writes keep the difference of the two as it is, so that it can be mended
-    /// afterwards.
+    /// Compares the statistics with the events in one snapshot. Later writes change both equally, so a repair can
+    /// add the differences in a separate transaction.
     pub(super) async fn check_figures(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
         let differences = self.read_or_write(false, differences).await?;
         for text in differences.problems() {
@@ -21,11 +21,12 @@ impl SqliteStore {
     }
 }
 
-/// What the figures of each kind lack.
+/// Counts the events of each kind, and subtracts the stored statistics.
 fn differences(sql: &Connection) -> Result<KindChanges, DatabaseError> {
     let mut kinds = KindChanges::default();
     for statement in [
         "SELECT kind, 1, length(json), 0 FROM esker_events",
+        // The stored form of an event that belongs to a room ends with its audience, which is an array.
         "SELECT kind, 0, 0, 1 FROM esker_events WHERE substr(json, -2) = CAST(']}' AS BLOB) \
             AND (SELECT has_audiences FROM esker_event_store)",
         "SELECT kind, -events, -bytes, -room_events FROM esker_event_kinds",

@@ -1,4 +1,4 @@
-//! The structure of the file: SQLite checks one table after the other, each in a snapshot of its own.
+//! Checks the structure of the file. SQLite checks one table after the other, each in its own snapshot.
 
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ fn missing_columns(file: &Connection) -> Result<Vec<String>, Error> {
         "SELECT t.name, c.name FROM sqlite_schema t, pragma_table_info(t.name) c WHERE t.type = 'table'",
     )?;
     let mut present = file.prepare("SELECT 1 FROM pragma_table_info(?1) WHERE name = ?2")?;
+
     let mut missing = Vec::new();
     for names in expected.query_map([], |row| <(String, String)>::try_from(row))? {
         let (table, column) = names?;
@@ -42,7 +43,9 @@ pub(super) async fn is_intact(database: &Database, report: Reporter<'_>) -> Resu
         Ok::<Vec<String>, Error>(names.collect::<Result<_, _>>()?)
     });
     let tables = tables.await?;
-    let (total, mut is_intact) = (tables.len() as u64, true);
+
+    let total = tables.len() as u64;
+    let mut is_intact = true;
     for (done, table) in (1..).zip(tables) {
         let problems = database.read(Duration::MAX, move |snapshot: &mut Snapshot<'_>| {
             // Some damage prevents the check itself.
@@ -59,6 +62,7 @@ pub(super) async fn is_intact(database: &Database, report: Reporter<'_>) -> Resu
             total,
         });
     }
+
     let missing = database.read(Duration::MAX, |snapshot: &mut Snapshot<'_>| {
         missing_columns(snapshot.connection())
     });

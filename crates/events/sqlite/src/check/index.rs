@@ -1,4 +1,8 @@
-//! The events and the index tables, as `esker_events_api::check` compares them.
+//! Gives `esker_events_api::check` access to the events and the index tables, which it compares.
+//!
+//! That comparison knows only numbered tables of rows. The tag index is presented as one of them, and the columns
+//! `kind` and `expires` of `esker_events` as another. Rows of the tag index that were not flushed when the check
+//! began are left out, because they may reach the file at any time.
 
 use std::sync::Arc;
 
@@ -33,14 +37,14 @@ use crate::{
     writing::{EventWriter, added::Added, facts::FileFacts, remove::fetch},
 };
 
-/// The events that are read at once, and the bytes of their JSON, about.
+/// A read ends after this many events, or once their JSON has this many bytes.
 const EVENTS: usize = 250;
 const BYTES: usize = 4 << 20;
 /// The memory for the directories of runs.
 const DIRECTORY_BYTES: u64 = 8 << 20;
 
-/// The columns beside the JSON of an event, as a row of one more table.
-const OWN: usize = rows::NAMES.len();
+/// The number of the table that stands for the columns `kind` and `expires` of an event's own row.
+const EVENT_ROW: usize = rows::NAMES.len();
 
 const NEXT: &str =
     "SELECT json, checksum, seq, kind, coalesce(expires, 0) FROM esker_events WHERE seq > ?1 ORDER BY seq";
@@ -49,27 +53,27 @@ const HAS_OWN: &str = "SELECT EXISTS (SELECT 1 FROM esker_events \
 const SET_OWN: &str = "UPDATE esker_events SET kind = ?2, expires = nullif(?3, 0) WHERE seq = ?1";
 
 /// The tables during one check.
-pub(super) struct Index<'s> {
+pub(super) struct CheckedTables<'s> {
     store: &'s SqliteStore,
-    rules: Rules,
+    expected: ExpectedRows,
 }
 
-/// The rows that events should have.
+/// Derives the rows that events should have, and compares them with the file.
 #[derive(Clone)]
-struct Rules {
+struct ExpectedRows {
     writer: EventWriter,
-    /// The state of the tag index at the beginning. Rows that waited then are left out.
+    /// How far each shard of the tag index was flushed when the check began.
     shards: Arc<Shards>,
-    /// The store's own may be from before the damage.
+    /// A separate cache, because the store's own may hold data from before the damage.
     runs: Arc<RunCache>,
 }
 
-impl<'s> Index<'s> {
+impl<'s> CheckedTables<'s> {
     pub(super) async fn new(store: &'s SqliteStore) -> Result<Self, Error> {
         let shards = store.read_or_write(false, Shards::read).await?;
         Ok(Self {
             store,
-            rules: Rules {
+            expected: ExpectedRows {
                 writer: store.writer.clone(),
                 shards: Arc::new(shards),
                 runs: Arc::new(RunCache::new(DIRECTORY_BYTES)),
@@ -78,11 +82,11 @@ impl<'s> Index<'s> {
     }
 }
 
-impl Tables for Index<'_> {
+impl Tables for CheckedTables<'_> {
     const NAMES: &'static [&'static str] = &{
-        let mut names = ["esker_events"; OWN + 1];
+        let mut names = ["esker_events"; EVENT_ROW + 1];
         let mut table = 0;
-        while table < OWN {
+        while table < EVENT_ROW {
             names[table] = rows::NAMES[table];
             table += 1;
         }
@@ -95,21 +99,21 @@ impl Tables for Index<'_> {
     }
 
     async fn events(&self, after: i64, check: Check) -> Result<Vec<Examined>, Error> {
-        let rules = self.rules.clone();
-        let read = move |sql: &Connection| rules.events(sql, after, check);
+        let expected = self.expected.clone();
+        let read = move |sql: &Connection| expected.events(sql, after, check);
         self.store.read_or_write(false, read).await
     }
 
     fn compares(&self, row: &IndexRow) -> bool {
-        self.rules.is_due(row)
+        self.expected.is_compared(row)
     }
 
     async fn rows(&self, table: usize, after: Option<IndexRow>) -> Result<Vec<IndexRow>, Error> {
-        if table == OWN {
-            // They were read with the events.
+        if table == EVENT_ROW {
+            // These rows were read together with the events.
             return Ok(Vec::new());
         }
-        let cache = Arc::clone(&self.rules.runs);
+        let cache = Arc::clone(&self.expected.runs);
         let read = move |sql: &Connection| match table {
             rows::BY_TAG => tags::next(&Runs::read(sql, &cache)?, after),
             _ => rows::next(sql, table, after),
@@ -118,14 +122,14 @@ impl Tables for Index<'_> {
     }
 
     async fn incomplete(&self, seqs: Vec<i64>, repair: bool) -> Result<Vec<Incomplete>, Error> {
-        let rules = self.rules.clone();
+        let expected = self.expected.clone();
         let work = move |sql: &Connection| {
-            let incomplete = seqs.iter().map(|seq| rules.incomplete(sql, *seq));
+            let incomplete = seqs.iter().map(|seq| expected.incomplete(sql, *seq));
             let incomplete: Vec<_> = incomplete
                 .filter_map(Result::transpose)
                 .collect::<Result<_, _>>()?;
             if repair {
-                rules.insert(sql, incomplete.iter().flat_map(|event| &event.missing))?;
+                expected.insert(sql, incomplete.iter().flat_map(|event| &event.missing))?;
             }
             Ok(incomplete)
         };
@@ -133,8 +137,8 @@ impl Tables for Index<'_> {
     }
 
     async fn extra(&self, rows: Vec<IndexRow>, repair: bool) -> Result<Vec<IndexRow>, Error> {
-        let rules = self.rules.clone();
-        let work = move |sql: &Connection| rules.extra(sql, rows, repair);
+        let expected = self.expected.clone();
+        let work = move |sql: &Connection| expected.extra(sql, rows, repair);
         self.store.read_or_write(repair, work).await
     }
 
@@ -144,12 +148,13 @@ impl Tables for Index<'_> {
     }
 }
 
-impl Rules {
-    fn is_due(&self, row: &IndexRow) -> bool {
+impl ExpectedRows {
+    /// Returns `false` for a row of the tag index that was not flushed when the check began.
+    fn is_compared(&self, row: &IndexRow) -> bool {
         row.table != rows::BY_TAG || row.seq <= self.shards.complete_to[shard_of(row.columns[0])]
     }
 
-    /// The rows of an event, those that wait too.
+    /// All rows of an event, including those that are not flushed yet.
     fn rows(&self, indexes: &IndexStates, event: &Event, seq: i64, is_honoured: bool) -> Vec<IndexRow> {
         let secret = self.writer.secret;
         let mut rows = rows::of(event, seq, secret, is_honoured);
@@ -158,12 +163,13 @@ impl Rules {
                 .rows()
                 .map(Row::to_index_row),
         );
-        rows.push(own(event, seq));
+        rows.push(event_row(event, seq));
         rows
     }
 
     fn events(&self, sql: &Connection, after: i64, check: Check) -> Result<Vec<Examined>, DatabaseError> {
-        let (vanishing, indexes) = (Vanishing::read(sql)?, indexes::read(sql)?);
+        let vanishing = Vanishing::read(sql)?;
+        let indexes = indexes::read(sql)?;
         let mut facts = FileFacts {
             sql,
             runs: &Runs::read(sql, &self.runs)?,
@@ -173,20 +179,23 @@ impl Rules {
             version: None,
         };
         let relay_url = self.writer.options.relay_url.as_deref();
+
         let mut statement = sql.prepare_cached(NEXT)?;
         let mut found = statement.query([after])?;
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         while events.len() < EVENTS
             && bytes < BYTES
             && let Some(row) = found.next()?
         {
-            let own = IndexRow::new(OWN, row.get(2)?, [row.get(3)?, row.get(4)?]);
+            let own = IndexRow::new(EVENT_ROW, row.get(2)?, [row.get(3)?, row.get(4)?]);
             let json = damage::intact(row, own.seq, self.writer.memtable.damage());
             bytes += json.map_or(0, <[u8]>::len);
+
             let mut examined = Examined::new(own, Bytes::copy_from_slice(json.unwrap_or_default()), check);
             if let Some(event) = &examined.event {
                 let mut rows = self.rows(&indexes, event, own.seq, vanish::honours(event, relay_url));
-                rows.retain(|row| self.is_due(row));
+                rows.retain(|row| self.is_compared(row));
                 examined.rows = Some(rows);
                 if !vanishing.hides(sql, own.seq, Canonical::new(event.json()))? {
                     let forbidden = forbidden(event, &mut facts)?;
@@ -202,15 +211,18 @@ impl Rules {
         let Some(event) = stored(sql, seq)? else {
             return Ok(None);
         };
-        let (mut missing, runs) = (Vec::new(), Runs::read(sql, &self.runs)?);
-        // Another URL may have been configured when the request came.
+
+        let runs = Runs::read(sql, &self.runs)?;
+        let mut missing = Vec::new();
+        // The relay's URL may have changed since a request to vanish arrived, so only one that names all relays
+        // must have its row.
         for row in self.rows(
             &indexes::read(sql)?,
             &event,
             seq,
             vanish::names_all_relays(&event),
         ) {
-            if self.is_due(&row) && !exists(&runs, &row)? {
+            if self.is_compared(&row) && !exists(&runs, &row)? {
                 missing.push(row);
             }
         }
@@ -227,23 +239,25 @@ impl Rules {
         mut rows: Vec<IndexRow>,
         repair: bool,
     ) -> Result<Vec<IndexRow>, DatabaseError> {
-        let (mut removed, runs) = (
-            Removed::new(sql, newest_offset(sql)?),
-            Runs::read(sql, &self.runs)?,
-        );
-        // Rows are written before their index counts as built up to them.
+        let mut removed = Removed::new(sql, newest_offset(sql)?);
+        let runs = Runs::read(sql, &self.runs)?;
+        // A backfill writes rows before it records its progress, so the rows of the complete indexes are right too.
         let indexes = indexes::read(sql)?;
         let indexes = [indexes.built_after(0), indexes];
-        let (mut extra, mut right) = (Vec::new(), Vec::new());
+
+        let mut extra = Vec::new();
+        let mut replacements = Vec::new();
         rows.sort_unstable_by_key(|row| row.seq);
         for rows in rows.chunk_by(|a, b| a.seq == b.seq) {
-            let (seq, event) = (rows[0].seq, stored(sql, rows[0].seq)?);
+            let seq = rows[0].seq;
+            let event = stored(sql, seq)?;
             let of = |indexes| {
                 event
                     .iter()
                     .flat_map(move |event| self.rows(indexes, event, seq, event.kind() == kind::VANISH))
             };
             let own: Vec<IndexRow> = indexes.iter().flat_map(of).collect();
+
             for row in rows.iter().filter(|row| !own.contains(row)) {
                 // The event may have been removed or indexed again since the row was read.
                 let is_there = match row.table {
@@ -255,18 +269,19 @@ impl Rules {
                 };
                 if is_there {
                     extra.push(*row);
-                    // A merge may have preferred a wrong mark to the right one.
-                    let place = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
-                    right.extend(
+                    // If the row differs only in its mark, a merge may have dropped the right row in its favour.
+                    let identity = |row: &IndexRow| (row.table, Row::of_index_row(row).at_most());
+                    replacements.extend(
                         own.iter()
-                            .find(|own| own.table == rows::BY_TAG && place(own) == place(row)),
+                            .find(|own| own.table == rows::BY_TAG && identity(own) == identity(row)),
                     );
                 }
             }
         }
+
         if repair {
             self.delete(sql, &extra)?;
-            self.insert(sql, &right)?;
+            self.insert(sql, &replacements)?;
         }
         Ok(extra)
     }
@@ -281,7 +296,7 @@ impl Rules {
             let [kind, expires, ..] = row.columns;
             match row.table {
                 rows::BY_TAG => packed.push(Row::of_index_row(row)),
-                OWN => drop(
+                EVENT_ROW => drop(
                     sql.prepare_cached(SET_OWN)?
                         .execute(params![row.seq, kind, expires])?,
                 ),
@@ -293,6 +308,8 @@ impl Rules {
 
     fn delete(&self, sql: &Connection, rows: &[IndexRow]) -> Result<(), DatabaseError> {
         rows.iter().try_for_each(|row| rows::delete(sql, row))?;
+
+        // Runs are immutable, so each shard of the tag index is rewritten without its stray rows.
         let packed = rows.iter().filter(|row| row.table == rows::BY_TAG);
         let mut packed: Vec<Row> = packed.map(Row::of_index_row).collect();
         packed.sort_unstable();
@@ -311,16 +328,16 @@ fn stored(sql: &Connection, seq: i64) -> Result<Option<Event>, DatabaseError> {
     Ok(fetch(sql, seq)?.and_then(|json| Event::from_canonical(json).ok()))
 }
 
-fn own(event: &Event, seq: i64) -> IndexRow {
+fn event_row(event: &Event, seq: i64) -> IndexRow {
     let expires = event.expiration().unwrap_or_default();
-    IndexRow::new(OWN, seq, [event.kind().into(), expires])
+    IndexRow::new(EVENT_ROW, seq, [event.kind().into(), expires])
 }
 
 fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
     let [kind, expires, ..] = row.columns;
     match row.table {
         rows::BY_TAG => tags::exists(runs, row),
-        OWN => Ok(runs
+        EVENT_ROW => Ok(runs
             .sql
             .prepare_cached(HAS_OWN)?
             .query_row(params![row.seq, kind, expires], |row| row.get(0))?),

@@ -1,4 +1,4 @@
-//! The change log: its counter, its removals, and the bits of removed events.
+//! Checks the change log: its offset counter, the bitmap of removed events, and its removals.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
@@ -22,19 +22,31 @@ const LAST: &str = "SELECT max(coalesce((SELECT max(seq) FROM esker_events), 0),
 const REMOVALS: &str = "SELECT seq, id, reason, EXISTS (SELECT 1 FROM esker_events e WHERE e.seq = r.seq) \
     FROM esker_event_removals r WHERE seq > ?1 ORDER BY seq LIMIT ?2";
 
-/// The events whose bits are read at once.
+/// The number of events that are looked up in the bitmap at once.
 const BITS: i64 = 100_000;
 
 impl SqliteStore {
     pub(super) async fn check_log(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
+        let last = self.check_counter(repair, report).await?;
+        self.check_removed_bits(repair, report).await?;
+        self.check_removals(last, repair, report).await
+    }
+
+    /// Checks that no offset can be assigned twice. Returns the highest offset in use.
+    async fn check_counter(&self, repair: bool, report: Reporter<'_>) -> Result<i64, Error> {
         let (counter, last) = self.read_or_write(false, counter).await?;
         if counter < last {
             let text = format!("the offset counter is at {counter}, but offset {last} is in use");
             found(report, Part::Log, text, repair);
             if repair {
-                self.read_or_write(true, mend_counter).await?;
+                self.read_or_write(true, repair_counter).await?;
             }
         }
+        Ok(last)
+    }
+
+    /// Checks that no stored event is marked as removed, which would let a merge drop its rows.
+    async fn check_removed_bits(&self, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
         let mut next = Some(0);
         while let Some(after) = next {
             let wrong;
@@ -50,6 +62,11 @@ impl SqliteStore {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Checks each removal of the log. `last` is the total for the progress reports.
+    async fn check_removals(&self, last: i64, repair: bool, report: Reporter<'_>) -> Result<(), Error> {
         let mut after = 0;
         loop {
             let page = self.read_or_write(false, move |sql| removals(sql, after)).await?;
@@ -57,11 +74,12 @@ impl SqliteStore {
                 return Ok(());
             };
             after = end;
+
             let stored = self
-                .offsets(page.iter().filter_map(Removal::id), Scope::Present)
+                .offsets(page.iter().filter_map(RemovalRow::id), Scope::Present)
                 .await?;
             for removal in page {
-                let Removal {
+                let RemovalRow {
                     seq,
                     id,
                     reason,
@@ -74,27 +92,29 @@ impl SqliteStore {
                 let Some(problem) = removal_problem(id, reason, *is_event, is_stored_before) else {
                     continue;
                 };
+
                 let text = format!("the removal at offset {seq} {problem}");
                 found(report, Part::Log, text, repair);
                 if repair {
                     self.read_or_write(true, move |sql| forget(sql, seq)).await?;
                 }
             }
-            let (done, total) = (after.unsigned_abs(), last.unsigned_abs());
+
             report(CheckReport::Progress {
                 part: Part::Log,
-                done,
-                total,
+                done: after.unsigned_abs(),
+                total: last.unsigned_abs(),
             });
         }
     }
 }
 
+/// The offset counter, and the highest offset in use.
 fn counter(sql: &Connection) -> Result<(i64, i64), DatabaseError> {
     Ok((newest_offset(sql)?, sql.query_row(LAST, [], |row| row.get(0))?))
 }
 
-fn mend_counter(sql: &Connection) -> Result<(), DatabaseError> {
+fn repair_counter(sql: &Connection) -> Result<(), DatabaseError> {
     let (counter, last) = counter(sql)?;
     if counter < last {
         sql.execute("DELETE FROM sqlite_sequence WHERE name = 'esker_events'", [])?;
@@ -106,11 +126,14 @@ fn mend_counter(sql: &Connection) -> Result<(), DatabaseError> {
     Ok(())
 }
 
-/// Those of the next stored events that have the bit of a removed one, and the last event that was looked at.
+/// Examines the next stored events. Returns those that are marked as removed, and the last one that it examined.
 fn wrongly_removed(sql: &Connection, after: i64) -> Result<(Vec<i64>, Option<i64>), DatabaseError> {
     let mut stored =
         sql.prepare_cached("SELECT seq FROM esker_events WHERE seq > ?1 ORDER BY seq LIMIT ?2")?;
-    let (mut removed, mut wrong, mut last) = (Removed::new(sql, newest_offset(sql)?), Vec::new(), None);
+    let mut removed = Removed::new(sql, newest_offset(sql)?);
+
+    let mut wrong = Vec::new();
+    let mut last = None;
     for seq in stored.query_map([after, BITS], |row| row.get(0))? {
         let seq = *last.insert(seq?);
         if removed.has(seq)? {
@@ -120,7 +143,7 @@ fn wrongly_removed(sql: &Connection, after: i64) -> Result<(Vec<i64>, Option<i64
     Ok((wrong, last))
 }
 
-struct Removal {
+struct RemovalRow {
     seq: i64,
     id: Vec<u8>,
     reason: String,
@@ -128,16 +151,16 @@ struct Removal {
     is_event: bool,
 }
 
-impl Removal {
+impl RemovalRow {
     fn id(&self) -> Option<EventId> {
         <[u8; 32]>::try_from(&self.id[..]).ok().map(EventId)
     }
 }
 
-fn removals(sql: &Connection, after: i64) -> Result<Vec<Removal>, DatabaseError> {
+fn removals(sql: &Connection, after: i64) -> Result<Vec<RemovalRow>, DatabaseError> {
     let mut statement = sql.prepare_cached(REMOVALS)?;
     let rows = statement.query_map([after, PAGE], |row| {
-        Ok(Removal {
+        Ok(RemovalRow {
             seq: row.get(0)?,
             id: row.get(1)?,
             reason: row.get(2)?,
@@ -147,7 +170,7 @@ fn removals(sql: &Connection, after: i64) -> Result<Vec<Removal>, DatabaseError>
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// Forgets the removals up to this one, as those that are old. Readers that have not come so far begin again.
+/// Forgets the removals up to this one, as if they had aged out. Readers that are behind it must start over.
 fn forget(sql: &Connection, seq: i64) -> Result<(), DatabaseError> {
     sql.execute("DELETE FROM esker_event_removals WHERE seq <= ?1", [seq])?;
     sql.execute(

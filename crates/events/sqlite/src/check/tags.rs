@@ -1,4 +1,4 @@
-//! The tag index in a check: the structure of its runs, and its rows as those of one table.
+//! Checks the structure of the tag index's runs, and reads their rows as if they were one table.
 
 use esker_db_sqlite::{Error as DatabaseError, rusqlite::Connection};
 use esker_events_api::{
@@ -37,6 +37,7 @@ impl SqliteStore {
                 self.read_or_write(true, integrity::delete_orphans).await?;
             }
         }
+
         for shard in 0..SHARDS {
             if !self
                 .read_or_write(false, move |sql| integrity::is_sound(sql, shard))
@@ -56,13 +57,14 @@ impl SqliteStore {
                 are_sound = false;
             }
         }
+
         if repair && !are_sound {
             self.read_or_write(true, integrity::delete_orphans).await?;
         }
         Ok(are_sound || repair)
     }
 
-    /// Makes all processes forget what they knew of the tag index.
+    /// Invalidates every process's caches of the tag index.
     pub(super) async fn finish_repair(&self) -> Result<(), Error> {
         let restamp = |sql: &Connection| (0..SHARDS).try_for_each(|shard| shards::restamp(sql, shard));
         self.read_or_write(true, restamp).await
@@ -75,6 +77,7 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
     let Some(first) = after.map_or(Some(Row::FIRST), |row| Row::of_index_row(&row).below()) else {
         return Ok(Vec::new());
     };
+
     let mut found = Vec::new();
     for shard in (0..=shard_of(first.tag)).rev() {
         let start = first.min(Row::first_of(shard_end(shard)));
@@ -89,13 +92,14 @@ pub(super) fn next(runs: &Runs<'_>, after: Option<IndexRow>) -> Result<Vec<Index
     Ok(found)
 }
 
-/// A row without a mark may have got one already, while the index is built again.
+/// Returns `true` if the index has a row. If the row is expected without an author mark, any mark will do, because
+/// a backfill may have added it meanwhile.
 pub(super) fn exists(runs: &Runs<'_>, row: &IndexRow) -> Result<bool, DatabaseError> {
     let own = Row::of_index_row(row);
     Ok(find(runs, row)?.is_some_and(|found| own == found || own.mark == UNMARKED))
 }
 
-/// A row with the mark that the index has for it.
+/// Finds the stored row with the same tag, kind and key, whatever its mark.
 pub(super) fn find(runs: &Runs<'_>, row: &IndexRow) -> Result<Option<Row>, DatabaseError> {
     let row = Row::of_index_row(row).at_most();
     Ok(runs.of_tag(row)?.next()?.filter(|found| found.at_most() == row))

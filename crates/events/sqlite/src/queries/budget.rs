@@ -13,7 +13,7 @@ use esker_nostr::Filter;
 use crate::{
     SqliteStore, keys,
     queries::{
-        Ended, SuspendedMerge, counting::fast_count, execute, index_scan::Cost, scan_set::DIRECT_KINDS,
+        StopReason, SuspendedMerge, counting::fast_count, execute, index_scan::Cost, scan_set::DIRECT_KINDS,
         sinks::Sink,
     },
     store::error,
@@ -58,7 +58,7 @@ fn is_short(filters: &[Filter]) -> bool {
 
 /// The thread that a part of a query runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Thread {
+enum QueryThread {
     /// Other tasks wait for this thread, so it leaves long work to a reader.
     Caller,
     Reader,
@@ -75,16 +75,21 @@ struct Execution<S> {
     cost: Cost,
     spent: Duration,
     /// Why the last part ended. A new query starts as `Stale`, because it too needs a snapshot.
-    ended: Ended,
+    ended: StopReason,
 }
 
 impl<S: Sink> Execution<S> {
     /// Continues for `time`.
-    fn run(mut self, snapshot: &Snapshot<'_>, thread: Thread, time: Duration) -> Result<Self, DatabaseError> {
+    fn run(
+        mut self,
+        snapshot: &Snapshot<'_>,
+        thread: QueryThread,
+        time: Duration,
+    ) -> Result<Self, DatabaseError> {
         let began = Instant::now();
         self.ended = match self.read(snapshot, thread, time) {
             // SQLite was interrupted, and a reader continues.
-            Err(_) if thread == Thread::Caller && snapshot.check().is_err() => Ended::Stale,
+            Err(_) if thread == QueryThread::Caller && snapshot.check().is_err() => StopReason::Stale,
             ended => ended?,
         };
         self.spent += began.elapsed();
@@ -94,9 +99,9 @@ impl<S: Sink> Execution<S> {
     fn read(
         &mut self,
         snapshot: &Snapshot<'_>,
-        thread: Thread,
+        thread: QueryThread,
         time: Duration,
-    ) -> Result<Ended, DatabaseError> {
+    ) -> Result<StopReason, DatabaseError> {
         let EventWriter {
             options,
             secret,
@@ -113,7 +118,7 @@ impl<S: Sink> Execution<S> {
             options,
         )?;
         view.reach = &self.reach;
-        view.may_run_long = thread == Thread::Reader;
+        view.may_run_long = thread == QueryThread::Reader;
 
         let ended = execute(
             &view,
@@ -124,7 +129,7 @@ impl<S: Sink> Execution<S> {
             &mut self.sink,
         );
 
-        if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != Ended::Stale) {
+        if self.progress.after.is_some() || ended.as_ref().is_ok_and(|ended| *ended != StopReason::Stale) {
             // Later events are not part of the result.
             self.progress.as_of.get_or_insert(view.last);
         }
@@ -134,15 +139,15 @@ impl<S: Sink> Execution<S> {
     /// Returns `true` if the page needs another part, on a reader.
     fn continues(&self, page_time: Duration) -> bool {
         match self.ended {
-            Ended::Complete | Ended::Full => false,
-            Ended::OutOfTime => self.spent < page_time,
-            Ended::Stale => true,
+            StopReason::Complete | StopReason::Full => false,
+            StopReason::OutOfTime => self.spent < page_time,
+            StopReason::Stale => true,
         }
     }
 }
 
 impl SqliteStore {
-    /// Runs a query until it ends or `page_time` is over, and keeps its cost. Gives the sink, the query that
+    /// Runs a query until it ends or `page_time` is over, and keeps its cost. Returns the sink, the query that
     /// continues if there may be more, and the newest sequence number that the query sees. Only queries for
     /// [visible](Scope::Visible) events have a budget.
     pub(crate) async fn run<S: Sink + Send + 'static>(
@@ -194,22 +199,22 @@ impl SqliteStore {
             sink,
             cost: Cost::default(),
             spent: Duration::ZERO,
-            ended: Ended::Stale,
+            ended: StopReason::Stale,
         };
 
         // A query that has proved slow would start its scans on the caller's thread for each page, and have
         // no time left to read.
         let has_proved_slow = query.spent > page_time;
         let mut thread = if !self.short_read.is_zero() && !has_proved_slow && is_short(&query.filters) {
-            Thread::Caller
+            QueryThread::Caller
         } else {
-            Thread::Reader
+            QueryThread::Reader
         };
 
         while work.continues(page_time) {
             let left = left.saturating_sub(work.spent);
             let time = page_time.saturating_sub(work.spent);
-            let result = if thread == Thread::Caller {
+            let result = if thread == QueryThread::Caller {
                 let time = time.min(self.short_read);
                 let part = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, thread, time);
                 // The planning and the first pages of the scans may take as long as the events.
@@ -224,14 +229,14 @@ impl SqliteStore {
                 DatabaseError::OverBudget(_) => over_budget(),
                 failed => error(failed),
             })?;
-            thread = Thread::Reader;
+            thread = QueryThread::Reader;
         }
 
         if scope == Scope::Visible {
             *self.last_cost.lock().unwrap_or_else(PoisonError::into_inner) = work.cost;
         }
 
-        let is_complete = work.ended == Ended::Complete;
+        let is_complete = work.ended == StopReason::Complete;
         let spent = query.spent + work.spent;
         if !is_complete && spent >= budget {
             return Err(over_budget());
@@ -312,17 +317,19 @@ mod tests {
                 sink: (Vec::new(), collect),
                 cost: Cost::default(),
                 spent: Duration::ZERO,
-                ended: Ended::Stale,
+                ended: StopReason::Stale,
             };
-            let begin = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, Thread::Caller, Duration::ZERO);
+            let begin =
+                move |snapshot: &mut Snapshot<'_>| work.run(snapshot, QueryThread::Caller, Duration::ZERO);
             let work = store.database.read(Duration::MAX, begin).await.unwrap();
-            assert_eq!((work.ended, work.cost.statements), (Ended::OutOfTime, 1));
+            assert_eq!((work.ended, work.cost.statements), (StopReason::OutOfTime, 1));
             match change {
                 "event" => drop(store.insert(note(0)).await),
                 "index" => store.merge(|_, sql| restamp(sql, 0)).await.unwrap(),
                 _ => {}
             }
-            let finish = move |snapshot: &mut Snapshot<'_>| work.run(snapshot, Thread::Reader, Duration::MAX);
+            let finish =
+                move |snapshot: &mut Snapshot<'_>| work.run(snapshot, QueryThread::Reader, Duration::MAX);
             let work = store.database.read(Duration::MAX, finish).await.unwrap();
             assert!(work.sink.0.into_iter().eq((1..=40).rev()), "{change}");
             assert_eq!(work.cost.statements, scans, "{change}");

@@ -19,7 +19,7 @@ pub(crate) struct Feed {
     /// The authors' index keys, sorted.
     authors: Vec<i64>,
     range: Range,
-    slots: Vec<Slot>,
+    slots: Vec<KindScan>,
     wanted: u64,
     scanned: u64,
     picked: u64,
@@ -27,18 +27,18 @@ pub(crate) struct Feed {
 
 /// One kind's scan.
 #[derive(Debug)]
-struct Slot {
+struct KindScan {
     /// The scan continues below this key; `None` at its end.
     below: Option<Key>,
-    /// The picked keys that were not given yet, newest last.
+    /// The picked keys that were not returned yet, newest last.
     keys: Vec<Key>,
 }
 
 /// The result of a feed's next step.
-pub(crate) enum Refill {
+pub(crate) enum FeedStep {
     Key(Key),
     Ended,
-    /// From the last key that was given, the search for each author is probably cheaper.
+    /// Below the last returned key, a scan for each author is probably cheaper.
     TooExpensive,
 }
 
@@ -54,7 +54,7 @@ impl Feed {
         authors.sort_unstable();
         let slots = kinds
             .iter()
-            .map(|_| Slot {
+            .map(|_| KindScan {
                 below: Some(range.below),
                 keys: Vec::new(),
             })
@@ -91,14 +91,14 @@ impl Feed {
     }
 
     /// The next key of one kind.
-    pub(crate) fn next(&mut self, sql: &Connection, slot: usize, cost: &mut Cost) -> Result<Refill, Error> {
+    pub(crate) fn next(&mut self, sql: &Connection, slot: usize, cost: &mut Cost) -> Result<FeedStep, Error> {
         loop {
-            let Slot { below, keys } = &mut self.slots[slot];
+            let KindScan { below, keys } = &mut self.slots[slot];
             if let Some(key) = keys.pop() {
-                return Ok(Refill::Key(key));
+                return Ok(FeedStep::Key(key));
             }
             let Some(range) = below.map(|below| Range { below, ..self.range }) else {
-                return Ok(Refill::Ended);
+                return Ok(FeedStep::Ended);
             };
 
             let rows_before = cost.rows;
@@ -108,7 +108,7 @@ impl Feed {
             self.picked += keys.len() as u64;
 
             if below.is_some() && self.should_leave() {
-                return Ok(Refill::TooExpensive);
+                return Ok(FeedStep::TooExpensive);
             }
         }
     }

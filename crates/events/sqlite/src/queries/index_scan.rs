@@ -172,7 +172,7 @@ pub struct Cost {
     pub events: u64,
 }
 
-/// Gives up to `limit` rows of a path within a range to `each`, newest first. `limit` is not 0.
+/// Passes up to `limit` rows of a path within a range to `each`, newest first. `limit` is not 0.
 pub(crate) fn read_keys(
     view: &View<'_>,
     path: Path,
@@ -388,7 +388,7 @@ impl IndexScan {
         let pairs = self.read.keys[self.next - 1..].windows(2);
         let pairs = pairs
             .take_while(|pair| pair[1].0.time >= self.range.since && !pair[0].0.same_sort_key(pair[1].0));
-        pairs.zip(self.next - 1..).map(|(_, place)| self.entry(place))
+        pairs.zip(self.next - 1..).map(|(_, index)| self.entry(index))
     }
 
     /// The buffered keys, from the one returned last.
@@ -405,10 +405,10 @@ impl IndexScan {
         self.entry(self.next - 1)
     }
 
-    fn entry(&self, place: usize) -> IndexEntry {
+    fn entry(&self, index: usize) -> IndexEntry {
         IndexEntry {
-            id_rest: self.ids.as_ref().map_or(NO_REST, |ids| ids[place]),
-            ..self.path.entry(self.read.keys[place])
+            id_rest: self.ids.as_ref().map_or(NO_REST, |ids| ids[index]),
+            ..self.path.entry(self.read.keys[index])
         }
     }
 

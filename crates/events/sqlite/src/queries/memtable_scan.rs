@@ -5,7 +5,7 @@ use esker_db_sqlite::Error;
 
 use crate::{
     queries::index_scan::{IndexEntry, Range},
-    tag_index::{Newest, Row},
+    tag_index::{NewestRows, Row},
     view::View,
 };
 
@@ -63,7 +63,7 @@ impl MemtableScan {
             return Ok(Ok(()));
         };
 
-        let mut newest = Newest {
+        let mut newest = NewestRows {
             rows: Vec::new(),
             floor: range.floor(),
             below: range.below,

@@ -12,7 +12,7 @@ use esker_nostr::Filter;
 use crate::{
     keys::Key,
     queries::{
-        feed::{Feed, Refill},
+        feed::{Feed, FeedStep},
         index_scan::{Cost, IndexEntry, IndexScan, Path, Range},
         memtable_scan::{MemtableScan, Stale},
         plan::{Plan, look_up, plan},
@@ -35,7 +35,7 @@ pub(super) struct Candidate {
 /// The sources of all filters, with the newest key on top. Both heaps have their keys
 /// [in order](Key::in_order).
 pub(super) struct Merge {
-    sources: Vec<Source>,
+    sources: Vec<MergeSource>,
     /// The next key of each source, with the source's index in `sources`.
     next_keys: BinaryHeap<(Key, usize)>,
     feeds: Vec<Feed>,
@@ -45,7 +45,7 @@ pub(super) struct Merge {
     /// The scans that have not started, each with an upper bound of its keys and an index into `starts`.
     pending: BinaryHeap<(Key, PendingScan, usize)>,
     starts: Vec<ScanParameters>,
-    /// True if sources are missing ([`Ended::Stale`](super::Ended::Stale)).
+    /// True if sources are missing ([`StopReason::Stale`](super::StopReason::Stale)).
     pub(super) is_stale: bool,
 }
 
@@ -65,14 +65,14 @@ struct ScanParameters {
 }
 
 /// One sorted input of the merge.
-struct Source {
+struct MergeSource {
     filter: usize,
     /// The source's next entry, whose key is in `next_keys`.
     entry: IndexEntry,
-    input: Input,
+    input: SourceInput,
 }
 
-enum Input {
+enum SourceInput {
     IndexScan(IndexScan),
     Entries(BinaryHeap<IndexEntry>),
     Memtable(MemtableScan),
@@ -192,10 +192,10 @@ impl Merge {
     }
 
     /// Adds a source whose `newest` entry was already taken from `input`. An empty source is dropped.
-    fn add(&mut self, filter: usize, newest: Option<IndexEntry>, input: Input) {
+    fn add(&mut self, filter: usize, newest: Option<IndexEntry>, input: SourceInput) {
         if let Some(entry) = newest {
             self.next_keys.push((entry.key.in_order(), self.sources.len()));
-            self.sources.push(Source { filter, entry, input });
+            self.sources.push(MergeSource { filter, entry, input });
         }
     }
 
@@ -210,7 +210,7 @@ impl Merge {
         let wanted = progress.remaining[filter];
         if let Some(mut memtable) = scans.memtable.take() {
             let newest = self.or_stale(memtable.next(view)?);
-            self.add(filter, newest, Input::Memtable(memtable));
+            self.add(filter, newest, SourceInput::Memtable(memtable));
         }
 
         // Each scan first reads twice its even share of the limit.
@@ -254,7 +254,7 @@ impl Merge {
         } = scans;
         entries.retain(|entry| range.contains(entry.key));
         let mut entries = BinaryHeap::from(entries);
-        self.add(filter, entries.pop(), Input::Entries(entries));
+        self.add(filter, entries.pop(), SourceInput::Entries(entries));
 
         let paths = paths
             .into_iter()
@@ -297,7 +297,7 @@ impl Merge {
                 _ if progress.remaining[filter] == 0 => {}
                 PendingScan::Path(path) => {
                     let mut scan = IndexScan::new(path, range, first_page, self.needs_ids);
-                    self.add(filter, scan.next(view, cost)?, Input::IndexScan(scan));
+                    self.add(filter, scan.next(view, cost)?, SourceInput::IndexScan(scan));
                 }
                 PendingScan::Tag(tag) => {
                     let mut scans = ScanSet::default();
@@ -333,11 +333,11 @@ impl Merge {
 
         let first = self.sources.len();
         for slot in 0..slots {
-            let input = Input::Feed {
+            let input = SourceInput::Feed {
                 feed: feed_number,
                 slot,
             };
-            self.sources.push(Source {
+            self.sources.push(MergeSource {
                 filter,
                 entry: below.into(),
                 input,
@@ -346,9 +346,9 @@ impl Merge {
 
         for slot in 0..slots {
             match self.feeds[feed_number].next(view.sql, slot, cost)? {
-                Refill::Key(key) => self.push(first + slot, key.into()),
-                Refill::Ended => {}
-                Refill::TooExpensive => {
+                FeedStep::Key(key) => self.push(first + slot, key.into()),
+                FeedStep::Ended => {}
+                FeedStep::TooExpensive => {
                     return self.leave_feed(view, progress, filter, feed_number, below, cost);
                 }
             }
@@ -367,8 +367,8 @@ impl Merge {
         cost: &mut Cost,
     ) -> Result<(), Error> {
         for source in &mut self.sources {
-            if matches!(source.input, Input::Feed { feed: of, .. } if of == feed) {
-                source.input = Input::Nothing;
+            if matches!(source.input, SourceInput::Feed { feed: of, .. } if of == feed) {
+                source.input = SourceInput::Nothing;
             }
         }
 
@@ -409,8 +409,8 @@ impl Merge {
             }
 
             self.next_keys.pop();
-            let Source { filter, entry, .. } = self.sources[source];
-            if matches!(self.sources[source].input, Input::Nothing) || progress.remaining[filter] == 0 {
+            let MergeSource { filter, entry, .. } = self.sources[source];
+            if matches!(self.sources[source].input, SourceInput::Nothing) || progress.remaining[filter] == 0 {
                 continue;
             }
 
@@ -439,7 +439,7 @@ impl Merge {
     /// Returns the offsets of the next events from a candidate's source, as far as they are known.
     pub(super) fn upcoming(&self, candidate: Candidate) -> impl Iterator<Item = i64> {
         let keys = match &self.sources[candidate.source].input {
-            Input::IndexScan(scan) => scan.upcoming(),
+            SourceInput::IndexScan(scan) => scan.upcoming(),
             _ => &[],
         };
         keys.iter().map(|(key, _)| key.seq)
@@ -455,10 +455,10 @@ impl Merge {
     ) -> Result<(), Error> {
         while !self.is_stale
             && let Some(&(_, number)) = self.next_keys.peek()
-            && let Source {
+            && let MergeSource {
                 filter,
                 entry,
-                input: Input::IndexScan(scan),
+                input: SourceInput::IndexScan(scan),
             } = &mut self.sources[number]
             && let Some(proof) = self.proofs.get(*filter)
         {
@@ -497,20 +497,22 @@ impl Merge {
     ) -> Result<(), Error> {
         let filter = self.sources[source].filter;
         let next = match &mut self.sources[source].input {
-            Input::IndexScan(scan) => scan.next(view, cost)?,
-            Input::Entries(entries) => entries.pop(),
-            Input::Memtable(memtable) => {
+            SourceInput::IndexScan(scan) => scan.next(view, cost)?,
+            SourceInput::Entries(entries) => entries.pop(),
+            SourceInput::Memtable(memtable) => {
                 let next = memtable.next(view)?;
                 self.or_stale(next)
             }
-            Input::Nothing => None,
-            Input::Feed { feed, slot } => {
+            SourceInput::Nothing => None,
+            SourceInput::Feed { feed, slot } => {
                 let feed = *feed;
                 let slot = *slot;
                 match self.feeds[feed].next(view.sql, slot, cost)? {
-                    Refill::Key(key) => Some(key.into()),
-                    Refill::Ended => None,
-                    Refill::TooExpensive => return self.leave_feed(view, progress, filter, feed, key, cost),
+                    FeedStep::Key(key) => Some(key.into()),
+                    FeedStep::Ended => None,
+                    FeedStep::TooExpensive => {
+                        return self.leave_feed(view, progress, filter, feed, key, cost);
+                    }
                 }
             }
         };

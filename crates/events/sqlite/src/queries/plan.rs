@@ -256,7 +256,7 @@ fn by_tags(
         wanted
     };
 
-    for Alternative {
+    for TagAccessPath {
         tags,
         empty_d,
         covers,
@@ -286,15 +286,17 @@ fn by_tags(
     smallest(view, alternatives, filter, range, cost).map(Some)
 }
 
-/// Tag keys that lead to all matches.
-struct Alternative {
+/// One way to find a filter's matches: keys of the tag index under which every match has a row.
+struct TagAccessPath {
     tags: Vec<i64>,
     /// True if one of the tags is an empty `d`.
     empty_d: bool,
     covers: Covers,
 }
 
-fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Alternative> {
+/// Lists the access paths of a filter: one for each tag condition, and one for its authors. If the index of tags
+/// with their authors applies, only its paths are listed.
+fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<TagAccessPath> {
     let conditions: Vec<_> = filter
         .tags
         .iter()
@@ -332,7 +334,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
                         .map(|value| view.secret.tag_of(name, value, *author))
                 })
                 .collect();
-            pairs.push(Alternative {
+            pairs.push(TagAccessPath {
                 tags: combined,
                 empty_d: false,
                 covers: all_if(is_alone),
@@ -340,7 +342,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
         }
 
         let covers = all_if(is_alone && filter.authors.is_none());
-        alternatives.push(Alternative {
+        alternatives.push(TagAccessPath {
             tags,
             empty_d,
             covers,
@@ -358,7 +360,7 @@ fn tag_alternatives(view: &View<'_>, filter: &Filter, has_pairs: bool) -> Vec<Al
         } else {
             Covers::Authors
         };
-        alternatives.push(Alternative {
+        alternatives.push(TagAccessPath {
             tags: author_tags(authors),
             empty_d: false,
             covers,
@@ -383,7 +385,8 @@ fn smallest(
             for (number, alternative) in alternatives.iter_mut().enumerate() {
                 let rows = alternative.rows_up_to(view, filter.kinds.as_deref(), range, fewest, cost)?;
                 if rows < fewest {
-                    (best, fewest) = (Some(number), rows);
+                    best = Some(number);
+                    fewest = rows;
                 }
             }
             if let Some(best) = best {

@@ -1,4 +1,7 @@
-//! Tells from an index row alone that its event matches a filter (STORE-C03).
+//! Decides from an index row alone that its event matches a filter, so that a count need not read it (STORE-C03).
+//!
+//! An author's key in the index is only 64 bits of the public key. Each row therefore has a *mark*: 16 further,
+//! secret bits, which distinguish the authors that share a key.
 
 use esker_nostr::Filter;
 

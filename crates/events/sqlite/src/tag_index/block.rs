@@ -128,7 +128,7 @@ impl BlockDecoder {
         Ok(None)
     }
 
-    /// Gives the next rows of the last row's group to `take`, while they are above `floor` and it wants more.
+    /// Passes the next rows of the last row's group to `take`, while they are above `floor` and it wants more.
     /// Returns the last.
     pub(super) fn take_above(
         &mut self,

@@ -16,7 +16,7 @@ use crate::{
         Row,
         part::{self, PART_ROWS, Packed},
         policy::CompactionStrategy,
-        removed::{Known, Removed},
+        removed::{CachedBits, Removed},
         runs::RunCache,
         shards::{self, shard_of},
         step::{Compaction, CompactionStep},
@@ -38,7 +38,7 @@ const DELETION: usize = 25;
 /// A row of `esker_tag_runs`.
 struct Run {
     number: i64,
-    state: State,
+    state: RunState,
     /// The number of rows written so far.
     rows: usize,
     /// The run into which this one is being merged.
@@ -48,7 +48,7 @@ struct Run {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum RunState {
     Building,
     Live,
     Obsolete,
@@ -56,7 +56,7 @@ enum State {
 
 /// Work on the runs that no flush has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Task {
+pub(super) enum MaintenanceTask {
     /// A merge has begun, or is due.
     Compaction {
         shard: usize,
@@ -156,7 +156,7 @@ impl<'c> Compactor<'c> {
                 .blocks
                 .clone()
                 .take(PART_ROWS)
-                .filter(|_| state == State::Live)
+                .filter(|_| state == RunState::Live)
             {
                 rows.extend(part::readable_rows(self.sql, block)?);
             }
@@ -176,8 +176,12 @@ impl<'c> Compactor<'c> {
     }
 
     /// Reads the next step of a task's merge, if one has begun. It changes nothing.
-    pub(super) fn prepare(&self, task: Task, known: &mut Known) -> Result<Option<CompactionStep>, Error> {
-        let (Task::Compaction { shard, .. } | Task::Purge { shard }) = task else {
+    pub(super) fn prepare(
+        &self,
+        task: MaintenanceTask,
+        known: &mut CachedBits,
+    ) -> Result<Option<CompactionStep>, Error> {
+        let (MaintenanceTask::Compaction { shard, .. } | MaintenanceTask::Purge { shard }) = task else {
             return Ok(None);
         };
         let Some(merge) = self.newest_merge(shard, &self.list(shard)?)? else {
@@ -201,18 +205,18 @@ impl<'c> Compactor<'c> {
     }
 
     /// Takes a step of a task.
-    pub(super) fn perform(&mut self, task: Task) -> Result<(), Error> {
+    pub(super) fn perform(&mut self, task: MaintenanceTask) -> Result<(), Error> {
         match task {
-            Task::Compaction { shard, policy } => self.work(shard, policy, PART_ROWS, LARGE),
-            Task::Purge { shard } => {
+            MaintenanceTask::Compaction { shard, policy } => self.work(shard, policy, PART_ROWS, LARGE),
+            MaintenanceTask::Purge { shard } => {
                 let mut runs = self.list(shard)?;
-                runs.retain(|run| run.state != State::Obsolete);
-                if runs.iter().all(|run| run.state == State::Live) {
+                runs.retain(|run| run.state != RunState::Obsolete);
+                if runs.iter().all(|run| run.state == RunState::Live) {
                     self.begin(shard, &runs)?;
                 }
                 self.work(shard, CompactionStrategy::Eager, PART_ROWS, LARGE)
             }
-            Task::Delete { run } => {
+            MaintenanceTask::Delete { run } => {
                 self.spent += self.shorten(run, usize::MAX)?.saturating_sub(1) * DELETION;
                 Ok(())
             }
@@ -230,7 +234,7 @@ impl<'c> Compactor<'c> {
     ) -> Result<(), Error> {
         while budget > 0 {
             let runs = self.list(shard)?;
-            let is_free = |run: &&Run| run.state == State::Live && run.output.is_none();
+            let is_free = |run: &&Run| run.state == RunState::Live && run.output.is_none();
             let free: Vec<&Run> = runs.iter().filter(is_free).collect();
             let due = &free[..policy.due(shard, free.iter().map(|run| run.rows))];
             if due.len() >= self.least_inputs {
@@ -260,11 +264,11 @@ impl<'c> Compactor<'c> {
     /// The unfinished merge that began last among a shard's runs.
     fn newest_merge(&self, shard: usize, runs: &[Run]) -> Result<Option<Compaction>, Error> {
         let in_state = |state| runs.iter().filter(move |run| run.state == state);
-        let Some(output) = in_state(State::Building).max_by_key(|run| run.number) else {
+        let Some(output) = in_state(RunState::Building).max_by_key(|run| run.number) else {
             return Ok(None);
         };
 
-        let inputs = in_state(State::Live).filter(|run| run.output == Some(output.number));
+        let inputs = in_state(RunState::Live).filter(|run| run.output == Some(output.number));
         let parts = |run: &Run| part::list(self.sql, run.number).map(Into::into);
         Ok(Some(Compaction {
             shard,
@@ -280,9 +284,9 @@ impl<'c> Compactor<'c> {
     fn list(&self, shard: usize) -> Result<Vec<Run>, Error> {
         let run = |row: &rusqlite::Row<'_>| {
             let state = match row.get_ref(1)?.as_str()? {
-                "building" => State::Building,
-                "live" => State::Live,
-                _ => State::Obsolete,
+                "building" => RunState::Building,
+                "live" => RunState::Live,
+                _ => RunState::Obsolete,
             };
             Ok(Run {
                 number: row.get(0)?,

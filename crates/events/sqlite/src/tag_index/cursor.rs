@@ -10,7 +10,7 @@ use crate::{
         Row, block, damaged,
         part::{self, BlockIndex, FencePointer},
         runs::{Parts, RunCache},
-        unpacked::Pages,
+        unpacked::UnpackedCursor,
     },
 };
 
@@ -18,7 +18,7 @@ use crate::{
 pub(crate) struct MergeIterator<'c> {
     sql: &'c Connection,
     cache: &'c RunCache,
-    sources: Vec<Source>,
+    sources: Vec<RowSource>,
     /// `sources[..unread]` were not read yet. The last of them has the newest rows.
     unread: usize,
     /// Each source's current row and its index in `sources`, in ascending order of the rows. Unread and
@@ -29,9 +29,9 @@ pub(crate) struct MergeIterator<'c> {
     last_tag: i64,
 }
 
-enum Source {
+enum RowSource {
     Run(Run),
-    Unpacked(Pages),
+    Unpacked(UnpackedCursor),
 }
 
 struct Run {
@@ -72,12 +72,12 @@ impl<'c> MergeIterator<'c> {
                     directory: Some((number, directory)),
                     block: None,
                 };
-                sources.push(Source::Run(run));
+                sources.push(RowSource::Run(run));
             }
         }
 
         sources.reverse();
-        sources.extend(has_unpacked.then(|| Source::Unpacked(Pages::default())));
+        sources.extend(has_unpacked.then(|| RowSource::Unpacked(UnpackedCursor::default())));
         Ok(Self {
             sql,
             cache,
@@ -101,11 +101,11 @@ impl<'c> MergeIterator<'c> {
     /// An upper bound of the keys in the unread sources.
     fn unread_bound(&self) -> Option<Key> {
         Some(match self.sources[..self.unread].last()? {
-            Source::Run(run) => Key {
+            RowSource::Run(run) => Key {
                 time: run.newest,
                 ..Key::TOP
             },
-            Source::Unpacked(_) => Key::TOP,
+            RowSource::Unpacked(_) => Key::TOP,
         })
     }
 
@@ -135,8 +135,8 @@ impl<'c> MergeIterator<'c> {
 
     fn advance(&mut self, number: usize, ceiling: &Row) -> Result<(), Error> {
         let row = match &mut self.sources[number] {
-            Source::Run(run) => run.next(self.sql, self.cache, ceiling)?,
-            Source::Unpacked(pages) => pages.next(self.sql, ceiling, self.last_tag)?,
+            RowSource::Run(run) => run.next(self.sql, self.cache, ceiling)?,
+            RowSource::Unpacked(pages) => pages.next(self.sql, ceiling, self.last_tag)?,
         };
         if let Some(row) = row {
             self.add_head(row, number);
@@ -161,7 +161,7 @@ impl<'c> MergeIterator<'c> {
         let Some((&(_, number), others)) = self.heads.split_last() else {
             return Ok(None);
         };
-        let Source::Run(Run {
+        let RowSource::Run(Run {
             block: Some((_, block)),
             ..
         }) = &mut self.sources[number]
@@ -197,7 +197,7 @@ impl<'c> MergeIterator<'c> {
         Ok(rows.len() - before)
     }
 
-    /// Gives the next rows of a tag and kind to `take`, while they are not below `floor` and it wants more.
+    /// Passes the next rows of a tag and kind to `take`, while they are not below `floor` and it wants more.
     pub(crate) fn take_down_to(
         &mut self,
         group: (i64, u16),
@@ -211,6 +211,7 @@ impl<'c> MergeIterator<'c> {
                 .filter(|row| row.group() == group && row.key >= floor)
             && take(&row)
         {
+            // The same block can supply further rows, down to the highest key that another source may have.
             let floor = self.unread_bound().map_or(floor, |bound| floor.max(bound));
             let last = self.continue_in_block(|block, runner_up| {
                 let runner_up = runner_up.filter(|runner_up| runner_up.group() == group);

@@ -12,7 +12,7 @@ use crate::tag_index::{
     shards::shard_of,
 };
 
-/// Blocks that belong to no part, and parts that belong to no run.
+/// Deletes the parts that belong to no run, and the blocks that belong to no part.
 const ORPHANS: &str = "
     DELETE FROM esker_tag_parts WHERE run NOT IN (SELECT run FROM esker_tag_runs);
     DELETE FROM esker_tag_blocks WHERE block >= coalesce(
@@ -32,7 +32,9 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
         .into_iter()
         .filter(|(_, state, ..)| state != "obsolete")
     {
-        let (mut count, mut most) = (0, Some(Row::FIRST));
+        let mut count = 0;
+        // The rows of a run must descend, so each lowers the bound for the next.
+        let mut most = Some(Row::FIRST);
         for part in part::list(sql, run)? {
             let Some(rows) = sound_rows(sql, &part)? else {
                 return Ok(false);
@@ -41,7 +43,8 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
                 if Some(row) > most || shard_of(row.tag) != shard || row.key.time > newest {
                     return Ok(false);
                 }
-                (count, most) = (count + 1, row.below());
+                count += 1;
+                most = row.below();
             }
         }
         if count != expected {
@@ -51,18 +54,21 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// The rows of a part, if its directory leads to them.
+/// Reads the rows of a part. Returns `None` if a block is unreadable, or if the part's fence pointers or its Bloom
+/// filter would hide a row.
 fn sound_rows(sql: &Connection, part: &Part) -> Result<Option<Vec<Row>>, Error> {
     let directory = BlockIndex::read(sql, part, true)?;
-    let (mut rows, mut fences) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut fences = Vec::new();
     for block in part.blocks.clone() {
         let own = part::readable_rows(sql, block)?;
         let Some(last) = own.last() else { return Ok(None) };
         fences.push(FencePointer::of(last));
         rows.extend(own);
     }
-    let leads = *fences == *directory.fences && fences.last() == Some(&part.last);
-    Ok(Some(rows).filter(|rows| leads && rows.iter().all(|row| directory.may_have(row.tag))))
+
+    let fences_match = *fences == *directory.fences && fences.last() == Some(&part.last);
+    Ok(Some(rows).filter(|rows| fences_match && rows.iter().all(|row| directory.may_have(row.tag))))
 }
 
 /// Returns `true` if a part belongs to no run. A new run could get that number.
@@ -72,12 +78,12 @@ pub(crate) fn has_orphans(sql: &Connection) -> Result<bool, Error> {
         .exists([])?)
 }
 
-/// Deletes what damage has cut off from its run.
+/// Deletes the parts and blocks that damage has cut off from their runs.
 pub(crate) fn delete_orphans(sql: &Connection) -> Result<(), Error> {
     Ok(sql.execute_batch(ORPHANS)?)
 }
 
-/// Clears the bit of an event that is stored. Unfinished merges begin again, because they may have dropped its rows already.
+/// Unmarks a stored event that is wrongly marked as removed. Unfinished merges begin again, because they may have dropped its rows already.
 pub(crate) fn keep_rows(sql: &Connection, seq: i64) -> Result<(), Error> {
     sql.execute_batch(
         "UPDATE esker_tag_runs SET state = 'obsolete', rest = NULL WHERE state = 'building';

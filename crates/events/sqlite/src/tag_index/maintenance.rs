@@ -13,10 +13,10 @@ use crate::{
     SqliteStore,
     store::error,
     tag_index::{
-        compaction::{Compactor, EFFORT, Task},
+        compaction::{Compactor, EFFORT, MaintenanceTask},
         part::PART_ROWS,
         policy::CompactionStrategy,
-        removed::Known,
+        removed::CachedBits,
     },
 };
 
@@ -40,7 +40,7 @@ pub(super) fn next_task(
     policy: CompactionStrategy,
     began: i64,
     removed_to: i64,
-) -> Result<Option<Task>, Error> {
+) -> Result<Option<MaintenanceTask>, Error> {
     let mut statement = sql.prepare_cached(
         "SELECT run, slice, state, rows, began <= ?1 AND clean_to < ?2 FROM esker_tag_runs ORDER BY run",
     )?;
@@ -54,11 +54,11 @@ pub(super) fn next_task(
         // Purges come first, because a busy store always has merges.
         match state.as_str() {
             _ if !includes(shard) => {}
-            "building" | "live" if is_old => return Ok(Some(Task::Purge { shard })),
-            "building" => building = Some(Task::Compaction { shard, policy }),
+            "building" | "live" if is_old => return Ok(Some(MaintenanceTask::Purge { shard })),
+            "building" => building = Some(MaintenanceTask::Compaction { shard, policy }),
             "live" => sizes.push((shard, rows)),
-            _ if is_old => return Ok(Some(Task::Delete { run })),
-            _ => delete = Some(Task::Delete { run }),
+            _ if is_old => return Ok(Some(MaintenanceTask::Delete { run })),
+            _ => delete = Some(MaintenanceTask::Delete { run }),
         }
     }
 
@@ -66,7 +66,7 @@ pub(super) fn next_task(
     let merge = sizes.chunk_by(|a, b| a.0 == b.0).find_map(|runs| {
         let shard = runs[0].0;
         (policy.due(shard, runs.iter().map(|(_, rows)| *rows)) > 0)
-            .then_some(Task::Compaction { shard, policy })
+            .then_some(MaintenanceTask::Compaction { shard, policy })
     });
 
     // A merge reuses the pages of obsolete runs, which is cheaper than deleting them first.
@@ -96,7 +96,7 @@ impl SqliteStore {
                     i64::MIN,
                     i64::MIN,
                 )?;
-                Ok(task.filter(|task| matches!(task, Task::Compaction { .. })))
+                Ok(task.filter(|task| matches!(task, MaintenanceTask::Compaction { .. })))
             };
             self.run_tasks(due, &budget)
         };
@@ -127,10 +127,10 @@ impl SqliteStore {
     /// Performs the tasks that `due` returns, until there are none or `budget`, in rows, is spent.
     async fn run_tasks(
         &self,
-        due: impl Fn(&Connection) -> Result<Option<Task>, Error> + Copy + Send + 'static,
+        due: impl Fn(&Connection) -> Result<Option<MaintenanceTask>, Error> + Copy + Send + 'static,
         budget: &AtomicUsize,
     ) -> Result<(), Error> {
-        let mut known = Known::default();
+        let mut known = CachedBits::default();
         while budget.load(Relaxed) > 0 {
             // A reader prepares the next step of a merge, to take that work off the writer.
             let writer = self.writer.clone();

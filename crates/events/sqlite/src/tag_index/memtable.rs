@@ -9,7 +9,7 @@ use crate::{
     keys::Key,
     tag_index::{
         Row,
-        rows::{Mark, Shared},
+        rows::{EventColumns, Mark},
     },
 };
 
@@ -25,12 +25,12 @@ pub(crate) struct Events {
     /// The number of the first event. Numbers wrap around.
     first: u32,
     /// Each event with the running maximum of the times, which lets a backward search stop early.
-    events: VecDeque<(Shared, i64)>,
+    events: VecDeque<(EventColumns, i64)>,
 }
 
 impl Events {
-    /// Adds the newest event, and gives its number.
-    pub(crate) fn push(&mut self, event: Shared) -> u32 {
+    /// Adds the newest event, and returns its number.
+    pub(crate) fn push(&mut self, event: EventColumns) -> u32 {
         let index = u32::try_from(self.events.len()).expect("few events wait");
         debug_assert!(
             self.events
@@ -61,14 +61,14 @@ impl Events {
         }
     }
 
-    fn get(&self, event: u32) -> &(Shared, i64) {
+    fn get(&self, event: u32) -> &(EventColumns, i64) {
         &self.events[event.wrapping_sub(self.first) as usize]
     }
 }
 
 /// The newest unflushed rows within a range of keys.
 #[derive(Debug)]
-pub(crate) struct Newest {
+pub(crate) struct NewestRows {
     /// The rows, in no order.
     pub(crate) rows: Vec<Row>,
     /// The inclusive lower bound of the keys. It rises whenever there are too many rows.
@@ -78,7 +78,7 @@ pub(crate) struct Newest {
     pub(crate) least: usize,
 }
 
-impl Newest {
+impl NewestRows {
     /// Adds those of a tag's rows that have one of the kinds, and a `seq` up to `last`.
     pub(crate) fn gather(
         &mut self,

@@ -15,9 +15,9 @@ type Bits = Box<[u8; BYTES]>;
 
 /// The rows that were read. Offsets jump, so they are kept in chunks, of which most stores need one.
 #[derive(Default)]
-struct Pages(Vec<(usize, Vec<Option<Bits>>)>);
+struct BitmapPages(Vec<(usize, Vec<Option<Bits>>)>);
 
-impl Pages {
+impl BitmapPages {
     const CHUNK: usize = 4_096;
 
     #[inline]
@@ -78,10 +78,10 @@ pub(crate) fn set(sql: &Connection, seq: i64, is_removed: bool) -> Result<(), Er
 ///
 /// Later removals may be missing, because the output is only clean up to the merge's beginning.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct CachedBits {
     /// The merge's identity.
     merge: Vec<i64>,
-    pages: Pages,
+    pages: BitmapPages,
 }
 
 /// The removed events of a snapshot. Each row of bits is read when it is first needed.
@@ -89,7 +89,7 @@ pub(crate) struct Removed<'c> {
     sql: &'c Connection,
     /// The newest offset. Only damage names a later one.
     last: i64,
-    pages: Pages,
+    pages: BitmapPages,
 }
 
 impl<'c> Removed<'c> {
@@ -97,23 +97,23 @@ impl<'c> Removed<'c> {
         Self {
             sql,
             last,
-            pages: Pages::default(),
+            pages: BitmapPages::default(),
         }
     }
 
     /// Begins with the bits that are known, if they were read for the merge with this identity.
-    pub(super) fn resume(sql: &'c Connection, last: i64, known: Known, merge: &[i64]) -> Self {
+    pub(super) fn resume(sql: &'c Connection, last: i64, known: CachedBits, merge: &[i64]) -> Self {
         let pages = if known.merge == merge {
             known.pages
         } else {
-            Pages::default()
+            BitmapPages::default()
         };
         Self { sql, last, pages }
     }
 
     /// The bits so far, for the next step of the merge with this identity.
-    pub(super) fn into_known(self, merge: Vec<i64>) -> Known {
-        Known {
+    pub(super) fn into_known(self, merge: Vec<i64>) -> CachedBits {
+        CachedBits {
             merge,
             pages: self.pages,
         }

@@ -163,14 +163,14 @@ impl Row {
 
 /// The fields common to all of an event's rows.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shared {
+pub(crate) struct EventColumns {
     pub(crate) key: Key,
     /// The tag of the author's row.
     author: i64,
     id_rest: IdRest,
 }
 
-impl Shared {
+impl EventColumns {
     pub(crate) fn row(&self, tag: i64, kind: u16, mark: Mark) -> Row {
         let has_id = tag == self.author && mark != UNMARKED;
         Row {
@@ -188,7 +188,7 @@ impl Shared {
 #[derive(Debug, Clone)]
 pub(crate) struct TagRows {
     pub(crate) kind: u16,
-    pub(crate) shared: Shared,
+    pub(crate) shared: EventColumns,
     pub(crate) tags: Box<[(i64, Mark)]>,
 }
 
@@ -213,7 +213,7 @@ impl TagRows {
 
         Self {
             kind: event.kind(),
-            shared: Shared {
+            shared: EventColumns {
                 key: Key::of(event, seq),
                 author: keys::author(author),
                 id_rest: *event.id().0.last_chunk().expect("an id has 32 bytes"),

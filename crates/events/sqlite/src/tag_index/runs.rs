@@ -24,16 +24,16 @@ pub(super) type Parts = Arc<[Part]>;
 
 /// The runs of a shard that readers use.
 #[derive(Debug)]
-struct Listing {
+struct LiveRuns {
     stamp: i64,
     /// Each run with an upper bound of its times, the latest first.
     runs: Vec<(i64, Parts)>,
 }
 
 #[derive(Clone)]
-struct Size;
+struct DirectoryWeighter;
 
-impl Weighter<i64, Arc<BlockIndex>> for Size {
+impl Weighter<i64, Arc<BlockIndex>> for DirectoryWeighter {
     fn weight(&self, _: &i64, directory: &Arc<BlockIndex>) -> u64 {
         directory.bytes()
     }
@@ -71,8 +71,8 @@ impl FilterSize {
 /// stamps that change with the data, so a stale entry is never used.
 #[derive(Debug)]
 pub(crate) struct RunCache {
-    listings: Box<[Mutex<Option<Arc<Listing>>>]>,
-    directories: Cache<i64, Arc<BlockIndex>, Size>,
+    listings: Box<[Mutex<Option<Arc<LiveRuns>>>]>,
+    directories: Cache<i64, Arc<BlockIndex>, DirectoryWeighter>,
     /// The cache that shrinks by the size of the directories.
     lender: Option<cache::Cache>,
 }
@@ -87,7 +87,7 @@ impl RunCache {
             directories: Cache::with_weighter(
                 usize::try_from(bytes >> 16).unwrap_or(usize::MAX),
                 bytes,
-                Size,
+                DirectoryWeighter,
             ),
             lender: None,
         }
@@ -172,7 +172,7 @@ impl<'c> Runs<'c> {
         Ok(Key { time, ..Key::TOP })
     }
 
-    fn of_shard(&self, shard: usize) -> Result<Arc<Listing>, Error> {
+    fn of_shard(&self, shard: usize) -> Result<Arc<LiveRuns>, Error> {
         let stamp = self.shards.stamps[shard];
         let known = || {
             self.cache.listings[shard]
@@ -193,7 +193,7 @@ impl<'c> Runs<'c> {
         }
         runs.sort_by_key(|(newest, _)| Reverse(*newest));
 
-        let listing = Arc::new(Listing { stamp, runs });
+        let listing = Arc::new(LiveRuns { stamp, runs });
         *known() = Some(Arc::clone(&listing));
         Ok(listing)
     }

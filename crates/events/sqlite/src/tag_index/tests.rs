@@ -8,11 +8,11 @@ use esker_testing::{random::Random, thorough::scaled};
 
 use super::{
     Row,
-    compaction::{Compactor, Task},
+    compaction::{Compactor, MaintenanceTask},
     integrity,
     maintenance::next_task,
     policy::CompactionStrategy,
-    removed::{self, Known, Removed},
+    removed::{self, CachedBits, Removed},
     rows::{NO_REST, UNMARKED},
     runs::{RunCache, Runs},
     shards::{SHARDS, shard_start},
@@ -97,10 +97,10 @@ impl File {
     }
 
     /// Takes a step of a large purge, as a sweep does.
-    fn purge_step(&self, known: &mut Known) {
+    fn purge_step(&self, known: &mut CachedBits) {
         let (mut compactor, purge) = (
             Compactor::new(&self.sql, &self.cache, 0).unwrap(),
-            Task::Purge { shard: SHARD },
+            MaintenanceTask::Purge { shard: SHARD },
         );
         compactor.perform(purge).unwrap();
         let step = compactor.prepare(purge, known).unwrap().unwrap();
@@ -266,7 +266,7 @@ fn store_k09_runs_stay_few_and_no_write_rewrites_the_index() {
 
 #[test]
 fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written() {
-    let (mut file, purge) = (File::new(1), Task::Purge { shard: SHARD });
+    let (mut file, purge) = (File::new(1), MaintenanceTask::Purge { shard: SHARD });
     file.add(70_000);
     let compactor = || Compactor::new(&file.sql, &file.cache, 0).unwrap();
     let mut first = compactor();
@@ -275,7 +275,7 @@ fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written(
     for rows in [65_536, 4_464] {
         let steps = [(); 2].map(|()| {
             compactor()
-                .prepare(purge, &mut Known::default())
+                .prepare(purge, &mut CachedBits::default())
                 .unwrap()
                 .unwrap()
         });
@@ -293,7 +293,7 @@ fn store_k09_a_reader_prepares_a_large_merge_and_only_a_current_step_is_written(
 
 #[test]
 fn store_k10_a_merge_reads_the_removals_once_and_the_next_merge_reads_them_again() {
-    let (mut file, mut known) = (File::new(1), Known::default());
+    let (mut file, mut known) = (File::new(1), CachedBits::default());
     file.add(70_000);
     file.purge_step(&mut known);
     removed::set(&file.sql, file.live.first().unwrap().key.seq, true).unwrap();
@@ -312,7 +312,7 @@ fn store_k10_a_merge_reads_the_removals_once_and_the_next_merge_reads_them_again
 
 #[test]
 fn store_k06_a_repair_keeps_the_rows_that_an_unfinished_merge_has_dropped() {
-    let (mut file, mut known) = (File::new(1), Known::default());
+    let (mut file, mut known) = (File::new(1), CachedBits::default());
     file.add(70_000);
     let seq = file.live.last().unwrap().key.seq;
     removed::set(&file.sql, seq, true).unwrap();
@@ -380,23 +380,23 @@ fn store_k10_merges_never_delay_a_purge() {
         (4, 'obsolete', 9, 10, 0), (5, 'live', 9, 10, 0)";
     sql.execute_batch(runs).unwrap();
     for (shard, task) in [
-        (4, Task::Delete { run: 5 }),
-        (5, Task::Purge { shard: 5 }),
+        (4, MaintenanceTask::Delete { run: 5 }),
+        (5, MaintenanceTask::Purge { shard: 5 }),
         (
             3,
-            Task::Compaction {
+            MaintenanceTask::Compaction {
                 shard: 3,
                 policy: CompactionStrategy::Eager,
             },
         ),
         (
             2,
-            Task::Compaction {
+            MaintenanceTask::Compaction {
                 shard: 2,
                 policy: CompactionStrategy::Eager,
             },
         ),
-        (1, Task::Delete { run: 1 }),
+        (1, MaintenanceTask::Delete { run: 1 }),
     ] {
         assert_eq!(
             next_task(&sql, |_| true, CompactionStrategy::Eager, 20, 1).unwrap(),

@@ -1,5 +1,7 @@
-//! The plain table in which an older version kept the tag index. Readers see its rows like those of a run. It is emptied once they have
-//! all been derived again from the events, with their marks (`indexes.rs`).
+//! The plain table in which an older version kept the tag index, one row for each tag of each event.
+//!
+//! Readers merge its rows like those of a run. A backfill derives the same rows from the events and writes them as
+//! runs (`indexes.rs`). The table is then emptied.
 
 use esker_db_sqlite::{
     Error,
@@ -15,19 +17,19 @@ pub(crate) const PAGE: &str = "
 
 /// Reads the table in pages that grow.
 #[derive(Default)]
-pub(super) struct Pages {
+pub(super) struct UnpackedCursor {
     /// The rest of the last page, in ascending order.
     rows: Vec<Row>,
     size: usize,
     is_last: bool,
 }
 
-impl Pages {
-    /// The next row that is not above `most`, down to those of a tag.
+impl UnpackedCursor {
+    /// Returns the next row that is not above `most`, and whose tag is not below `last_tag`.
     pub(super) fn next(&mut self, sql: &Connection, most: &Row, last_tag: i64) -> Result<Option<Row>, Error> {
         let wanted = self.rows.partition_point(|row| row <= most);
         if wanted == 0 && !self.is_last {
-            // A page that was skipped was too long.
+            // If rows of the last page were skipped, reading that far ahead was wasted, so the size starts again.
             self.size = if self.rows.is_empty() {
                 (self.size * 4).clamp(12, 512)
             } else {
