@@ -1,4 +1,7 @@
-//! The check of an index in its folder (STORE-K06): it has the events that were stored when it was written last, and no others.
+//! Checks the search index on disk (STORE-K06).
+//!
+//! The index must have exactly the searchable events that the store had at the position of its last commit. The
+//! store may change during the check, so later changes are ignored.
 
 use std::{collections::HashSet, path::Path, sync::Arc};
 
@@ -11,20 +14,21 @@ use tantivy::{DocSet as _, Searcher, TERMINATED, TantivyError, schema::IndexReco
 
 use crate::{
     blocking, failed,
-    index::{EventIndex, State},
+    index::{CommitState, EventIndex},
     rebuild,
     schema::{Fields, Positions},
 };
 
-/// The changes and documents that are read at once.
+/// The number of changes, or of documents, that are read at once.
 const AT_ONCE: usize = 2_000;
 
+/// The remedies that are appended to a finding.
 const REINDEX: &str = "; stop the relay and run `esker reindex`";
 /// The change log has no removal for an event that is set aside, so the index keeps it. The index is right again once the event is back.
 const MERGE_OR_REINDEX: &str = "; searches skip them. If they were set aside as damaged, bring them back with \
     `esker restore --merge`; otherwise stop the relay and run `esker reindex`";
 
-/// Checks the index in a folder, and builds it again if it is wrong and this is a repair. An index that is missing or incomplete
+/// Checks the index in a folder. With `repair`, a wrong index is rebuilt. An index that is missing or incomplete
 /// is not wrong, because the next search completes it.
 pub async fn check(
     store: &dyn EventStore,
@@ -35,14 +39,16 @@ pub async fn check(
     if !folder.join("meta.json").exists() {
         return Ok(());
     }
+
     let path = folder.to_owned();
-    let problems = match blocking(move || intact(&path)).await? {
+    let problems = match blocking(move || open_if_intact(&path)).await? {
         Some(index) => compare(store, &index, report).await?,
         None => vec![("the search index is damaged".to_owned(), REINDEX)],
     };
     if problems.is_empty() {
         return Ok(());
     }
+
     let progress = |done: i64, total: i64| {
         report(CheckReport::Progress {
             part: Part::Search,
@@ -50,21 +56,22 @@ pub async fn check(
             total: total.unsigned_abs(),
         });
     };
-    let is_mended = repair && rebuild(store, folder, progress).await?;
+    let is_repaired = repair && rebuild(store, folder, progress).await?;
     for (problem, remedy) in problems {
-        let remedy = if is_mended { "" } else { remedy };
-        found(report, Part::Search, problem + remedy, is_mended);
+        let remedy = if is_repaired { "" } else { remedy };
+        found(report, Part::Search, problem + remedy, is_repaired);
     }
     Ok(())
 }
 
-/// Opens an index whose files are as they were written.
-fn intact(folder: &Path) -> Result<Option<EventIndex>, Error> {
+/// Opens an index, or returns `None` if it is unreadable or fails its checksums.
+fn open_if_intact(folder: &Path) -> Result<Option<EventIndex>, Error> {
     let index = match EventIndex::open_files(folder) {
         Ok(index) => index,
         Err(error @ (TantivyError::IoError(_) | TantivyError::SystemError(_))) => return Err(failed(error)),
         Err(_) => return Ok(None),
     };
+
     loop {
         let before = index.segments()?;
         if index.is_intact() {
@@ -77,15 +84,17 @@ fn intact(folder: &Path) -> Result<Option<EventIndex>, Error> {
     }
 }
 
-/// Gives the differences between the index and the store, each with its remedy.
+/// Returns the differences between the index and the store, each with its remedy.
 async fn compare(
     store: &dyn EventStore,
     index: &EventIndex,
     report: Reporter<'_>,
 ) -> Result<Vec<(String, &'static str)>, Error> {
-    let (newest, end) = (index.clone(), store.log().end().await?);
+    let end = store.log().end().await?;
+    let newest = index.clone();
     let (searcher, state) = blocking(move || newest.newest()).await?;
-    let Some(State {
+
+    let Some(CommitState {
         at,
         is_rebuilding: false,
     }) = state
@@ -93,10 +102,13 @@ async fn compare(
         return Ok(Vec::new());
     };
     if at.epoch() != end.epoch() || at.offset() > end.offset() || store.log().fork(at).await?.is_some() {
-        // It belongs to another store or to commits that were lost, and the next search builds it again.
+        // The index belongs to another store, or has commits that were lost. The next search rebuilds it.
         return Ok(Vec::new());
     }
-    let (mut present, mut missing) = (0, 0);
+
+    // Look up each event of the change log, as far as the index has followed it.
+    let mut present = 0;
+    let mut missing = 0;
     let mut position = None;
     while let LogPage::Changes {
         changes,
@@ -104,7 +116,8 @@ async fn compare(
         is_end,
     } = store.log().changes(position, limits()).await?
     {
-        let (fields, reader) = (*index.fields(), searcher.clone());
+        let fields = *index.fields();
+        let reader = searcher.clone();
         let events = changes.into_iter().filter_map(move |change| match change {
             Change::Accepted(accepted) => accepted
                 .offset
@@ -113,20 +126,19 @@ async fn compare(
             Change::Removed(_) => None,
         });
         let events: Vec<Arc<Event>> = events.collect();
+
         let counted = blocking(move || {
-            let mut counted = (0, 0);
             for event in events.iter().filter(|event| search::text(event).is_some()) {
-                if has(&reader, &fields, event.id()).map_err(failed)? {
-                    counted.0 += 1;
+                if is_indexed(&reader, &fields, event.id()).map_err(failed)? {
+                    present += 1;
                 } else {
-                    counted.1 += 1;
+                    missing += 1;
                 }
             }
-            Ok(counted)
+            Ok((present, missing))
         });
-        let counted = counted.await?;
-        present += counted.0;
-        missing += counted.1;
+        (present, missing) = counted.await?;
+
         report(CheckReport::Progress {
             part: Part::Search,
             done: next.offset().min(at.offset()).unsigned_abs(),
@@ -137,12 +149,13 @@ async fn compare(
         }
         position = Some(next);
     }
+
     let mut problems = Vec::new();
     if missing > 0 {
         problems.push((format!("the search index is missing {missing} events"), REINDEX));
     }
     if searcher.num_docs() > present {
-        let extra = extra(store, searcher, at).await?;
+        let extra = count_extra(store, searcher, at).await?;
         if extra > 0 {
             problems.push((
                 format!("the search index has {extra} events that are not stored"),
@@ -161,7 +174,7 @@ fn limits() -> PageLimits {
 }
 
 /// True if the index has this event.
-fn has(searcher: &Searcher, fields: &Fields, id: EventId) -> tantivy::Result<bool> {
+fn is_indexed(searcher: &Searcher, fields: &Fields, id: EventId) -> tantivy::Result<bool> {
     let term = fields.with_id(&id);
     for segment in searcher.segment_readers() {
         let index = segment.inverted_index(term.field())?;
@@ -179,7 +192,7 @@ fn has(searcher: &Searcher, fields: &Fields, id: EventId) -> tantivy::Result<boo
 }
 
 /// The number of events in the index that were not stored at this position of the log.
-async fn extra(store: &dyn EventStore, searcher: Searcher, at: LogPosition) -> Result<usize, Error> {
+async fn count_extra(store: &dyn EventStore, searcher: Searcher, at: LogPosition) -> Result<usize, Error> {
     let mut extra = HashSet::new();
     for segment in 0..searcher.segment_readers().len() {
         let reader = searcher.clone();
@@ -199,10 +212,13 @@ async fn extra(store: &dyn EventStore, searcher: Searcher, at: LogPosition) -> R
             );
         }
     }
-    // Of vanished events, the log may not have the removals yet.
+
+    // An event that was removed after `at` is rightly in the index. The log has the removals of vanished events
+    // only once they are finished.
     if extra.is_empty() || store.finish_removals().await.is_err() {
         return Ok(0);
     }
+
     let mut position = at;
     loop {
         let LogPage::Changes {

@@ -1,4 +1,4 @@
-//! The index in its folder: opening it, reading its newest state, and the right to write it.
+//! The index in its folder: opening it, reading its newest state, and taking its write lock.
 
 use std::{fs, io, path::Path, str::FromStr};
 
@@ -14,26 +14,27 @@ use tantivy::{
 use crate::{
     failed,
     merging::BoundedMerges,
-    schema::{DIVIDER, Divider, Fields},
+    schema::{Fields, TOKENIZER_NAME, WordTokenizer},
     writer::Writer,
 };
 
-/// The number of the format. An index with another one, for example because texts were divided otherwise, is built again.
+/// The version of the index's format, which includes how texts are split into words. An index with another
+/// version is rebuilt.
 const FORMAT: u32 = 2;
 
 /// The beginnings of the names of an index's files, apart from its segments.
 const FILES: [&str; 4] = ["meta.json", ".managed.json", ".tantivy-", ".tmp"];
 
-/// The state that a commit has noted.
+/// The progress of indexing, which each commit stores as its payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct CommitState {
     /// The changes of the log up to here are in the index.
     pub(crate) at: LogPosition,
     /// The index is being built again, and has never reached the end of the log.
     pub(crate) is_rebuilding: bool,
 }
 
-impl State {
+impl CommitState {
     pub(crate) fn to_text(self) -> String {
         let word = if self.is_rebuilding {
             "rebuilding"
@@ -44,10 +45,10 @@ impl State {
     }
 }
 
-impl FromStr for State {
+impl FromStr for CommitState {
     type Err = ();
 
-    /// The state of another format is unknown.
+    /// Fails for the payload of another [`FORMAT`].
     fn from_str(text: &str) -> Result<Self, ()> {
         let rest = text.strip_prefix(&format!("{FORMAT} ")).ok_or(())?;
         let (word, at) = rest.split_once(' ').ok_or(())?;
@@ -101,7 +102,9 @@ impl EventIndex {
     }
 
     fn new(index: Index, fields: Fields) -> tantivy::Result<Self> {
-        index.tokenizers().register(DIVIDER, TextAnalyzer::from(Divider));
+        index
+            .tokenizers()
+            .register(TOKENIZER_NAME, TextAnalyzer::from(WordTokenizer));
         let reader = index
             .reader_builder()
             .reload_policy(ReloadPolicy::Manual)
@@ -118,13 +121,13 @@ impl EventIndex {
     }
 
     /// The state of the newest commit, if there is one and its format is known.
-    pub(crate) fn state(&self) -> Result<Option<State>, Error> {
+    pub(crate) fn state(&self) -> Result<Option<CommitState>, Error> {
         let payload = self.index.load_metas().map_err(failed)?.payload;
         Ok(payload.and_then(|text| text.parse().ok()))
     }
 
     /// The newest commit, for searches, with its state. Another process may have made it.
-    pub(crate) fn newest(&self) -> Result<(Searcher, Option<State>), Error> {
+    pub(crate) fn newest(&self) -> Result<(Searcher, Option<CommitState>), Error> {
         loop {
             let state = self.state()?;
             self.reader.reload().map_err(failed)?;
@@ -135,22 +138,25 @@ impl EventIndex {
         }
     }
 
-    /// Opens the index in a folder, with the right to write it, or `None` while another process has that. A damaged one is removed.
+    /// Opens the index in a folder, with its writer unless another process holds the write lock. The holder of
+    /// the lock removes a damaged index.
     pub(crate) fn open_to_write(folder: &Path, memory: usize) -> Result<(Self, Option<Writer>), Error> {
         let index = Self::open(folder)?;
-        if let Some(writer) = index.writer(memory)? {
-            // Nobody else changes the files now.
-            if index.is_intact() {
-                return Ok((index, Some(writer)));
-            }
-            tracing::warn!(folder = %folder.display(), "rebuilding the search index because it is damaged");
-            remove_files(folder).map_err(failed)?;
-            drop(writer);
-            let index = Self::open(folder)?;
-            let writer = index.writer(memory)?;
-            return Ok((index, writer));
+        let Some(writer) = index.writer(memory)? else {
+            return Ok((index, None));
+        };
+        // The write lock keeps other processes from changing the files during this check.
+        if index.is_intact() {
+            return Ok((index, Some(writer)));
         }
-        Ok((index, None))
+
+        tracing::warn!(folder = %folder.display(), "rebuilding the search index because it is damaged");
+        remove_files(folder).map_err(failed)?;
+        drop(writer);
+
+        let index = Self::open(folder)?;
+        let writer = index.writer(memory)?;
+        Ok((index, writer))
     }
 
     /// True if all files are as they were written.
@@ -159,12 +165,12 @@ impl EventIndex {
         damaged.is_ok_and(|files| files.is_empty())
     }
 
-    /// The parts of the newest commit.
+    /// The segments of the newest commit.
     pub(crate) fn segments(&self) -> Result<Vec<SegmentId>, Error> {
         self.index.searchable_segment_ids().map_err(failed)
     }
 
-    /// The right to write the index, or `None` while another process has it.
+    /// Takes the index's write lock. Returns `None` while another process holds it.
     pub(crate) fn writer(&self, memory: usize) -> Result<Option<Writer>, Error> {
         let options = IndexWriterOptions::builder()
             .memory_budget_per_thread(memory)
@@ -180,7 +186,7 @@ impl EventIndex {
     }
 }
 
-/// Removes the files of an index. A folder that has others is not one of ours, and stays as it is.
+/// Removes the files of an index. Fails without removing any if the folder also has other files.
 fn remove_files(folder: &Path) -> io::Result<()> {
     let entries: Vec<_> = fs::read_dir(folder)?.collect::<Result<_, _>>()?;
     let is_ours = |name: &str| {

@@ -22,7 +22,7 @@ use tokio::{
 use crate::{
     blocking, failed,
     index::EventIndex,
-    writer::{Step, Writer, tail},
+    writer::{LogRead, Writer, tail},
 };
 
 /// The time between two commits of the folder. Each takes some 40 ms and flushes several files.
@@ -37,15 +37,15 @@ const POLL: Duration = Duration::from_millis(20);
 /// The time after which an idle client's index looks for the commits of other processes.
 const IDLE_POLL: Duration = Duration::from_secs(30);
 
-/// The number of changes after which a long reading commits.
+/// The number of changes after which a long catch-up commits.
 const COMMIT_AFTER: usize = 200_000;
 
 /// The most changes that are read into memory for a search. Beyond that, searches wait for the folder.
 const NEWEST_MAX: i64 = 50_000;
 
-/// The memory of a writer, in bytes: for the folder, and for the newest events, which needs the least that is
-/// possible.
+/// The memory budget of the folder's writer, in bytes.
 const FOLDER_MEMORY: usize = 30_000_000;
+/// The memory budget of the writer for the newest events. This is tantivy's minimum.
 const NEWEST_MEMORY: usize = 15_000_000;
 
 /// The memory that the writers of an index take at most, in bytes.
@@ -53,7 +53,7 @@ pub const MEMORY: u64 = (FOLDER_MEMORY + NEWEST_MEMORY) as u64;
 
 /// The way in which the index learns of commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum IndexerMode {
     /// It observes the store.
     Server,
     /// Inserts and searches wake it. An observer would make an idle store poll (STORE-I04).
@@ -62,6 +62,7 @@ pub(crate) enum Mode {
 
 /// A state of the whole index.
 pub(crate) struct Snapshot {
+    /// The folder, and the newest events.
     pub(crate) searchers: [Searcher; 2],
     at: LogPosition,
 }
@@ -89,14 +90,14 @@ pub(crate) struct Indexer {
     folder: RwLock<EventIndex>,
     /// Notified when a search finds the folder behind the log, or damaged, and after a client's inserts.
     pub(crate) news: Notify,
-    mode: Mode,
+    mode: IndexerMode,
     /// Notified when a search needs the newest events.
     pub(crate) wanted: Notify,
     pub(crate) newest: watch::Sender<Option<Arc<Snapshot>>>,
 }
 
 /// The newest events, in memory.
-struct Newest {
+struct NewestEvents {
     /// The state of the folder that they follow.
     after: LogPosition,
     index: EventIndex,
@@ -108,7 +109,7 @@ impl Indexer {
     pub(crate) async fn open(
         store: Arc<dyn EventStore>,
         path: Option<PathBuf>,
-        mode: Mode,
+        mode: IndexerMode,
     ) -> Result<(Arc<Self>, Option<Writer>), Error> {
         let opened = match path.clone() {
             None => None,
@@ -134,7 +135,8 @@ impl Indexer {
             }
         };
 
-        // A store that cannot be written is only read, so its offsets may stay.
+        // An index that is ahead of the store shows lost commits, whose offsets must not be reused. That call fails
+        // on a read-only store, which assigns no offsets.
         if let Ok(Some(state)) = folder.state()
             && let Err(error) = store.log().resume_after(state.at).await
         {
@@ -171,7 +173,7 @@ impl Indexer {
             }
 
             let retry = async {
-                if self.mode == Mode::Client {
+                if self.mode == IndexerMode::Client {
                     self.idle().await;
                 }
                 sleep(RETRY).await;
@@ -208,12 +210,13 @@ impl Indexer {
         let (folder, writer) = blocking(move || EventIndex::open_to_write(&path, FOLDER_MEMORY)).await?;
         if writer.is_some() || self.folder().state().is_err() {
             *self.folder.write().unwrap_or_else(PoisonError::into_inner) = folder;
-            // What searches have seen until now may be damaged.
+            // The last snapshot may refer to damaged files.
             self.newest.send_replace(None);
         }
         Ok(writer)
     }
 
+    /// Applies the log to the folder, with a pause between commits, until an error occurs.
     async fn write_folder(&self, mut writer: Writer) -> Result<Infallible, Error> {
         let mut tail = tail(Arc::clone(&self.store));
         loop {
@@ -221,13 +224,13 @@ impl Indexer {
             writer = catch_up(writer, &mut tail, |_| ()).await?;
 
             match self.mode {
-                Mode::Server => tokio::select! {
+                IndexerMode::Server => tokio::select! {
                     () = tail.wait() => {}
                     () = self.news.notified() => {}
                 },
-                Mode::Client if writer.at() == before => self.while_open(self.idle()).await?,
+                IndexerMode::Client if writer.at() == before => self.while_open(self.idle()).await?,
                 // Another process may still be writing.
-                Mode::Client => {}
+                IndexerMode::Client => {}
             }
             self.while_open(sleep(PAUSE)).await?;
             if self.folder().state()? != writer.committed() {
@@ -257,7 +260,9 @@ impl Indexer {
         }
     }
 
-    async fn read_newest(&self, mut newest: Option<Newest>) -> Result<(Newest, Snapshot), Error> {
+    /// Waits until the folder is near the end of the log, and indexes the remaining changes in memory. `newest` is
+    /// reused if the folder has not advanced since.
+    async fn read_newest(&self, mut newest: Option<NewestEvents>) -> Result<(NewestEvents, Snapshot), Error> {
         let mut has_waited = false;
         loop {
             let folder = self.folder();
@@ -271,15 +276,15 @@ impl Indexer {
                 let kept = newest.take().filter(|newest| newest.after == at);
                 let mut following = match kept {
                     Some(newest) => newest,
-                    None => Newest::after(at)?,
+                    None => NewestEvents::after(at)?,
                 };
                 let is_complete = loop {
                     let (writer, step) = following.writer.read(&mut tail(&*self.store)).await?;
                     following.writer = writer;
                     match step {
-                        Step::More => {}
-                        Step::End => break true,
-                        Step::StartAgain => break false,
+                        LogRead::More => {}
+                        LogRead::End => break true,
+                        LogRead::StartAgain => break false,
                     }
                 };
 
@@ -307,7 +312,7 @@ impl Indexer {
     }
 }
 
-impl Newest {
+impl NewestEvents {
     fn after(at: LogPosition) -> Result<Self, Error> {
         let index = EventIndex::in_memory()?;
         let writer = index
@@ -332,17 +337,16 @@ async fn catch_up(
         writer = next;
         writer.at().into_iter().for_each(&mut report);
         match step {
-            Step::StartAgain => writer.clear()?,
-            Step::End => return writer.commit().await,
-            Step::More if writer.pending() >= COMMIT_AFTER => writer = writer.commit().await?,
-            Step::More => {}
+            LogRead::StartAgain => writer.clear()?,
+            LogRead::End => return writer.commit().await,
+            LogRead::More if writer.pending() >= COMMIT_AFTER => writer = writer.commit().await?,
+            LogRead::More => {}
         }
     }
 }
 
-/// Builds the index in a folder again, or goes on if that was interrupted. `report` gets the offset that was
-/// reached and the last one. Returns `false` if another process keeps the folder, which is left as it is
-/// then.
+/// Rebuilds the index in a folder, or resumes an interrupted rebuild. `report` gets the current offset and the
+/// last one. Returns `false`, and changes nothing, if another process holds the folder's write lock.
 pub async fn rebuild(
     store: &dyn EventStore,
     folder: &Path,

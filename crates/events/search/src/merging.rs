@@ -23,7 +23,10 @@ impl MergePolicy for BoundedMerges {
         similar.set_max_docs_before_merge(MOST_DOCUMENTS as usize / 2);
         similar.set_min_layer_size(SMALLEST_LEVEL);
         similar.set_del_docs_ratio_before_merge(MOST_REMOVED);
+
         let mut merges = similar.compute_merge_candidates(segments);
+
+        // Each merge keeps only as many of its inputs as fit.
         for MergeCandidate(inputs) in &mut merges {
             let mut documents = 0;
             inputs.retain(|id| {

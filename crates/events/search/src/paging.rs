@@ -41,23 +41,23 @@ const READ_AT_ONCE: usize = 512;
 #[derive(Clone)]
 pub(crate) struct SearchCursor {
     snapshot: Arc<Snapshot>,
-    sources: Vec<Source>,
+    sources: Vec<HitSource>,
     /// The ids returned so far. They are kept only if an event can occur twice with different ranks.
-    given: Option<HashSet<EventId>>,
+    returned: Option<HashSet<EventId>>,
     /// The rank of the last returned event.
     last: Option<Rank>,
 }
 
 /// The events of one filter with a search, or of all others.
 #[derive(Clone)]
-struct Source {
-    origin: Origin,
+struct HitSource {
+    origin: HitOrigin,
     /// Events that were read but not returned yet. This is empty between pages.
     ready: VecDeque<Hit>,
 }
 
 #[derive(Clone)]
-enum Origin {
+enum HitOrigin {
     Store(StoreSource),
     Index(IndexSource),
 }
@@ -76,15 +76,16 @@ struct IndexSource {
     query: Arc<IndexQuery>,
     /// The other conditions.
     filter: Filter,
-    /// The number of events that it may still give.
+    /// The number of events that its limit still allows.
     remaining: u64,
     candidates: Arc<[Rank]>,
-    /// The number of these that are read.
+    /// The number of `candidates` that were read from the store.
     read: usize,
-    /// The number that the index is asked for next, or `None` if it has no more.
+    /// The number of candidates to fetch next, or `None` if the index has no more.
     next: Option<usize>,
 }
 
+/// A stored event that matches.
 #[derive(Clone)]
 struct Hit {
     rank: Rank,
@@ -122,7 +123,7 @@ impl SearchCursor {
                 .collect();
             has_both_halves |= halves.len() > 1;
 
-            sources.push(Source::new(Origin::Index(IndexSource {
+            sources.push(HitSource::new(HitOrigin::Index(IndexSource {
                 query: Arc::new(IndexQuery::new(fields, &search, &halves, by_relevance)),
                 filter: Filter {
                     search: None,
@@ -142,7 +143,7 @@ impl SearchCursor {
             .cloned()
             .collect();
         if !plain.is_empty() {
-            sources.push(Source::new(Origin::Store(StoreSource {
+            sources.push(HitSource::new(HitOrigin::Store(StoreSource {
                 next: Some(Query::new(plain)),
                 last: None,
             })));
@@ -150,7 +151,7 @@ impl SearchCursor {
 
         Ok(Self {
             snapshot,
-            given: (by_relevance && (sources.len() > 1 || has_both_halves)).then(HashSet::new),
+            returned: (by_relevance && (sources.len() > 1 || has_both_halves)).then(HashSet::new),
             sources,
             last: None,
         })
@@ -236,13 +237,13 @@ impl SearchCursor {
     /// Records a hit, and returns `false` if its event was returned before.
     fn is_new(&mut self, found: &Hit) -> bool {
         let is_last = self.last.replace(found.rank) == Some(found.rank);
-        let given = self.given.as_mut();
-        !is_last && given.is_none_or(|given| given.insert(found.rank.position.id))
+        let returned = self.returned.as_mut();
+        !is_last && returned.is_none_or(|returned| returned.insert(found.rank.position.id))
     }
 }
 
-impl Source {
-    fn new(origin: Origin) -> Self {
+impl HitSource {
+    fn new(origin: HitOrigin) -> Self {
         Self {
             origin,
             ready: VecDeque::new(),
@@ -251,8 +252,8 @@ impl Source {
 
     fn needs_events(&self) -> bool {
         let has_ended = match &self.origin {
-            Origin::Store(plain) => plain.next.is_none(),
-            Origin::Index(searched) => searched.has_ended(),
+            HitOrigin::Store(plain) => plain.next.is_none(),
+            HitOrigin::Index(searched) => searched.has_ended(),
         };
         self.ready.is_empty() && !has_ended
     }
@@ -267,7 +268,7 @@ impl Source {
         as_of: i64,
     ) -> Result<(), Error> {
         match &mut self.origin {
-            Origin::Store(plain) => {
+            HitOrigin::Store(plain) => {
                 let Some(query) = plain.next.take() else {
                     return Ok(());
                 };
@@ -287,7 +288,7 @@ impl Source {
                 });
                 self.ready.extend(found.filter(|found| Some(found.rank) > last));
             }
-            Origin::Index(searched) => {
+            HitOrigin::Index(searched) => {
                 if searched.read == searched.candidates.len() {
                     searched.fetch_candidates(snapshot).await?;
                 }
@@ -302,8 +303,8 @@ impl Source {
         let left = std::mem::take(&mut self.ready).len();
         match &mut self.origin {
             _ if left == 0 => {}
-            Origin::Store(plain) => plain.next = plain.last.take(),
-            Origin::Index(searched) => {
+            HitOrigin::Store(plain) => plain.next = plain.last.take(),
+            HitOrigin::Index(searched) => {
                 searched.read = searched.candidates.partition_point(|rank| Some(*rank) <= last);
                 searched.remaining += left as u64;
             }
@@ -339,7 +340,7 @@ impl IndexSource {
         Ok(())
     }
 
-    /// Reads the next candidates from the store, and gives those that match.
+    /// Reads the next candidates from the store, and returns those that match.
     async fn read(
         &mut self,
         store: &dyn EventStore,

@@ -1,6 +1,8 @@
-//! Prefixes, `^` and `NEAR` in the index, with their relevance (STORE-S02, S04).
+//! A tantivy query for the patterns of a search: prefixes, `^` and `NEAR` (STORE-S02, S04).
 //!
-//! A short prefix stands for very many words, so their lists are read one after the other, never side by side.
+//! The query counts a pattern's occurrences in each document of a segment, and scores the counts with BM25. A short
+//! prefix matches very many words. To bound the memory, their posting lists are read one after the other, and
+//! word positions are loaded for one slice of documents at a time.
 
 use std::{io, iter::zip, ops::Range};
 
@@ -13,22 +15,22 @@ use tantivy::{
     schema::{Field, IndexRecordOption},
 };
 
-/// The last character, which no word has. A term that ends with it stands for all that begin as it does.
+/// The greatest character, which no word contains. A term that ends with it stands for all words with that prefix.
 const ANY_END: &str = "\u{10ffff}";
 
-/// The documents whose places are in memory at once.
+/// The number of documents whose word positions are in memory at once.
 const SLICE: DocId = 1 << 14;
 
 /// Finds the documents that have a pattern. Its occurrences count like those of a word.
 #[derive(Debug, Clone)]
 pub(crate) struct PatternQuery {
     pattern: Pattern,
-    /// Each different word with its term. The prefixes come last, when few documents are left.
+    /// Each distinct word with its term. Prefixes come last, because the other words leave few documents to read.
     words: Vec<(Word, Term)>,
 }
 
 impl PatternQuery {
-    /// Each word in the index begins with `mark`.
+    /// `mark` is prepended to each word: [`OF_ROOM`](crate::schema::OF_ROOM) for the events of rooms, or nothing.
     pub(crate) fn new(pattern: &Pattern, field: Field, mark: &str) -> Self {
         let mut words: Vec<_> = pattern.words().collect();
         words.sort_by_key(|word| (word.is_prefix, &word.text));
@@ -46,8 +48,9 @@ impl PatternQuery {
         }
     }
 
-    /// Adds the occurrences in each document of a segment.
+    /// Counts the pattern's occurrences in each document of a segment. `counts` is indexed by document.
     fn count(&self, index: &InvertedIndexReader, counts: &mut [u8]) -> io::Result<()> {
+        // A single word or prefix needs only its frequencies.
         if let Some([_]) = self.pattern.as_phrase() {
             return for_each_list(index, &self.words[0].1, |list| {
                 let mut blocks =
@@ -62,40 +65,49 @@ impl PatternQuery {
                 Ok(())
             });
         }
-        let lists = self.words.iter().map(|(_, term)| Lists::of(index, term));
+
+        let lists = self.words.iter().map(|(_, term)| PostingLists::of(index, term));
         let mut lists = lists.collect::<io::Result<Vec<_>>>()?;
         for (start, counts) in zip((0..).step_by(SLICE as usize), counts.chunks_mut(SLICE as usize)) {
-            let mut found: Vec<Places> = Vec::new();
+            let mut found: Vec<WordPositions> = Vec::new();
             for lists in &mut lists {
-                found.push(lists.places(index, start..start + SLICE, found.last())?);
+                found.push(lists.positions(index, start..start + SLICE, found.last())?);
             }
+
+            // The last word was read only in the documents that have all other words.
             for of_document in found[found.len() - 1].chunk_by(|one, next| one.0 == next.0) {
                 let document = of_document[0].0;
-                let places = |word: &Word| {
+                let positions = |word: &Word| {
                     let of_word = zip(&self.words, &found).find(|(known, _)| known.0 == *word);
                     of_word
-                        .map(|(_, places)| within(places, document).iter().map(|(_, place)| *place).collect())
+                        .map(|(_, positions)| {
+                            within(positions, document)
+                                .iter()
+                                .map(|(_, position)| *position)
+                                .collect()
+                        })
                         .unwrap_or_default()
                 };
-                counts[(document - start) as usize] = self.pattern.count(places, u8::MAX);
+                counts[(document - start) as usize] = self.pattern.count(positions, u8::MAX);
             }
         }
         Ok(())
     }
 }
 
-/// Documents, each with a place in it, in ascending order.
-type Places = Vec<(DocId, u32)>;
+/// The occurrences of a word, each a document and a position in it, in ascending order.
+type WordPositions = Vec<(DocId, u32)>;
 
-fn within(places: &Places, document: DocId) -> &[(DocId, u32)] {
-    let rest = &places[places.partition_point(|(other, _)| *other < document)..];
+/// The occurrences in one document.
+fn within(positions: &WordPositions, document: DocId) -> &[(DocId, u32)] {
+    let rest = &positions[positions.partition_point(|(other, _)| *other < document)..];
     &rest[..rest.iter().take_while(|(other, _)| *other == document).count()]
 }
 
-/// The lists of the words that a term stands for, each with its first document that was not read.
-struct Lists(Vec<(TermInfo, DocId)>);
+/// The posting lists of the words that a term stands for, each with its first unread document.
+struct PostingLists(Vec<(TermInfo, DocId)>);
 
-impl Lists {
+impl PostingLists {
     fn of(index: &InvertedIndexReader, term: &Term) -> io::Result<Self> {
         let mut lists = Vec::new();
         for_each_list(index, term, |list| {
@@ -105,34 +117,39 @@ impl Lists {
         Ok(Self(lists))
     }
 
-    /// The places in the next documents, and only in those that the word `before` is in.
-    fn places(
+    /// Reads the occurrences in a range of documents. `before` has those of the previous word, and the documents
+    /// without that word are skipped.
+    fn positions(
         &mut self,
         index: &InvertedIndexReader,
         documents: Range<DocId>,
-        before: Option<&Places>,
-    ) -> io::Result<Places> {
-        let (mut found, mut places) = (Vec::new(), Vec::new());
+        before: Option<&WordPositions>,
+    ) -> io::Result<WordPositions> {
+        let mut found = Vec::new();
         if before.is_some_and(Vec::is_empty) {
             return Ok(found);
         }
+
+        let mut positions = Vec::new();
         for (list, next) in self.0.iter_mut().filter(|(_, next)| *next < documents.end) {
             let mut list =
                 index.read_postings_from_terminfo(list, IndexRecordOption::WithFreqsAndPositions)?;
             *next = list.seek(documents.start.max(list.doc()));
             while *next < documents.end {
                 if before.is_none_or(|before| !within(before, *next).is_empty()) {
-                    list.positions(&mut places);
-                    found.extend(places.iter().map(|place| (*next, *place)));
+                    list.positions(&mut positions);
+                    found.extend(positions.iter().map(|position| (*next, *position)));
                 }
                 *next = list.advance();
             }
         }
+
         found.sort_unstable();
         Ok(found)
     }
 }
 
+/// Visits the posting list of a word, or those of all words with a prefix.
 fn for_each_list(
     index: &InvertedIndexReader,
     term: &Term,
@@ -149,7 +166,7 @@ fn for_each_list(
     Ok(())
 }
 
-/// The number of documents with a term. One with several words of a prefix counts for each.
+/// The number of documents with a term. For a prefix, a document counts once for each matching word.
 pub(crate) fn documents_with(searcher: &Searcher, term: &Term) -> tantivy::Result<u64> {
     let mut documents = 0;
     for segment in searcher.segment_readers() {
@@ -170,17 +187,20 @@ impl Query for PatternQuery {
             } => Bm25Weight::for_terms(statistics_provider, &terms)?,
             EnableScoring::Disabled { .. } => Bm25Weight::for_one_term(1, 1, 1.0),
         };
-        Ok(Box::new(Weighted(self.clone(), relevance)))
+        Ok(Box::new(PatternWeight(self.clone(), relevance)))
     }
 }
 
-struct Weighted(PatternQuery, Bm25Weight);
+/// A pattern with the statistics that score it.
+struct PatternWeight(PatternQuery, Bm25Weight);
 
-impl Weight for Weighted {
+impl Weight for PatternWeight {
     fn scorer(&self, segment: &SegmentReader, boost: Score) -> tantivy::Result<Box<dyn Scorer>> {
-        let (field, mut counts) = (self.0.words[0].1.field(), vec![0; segment.max_doc() as usize]);
+        let field = self.0.words[0].1.field();
+        let mut counts = vec![0; segment.max_doc() as usize];
         self.0.count(&*segment.inverted_index(field)?, &mut counts)?;
-        let mut found = Occurrences {
+
+        let mut found = PatternScorer {
             counts,
             document: 0,
             lengths: segment.get_fieldnorms_reader(field)?,
@@ -198,14 +218,14 @@ impl Weight for Weighted {
 }
 
 /// The documents of a segment that have a pattern.
-struct Occurrences {
+struct PatternScorer {
     counts: Vec<u8>,
     document: DocId,
     lengths: FieldNormReader,
     relevance: Bm25Weight,
 }
 
-impl DocSet for Occurrences {
+impl DocSet for PatternScorer {
     fn advance(&mut self) -> DocId {
         self.seek(self.document + 1)
     }
@@ -228,7 +248,7 @@ impl DocSet for Occurrences {
     }
 }
 
-impl Scorer for Occurrences {
+impl Scorer for PatternScorer {
     fn score(&mut self) -> Score {
         let count = self.counts[self.document as usize];
         self.relevance

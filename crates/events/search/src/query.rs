@@ -31,7 +31,8 @@ pub(crate) struct IndexQuery {
 }
 
 impl IndexQuery {
-    /// Takes the halves of the index to search, each with the filter for it.
+    /// Takes the halves of the index to search, each with its filter. One half has the events of rooms, and the
+    /// other the public events.
     pub(crate) fn new(
         fields: &Fields,
         search: &Expression,
@@ -46,7 +47,7 @@ impl IndexQuery {
             }
         };
 
-        let all = in_each(&|half, filter| of(fields, search, filter, half));
+        let all = in_each(&|half, filter| half_query(fields, search, filter, half));
         if !by_relevance {
             return Self {
                 all: unscored(all),
@@ -55,9 +56,9 @@ impl IndexQuery {
         }
 
         let both = |half, filter: &Filter| {
-            one_or_all(vec![
+            all_of(vec![
                 (Occur::Must, text((fields.names, half), search, false)),
-                (Occur::Must, unscored(of(fields, search, filter, half))),
+                (Occur::Must, unscored(half_query(fields, search, filter, half))),
             ])
         };
         // Any name would match a search that only excludes words.
@@ -68,7 +69,7 @@ impl IndexQuery {
 
 /// Builds the query for one half of the index. It may match more than the filter does, so its results are
 /// checked against the store.
-fn of(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<dyn Query> {
+fn half_query(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<dyn Query> {
     let mut parts = vec![(Occur::Must, text((fields.words, half), search, false))];
     if half != Half::Whole && search.matches(&Words::default()) {
         // A search that only excludes words would match the whole other half, whose terms differ.
@@ -109,7 +110,7 @@ fn of(fields: &Fields, search: &Expression, filter: &Filter, half: Half) -> Box<
         )));
     }
 
-    one_or_all(parts)
+    all_of(parts)
 }
 
 /// Gives every match of a query the same score.
@@ -125,9 +126,11 @@ fn any_of(terms: impl IntoIterator<Item = Term>) -> Box<dyn Query> {
     }
 }
 
+/// Builds the query for the words of a search. `is_excluded` is true inside a negation.
 fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn Query> {
     let mark = if field.1 == Half::Rooms { OF_ROOM } else { "" };
     let term = |word: &Word| Term::from_field_text(field.0, &format!("{mark}{}", word.text));
+
     match search {
         Expression::Pattern(pattern) => match pattern
             .as_phrase()
@@ -139,7 +142,7 @@ fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn
             Some(several) if !is_excluded => Box::new(PhraseQuery::new(several.iter().map(term).collect())),
             _ => Box::new(PatternQuery::new(pattern, field.0, mark)),
         },
-        Expression::All(parts) => one_or_all(
+        Expression::All(parts) => all_of(
             parts
                 .iter()
                 .map(|part| required(field, part, is_excluded))
@@ -152,10 +155,11 @@ fn text(field: (Field, Half), search: &Expression, is_excluded: bool) -> Box<dyn
                 .map(|part| (Occur::Should, text(field, part, is_excluded)));
             Box::new(BooleanQuery::new(parts.collect()))
         }
-        Expression::Not(_) => one_or_all(vec![required(field, search, is_excluded)]),
+        Expression::Not(_) => all_of(vec![required(field, search, is_excluded)]),
     }
 }
 
+/// Builds a clause of a conjunction: a negation must not match, and anything else must.
 fn required(field: (Field, Half), search: &Expression, is_excluded: bool) -> (Occur, Box<dyn Query>) {
     match search {
         Expression::Not(part) => (Occur::MustNot, text(field, part, true)),
@@ -163,7 +167,8 @@ fn required(field: (Field, Half), search: &Expression, is_excluded: bool) -> (Oc
     }
 }
 
-fn one_or_all(mut parts: Vec<(Occur, Box<dyn Query>)>) -> Box<dyn Query> {
+/// Joins clauses into a conjunction.
+fn all_of(mut parts: Vec<(Occur, Box<dyn Query>)>) -> Box<dyn Query> {
     if !parts.iter().any(|(occur, _)| *occur == Occur::Must) {
         // The index answers exclusions only beside something that is included.
         parts.push((Occur::Must, unscored(Box::new(AllQuery))));

@@ -12,7 +12,7 @@ use tantivy::{
 
 use crate::{patterns, query::IndexQuery, schema::Positions};
 
-/// The place of an event in a result. Smaller ranks come first.
+/// The sort key of an event in a result. Smaller ranks come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     relevance: Reverse<Relevance>,
@@ -20,7 +20,7 @@ pub(crate) struct Rank {
 }
 
 impl Rank {
-    /// The place in a result that is ordered by time alone.
+    /// The rank in a result that is ordered by time alone.
     pub(crate) fn by_time(position: Position) -> Self {
         Self {
             relevance: Reverse(Relevance(0)),

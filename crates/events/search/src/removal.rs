@@ -1,5 +1,7 @@
-//! A removal as the index remembers it. It does so until the next commit, and for as long as a merge lasts, which can be minutes.
-//! tantivy's own `delete_term` keeps 2 KB for each, mostly a table of scores.
+//! A small query that deletes one event from the index.
+//!
+//! tantivy keeps each deletion in memory until the next commit, and for as long as a merge lasts, which can be
+//! minutes. Its own `delete_term` takes 2 KB for each, mostly for a table of scores that a deletion does not need.
 
 use tantivy::{
     DocId, Result, Score, SegmentReader, Term,
@@ -9,15 +11,15 @@ use tantivy::{
 
 /// Finds the document with an id.
 #[derive(Debug, Clone)]
-pub(crate) struct Removal(pub(crate) Term);
+pub(crate) struct RemovalQuery(pub(crate) Term);
 
-impl Query for Removal {
+impl Query for RemovalQuery {
     fn weight(&self, _: EnableScoring<'_>) -> Result<Box<dyn Weight>> {
         Ok(Box::new(self.clone()))
     }
 }
 
-impl Weight for Removal {
+impl Weight for RemovalQuery {
     fn scorer(&self, segment: &SegmentReader, boost: Score) -> Result<Box<dyn Scorer>> {
         let ids = segment.inverted_index(self.0.field())?;
         Ok(match ids.read_postings(&self.0, IndexRecordOption::Basic)? {

@@ -14,14 +14,14 @@ use tantivy::{
     tokenizer::{Token, TokenStream, Tokenizer},
 };
 
-/// The name by which the index finds [`Divider`].
-pub(crate) const DIVIDER: &str = "esker";
+/// The name by which the index finds [`WordTokenizer`].
+pub(crate) const TOKENIZER_NAME: &str = "esker";
 
-/// The words of an event with an audience begin with this, which no word does. So they cost other searches nothing, and do not change
-/// their order (STORE-A05).
+/// The prefix of each indexed word of an event that belongs to a room. No real word begins with it, so these events
+/// neither slow down public searches nor change their ranking (STORE-A05).
 pub(crate) const OF_ROOM: &str = "#";
 
-/// The columns with an id, eight bytes each.
+/// The names of the four columns that hold an event's id, eight bytes each.
 const ID: [&str; 4] = ["id0", "id1", "id2", "id3"];
 const TIME: &str = "time";
 
@@ -44,7 +44,7 @@ impl Fields {
     pub(crate) fn new() -> (Self, Schema) {
         let mut schema = Schema::builder();
         let words = TextFieldIndexing::default()
-            .set_tokenizer(DIVIDER)
+            .set_tokenizer(TOKENIZER_NAME)
             .set_index_option(IndexRecordOption::WithFreqsAndPositions);
         let fields = Self {
             words: schema.add_text_field(
@@ -70,6 +70,8 @@ impl Fields {
         if let Some(name) = search::name(event) {
             document.add_text(self.names, marked(&name));
         }
+
+        // The empty name gives all events of rooms one common term.
         for name in audience::names(event)
             .iter()
             .map(|name| &**name)
@@ -77,13 +79,15 @@ impl Fields {
         {
             document.add_i64(self.tag, tag_key(audience::TAG, name));
         }
-        document.add_bytes(self.id, half(&event.id()));
+
+        document.add_bytes(self.id, id_key(&event.id()));
         document.add_i64(self.author, keys::author(event.pubkey()));
         document.add_i64(self.kind, event.kind().into());
         document.add_i64(self.time, event.created_at());
         for (field, part) in self.columns.iter().zip(event.id().0.as_chunks().0) {
             document.add_u64(*field, u64::from_be_bytes(*part));
         }
+
         event.any_tag(&mut |name, value| {
             document.add_i64(self.tag, tag_key(name, value));
             false
@@ -92,7 +96,7 @@ impl Fields {
     }
 
     pub(crate) fn with_id(&self, id: &EventId) -> Term {
-        Term::from_field_bytes(self.id, half(id))
+        Term::from_field_bytes(self.id, id_key(id))
     }
 
     pub(crate) fn with_author(&self, author: &PublicKey) -> Term {
@@ -117,8 +121,8 @@ impl Fields {
     }
 }
 
-/// The half of an id that stands for it. Nobody can make another event with the same one.
-fn half(id: &EventId) -> &[u8] {
+/// The first half of an id. It identifies the event, because 128 bits are too many to forge.
+fn id_key(id: &EventId) -> &[u8] {
     &id.0[..16]
 }
 
@@ -155,33 +159,33 @@ impl Positions {
     }
 }
 
-/// Divides a text into words as searches do.
+/// Splits a text into words as searches do. If the text begins with [`OF_ROOM`], so does each word.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Divider;
+pub(crate) struct WordTokenizer;
 
-pub(crate) struct Divided {
+pub(crate) struct WordStream {
     words: std::vec::IntoIter<String>,
     token: Token,
 }
 
-impl Tokenizer for Divider {
-    type TokenStream<'a> = Divided;
+impl Tokenizer for WordTokenizer {
+    type TokenStream<'a> = WordStream;
 
-    fn token_stream<'a>(&'a mut self, text: &'a str) -> Divided {
+    fn token_stream<'a>(&'a mut self, text: &'a str) -> WordStream {
         let mut words = search::words(text);
         if text.starts_with(OF_ROOM) {
             for word in &mut words {
                 word.insert_str(0, OF_ROOM);
             }
         }
-        Divided {
+        WordStream {
             words: words.into_iter(),
             token: Token::default(),
         }
     }
 }
 
-impl TokenStream for Divided {
+impl TokenStream for WordStream {
     fn advance(&mut self) -> bool {
         let Some(word) = self.words.next() else {
             return false;

@@ -21,7 +21,7 @@ use esker_nostr::{Canonical, Event, EventId, Filter, PublicKey, negentropy::Answ
 use tokio::{runtime::Handle, sync::OnceCell, task::JoinSet, time::timeout};
 
 use crate::{
-    indexer::{Indexer, Mode, Snapshot},
+    indexer::{Indexer, IndexerMode, Snapshot},
     paging::SearchCursor,
     runtime,
 };
@@ -34,11 +34,12 @@ pub struct SearchStore {
     store: Arc<dyn EventStore>,
     folder: Option<PathBuf>,
     budget: Duration,
-    mode: Mode,
-    running: OnceCell<Running>,
+    mode: IndexerMode,
+    running: OnceCell<RunningIndexer>,
 }
 
-struct Running {
+/// An open index, and the tasks that keep it up to date.
+struct RunningIndexer {
     indexer: Arc<Indexer>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -54,7 +55,7 @@ impl SearchStore {
             store,
             folder,
             budget,
-            mode: Mode::Server,
+            mode: IndexerMode::Server,
             running: OnceCell::new(),
         }
     }
@@ -68,7 +69,7 @@ impl SearchStore {
         budget: Duration,
     ) -> Result<Arc<Self>, Error> {
         let store = Arc::new(Self {
-            mode: Mode::Client,
+            mode: IndexerMode::Client,
             ..Self::new(store, folder, budget)
         });
 
@@ -91,14 +92,14 @@ impl SearchStore {
         Ok(&running.indexer)
     }
 
-    async fn run(&self) -> Result<Running, Error> {
+    async fn run(&self) -> Result<RunningIndexer, Error> {
         let (indexer, writer) =
             Indexer::open(Arc::clone(&self.store), self.folder.clone(), self.mode).await?;
         let runtime = self.runtime()?;
         let mut tasks = JoinSet::new();
         tasks.spawn_on(Arc::clone(&indexer).keep_folder(writer), &runtime);
         tasks.spawn_on(Arc::clone(&indexer).keep_newest(), &runtime);
-        Ok(Running {
+        Ok(RunningIndexer {
             indexer,
             tasks: Mutex::new(tasks),
         })
@@ -106,15 +107,15 @@ impl SearchStore {
 
     fn runtime(&self) -> Result<Handle, Error> {
         match self.mode {
-            Mode::Server => runtime::current(),
+            IndexerMode::Server => runtime::current(),
             // An app may stop driving the runtime on which it has opened the store.
-            Mode::Client => runtime::background(),
+            IndexerMode::Client => runtime::background(),
         }
     }
 
     /// Wakes a client's index after a write, because it does not observe the store.
     fn then_index<'a, T: 'a>(&'a self, write: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
-        if self.mode == Mode::Server {
+        if self.mode == IndexerMode::Server {
             return write;
         }
         Box::pin(async move {
@@ -323,7 +324,7 @@ impl EventStore for SearchStore {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            if self.mode == Mode::Server {
+            if self.mode == IndexerMode::Server {
                 self.take_tasks().abort_all();
                 return self.store.close().await;
             }
@@ -429,3 +430,6 @@ impl EventStore for SearchStore {
         self.store.log()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use esker_events_api::{Change, Error, EventStore, LogPosition, LogTail, PageLimits, Tailed};
 use tantivy::IndexWriter;
 
-use crate::{blocking, failed, index::State, removal::Removal, schema::Fields};
+use crate::{blocking, failed, index::CommitState, removal::RemovalQuery, schema::Fields};
 
 /// The part of the log that is read at once.
 const PAGE: usize = 2_000;
@@ -23,8 +23,8 @@ pub(crate) struct Writer {
     documents: IndexWriter,
     fields: Fields,
     /// The state of the last commit.
-    committed: Option<State>,
-    /// `None` before the first change.
+    committed: Option<CommitState>,
+    /// The position in the log up to which changes were applied. `None` before the first change.
     at: Option<LogPosition>,
     is_rebuilding: bool,
     /// The number of changes since the last commit.
@@ -33,21 +33,21 @@ pub(crate) struct Writer {
 
 /// The result of reading from the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum LogRead {
     /// There are more changes.
     More,
-    /// These were the newest.
+    /// The read has reached the end of the log.
     End,
     /// The log cannot continue where the index is.
     StartAgain,
 }
 
 impl Writer {
-    /// Continues after the last commit. One of an unknown format is removed.
+    /// Continues after the last commit. An index without a commit in a known format is cleared.
     pub(crate) fn new(
         documents: IndexWriter,
         fields: Fields,
-        committed: Option<State>,
+        committed: Option<CommitState>,
     ) -> Result<Self, Error> {
         let mut writer = Self {
             documents,
@@ -63,7 +63,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Begins an empty index at a place in the log.
+    /// Begins an empty index at a position in the log.
     pub(crate) fn beginning_at(mut self, at: LogPosition) -> Self {
         self.at = Some(at);
         self
@@ -79,8 +79,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The state of the last commit, which is that of the index as long as its files are there.
-    pub(crate) fn committed(&self) -> Option<State> {
+    /// The state of this writer's last commit. The index on disk differs only if its files were replaced.
+    pub(crate) fn committed(&self) -> Option<CommitState> {
         self.committed
     }
 
@@ -96,15 +96,15 @@ impl Writer {
         self.pending
     }
 
-    /// Takes the next changes of the log.
+    /// Reads the next page of the log, and applies its changes.
     pub(crate) async fn read(
         mut self,
         tail: &mut LogTail<impl Deref<Target = dyn EventStore>>,
-    ) -> Result<(Self, Step), Error> {
+    ) -> Result<(Self, LogRead), Error> {
         tail.seek(self.at);
         // A fail-over also needs a rebuild, as the index would lack the events whose removals were lost.
         let Tailed::Changes(changes) = tail.read().await? else {
-            return Ok((self, Step::StartAgain));
+            return Ok((self, LogRead::StartAgain));
         };
 
         let next = tail.position();
@@ -115,7 +115,7 @@ impl Writer {
             self.pending += changes.len();
             self.at = next;
             self.is_rebuilding &= !is_end;
-            Ok((self, if is_end { Step::End } else { Step::More }))
+            Ok((self, if is_end { LogRead::End } else { LogRead::More }))
         })
         .await
     }
@@ -128,7 +128,7 @@ impl Writer {
                 }
             }
             Change::Removed(removal) => {
-                let removal = Box::new(Removal(self.fields.with_id(&removal.id)));
+                let removal = Box::new(RemovalQuery(self.fields.with_id(&removal.id)));
                 self.documents.delete_query(removal).map_err(failed)?;
             }
         }
@@ -142,7 +142,7 @@ impl Writer {
 
     /// Makes the changes visible to searches, unless there are none.
     pub(crate) async fn commit(mut self) -> Result<Self, Error> {
-        let state = self.at.map(|at| State {
+        let state = self.at.map(|at| CommitState {
             at,
             is_rebuilding: self.is_rebuilding,
         });
