@@ -14,12 +14,12 @@ use esker_nostr::{EventFields, EventId, Filter, PublicKey, TagCondition};
 const FILTERS: u32 = 100_000;
 
 /// A note by author `n`, with a `p`, an `e` and a `t` tag.
-struct Note {
+struct BenchNote {
     author: PublicKey,
     person: String,
 }
 
-impl EventFields for Note {
+impl EventFields for BenchNote {
     fn id(&self) -> EventId {
         EventId(self.author.0)
     }
@@ -84,7 +84,7 @@ fn main() {
     shuffle(&mut order);
     let notes: Vec<_> = order
         .into_iter()
-        .map(|n| Note {
+        .map(|n| BenchNote {
             author: author(n),
             person: author(FILTERS - 1 - n).to_string(),
         })
@@ -118,7 +118,7 @@ fn main() {
     memory();
 }
 
-fn lookups(index: &mut FilterIndex<u32>, notes: &[Note]) {
+fn lookups(index: &mut FilterIndex<u32>, notes: &[BenchNote]) {
     let mut found = 0_u64;
     let times = (0..20)
         .map(|_| {
@@ -147,6 +147,7 @@ fn registrations(index: &mut FilterIndex<u32>, filters: &[Filter]) {
         })
         .collect();
     println!("register + unregister, one author: {:.0} ns", median(times).0);
+
     let feed = Filter {
         authors: Some((0..300).map(author).collect()),
         ..Filter::default()
@@ -163,10 +164,15 @@ fn registrations(index: &mut FilterIndex<u32>, filters: &[Filter]) {
 }
 
 /// Measures lookups for three seconds, while a subscriber registers and an older one unregisters every 100 us.
-fn mixed(index: &mut FilterIndex<u32>, notes: &[Note], filters: &[Filter]) {
-    let (start, tick) = (Instant::now(), Duration::from_micros(100));
-    let (mut next, mut registered, mut times, mut found) = (start + tick, 0_u32, Vec::new(), 0_u64);
+fn mixed(index: &mut FilterIndex<u32>, notes: &[BenchNote], filters: &[Filter]) {
+    let start = Instant::now();
+    let tick = Duration::from_micros(100);
+    let mut next = start + tick;
+    let mut registered = 0_u32;
+    let mut times = Vec::new();
+    let mut found = 0_u64;
     let mut notes = notes.chunks_exact(10).cycle();
+
     while start.elapsed() < Duration::from_secs(3) {
         while Instant::now() >= next {
             let n = FILTERS + registered % FILTERS;
@@ -177,6 +183,7 @@ fn mixed(index: &mut FilterIndex<u32>, notes: &[Note], filters: &[Filter]) {
             registered += 1;
             next += tick;
         }
+
         let batch = notes.next().expect("an endless cycle");
         let before = Instant::now();
         for note in batch {
@@ -184,12 +191,14 @@ fn mixed(index: &mut FilterIndex<u32>, notes: &[Note], filters: &[Filter]) {
         }
         times.push(nanoseconds(before.elapsed(), batch.len()));
     }
+
     let lookups = times.len() * 10;
     let (p50, p99) = median(times);
     println!(
         "candidates with {} registrations/s: p50 {p50:.0} ns, p99 of tens {p99:.0} ns ({lookups} lookups, {found} found)",
         registered / 3
     );
+
     for n in registered.saturating_sub(1000)..registered {
         index.unregister(FILTERS + n % FILTERS);
     }
@@ -201,18 +210,21 @@ fn memory() {
     let connection = bytes(&mut || {
         outbounds.extend((0..1000).map(|_| Arc::new(Outbound::new(OutboundLimits::default()))));
     });
+
     let mut subscriptions = Vec::with_capacity(1000);
     let subscription = bytes(&mut || {
         subscriptions.extend(
             (0..1000).map(|_| Arc::new(Subscription::new("subscription", Arc::clone(&outbounds[0])))),
         );
     });
+
     let mut index = FilterIndex::new();
     let indexed = bytes(&mut || {
         for n in 0..FILTERS {
             index.register(std::slice::from_ref(&filter(n)), n);
         }
     });
+
     println!(
         "memory: {} bytes an idle buffer, {} a subscription",
         connection / 1000,

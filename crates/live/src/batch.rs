@@ -37,3 +37,34 @@ impl BatchEnd {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use esker_events_api::Accepted;
+    use esker_nostr::Keys;
+
+    use super::*;
+
+    #[test]
+    fn live_16_a_batch_that_fills_a_page_in_bytes_may_end_inside_a_commit() {
+        let batch_of = |bytes: usize| {
+            let note = |content: &str| Keys::from_seed(1).unsigned::<&str>(1, 1, &[], content);
+            let event = Arc::new(note(&"x".repeat(bytes / 2 - note("").json().len())));
+            [1, 2].map(|offset| {
+                Change::Accepted(Accepted {
+                    offset: Some(offset),
+                    event: Arc::clone(&event),
+                })
+            })
+        };
+
+        let page = PageLimits::default().bytes;
+        for (bytes, whole_after) in [(page - 2, 0), (page, 2)] {
+            let mut end = BatchEnd::default();
+            end.advance(&batch_of(bytes));
+            assert_eq!((end.offset, end.whole_after), (2, whole_after));
+        }
+    }
+}

@@ -42,11 +42,12 @@ pub struct FilterIndex<S> {
 /// The subscribers under one value. Most buckets have one member, which is stored in the map itself.
 enum Bucket {
     One(Member),
-    Many(Box<Many>),
+    Many(Box<SharedBucket>),
 }
 
+/// A bucket with several members. `stamp` is the number of the last lookup that visited it.
 #[derive(Default)]
-struct Many {
+struct SharedBucket {
     stamp: u64,
     members: Vec<Member>,
 }
@@ -58,6 +59,7 @@ struct Member {
     entry: u32,
 }
 
+/// A subscriber, and the number of the last lookup that reported it.
 struct Visit<S> {
     subscriber: S,
     stamp: u64,
@@ -305,7 +307,7 @@ impl Bucket {
     fn push(&mut self, member: Member) -> u32 {
         match self {
             Self::One(first) => {
-                *self = Self::Many(Box::new(Many {
+                *self = Self::Many(Box::new(SharedBucket {
                     stamp: 0,
                     members: vec![*first, member],
                 }));

@@ -20,7 +20,7 @@ use esker_events_api::{
 };
 use esker_nostr::Event;
 
-use self::{draft::Draft, reads::Answer};
+use self::{draft::Draft, reads::ReadResult};
 use crate::{
     Dispatcher, Ended, LiveResults,
     change_feed::ChangeFeed,
@@ -65,7 +65,7 @@ pub struct LiveQuery {
     /// The draft has only a part of the feed's current batch.
     is_inside_batch: bool,
     /// The read of the store that is under way.
-    read: FutureSlot<Result<Answer, Error>>,
+    read: FutureSlot<Result<ReadResult, Error>>,
 }
 
 /// One change to a live query's events. Indexes refer to the list at the time of the change.
@@ -82,7 +82,7 @@ pub enum Update {
 
 /// The changes that one result should include.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum Coalescing {
     OneBatch,
     AllWaiting,
 }
@@ -136,7 +136,7 @@ impl LiveQuery {
     /// This method is cancel safe: dropping the future loses no updates, and the next call continues its
     /// work.
     pub async fn next(&mut self) -> Result<Vec<Update>, Error> {
-        poll_fn(|cx| self.poll_updates(cx, Step::OneBatch)).await
+        poll_fn(|cx| self.poll_updates(cx, Coalescing::OneBatch)).await
     }
 
     /// Turns the query into a stream of whole results, which merges waiting changes and drops expired events.
@@ -153,10 +153,11 @@ impl LiveQuery {
     pub(crate) fn poll_updates(
         &mut self,
         cx: &mut Context<'_>,
-        step: Step,
+        coalescing: Coalescing,
     ) -> Poll<Result<Vec<Update>, Error>> {
         loop {
-            let takes_more = self.is_inside_batch || step == Step::AllWaiting && self.feed.has_waiting();
+            let takes_more =
+                self.is_inside_batch || coalescing == Coalescing::AllWaiting && self.feed.has_waiting();
             if !self.read.is_empty() || self.draft.has_changed() && !takes_more {
                 match ready!(self.poll_publish(cx)) {
                     Ok(updates) if updates.is_empty() => {}
@@ -205,11 +206,11 @@ impl LiveQuery {
                 self.read = FutureSlot::new(Some(read));
             }
             let answer = ready!(self.read.poll(cx))?;
-            self.apply_answer(answer);
+            self.apply_read(answer);
         }
     }
 
-    fn next_read(&self) -> Option<BoxFuture<'static, Result<Answer, Error>>> {
+    fn next_read(&self) -> Option<BoxFuture<'static, Result<ReadResult, Error>>> {
         let store = Arc::clone(&self.store);
         match (self.position, self.draft.next_refill()) {
             (None, _) => Some(reads::log_end(store)),
@@ -218,14 +219,14 @@ impl LiveQuery {
         }
     }
 
-    fn apply_answer(&mut self, answer: Answer) {
+    fn apply_read(&mut self, answer: ReadResult) {
         match answer {
-            Answer::LogEnd(position) => self.position = Some(position),
-            Answer::Refill(refill, events) => {
+            ReadResult::LogEnd(position) => self.position = Some(position),
+            ReadResult::Refill(refill, events) => {
                 self.draft.refill(&refill, &events);
                 self.must_read_log = true;
             }
-            Answer::LogPage(LogPage::Changes {
+            ReadResult::LogPage(LogPage::Changes {
                 changes,
                 next,
                 is_end,
@@ -236,7 +237,7 @@ impl LiveQuery {
                 self.position = Some(next);
                 self.must_read_log = !is_end;
             }
-            Answer::LogPage(LogPage::StartAgain(_)) => self.reload(),
+            ReadResult::LogPage(LogPage::StartAgain(_)) => self.reload(),
         }
     }
 }

@@ -11,7 +11,7 @@ use esker_events_api::{Clock, Error, admission::is_expired};
 use esker_nostr::Event;
 use futures_util::{FutureExt as _, Stream, StreamExt};
 
-use crate::{LiveQuery, future_slot::FutureSlot, live_query::Step};
+use crate::{LiveQuery, future_slot::FutureSlot, live_query::Coalescing};
 
 /// A [`Stream`] of a query's results, newest event first. [`LiveQuery::into_stream`] creates it.
 ///
@@ -53,7 +53,7 @@ impl Stream for LiveResults {
         }
 
         loop {
-            let updates = this.query.poll_updates(cx, Step::AllWaiting)?;
+            let updates = this.query.poll_updates(cx, Coalescing::AllWaiting)?;
             let is_first = mem::take(&mut this.is_first);
             match updates {
                 Poll::Ready(updates) if updates.is_empty() => return Poll::Ready(None),
@@ -61,6 +61,7 @@ impl Stream for LiveResults {
                 _ => {}
             }
 
+            // A result is never shown with an expired event. Removing one may need a refill, so the loop repeats.
             let now = this.clock.now();
             let earliest = this
                 .query

@@ -62,7 +62,7 @@ pub struct Outbound {
     limits: OutboundLimits,
     counters: Option<Arc<Counters>>,
     account: Arc<Account>,
-    state: Mutex<State>,
+    state: Mutex<BufferState>,
     // Notified when there is a frame, and at the end.
     ready: Notify,
     // Notified when the buffer is at most a quarter full, and at the end.
@@ -73,7 +73,7 @@ pub struct Outbound {
     query_permit: Semaphore,
 }
 
-struct State {
+struct BufferState {
     queue: VecDeque<Frame>,
     bytes: usize,
     /// The part of `bytes` that other connections may keep as well.
@@ -107,7 +107,7 @@ impl Outbound {
         Self {
             limits,
             counters: None,
-            state: Mutex::new(State {
+            state: Mutex::new(BufferState {
                 queue: VecDeque::new(),
                 bytes: 0,
                 shared: 0,
@@ -378,7 +378,7 @@ impl Outbound {
         Some(Ok(()))
     }
 
-    fn overflow(&self, state: MutexGuard<'_, State>) -> bool {
+    fn overflow(&self, state: MutexGuard<'_, BufferState>) -> bool {
         if let Some(counters) = &self.counters {
             counters.overflows.increment();
         }
@@ -386,7 +386,7 @@ impl Outbound {
         false
     }
 
-    fn end_at_once(&self, mut state: MutexGuard<'_, State>, closing: Closing) {
+    fn end_at_once(&self, mut state: MutexGuard<'_, BufferState>, closing: Closing) {
         state.closing.get_or_insert(closing);
         state.aborted = true;
         state.bytes = 0;
@@ -400,14 +400,14 @@ impl Outbound {
         drop(dropped);
     }
 
-    fn notify_end(&self, state: MutexGuard<'_, State>) {
+    fn notify_end(&self, state: MutexGuard<'_, BufferState>) {
         drop(state);
         self.query_permit.close();
         self.drained.notify_one();
         self.ready.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, BufferState> {
         self.state
             .lock()
             .expect("nothing panics while it holds this lock")
@@ -417,7 +417,7 @@ impl Outbound {
 /// The capacity above which the memory of an empty queue is freed.
 const KEPT_CAPACITY: usize = 16;
 
-impl State {
+impl BufferState {
     /// The number of frames that count against the limits.
     fn frames(&self) -> usize {
         let unanswered = self.unanswered.as_ref().map_or(0, |events| events.frames());

@@ -53,7 +53,7 @@ pub(crate) enum Target {
 /// Commits are bounded in bytes, and wait for free space. Registrations need no bound here, because the
 /// limits of connections bound them, and unregistering must always be possible.
 pub(crate) struct Queue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     ready: Condvar,
     not_full: Condvar,
     backlog_bytes: usize,
@@ -64,7 +64,7 @@ pub(crate) struct Queue {
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     commands: VecDeque<Command>,
     /// The size of the queued commits.
     bytes: usize,
@@ -110,7 +110,7 @@ impl Queue {
         let bytes = changes.iter().map(weight).sum::<usize>();
         let mut state = self.lock();
         // A queue without commits accepts one of any size, which would otherwise wait forever.
-        let is_full = |state: &mut State| {
+        let is_full = |state: &mut QueueState| {
             !state.stopped && state.bytes > 0 && state.bytes.saturating_add(bytes) > self.backlog_bytes
         };
         if is_full(&mut state) {
@@ -195,7 +195,7 @@ impl Queue {
         !into.is_empty()
     }
 
-    fn append(&self, mut state: MutexGuard<'_, State>, command: Command) {
+    fn append(&self, mut state: MutexGuard<'_, QueueState>, command: Command) {
         if state.stopped {
             // The command is dropped after the lock is released, because a sink's destructor may call back.
             drop(state);
@@ -213,7 +213,7 @@ impl Queue {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().expect(NOT_POISONED)
     }
 }

@@ -36,10 +36,10 @@ pub struct Subscription {
     /// Publishes the newest offset that waits for a flush. `None` if live events need not be durable.
     unflushed: Option<watch::Sender<i64>>,
     outbound: Arc<Outbound>,
-    state: Mutex<State>,
+    state: Mutex<SubscriptionState>,
 }
 
-struct State {
+struct SubscriptionState {
     phase: Phase,
     /// Set while a successor waits to take over. Until then, this one sends live events, but no stored ones.
     replaced: bool,
@@ -81,7 +81,7 @@ impl Subscription {
             has_offsets: false,
             unflushed: None,
             outbound,
-            state: Mutex::new(State {
+            state: Mutex::new(SubscriptionState {
                 phase: Phase::Stored,
                 replaced: false,
                 replaces: None,
@@ -165,7 +165,7 @@ impl Subscription {
             return false;
         }
 
-        let State { sent, last, .. } = &mut *state;
+        let SubscriptionState { sent, last, .. } = &mut *state;
         let pushed = self.outbound.push_all(events.into_iter().map(|(offset, body)| {
             if last.is_none_or(|last| offset > last) {
                 sent.push(Reverse(offset));
@@ -228,7 +228,7 @@ impl Subscription {
     }
 
     /// Sends the held events up to `flushed_to`, except those that the query has already sent.
-    fn send_held(&self, state: &mut State) {
+    fn send_held(&self, state: &mut SubscriptionState) {
         let flushed = state
             .held
             .partition_point(|held| held.offset <= Some(state.flushed_to));
@@ -254,7 +254,7 @@ impl Subscription {
         state.replaced || state.phase == Phase::Cancelled
     }
 
-    fn end(&self, state: &mut State) {
+    fn end(&self, state: &mut SubscriptionState) {
         self.end_alone(state);
 
         // Predecessors form a chain if a client replaces subscriptions faster than the dispatcher works.
@@ -266,7 +266,7 @@ impl Subscription {
         }
     }
 
-    fn end_alone(&self, state: &mut State) {
+    fn end_alone(&self, state: &mut SubscriptionState) {
         state.phase = Phase::Cancelled;
         let (frames, bytes) = measure(std::mem::take(&mut state.held).into_iter().map(|held| held.frame));
         self.outbound.release(frames, bytes);
@@ -280,14 +280,14 @@ impl Subscription {
         Frame::Event { head, body, live }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, SubscriptionState> {
         self.state
             .lock()
             .expect("nothing panics while it holds this lock")
     }
 }
 
-impl State {
+impl SubscriptionState {
     /// `true` if a live event was sent as a stored one already. Offsets come in ascending order, so this also
     /// forgets the smaller ones.
     fn was_sent(&mut self, offset: Option<i64>) -> bool {

@@ -14,11 +14,11 @@ pub(crate) struct Unanswered {
     /// The number of frames that wait.
     frames: usize,
     /// The subscriptions whose frames wait, by head.
-    subscriptions: BTreeMap<Arc<str>, Waiting>,
+    subscriptions: BTreeMap<Arc<str>, WaitingFrames>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct WaitingFrames {
     frames: usize,
     /// Dropped when no frame waits any more, which its receiver notices.
     until: Option<oneshot::Sender<()>>,

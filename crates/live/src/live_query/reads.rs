@@ -9,22 +9,23 @@ use tokio::{runtime::Handle, sync::oneshot};
 
 use super::draft::Refill;
 
-pub(super) enum Answer {
+/// The result of one read of the store.
+pub(super) enum ReadResult {
     LogEnd(LogPosition),
     LogPage(LogPage),
     Refill(Refill, Vec<Arc<Event>>),
 }
 
-type Read = BoxFuture<'static, Result<Answer, Error>>;
+type Read = BoxFuture<'static, Result<ReadResult, Error>>;
 
 pub(super) fn log_end(store: Arc<dyn EventStore>) -> Read {
-    start(async move { store.log().end().await.map(Answer::LogEnd) })
+    start(async move { store.log().end().await.map(ReadResult::LogEnd) })
 }
 
 pub(super) fn log_page(store: Arc<dyn EventStore>, after: LogPosition) -> Read {
     start(async move {
         let page = store.log().changes(Some(after), PageLimits::default()).await?;
-        Ok(Answer::LogPage(page))
+        Ok(ReadResult::LogPage(page))
     })
 }
 
@@ -35,13 +36,13 @@ pub(super) fn refill(store: Arc<dyn EventStore>, refill: Refill) -> Read {
             let event = Event::from_canonical(json).map_err(|error| Error::Engine(Box::new(error)))?;
             events.push(Arc::new(event));
         }
-        Ok(Answer::Refill(refill, events))
+        Ok(ReadResult::Refill(refill, events))
     })
 }
 
 /// Starts a read that both the caller and its runtime, if it has one, can complete. Otherwise, a read that
 /// the app stops polling would keep its connection to PostgreSQL from other calls.
-fn start(read: impl Future<Output = Result<Answer, Error>> + Send + 'static) -> Read {
+fn start(read: impl Future<Output = Result<ReadResult, Error>> + Send + 'static) -> Read {
     let (sender, answer) = oneshot::channel();
     let read = read.map(|answer| drop(sender.send(answer))).boxed().shared();
 

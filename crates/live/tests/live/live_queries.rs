@@ -121,14 +121,11 @@ async fn live_16_a_live_query_that_lags_begins_again() {
 #[tokio::test]
 async fn live_16_a_live_query_cannot_search() {
     let (store, dispatcher) = observed();
-    let refused = LiveQuery::open(store, &dispatcher, filters(&[r#"{"search":"word"}"#])).await;
-    assert!(
-        refused
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("do not support search")
-    );
+    let search = r#"{"search":"word"}"#;
+    for texts in [&[search][..], &["{}", search]] {
+        let refused = LiveQuery::open(store.clone(), &dispatcher, filters(texts)).await;
+        assert!(refused.unwrap_err().to_string().contains("do not support search"));
+    }
 }
 
 #[tokio::test]
@@ -204,6 +201,20 @@ async fn live_21_the_stream_begins_with_the_current_result_and_merges_waiting_ch
 }
 
 #[tokio::test]
+async fn live_21_the_first_result_includes_the_changes_since_the_query_was_opened() {
+    let (store, dispatcher) = observed();
+    store.insert(event(1)).await;
+    let query = LiveQuery::open(store.clone(), &dispatcher, all()).await.unwrap();
+    store.insert(event(2)).await;
+    store.insert(event(3)).await;
+    dispatcher.flush();
+
+    let mut results = query.into_stream();
+    assert_eq!(results.next().await.unwrap().unwrap(), [3, 2, 1].map(event));
+    assert!(now(results.next()).is_none());
+}
+
+#[tokio::test]
 async fn live_16_a_gap_is_not_filled_from_a_later_state_than_the_rest_of_the_result() {
     let (store, dispatcher) = observed();
     store.insert_batch((0..4).map(event).collect()).await;
@@ -215,4 +226,56 @@ async fn live_16_a_gap_is_not_filled_from_a_later_state_than_the_rest_of_the_res
     store.delete(filters(&[r#"{"since":1}"#])).await.unwrap();
     query.next().await.unwrap();
     assert_eq!(query.events(), [event(0)]);
+}
+
+#[tokio::test]
+async fn live_16_a_gap_is_filled_without_showing_a_part_of_a_later_commit() {
+    let (store, dispatcher) = observed();
+    store.insert_batch((0..2).map(event).collect()).await;
+    let wanted = filters(&[r#"{"kinds":[1],"limit":1}"#, r#"{"kinds":[7]}"#]);
+    let mut query = LiveQuery::open(store.clone(), &dispatcher, wanted).await.unwrap();
+
+    // The later commit is longer than a page of the log.
+    let reactions = PageLimits::default().events + 1;
+    store.delete(filters(&[r#"{"since":1}"#])).await.unwrap();
+    store
+        .insert_batch((0..reactions).map(|n| kind_event(7, n)).collect())
+        .await;
+    query.next().await.unwrap();
+    assert_eq!(query.events().len(), reactions + 1);
+}
+
+#[tokio::test]
+async fn live_16_an_ephemeral_event_is_in_no_result() {
+    let (store, dispatcher) = observed();
+    let mut query = LiveQuery::open(store.clone(), &dispatcher, all()).await.unwrap();
+    store.insert_batch(vec![kind_event(20_001, 2), event(1)]).await;
+    assert_eq!(query.next().await.unwrap(), [Update::Inserted(0)]);
+    assert_eq!(query.events(), [event(1)]);
+}
+
+#[tokio::test]
+async fn live_16_a_reload_replaces_the_result_of_each_filter_and_then_follows_whole_commits() {
+    // The dispatcher does not observe the store at first, so the query misses some changes.
+    let store: Arc<dyn EventStore> = Arc::new(MemoryStore::open(StoreOptions::default()));
+    let dispatcher = Dispatcher::start(&Options::default()).unwrap();
+    store
+        .insert_batch(vec![event(8), kind_event(0, 1), kind_event(7, 9)])
+        .await;
+    let wanted = filters(&[r#"{"kinds":[1],"limit":1}"#, r#"{"kinds":[0,7]}"#]);
+    let mut query = LiveQuery::open(store.clone(), &dispatcher, wanted).await.unwrap();
+    store.delete(filters(&[r#"{"since":8}"#])).await.unwrap();
+    store.insert_batch(vec![event(2), event(3)]).await;
+
+    // An empty batch signals a fail-over.
+    dispatcher.observer()(&[]);
+    assert_eq!(query.next().await.unwrap(), [Update::Reset]);
+    assert_eq!(query.events(), [event(3), kind_event(0, 1)]);
+
+    store.observe(dispatcher.observer());
+    store.insert(kind_event(0, 4)).await;
+    assert_eq!(
+        query.next().await.unwrap(),
+        [Update::Removed(1), Update::Inserted(0)]
+    );
 }

@@ -4,6 +4,7 @@
 
 mod answers;
 mod bounds;
+mod closing;
 mod dispatch;
 mod interleavings;
 mod live_queries;
