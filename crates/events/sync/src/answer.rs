@@ -11,7 +11,7 @@ const TEXT_MAX: usize = 400;
 
 /// A message of the relay. The first string of most is the id of the request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum RelayMessage {
     /// An event, as the relay wrote it.
     Event(String, Vec<u8>),
     /// An `EVENT` message without an event.
@@ -19,9 +19,9 @@ pub(crate) enum Answer {
     /// The end of the stored events.
     Eose(String, Hints),
     /// The answer to an event: its id, and whether the relay has it.
-    Ok(Option<EventId>, bool, Reason),
+    Ok(Option<EventId>, bool, StatedReason),
     /// The refusal or the end of a subscription, a count or a reconciliation.
-    Closed(String, Reason),
+    Closed(String, StatedReason),
     /// A message of a reconciliation, hex.
     NegMsg(String, String),
     /// The exact number of events that match.
@@ -44,7 +44,7 @@ pub(crate) struct Hints {
 
 /// A relay's reason, safe to print.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reason {
+pub(crate) struct StatedReason {
     pub(crate) text: String,
     /// The time that the relay asks to wait (nips#2498).
     pub(crate) wait: Option<Duration>,
@@ -52,7 +52,7 @@ pub(crate) struct Reason {
     pub(crate) has_maximum: bool,
 }
 
-impl Answer {
+impl RelayMessage {
     pub(crate) fn parse(text: &str) -> Self {
         // An event is kept as it is, because its parser is strict.
         if let Some(event) = event_of(text) {
@@ -71,7 +71,7 @@ impl Answer {
                     .collect::<String>(),
             )
         };
-        let reason = |at: usize| Reason {
+        let reason = |at: usize| StatedReason {
             text: shown(at),
             wait: raw(at + 1).parse().ok().map(Duration::from_millis),
             has_maximum: message[at + 1].is_number(),
@@ -120,7 +120,7 @@ impl Answer {
 }
 
 /// The answer, if this is an `EVENT` message.
-fn event_of(message: &str) -> Option<Answer> {
+fn event_of(message: &str) -> Option<RelayMessage> {
     let (verb, rest) = element(message, '[')?;
     if serde_json::from_str::<String>(verb).ok()? != "EVENT" {
         return None;
@@ -128,12 +128,12 @@ fn event_of(message: &str) -> Option<Answer> {
 
     let event = element(rest, ',').and_then(|(request, rest)| {
         let (event, _) = element(rest, ',').filter(|(event, _)| event.starts_with('{'))?;
-        Some(Answer::Event(
+        Some(RelayMessage::Event(
             serde_json::from_str(request).unwrap_or_default(),
             event.into(),
         ))
     });
-    Some(event.unwrap_or(Answer::BrokenEvent))
+    Some(event.unwrap_or(RelayMessage::BrokenEvent))
 }
 
 /// The JSON value that follows a separator, and the text after that value.
@@ -158,8 +158,8 @@ mod tests {
             format!(r#"["\u0045VENT","\u007b",{event}]"#),
         ] {
             assert_eq!(
-                Answer::parse(&text),
-                Answer::Event("{".into(), event.into()),
+                RelayMessage::parse(&text),
+                RelayMessage::Event("{".into(), event.into()),
                 "{text}"
             );
         }
@@ -174,22 +174,22 @@ mod tests {
             r#"["EVENT","s",1]"#,
             r#"["EVENT""#,
         ] {
-            assert_eq!(Answer::parse(text), Answer::BrokenEvent, "{text}");
+            assert_eq!(RelayMessage::parse(text), RelayMessage::BrokenEvent, "{text}");
         }
     }
 
     #[test]
     fn messages_of_relays_are_read() {
-        let reason = |text: &str| Reason {
+        let reason = |text: &str| StatedReason {
             text: text.into(),
-            ..Reason::default()
+            ..StatedReason::default()
         };
         let id = || "s".to_owned();
         let wait = Some(Duration::from_millis(1500));
         for (text, answer) in [
             (
                 r#"["EOSE","s",["finish"]]"#,
-                Answer::Eose(
+                RelayMessage::Eose(
                     id(),
                     Hints {
                         is_finished: true,
@@ -199,7 +199,7 @@ mod tests {
             ),
             (
                 r#"["EOSE","s",["auth","more"]]"#,
-                Answer::Eose(
+                RelayMessage::Eose(
                     id(),
                     Hints {
                         is_finished: false,
@@ -209,14 +209,14 @@ mod tests {
             ),
             (
                 r#"["OK","00",false,"blocked: no"]"#,
-                Answer::Ok(None, false, reason("blocked: no")),
+                RelayMessage::Ok(None, false, reason("blocked: no")),
             ),
             (
                 r#"["OK","00",false,"rate-limited:","1500"]"#,
-                Answer::Ok(
+                RelayMessage::Ok(
                     None,
                     false,
-                    Reason {
+                    StatedReason {
                         wait,
                         ..reason("rate-limited:")
                     },
@@ -224,9 +224,9 @@ mod tests {
             ),
             (
                 r#"["NEG-ERR","s","blocked:",9]"#,
-                Answer::Closed(
+                RelayMessage::Closed(
                     id(),
-                    Reason {
+                    StatedReason {
                         has_maximum: true,
                         ..reason("blocked:")
                     },
@@ -234,29 +234,29 @@ mod tests {
             ),
             (
                 r#"["NEG-ERROR","s","CLOSED"]"#,
-                Answer::Closed(id(), reason("CLOSED")),
+                RelayMessage::Closed(id(), reason("CLOSED")),
             ),
             (
                 r#"["CLOSED","s","\u001b[31m\n"]"#,
-                Answer::Closed(id(), reason(r"\u{1b}[31m\n")),
+                RelayMessage::Closed(id(), reason(r"\u{1b}[31m\n")),
             ),
-            (r#"["COUNT","s",{"count":7}]"#, Answer::Count(id(), Some(7))),
+            (r#"["COUNT","s",{"count":7}]"#, RelayMessage::Count(id(), Some(7))),
             (
                 r#"["COUNT","s",{"count":7,"approximate":true}]"#,
-                Answer::Count(id(), None),
+                RelayMessage::Count(id(), None),
             ),
-            (r#"["AUTH","s"]"#, Answer::Auth(id())),
-            (r#"["NOTICE","s"]"#, Answer::Notice(id())),
-            ("nonsense", Answer::Unknown),
+            (r#"["AUTH","s"]"#, RelayMessage::Auth(id())),
+            (r#"["NOTICE","s"]"#, RelayMessage::Notice(id())),
+            ("nonsense", RelayMessage::Unknown),
         ] {
-            assert_eq!(Answer::parse(text), answer, "{text}");
+            assert_eq!(RelayMessage::parse(text), answer, "{text}");
         }
     }
 
     #[test]
     fn relay_41_a_url_that_the_other_relay_quotes_has_no_secret() {
-        let Answer::Notice(text) =
-            Answer::parse(r#"["NOTICE","not 'wss://r.example?t0ken', see https://r.example/pay"]"#)
+        let RelayMessage::Notice(text) =
+            RelayMessage::parse(r#"["NOTICE","not 'wss://r.example?t0ken', see https://r.example/pay"]"#)
         else {
             panic!("not a notice");
         };

@@ -345,7 +345,6 @@ impl Synchronisation<'_> {
     }
 
     /// Does the next piece of a task. Events that were already found come first, which bounds their memory.
-    /// The last branches start a task that has no work in progress.
     async fn continue_task(&mut self, task: &Task, is_fetching: bool) -> Result<(), Failure> {
         let work = &mut self.catch_up.work;
         if is_fetching {
@@ -368,7 +367,14 @@ impl Synchronisation<'_> {
             }
             self.replace_task(next);
             Ok(())
-        } else if task.is_empty() {
+        } else {
+            self.start_task(task).await
+        }
+    }
+
+    /// Takes the first step of a task that has no work in progress.
+    async fn start_task(&mut self, task: &Task) -> Result<(), Failure> {
+        if task.is_empty() {
             self.replace_task(Vec::new());
             Ok(())
         } else if let Purpose::DeletionLookup { since } = task.purpose {
@@ -378,6 +384,7 @@ impl Synchronisation<'_> {
             self.replace_task(next);
             Ok(())
         } else if task.filter.limit.is_some() && !task.direction.downloads() {
+            // With a limit, the relay's newest events differ from the store's, so it is asked about each id.
             self.list_stored(task, task.filter.clone(), HashSet::new());
             if let Some(listing) = &mut self.catch_up.work.listing {
                 listing.asks = true;

@@ -65,8 +65,11 @@ pub(crate) struct Client {
     listening_since: Option<i64>,
     /// The authors of the deletion requests that were discarded because they deleted nothing.
     discarded_authors: Seen,
+    /// The upload filters that are in force.
     uploads: Vec<Filter>,
+    /// The value of [`Settings::comparisons`] when the settings were last applied.
     comparisons: u64,
+    /// True if a filter was ignored because it has a search.
     has_search: bool,
     /// The filter of the subscription for deletion requests, and the relay's reason for refusing it.
     pub(crate) deletion_filter: Option<Filter>,

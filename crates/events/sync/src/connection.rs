@@ -16,7 +16,7 @@ use tokio_tungstenite::{
     tungstenite::{self, Message, error::ProtocolError, protocol::WebSocketConfig},
 };
 
-use crate::{Error, Failure, answer::Answer};
+use crate::{Error, Failure, answer::RelayMessage};
 
 /// The time limit for connecting, and for sending.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -113,7 +113,7 @@ impl Connection {
     }
 
     /// Waits for the next message. A relay that is silent must answer a ping. This is cancel safe.
-    pub(crate) async fn receive(&mut self) -> Result<Answer, Failure> {
+    pub(crate) async fn receive(&mut self) -> Result<RelayMessage, Failure> {
         loop {
             let Ok(message) = timeout_at(self.heard + PING_INTERVAL, self.socket.next()).await else {
                 if std::mem::replace(&mut self.has_pinged, true) {
@@ -127,7 +127,7 @@ impl Connection {
             self.has_pinged = false;
 
             match message.transpose().map_err(|error| lost(&error))? {
-                Some(Message::Text(text)) => return Ok(Answer::parse(text.as_str())),
+                Some(Message::Text(text)) => return Ok(RelayMessage::parse(text.as_str())),
                 Some(Message::Close(Some(frame))) => {
                     let reason = format!(
                         "the relay closed the connection: {} {}",

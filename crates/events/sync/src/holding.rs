@@ -21,7 +21,7 @@ use crate::{
     deletions,
     peer::Peer,
     receiver::BatchResult,
-    refusal::{Cause, Refusal},
+    refusal::{RefusalCause, RelayRefusal},
     side_reader::{ReadError, SideReader},
     source::{SourceInspector, document::DocumentFetcher, room_events::RoomSighting},
 };
@@ -330,14 +330,16 @@ impl AnonymousReader {
                     }
                 }
                 // One restricted kind can make a relay refuse a whole request.
-                Err(ReadError::Refused(refusal)) if refusal.cause != Cause::Size => {
+                Err(ReadError::Refused(refusal)) if refusal.cause != RefusalCause::Size => {
                     if asked <= of_first_kind {
                         open.drain(..asked);
                     }
                     separates_kinds = true;
                 }
                 Err(ReadError::Refused(_)) if asked > 1 => self.ids_at_once = asked / 2,
-                Err(ReadError::Refused(Refusal { text: reason, .. }) | ReadError::Unavailable(reason)) => {
+                Err(
+                    ReadError::Refused(RelayRefusal { text: reason, .. }) | ReadError::Unavailable(reason),
+                ) => {
                     self.reader.disconnect();
                     self.failure = Some((Instant::now(), reason.clone()));
                     return Err(reason);

@@ -58,7 +58,7 @@ use esker_support::redact;
 
 #[expect(deprecated, reason = "released items stay")]
 pub use self::deprecated::{Mirror, MirrorState};
-use self::refusal::Refusal;
+use self::refusal::RelayRefusal;
 pub use self::{
     client::{
         delivery::Delivery,
@@ -167,7 +167,7 @@ enum Failure {
     /// A client's app has asked for a new connection. The step is not to blame, so this counts as no attempt.
     Interrupted,
     /// The relay has refused the request.
-    Refused(Refusal),
+    Refused(RelayRefusal),
     /// The store or the output failed.
     Final(Error),
 }

@@ -2,7 +2,7 @@
 
 use esker_nostr::{Filter, SortedList};
 
-use crate::refusal::{Cause, Refusal};
+use crate::refusal::{RefusalCause, RelayRefusal};
 
 /// The kinds that are requested if a relay demands kinds without naming any: the ranges that NIPs use most.
 const USUAL_KINDS: &[[u16; 2]] = &[
@@ -39,7 +39,7 @@ pub(crate) struct Narrowed {
 }
 
 /// Narrows a filter as the refusal suggests. Its range of time is divided only if the current time is given.
-pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Option<Narrowed> {
+pub(crate) fn narrow(filter: &Filter, refusal: &RelayRefusal, now: Option<i64>) -> Option<Narrowed> {
     let only = |kinds: SortedList<u16>, possible_gap: String| {
         let narrowed = Filter {
             kinds: Some(kinds),
@@ -57,7 +57,7 @@ pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Op
         return only(listed_kinds(allowed).filter(is_asked).collect(), possible_gap);
     }
 
-    let is_about_kinds = refusal.mentions(&["kind"]) && refusal.cause != Cause::Auth;
+    let is_about_kinds = refusal.mentions(&["kind"]) && refusal.cause != RefusalCause::Auth;
     if filter.kinds.is_none() && (is_about_kinds || refusal.mentions(&["empty filter"])) {
         let possible_gap = format!(
             "the relay demands kinds ({}), so only the usual ones were asked for; list the kinds in the filter",
@@ -75,10 +75,10 @@ pub(crate) fn narrow(filter: &Filter, refusal: &Refusal, now: Option<i64>) -> Op
     let by_time = || by_time(filter, now?);
     let halves = match refusal.cause {
         _ if is_about_kinds => by_kinds(filter),
-        Cause::Size if refusal.mentions(&["result", "event", "range", "query"]) => {
+        RefusalCause::Size if refusal.mentions(&["result", "event", "range", "query"]) => {
             by_time().or_else(|| by_list(filter))
         }
-        Cause::Size => by_list(filter).or_else(by_time),
+        RefusalCause::Size => by_list(filter).or_else(by_time),
         _ => None,
     };
     halves.map(|halves| Narrowed {
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn the_kinds_that_a_relay_lists_are_asked_for() {
         let refusal =
-            Refusal::notice("restricted: a filter must specify kinds; allowed kinds: 0, 5-7".into());
+            RelayRefusal::notice("restricted: a filter must specify kinds; allowed kinds: 0, 5-7".into());
         let kinds = |filter| narrow(&filter, &refusal, None).map(|narrowed| narrowed.filters);
         assert_eq!(
             kinds(Filter::default()),

@@ -9,10 +9,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     Connection, Error, Failure,
-    answer::{Answer, Hints},
+    answer::{Hints, RelayMessage},
     client::reconnection::ReconnectRequests,
     connection::dialer,
-    refusal::{Cause, Refusal},
+    refusal::{RefusalCause, RelayRefusal},
 };
 
 /// The time limit for each answer. A relay without an index needs long for its first one.
@@ -64,7 +64,7 @@ pub(crate) struct Session {
     /// The ids and filters of the subscriptions for new events.
     live: Vec<(String, Filter)>,
     /// The reason for which the relay has ended one of them.
-    live_ended: Option<Refusal>,
+    live_ended: Option<RelayRefusal>,
     /// The id of a reconciliation whose first answer is no longer awaited, and whether it has come since.
     overdue: Option<String>,
     has_late_answer: bool,
@@ -162,14 +162,14 @@ impl Peer {
     pub(crate) async fn answer(
         &mut self,
         refusal_timeout: Option<Duration>,
-        belongs: impl Fn(&Answer) -> bool,
-    ) -> Result<Answer, Failure> {
+        belongs: impl Fn(&RelayMessage) -> bool,
+    ) -> Result<RelayMessage, Failure> {
         let mut deadline = Instant::now() + refusal_timeout.unwrap_or(ANSWER_TIMEOUT);
         loop {
             // Some relays refuse with only a `NOTICE`, so a notice shortens the wait for a proper answer.
             if let Some(notice) = &self.session()?.notice {
-                let is_clear =
-                    refusal_timeout.is_some() && Refusal::notice(notice.clone()).cause != Cause::Transient;
+                let is_clear = refusal_timeout.is_some()
+                    && RelayRefusal::notice(notice.clone()).cause != RefusalCause::Transient;
                 let wait = if is_clear {
                     SHORT_TIMEOUT / 20
                 } else {
@@ -186,8 +186,10 @@ impl Peer {
             };
             let Some(answer) = received else {
                 return Err(match (self.session()?.notice.take(), refusal_timeout) {
-                    (Some(notice), _) => Failure::Refused(Refusal::notice(notice)),
-                    (None, Some(_)) => Failure::Refused(Refusal::own(Cause::Permanent, "it did not answer")),
+                    (Some(notice), _) => Failure::Refused(RelayRefusal::notice(notice)),
+                    (None, Some(_)) => {
+                        Failure::Refused(RelayRefusal::own(RefusalCause::Permanent, "it did not answer"))
+                    }
                     (None, None) => Failure::Lost("the relay did not answer in time".into()),
                 });
             };
@@ -195,7 +197,7 @@ impl Peer {
             if let Some(answer) = answer?.filter(&belongs) {
                 self.accepted_bytes = self.accepted_bytes.max(self.sent_bytes);
                 return match answer {
-                    Answer::Closed(_, reason) => Err(Failure::Refused(Refusal::of(reason))),
+                    RelayMessage::Closed(_, reason) => Err(Failure::Refused(RelayRefusal::of(reason))),
                     answer => Ok(answer),
                 };
             }
@@ -203,7 +205,7 @@ impl Peer {
     }
 
     /// Reads one message, and returns it unless it concerns the connection as a whole. This is cancel safe.
-    pub(crate) async fn receive(&mut self) -> Result<Option<Answer>, Failure> {
+    pub(crate) async fn receive(&mut self) -> Result<Option<RelayMessage>, Failure> {
         let has_keys = self.keys.is_some();
         let requests = self.reconnect_requests.clone();
         let session = self.session()?;
@@ -213,7 +215,7 @@ impl Peer {
             .is_some_and(|id| session.live.iter().any(|(live, _)| live == id));
 
         match answer {
-            Answer::Event(_, json) if is_live => {
+            RelayMessage::Event(_, json) if is_live => {
                 self.arrived_bytes += json.len();
                 self.arrived.push(json);
                 if self.arrived_bytes > MAX_ARRIVED_BYTES {
@@ -222,23 +224,25 @@ impl Peer {
                     ));
                 }
             }
-            Answer::Closed(_, reason) if is_live => session.live_ended = Some(Refusal::of(reason)),
-            Answer::NegMsg(id, _) | Answer::Closed(id, _) if session.overdue.as_ref() == Some(&id) => {
+            RelayMessage::Closed(_, reason) if is_live => session.live_ended = Some(RelayRefusal::of(reason)),
+            RelayMessage::NegMsg(id, _) | RelayMessage::Closed(id, _)
+                if session.overdue.as_ref() == Some(&id) =>
+            {
                 session.overdue = None;
                 session.has_late_answer = true;
                 self.close_later("NEG-CLOSE", &id);
             }
-            Answer::Auth(challenge) => {
+            RelayMessage::Auth(challenge) => {
                 session.challenge = Some(challenge);
                 if has_keys && !session.has_authenticated {
                     return Err(Failure::Challenged);
                 }
             }
-            Answer::Notice(notice) => {
+            RelayMessage::Notice(notice) => {
                 tracing::debug!(notice, "the relay sent a notice");
                 session.notice = Some(notice);
             }
-            Answer::BrokenEvent => self.broken += 1,
+            RelayMessage::BrokenEvent => self.broken += 1,
             answer => return Ok(Some(answer)),
         }
         Ok(None)
@@ -299,10 +303,10 @@ impl Peer {
 
         let answer = self.answer(
             Some(SHORT_TIMEOUT),
-            |answer| matches!(answer, Answer::Ok(id, ..) if *id == Some(event.id())),
+            |answer| matches!(answer, RelayMessage::Ok(id, ..) if *id == Some(event.id())),
         );
         let refusal = match answer.await {
-            Ok(Answer::Ok(_, false, reason)) => Some(reason.text),
+            Ok(RelayMessage::Ok(_, false, reason)) => Some(reason.text),
             // Old relays send no `OK` for an `AUTH`.
             Ok(_) | Err(Failure::Refused(_)) => None,
             Err(failure) => return Err(failure),
@@ -316,17 +320,17 @@ impl Peer {
     }
 
     /// A refusal's text, with what it means for authentication.
-    pub(crate) fn explain(&self, refusal: &Refusal) -> String {
+    pub(crate) fn explain(&self, refusal: &RelayRefusal) -> String {
         let text = &refusal.text;
         let key_refusal = self
             .session
             .as_ref()
             .and_then(|session| session.key_refusal.as_ref());
         match (&self.keys, key_refusal) {
-            _ if refusal.cause != Cause::Auth && !refusal.mentions(&["restricted"]) => text.clone(),
+            _ if refusal.cause != RefusalCause::Auth && !refusal.mentions(&["restricted"]) => text.clone(),
             (Some(_), Some(reason)) => format!("{text} (authentication failed: {reason})"),
             (Some(keys), None) => format!("{text} (the key is {})", esker_nostr::nip19::npub(keys.public())),
-            (None, _) if refusal.cause == Cause::Auth => {
+            (None, _) if refusal.cause == RefusalCause::Auth => {
                 format!("{text} (no key was given to authenticate with)")
             }
             (None, _) => text.clone(),
@@ -346,23 +350,26 @@ impl Peer {
 
     /// The next part of the answer to a `REQ`.
     pub(crate) async fn next(&mut self, request: &mut Request) -> Result<ResponsePart, Failure> {
-        let belongs = |answer: &Answer| {
+        let belongs = |answer: &RelayMessage| {
             answer.request() == Some(&request.id)
-                && matches!(answer, Answer::Event(..) | Answer::Eose(..) | Answer::Closed(..))
+                && matches!(
+                    answer,
+                    RelayMessage::Event(..) | RelayMessage::Eose(..) | RelayMessage::Closed(..)
+                )
         };
         match self.answer(None, belongs).await? {
-            Answer::Event(_, json) => {
+            RelayMessage::Event(_, json) => {
                 request.has_events = true;
                 Ok(ResponsePart::Event(json))
             }
             // khatru reports a failed query with a notice, and then ends it like an empty one.
-            Answer::Eose(_, hints) => match self
+            RelayMessage::Eose(_, hints) => match self
                 .session()?
                 .notice
                 .take()
                 .filter(|_| !request.has_events && !hints.is_finished)
             {
-                Some(notice) => Err(Failure::Refused(Refusal::notice(notice))),
+                Some(notice) => Err(Failure::Refused(RelayRefusal::notice(notice))),
                 None => Ok(ResponsePart::End(hints)),
             },
             _ => unreachable!("no other answer belongs to a REQ"),
@@ -432,7 +439,7 @@ impl Peer {
     }
 
     /// The reason for which the relay has ended a subscription for new events since the last call.
-    pub(crate) fn take_ended(&mut self) -> Option<Refusal> {
+    pub(crate) fn take_ended(&mut self) -> Option<RelayRefusal> {
         self.session.as_mut()?.live_ended.take()
     }
 

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use crate::answer::Reason;
+use crate::answer::StatedReason;
 
 /// The longest wait that a relay can ask for.
 const WAIT_MAX: Duration = Duration::from_hours(1);
 
 /// The refusal of a request or an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct RelayRefusal {
     pub(crate) text: String,
-    pub(crate) cause: Cause,
+    pub(crate) cause: RefusalCause,
     /// The time that the relay asks to wait.
     pub(crate) wait: Option<Duration>,
     /// True for a `NOTICE`, which may be about something else.
@@ -25,7 +25,7 @@ pub(crate) struct Refusal {
 
 /// The cause of a refusal, which decides how to react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum RefusalCause {
     /// The client must authenticate.
     Auth,
     /// The client must wait, for however long it takes.
@@ -83,13 +83,13 @@ const OBSOLETE: &[&str] = &[
     "invalid: the event has already expired",
 ];
 
-impl Refusal {
+impl RelayRefusal {
     /// The refusal in an `OK`, a `CLOSED` or a `NEG-ERR`.
-    pub(crate) fn of(reason: Reason) -> Self {
+    pub(crate) fn of(reason: StatedReason) -> Self {
         let mut refusal = Self::new(reason.text, false);
         refusal.wait = reason.wait.map(|wait| wait.min(WAIT_MAX));
-        if reason.has_maximum && refusal.cause != Cause::Rate {
-            refusal.cause = Cause::Size;
+        if reason.has_maximum && refusal.cause != RefusalCause::Rate {
+            refusal.cause = RefusalCause::Size;
         }
         refusal
     }
@@ -100,7 +100,7 @@ impl Refusal {
     }
 
     /// A failure that Esker describes itself.
-    pub(crate) fn own(cause: Cause, text: impl Into<String>) -> Self {
+    pub(crate) fn own(cause: RefusalCause, text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
             cause,
@@ -114,7 +114,7 @@ impl Refusal {
         let words = text.split('{').next().unwrap_or_default().to_lowercase();
         let mut refusal = Self {
             text,
-            cause: Cause::Permanent,
+            cause: RefusalCause::Permanent,
             wait: None,
             is_notice,
             words,
@@ -123,20 +123,24 @@ impl Refusal {
         refusal
     }
 
-    fn classify(&self) -> Cause {
+    fn classify(&self) -> RefusalCause {
         // strfry puts `ERROR:` before the prefix.
         let prefix = self.words.trim_start_matches("error: ").split(':').next();
         match prefix.unwrap_or_default() {
-            "rate-limited" => Cause::Rate,
-            _ if self.mentions(&["auth-required"]) => Cause::Auth,
-            _ if self.is_about_subscriptions() => Cause::Rate,
+            "rate-limited" => RefusalCause::Rate,
+            _ if self.mentions(&["auth-required"]) => RefusalCause::Auth,
+            _ if self.is_about_subscriptions() => RefusalCause::Rate,
             // Waiting does not help with these prefixes, whatever follows them. A smaller request may.
-            "restricted" | "invalid" | "pow" | "payment-required" if self.is_about_size() => Cause::Size,
-            "restricted" | "invalid" | "pow" | "payment-required" => Cause::Permanent,
-            _ if self.has_phrase(RATE) => Cause::Rate,
-            _ if self.is_about_size() => Cause::Size,
-            _ if (self.is_error() || self.is_notice) && !self.mentions(NOT_UNDERSTOOD) => Cause::Transient,
-            _ => Cause::Permanent,
+            "restricted" | "invalid" | "pow" | "payment-required" if self.is_about_size() => {
+                RefusalCause::Size
+            }
+            "restricted" | "invalid" | "pow" | "payment-required" => RefusalCause::Permanent,
+            _ if self.has_phrase(RATE) => RefusalCause::Rate,
+            _ if self.is_about_size() => RefusalCause::Size,
+            _ if (self.is_error() || self.is_notice) && !self.mentions(NOT_UNDERSTOOD) => {
+                RefusalCause::Transient
+            }
+            _ => RefusalCause::Permanent,
         }
     }
 
@@ -157,7 +161,7 @@ impl Refusal {
     }
 
     pub(crate) fn asks_for_key(&self) -> bool {
-        self.cause == Cause::Auth || self.mentions(&["authenticat"])
+        self.cause == RefusalCause::Auth || self.mentions(&["authenticat"])
     }
 
     /// Returns `true` if the relay blames itself.
@@ -193,83 +197,99 @@ mod tests {
             (
                 "ERROR: auth-required: requested filter requires authentication",
                 false,
-                Cause::Auth,
+                RefusalCause::Auth,
             ),
             (
                 "rate-limited: there is a bug in the client, no one should be making so many requests",
                 false,
-                Cause::Rate,
+                RefusalCause::Rate,
             ),
-            ("blocked: slow down, please", false, Cause::Rate),
+            ("blocked: slow down, please", false, RefusalCause::Rate),
             (
                 "restricted: writing is limited to paid subscriptions",
                 false,
-                Cause::Permanent,
+                RefusalCause::Permanent,
             ),
             (
                 "blocked: limited to active subscriptions",
                 false,
-                Cause::Permanent,
+                RefusalCause::Permanent,
             ),
             (
                 "blocked: subscriptions give unlimited access",
                 false,
-                Cause::Permanent,
+                RefusalCause::Permanent,
             ),
             (
                 "blocked: quota exceeded, see our subscriptions",
                 false,
-                Cause::Size,
+                RefusalCause::Size,
             ),
             (
                 "restricted: only members may post too frequently",
                 false,
-                Cause::Permanent,
+                RefusalCause::Permanent,
             ),
-            ("invalid: your clock runs too fast", false, Cause::Permanent),
+            (
+                "invalid: your clock runs too fast",
+                false,
+                RefusalCause::Permanent,
+            ),
             (
                 "pow: 28 bits are needed, to slow down spam",
                 false,
-                Cause::Permanent,
+                RefusalCause::Permanent,
             ),
-            ("blocked: limited to 20 subscriptions", false, Cause::Rate),
+            ("blocked: limited to 20 subscriptions", false, RefusalCause::Rate),
             (
                 "restricted: too many subscriptions, pay for more",
                 false,
-                Cause::Rate,
+                RefusalCause::Rate,
             ),
-            ("restricted: too many authors", false, Cause::Size),
-            ("rate-limited: limited to paid subscriptions", false, Cause::Rate),
-            ("ERROR: too many concurrent REQs", true, Cause::Rate),
-            ("blocked: too many query results", false, Cause::Size),
+            ("restricted: too many authors", false, RefusalCause::Size),
+            (
+                "rate-limited: limited to paid subscriptions",
+                false,
+                RefusalCause::Rate,
+            ),
+            ("ERROR: too many concurrent REQs", true, RefusalCause::Rate),
+            ("blocked: too many query results", false, RefusalCause::Size),
             (
                 "ERROR: bad req: filter validation failed: too many kinds in filter: 4",
                 false,
-                Cause::Size,
+                RefusalCause::Size,
             ),
-            ("event exceeded max size", true, Cause::Size),
+            ("event exceeded max size", true, RefusalCause::Size),
             (
                 "error: the query took longer than 5s: {\"kinds\":[1]}",
                 false,
-                Cause::Size,
+                RefusalCause::Size,
             ),
             (
                 "error: database is locked: {\"limit\":1}",
                 false,
-                Cause::Transient,
+                RefusalCause::Transient,
             ),
-            ("CLOSED", false, Cause::Transient),
-            ("welcome", true, Cause::Transient),
-            ("ERROR: bad msg: negentropy disabled", true, Cause::Permanent),
-            ("could not parse command", true, Cause::Permanent),
-            ("blocked: can't handle empty filters", false, Cause::Permanent),
+            ("CLOSED", false, RefusalCause::Transient),
+            ("welcome", true, RefusalCause::Transient),
+            (
+                "ERROR: bad msg: negentropy disabled",
+                true,
+                RefusalCause::Permanent,
+            ),
+            ("could not parse command", true, RefusalCause::Permanent),
+            (
+                "blocked: can't handle empty filters",
+                false,
+                RefusalCause::Permanent,
+            ),
             (
                 "restricted: this relay serves only its members",
                 false,
-                Cause::Permanent,
+                RefusalCause::Permanent,
             ),
         ] {
-            assert_eq!(Refusal::new(text.into(), is_notice).cause, cause, "{text}");
+            assert_eq!(RelayRefusal::new(text.into(), is_notice).cause, cause, "{text}");
         }
     }
 }

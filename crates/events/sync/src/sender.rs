@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::{
     Delivery, Failure, Synchronisation,
-    answer::Answer,
+    answer::RelayMessage,
     outbox::RateLimitFeedback,
     peer::SHORT_TIMEOUT,
-    refusal::{Cause, Refusal},
+    refusal::{RefusalCause, RelayRefusal},
     status,
 };
 
@@ -97,11 +97,11 @@ impl Synchronisation<'_> {
             Err(Failure::Refused(refusal)) => (Ok(()), Some(refusal)),
             Err(Failure::Lost(reason)) => {
                 let cause = if is_alone && self.peer.may_be_too_large() {
-                    Cause::Size
+                    RefusalCause::Size
                 } else {
-                    Cause::Transient
+                    RefusalCause::Transient
                 };
-                let refusal = Refusal::own(cause, format!("no answer: {reason}"));
+                let refusal = RelayRefusal::own(cause, format!("no answer: {reason}"));
                 (Err(Failure::Lost(reason)), Some(refusal))
             }
             other => (other, None),
@@ -110,7 +110,7 @@ impl Synchronisation<'_> {
         for event in unanswered.into_values() {
             let Some(refusal) = &refusal else { break };
             // Any event of the batch may have caused the failure, so each is retried alone to find out which.
-            if is_alone || refusal.cause == Cause::Rate {
+            if is_alone || refusal.cause == RefusalCause::Rate {
                 self.handle_refusal(&event, refusal, false, &mut feedback);
             } else if let Some(entry) = self.outbox.get(event.id()) {
                 entry.is_sent_alone = true;
@@ -176,7 +176,7 @@ impl Synchronisation<'_> {
         if ReasonPrefix::of(&reason) == Some(ReasonPrefix::Error) {
             self.handle_refusal(
                 event,
-                &Refusal::own(Cause::Transient, reason),
+                &RelayRefusal::own(RefusalCause::Transient, reason),
                 true,
                 &mut RateLimitFeedback::default(),
             );
@@ -200,11 +200,10 @@ impl Synchronisation<'_> {
         while !unanswered.is_empty() {
             // Some relays do not answer an ephemeral event.
             let is_optional = unanswered.values().all(|event| kind::is_ephemeral(event.kind()));
-            let belongs =
-                |answer: &Answer| matches!(answer, Answer::Ok(Some(id), ..) if unanswered.contains_key(id));
+            let belongs = |answer: &RelayMessage| matches!(answer, RelayMessage::Ok(Some(id), ..) if unanswered.contains_key(id));
             let time_limit = if is_optional { SHORT_TIMEOUT } else { OK_TIMEOUT };
             let (id, is_taken, reason) = match self.peer.answer(Some(time_limit), belongs).await {
-                Ok(Answer::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
+                Ok(RelayMessage::Ok(Some(id), is_taken, reason)) => (id, is_taken, reason),
                 Ok(_) => continue,
                 Err(Failure::Refused(silence)) if !silence.is_notice && !is_optional => {
                     return Err(Failure::Lost("the relay did not answer in time".into()));
@@ -218,11 +217,11 @@ impl Synchronisation<'_> {
             let message_bytes = event.json().len() + r#"["EVENT",]"#.len();
             self.peer.accepted_bytes = self.peer.accepted_bytes.max(message_bytes);
 
-            let refusal = Refusal::of(reason);
+            let refusal = RelayRefusal::of(reason);
             if is_taken || refusal.is_delivery() {
                 self.delivered(id);
             } else {
-                needs_auth |= refusal.cause == Cause::Auth;
+                needs_auth |= refusal.cause == RefusalCause::Auth;
                 self.handle_refusal(&event, &refusal, true, feedback);
             }
         }
@@ -261,7 +260,7 @@ impl Synchronisation<'_> {
     fn handle_refusal(
         &mut self,
         event: &Event,
-        refusal: &Refusal,
+        refusal: &RelayRefusal,
         is_certain: bool,
         feedback: &mut RateLimitFeedback,
     ) {
@@ -275,15 +274,15 @@ impl Synchronisation<'_> {
             ATTEMPTS
         };
         let attempts = match refusal.cause {
-            Cause::Rate if !kind::is_ephemeral(event.kind()) => {
+            RefusalCause::Rate if !kind::is_ephemeral(event.kind()) => {
                 feedback.limited.push((id, event.pubkey()));
                 feedback.wait = feedback.wait.max(refusal.wait);
                 self.status.waiting_reason = Some(reason);
                 return;
             }
-            Cause::Transient => transient_attempts,
+            RefusalCause::Transient => transient_attempts,
             _ if is_certain && refusal.is_error() => transient_attempts,
-            Cause::Auth if self.peer.keys.is_some() => FEW_ATTEMPTS,
+            RefusalCause::Auth if self.peer.keys.is_some() => FEW_ATTEMPTS,
             _ if !is_certain => FEW_ATTEMPTS,
             _ => 1,
         };

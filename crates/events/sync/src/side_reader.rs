@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     Failure,
     peer::{Peer, ResponsePart, Session},
-    refusal::{Cause, Refusal},
+    refusal::{RefusalCause, RelayRefusal},
 };
 
 /// The time limit for one request, and for the pause before a retry.
@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) enum ReadError {
     /// The relay refused the request, and would refuse it again.
     #[error("it refused a request: {}", .0.text)]
-    Refused(Refusal),
+    Refused(RelayRefusal),
     /// Every attempt failed, the last one for this reason.
     #[error("it did not answer a request: {0}")]
     Unavailable(String),
@@ -81,9 +81,9 @@ impl SideReader {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(Failure::Refused(refusal))) => {
                     pause = match refusal.cause {
-                        Cause::Rate => refusal.wait.unwrap_or(REQUEST_TIMEOUT),
-                        Cause::Transient => refusal.wait.unwrap_or(pause),
-                        Cause::Auth | Cause::Size | Cause::Permanent => {
+                        RefusalCause::Rate => refusal.wait.unwrap_or(REQUEST_TIMEOUT),
+                        RefusalCause::Transient => refusal.wait.unwrap_or(pause),
+                        RefusalCause::Auth | RefusalCause::Size | RefusalCause::Permanent => {
                             return Err(ReadError::Refused(refusal));
                         }
                     };
@@ -133,7 +133,8 @@ impl SideReader {
 
         // An empty answer to a stranger would prove nothing.
         if self.auth_clock.is_some() && !self.peer.is_authenticated() {
-            let refusal = Refusal::own(Cause::Auth, "a further connection could not authenticate");
+            let refusal =
+                RelayRefusal::own(RefusalCause::Auth, "a further connection could not authenticate");
             return Err(Failure::Refused(refusal));
         }
         self.request(filter, visit).await
@@ -151,7 +152,7 @@ impl SideReader {
                 // An event that an anonymous reader misses counts as private, which is safe.
                 Err(_) if self.auth_clock.is_none() => {}
                 Err(_) => {
-                    let refusal = Refusal::own(Cause::Permanent, "it sent a broken event");
+                    let refusal = RelayRefusal::own(RefusalCause::Permanent, "it sent a broken event");
                     return Err(Failure::Refused(refusal));
                 }
             }

@@ -10,7 +10,7 @@ use crate::{
     Error, Failure, Synchronisation,
     client::sets,
     narrowing::narrow,
-    refusal::{Cause, Refusal},
+    refusal::{RefusalCause, RelayRefusal},
 };
 
 /// The pauses before a refused subscription is tried again.
@@ -22,14 +22,14 @@ const MAX_LOST_CONNECTIONS: u32 = 2;
 
 pub(crate) struct Subscription {
     /// The parts that are yet to be subscribed to.
-    unopened: Vec<Part>,
+    unopened: Vec<SubscriptionPart>,
     /// The time of the next attempt.
     from: Instant,
     opened: Instant,
     retry: Backoff,
     losses: u32,
     /// The parts that the relay is thought to accept.
-    parts: Vec<Part>,
+    parts: Vec<SubscriptionPart>,
     /// True if the relay allows only one subscription, which the catch-up needs.
     yields: bool,
     /// The reason why there is no subscription.
@@ -48,13 +48,13 @@ pub(crate) struct Subscription {
 
 /// The filter of one `REQ`.
 #[derive(Clone, PartialEq, Eq)]
-struct Part {
+struct SubscriptionPart {
     filter: Filter,
     /// The same filter, or the one that was divided because the relay refused it.
     wanted: Arc<Filter>,
 }
 
-impl Part {
+impl SubscriptionPart {
     fn whole(filter: Filter) -> Self {
         Self {
             wanted: Arc::new(filter.clone()),
@@ -65,7 +65,7 @@ impl Part {
 
 impl Subscription {
     pub(crate) fn new(filters: Vec<Filter>) -> Self {
-        let parts: Vec<_> = filters.into_iter().map(Part::whole).collect();
+        let parts: Vec<_> = filters.into_iter().map(SubscriptionPart::whole).collect();
         Self {
             unopened: parts.clone(),
             from: Instant::now(),
@@ -113,7 +113,7 @@ impl Subscription {
         self.unopened.retain(|part| wanted.contains(&part.wanted));
         for filter in wanted {
             if !self.parts.iter().any(|part| *part.wanted == filter) {
-                let part = Part::whole(filter);
+                let part = SubscriptionPart::whole(filter);
                 self.unopened.push(part.clone());
                 self.parts.push(part);
             }
@@ -136,7 +136,7 @@ impl Subscription {
         }
     }
 
-    fn back_off(&mut self, refusal: &Refusal) {
+    fn back_off(&mut self, refusal: &RelayRefusal) {
         self.rest();
         self.from = Instant::now() + self.retry.pause().max(refusal.wait.unwrap_or_default());
     }
@@ -177,27 +177,30 @@ impl Synchronisation<'_> {
                     return Err(Failure::Lost(reason));
                 }
                 let cause = if self.peer.may_be_too_large() {
-                    Cause::Size
+                    RefusalCause::Size
                 } else {
-                    Cause::Transient
+                    RefusalCause::Transient
                 };
-                (Refusal::own(cause, &reason), Err(Failure::Lost(reason)))
+                (RelayRefusal::own(cause, &reason), Err(Failure::Lost(reason)))
             }
             Err(failure) => return Err(failure),
         };
 
-        if refusal.cause == Cause::Auth && self.subscription.refusal.is_none() && self.authenticate().await? {
+        if refusal.cause == RefusalCause::Auth
+            && self.subscription.refusal.is_none()
+            && self.authenticate().await?
+        {
             self.subscription.refusal = Some(refusal.text);
             return Ok(());
         }
 
         let subscription = &mut self.subscription;
         match narrow(filter, &refusal, None)
-            .filter(|_| subscription.parts.len() < MAX_SUBSCRIPTIONS && refusal.cause != Cause::Rate)
+            .filter(|_| subscription.parts.len() < MAX_SUBSCRIPTIONS && refusal.cause != RefusalCause::Rate)
         {
             Some(mut narrowed) => {
                 narrowed.filters.retain(|filter| !filter.matches_nothing());
-                let pieces = narrowed.filters.into_iter().map(|filter| Part {
+                let pieces = narrowed.filters.into_iter().map(|filter| SubscriptionPart {
                     filter,
                     wanted: Arc::clone(&part.wanted),
                 });
@@ -211,7 +214,10 @@ impl Synchronisation<'_> {
             None if let Some(client) = &mut self.client
                 && client.deletion_filter.as_ref() == Some(filter)
                 && !client.subscribed.contains(filter)
-                && matches!(refusal.cause, Cause::Auth | Cause::Size | Cause::Permanent) =>
+                && matches!(
+                    refusal.cause,
+                    RefusalCause::Auth | RefusalCause::Size | RefusalCause::Permanent
+                ) =>
             {
                 client.deletion_refusal = Some(refusal.text);
                 subscription.parts.retain(|other| *other != part);
@@ -219,7 +225,7 @@ impl Synchronisation<'_> {
             }
             // Only the changed filter waits for a rate limit. The others stay open.
             None if !subscription.has_gap
-                && refusal.cause == Cause::Rate
+                && refusal.cause == RefusalCause::Rate
                 && !refusal.is_about_subscriptions() =>
             {
                 subscription.back_off(&refusal);
@@ -228,7 +234,7 @@ impl Synchronisation<'_> {
                 subscription.refused = Some(Arc::clone(&part.wanted));
                 self.lose_subscription(&refusal);
                 // A poll would only use up more of the rate.
-                if refusal.cause != Cause::Rate || refusal.is_about_subscriptions() {
+                if refusal.cause != RefusalCause::Rate || refusal.is_about_subscriptions() {
                     self.plan_missed_events();
                 }
             }
@@ -282,7 +288,7 @@ impl Synchronisation<'_> {
         self.peer.subscriptions() < before
     }
 
-    fn lose_subscription(&mut self, refusal: &Refusal) {
+    fn lose_subscription(&mut self, refusal: &RelayRefusal) {
         let reason = self.peer.explain(refusal);
         tracing::debug!(reason, "the relay refused the subscription for new events");
         self.peer.unsubscribe();
@@ -297,7 +303,7 @@ impl Synchronisation<'_> {
     }
 
     /// Switches to polling, because the relay allows no request beside the subscription.
-    pub(crate) fn yield_subscription(&mut self, refusal: &Refusal) {
+    pub(crate) fn yield_subscription(&mut self, refusal: &RelayRefusal) {
         if self.peer.subscriptions() > 0 {
             self.subscription.yields = true;
             self.lose_subscription(refusal);
@@ -339,5 +345,30 @@ impl Synchronisation<'_> {
                 .iter()
                 .chain(deletions)
                 .any(|filter| filter.matches(event))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sync_11_only_asking_for_less_ends_a_refusal() {
+        let kinds = |kinds: &[u16]| Filter::default().kinds(kinds.iter().copied());
+        for (wanted, is_ended) in [
+            (vec![kinds(&[1]), kinds(&[0, 3])], false),
+            (vec![kinds(&[6]), kinds(&[0])], false),
+            (vec![kinds(&[0])], true),
+            (vec![kinds(&[1]), kinds(&[3])], true),
+        ] {
+            let mut subscription = Subscription::new(vec![kinds(&[1]), kinds(&[0])]);
+            subscription.refused = Some(Arc::new(kinds(&[0])));
+            subscription.refusal = Some("blocked: no".into());
+            subscription.yields = true;
+
+            subscription.change(wanted.clone());
+            assert_eq!(subscription.refusal.is_none(), is_ended, "{wanted:?}");
+            assert_eq!(subscription.yields, !is_ended, "{wanted:?}");
+        }
     }
 }

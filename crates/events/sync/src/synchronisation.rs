@@ -24,8 +24,11 @@ use crate::{
 
 type ProgressCallback<'a> = Box<dyn FnMut(Progress<'_>) -> io::Result<()> + Send + Sync + 'a>;
 
-/// A synchronisation with one relay. [`run`](Self::run) transfers the events that only one side has.
-/// [`follow`](Self::follow) also transfers each new event.
+/// A synchronisation with one relay, which you configure and drive yourself. Use it for options such as a proxy,
+/// a dry run or a check of each event. An app usually needs only a [`ClientMirror`](crate::ClientMirror).
+///
+/// [`run`](Self::run) transfers the events that only one side has. [`follow`](Self::follow) also transfers each
+/// new event.
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Synchronisation<'a> {
     pub(crate) store: Arc<dyn EventStore>,
@@ -112,6 +115,7 @@ impl<'a> Synchronisation<'a> {
             clock: Clock::system(),
             on_progress: Box::new(|_| Ok(())),
             watchers: None,
+
             peer: Peer::new(url),
             timing: LoopTiming::new(),
             catch_up: CatchUp::new(),

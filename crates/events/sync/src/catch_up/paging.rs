@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use esker_nostr::{Event, EventFields as _, EventId, Filter};
 use tokio::time::Instant;
 
-use super::{Task, result_caps::Method};
+use super::{Task, result_caps::ListingMethod};
 use crate::{Direction, Failure, Synchronisation, answer::Hints, narrowing::by_list, peer::ResponsePart};
 
 /// The most events of one answer, and so of one second.
@@ -134,7 +134,7 @@ impl Synchronisation<'_> {
         if task.direction.downloads()
             && (is_cut
                 || !self
-                    .has_whole_second(&crowded, Some(events), Method::Pages)
+                    .has_whole_second(&crowded, Some(events), ListingMethod::Pages)
                     .await?)
         {
             match by_list(&crowded) {
@@ -221,7 +221,9 @@ impl Synchronisation<'_> {
             self.queue_downloads(page.times.keys().copied().collect()).await?;
         }
         self.catch_up.served_any = Ok(());
-        self.catch_up.limits.note_size(Method::Pages, page.times.len());
+        self.catch_up
+            .limits
+            .note_size(ListingMethod::Pages, page.times.len());
         Ok(page)
     }
 

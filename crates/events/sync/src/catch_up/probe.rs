@@ -12,11 +12,11 @@ use super::{Purpose, Task, reconciliation::FIRST_ANSWER_TIMEOUT, recovery::RECON
 use crate::{
     Failure, Synchronisation,
     client::sets,
-    refusal::{Cause, Refusal},
+    refusal::{RefusalCause, RelayRefusal},
 };
 
 /// The time after which the answer is overdue.
-const PATIENCE: Duration = Duration::from_secs(2);
+const OVERDUE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Probe {
@@ -64,10 +64,10 @@ impl Probe {
 
 impl Synchronisation<'_> {
     /// The time after which the answer to a message of a reconciliation is overdue.
-    pub(super) fn probe_patience(&self) -> Duration {
+    pub(super) fn overdue_after(&self) -> Duration {
         let is_probe = self.catch_up.limits.reconciles.is_none() && !self.catch_up.probe.is_slow;
         if is_probe && self.client.is_some() {
-            PATIENCE
+            OVERDUE_AFTER
         } else {
             Duration::MAX
         }
@@ -82,11 +82,14 @@ impl Synchronisation<'_> {
             probe.earlier_gaps = self.catch_up.possible_gaps.len();
         }
         probe.attempts += 1;
-        probe.deadline = Some(Instant::now() + FIRST_ANSWER_TIMEOUT.saturating_sub(PATIENCE));
-        Failure::Refused(Refusal::own(Cause::Transient, "it has not answered yet"))
+        probe.deadline = Some(Instant::now() + FIRST_ANSWER_TIMEOUT.saturating_sub(OVERDUE_AFTER));
+        Failure::Refused(RelayRefusal::own(
+            RefusalCause::Transient,
+            "it has not answered yet",
+        ))
     }
 
-    /// Draws the conclusion from an overdue probe, once there is one.
+    /// Switches to reconciliation if an overdue probe was answered, or settles on pages if it has expired.
     pub(crate) fn follow_probe(&mut self) {
         let has_late_answer = self.peer.take_late_answer();
         let probe = &mut self.catch_up.probe;

@@ -9,11 +9,11 @@ use esker_nostr::{
 };
 use tokio::time::timeout;
 
-use super::{CatchUp, Purpose, Task, result_caps::Method};
+use super::{CatchUp, Purpose, Task, result_caps::ListingMethod};
 use crate::{
     Direction, Failure, Synchronisation,
-    answer::{Answer, Reason},
-    refusal::{Cause, Refusal},
+    answer::{RelayMessage, StatedReason},
+    refusal::{RefusalCause, RelayRefusal},
 };
 
 /// The most stored events that are compared at once, 40 bytes each. Only filters with other conditions than
@@ -65,9 +65,9 @@ impl LocalSet {
                     .map(|event| Item::of(&event)),
             );
             if items.len() > MAX_LOCAL_EVENTS {
-                return Err(Failure::Refused(Refusal::of(Reason {
+                return Err(Failure::Refused(RelayRefusal::of(StatedReason {
                     text: format!("this store has too many such events: more than {MAX_LOCAL_EVENTS}"),
-                    ..Reason::default()
+                    ..StatedReason::default()
                 })));
             }
         }
@@ -98,7 +98,7 @@ impl LocalSet {
 }
 
 fn protocol_failure(error: &NegentropyError) -> Failure {
-    Failure::Refused(Refusal::own(Cause::Permanent, error.to_string()))
+    Failure::Refused(RelayRefusal::own(RefusalCause::Permanent, error.to_string()))
 }
 
 impl CatchUp {
@@ -144,7 +144,7 @@ impl Synchronisation<'_> {
         let oldest = self.open_at_oldest(id, &task.filter).await?;
         self.catch_up
             .limits
-            .note_size(Method::Reconciliation, oldest.at_least());
+            .note_size(ListingMethod::Reconciliation, oldest.at_least());
         if oldest.ids().is_empty() {
             self.list_stored(task, task.filter.clone(), HashSet::new());
             self.catch_up.work.next = Some(Vec::new());
@@ -162,7 +162,7 @@ impl Synchronisation<'_> {
                 next.push(task.with(task.filter.clone().until(time - 1)));
                 if task.direction.downloads()
                     && !self
-                        .has_whole_second(&range, oldest.size(), Method::Reconciliation)
+                        .has_whole_second(&range, oldest.size(), ListingMethod::Reconciliation)
                         .await?
                 {
                     next.push(Task {
@@ -258,8 +258,8 @@ impl Synchronisation<'_> {
         let is_fruitful = answer.need.iter().chain(&answer.have).copied().any(is_news);
         comparison.fruitless = if is_fruitful { 0 } else { comparison.fruitless + 1 };
         if comparison.fruitless > MAX_FRUITLESS_ROUNDS {
-            return Err(Failure::Refused(Refusal::own(
-                Cause::Permanent,
+            return Err(Failure::Refused(RelayRefusal::own(
+                RefusalCause::Permanent,
                 format!("its last {MAX_FRUITLESS_ROUNDS} answers yielded no events"),
             )));
         }
@@ -335,14 +335,15 @@ impl Synchronisation<'_> {
             .reconciles
             .is_none()
             .then_some(FIRST_ANSWER_TIMEOUT);
-        let belongs = |answer: &Answer| {
-            answer.request() == Some(id) && matches!(answer, Answer::NegMsg(..) | Answer::Closed(..))
+        let belongs = |answer: &RelayMessage| {
+            answer.request() == Some(id)
+                && matches!(answer, RelayMessage::NegMsg(..) | RelayMessage::Closed(..))
         };
-        let patience = self.probe_patience();
-        let Ok(answer) = timeout(patience, self.peer.answer(refusal_timeout, belongs)).await else {
+        let overdue_after = self.overdue_after();
+        let Ok(answer) = timeout(overdue_after, self.peer.answer(refusal_timeout, belongs)).await else {
             return Err(self.leave_unanswered(id));
         };
-        let Answer::NegMsg(_, message) = answer? else {
+        let RelayMessage::NegMsg(_, message) = answer? else {
             unreachable!("no other answer belongs to a reconciliation")
         };
         self.catch_up.limits.reconciles = Some(true);
@@ -350,8 +351,8 @@ impl Synchronisation<'_> {
 
         let message = hex::decode_all(&message.to_ascii_lowercase());
         message.ok_or_else(|| {
-            Failure::Refused(Refusal::own(
-                Cause::Permanent,
+            Failure::Refused(RelayRefusal::own(
+                RefusalCause::Permanent,
                 "it sent a message that is not hexadecimal",
             ))
         })

@@ -6,11 +6,11 @@ use std::collections::HashSet;
 use esker_nostr::{Filter, negentropy::MESSAGE_MIN};
 use tokio::time::Instant;
 
-use super::{CatchUp, Task, TaskProgress, paging::PAGE_MAX, result_caps::Method};
+use super::{CatchUp, Task, TaskProgress, paging::PAGE_MAX, result_caps::ListingMethod};
 use crate::{
     Failure, Seen, Synchronisation,
     narrowing::{by_list, narrow},
-    refusal::{Cause, Refusal},
+    refusal::{RefusalCause, RelayRefusal},
 };
 
 /// The attempts of a step that makes no progress. They are enough to shrink a page to one event.
@@ -89,11 +89,11 @@ impl RelayLimits {
         }
     }
 
-    pub(super) fn largest(&self, method: Method) -> usize {
+    pub(super) fn largest(&self, method: ListingMethod) -> usize {
         self.largest[method as usize]
     }
 
-    pub(super) fn note_size(&mut self, method: Method, events: usize) {
+    pub(super) fn note_size(&mut self, method: ListingMethod, events: usize) {
         self.largest[method as usize] = self.largest(method).max(events);
     }
 
@@ -185,7 +185,7 @@ impl Synchronisation<'_> {
         tracing::debug!(reason = refusal.text, "the relay refused a request");
 
         let was_comparing = self.catch_up.work.comparison.is_some();
-        if refusal.cause == Cause::Size && self.blames_request(task, is_fetching, &refusal) {
+        if refusal.cause == RefusalCause::Size && self.blames_request(task, is_fetching, &refusal) {
             let is_limit = !is_fetching && !was_comparing;
             if self.catch_up.shrink(task, is_fetching, is_limit) {
                 self.end_comparison_unless(is_fetching);
@@ -197,12 +197,12 @@ impl Synchronisation<'_> {
         // Only one reconciliation is ever open, so a relay that complains of their number allows none. A
         // persistent rate limit may not apply to pages. In both cases, paging is better than waiting.
         if is_comparing
-            && refusal.cause == Cause::Rate
+            && refusal.cause == RefusalCause::Rate
             && (refusal.mentions(&["reconciliations"]) || self.catch_up.rate.taken() >= ATTEMPTS)
         {
-            refusal.cause = Cause::Permanent;
+            refusal.cause = RefusalCause::Permanent;
         }
-        if refusal.cause == Cause::Rate {
+        if refusal.cause == RefusalCause::Rate {
             if refusal.is_about_subscriptions() {
                 self.yield_subscription(&refusal);
             }
@@ -214,14 +214,15 @@ impl Synchronisation<'_> {
 
         let pause = self.catch_up.attempts.pause();
         let attempts = self.catch_up.attempts.taken();
-        if refusal.cause == Cause::Auth && attempts < most && self.authenticate().await? {
+        if refusal.cause == RefusalCause::Auth && attempts < most && self.authenticate().await? {
             return Ok(());
         }
         // A `NOTICE` may be about something else, so it counts as a refusal only when it comes again.
         if refusal.is_notice && attempts == 1 {
             return Ok(());
         }
-        if refusal.cause == Cause::Transient && attempts < most && !(refusal.is_notice && attempts > 2) {
+        if refusal.cause == RefusalCause::Transient && attempts < most && !(refusal.is_notice && attempts > 2)
+        {
             self.catch_up.not_before = Instant::now() + pause;
             return Ok(());
         }
@@ -239,7 +240,7 @@ impl Synchronisation<'_> {
     }
 
     /// Returns `true` if a refusal for size is about what Esker has chosen, and not about the user's filter.
-    fn blames_request(&self, task: &Task, is_fetching: bool, refusal: &Refusal) -> bool {
+    fn blames_request(&self, task: &Task, is_fetching: bool, refusal: &RelayRefusal) -> bool {
         if is_fetching || self.catch_up.work.comparison.is_some() {
             return !refusal.mentions(&["kind", "author"]);
         }
@@ -268,16 +269,16 @@ impl Synchronisation<'_> {
         };
         if self.catch_up.attempts.taken() >= max_attempts {
             let cause = if is_too_large {
-                Cause::Size
+                RefusalCause::Size
             } else {
-                Cause::Permanent
+                RefusalCause::Permanent
             };
-            self.give_up(task, is_fetching, &Refusal::own(cause, reason));
+            self.give_up(task, is_fetching, &RelayRefusal::own(cause, reason));
         }
     }
 
     /// Replaces the current task with narrower ones, or does it by pages, or ends it with a possible gap.
-    fn give_up(&mut self, task: &Task, is_fetching: bool, refusal: &Refusal) {
+    fn give_up(&mut self, task: &Task, is_fetching: bool, refusal: &RelayRefusal) {
         let reason = &refusal.text;
         let reconciles = self.catch_up.reconciles(task);
 
@@ -304,7 +305,7 @@ impl Synchronisation<'_> {
                     .collect(),
             );
         } else if reconciles {
-            if self.catch_up.limits.reconciles.is_none() && refusal.cause != Cause::Auth {
+            if self.catch_up.limits.reconciles.is_none() && refusal.cause != RefusalCause::Auth {
                 self.catch_up.limits.reconciles = Some(false);
                 tracing::warn!(
                     reason,

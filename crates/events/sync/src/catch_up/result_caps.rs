@@ -3,11 +3,11 @@
 
 use esker_nostr::Filter;
 
-use crate::{Failure, Synchronisation, answer::Answer, peer::SHORT_TIMEOUT, refusal::Cause};
+use crate::{Failure, Synchronisation, answer::RelayMessage, peer::SHORT_TIMEOUT, refusal::RefusalCause};
 
 /// A way to learn a relay's events. Each may have its own cap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Method {
+pub(super) enum ListingMethod {
     Reconciliation,
     Pages,
 }
@@ -18,10 +18,12 @@ impl Synchronisation<'_> {
         &mut self,
         second: &Filter,
         size: Option<usize>,
-        method: Method,
+        method: ListingMethod,
     ) -> Result<bool, Failure> {
         match self.examine_second(second, size, method).await {
-            Err(Failure::Refused(refusal)) if matches!(refusal.cause, Cause::Size | Cause::Permanent) => {
+            Err(Failure::Refused(refusal))
+                if matches!(refusal.cause, RefusalCause::Size | RefusalCause::Permanent) =>
+            {
                 Ok(false)
             }
             other => other,
@@ -32,7 +34,7 @@ impl Synchronisation<'_> {
         &mut self,
         second: &Filter,
         size: Option<usize>,
-        method: Method,
+        method: ListingMethod,
     ) -> Result<bool, Failure> {
         let size = match size {
             Some(size) => size,
@@ -75,16 +77,16 @@ impl Synchronisation<'_> {
         };
         self.store_arrived().await?;
         Ok(count <= size as u64
-            || method == Method::Pages
+            || method == ListingMethod::Pages
                 && count <= self.store.count([exact].into()).await?
                 && !self.only_compares)
     }
 
     /// The number of events that the relay returns for a filter, counted until it is above `most`.
-    async fn size(&mut self, filter: &Filter, most: usize, method: Method) -> Result<usize, Failure> {
+    async fn size(&mut self, filter: &Filter, most: usize, method: ListingMethod) -> Result<usize, Failure> {
         let size = match method {
-            Method::Reconciliation => self.size_of_set(filter, most).await?,
-            Method::Pages => self.size_of_page(filter, most as u64 + 1).await?,
+            ListingMethod::Reconciliation => self.size_of_set(filter, most).await?,
+            ListingMethod::Pages => self.size_of_page(filter, most as u64 + 1).await?,
         };
         self.catch_up.limits.note_size(method, size);
         Ok(size)
@@ -106,8 +108,10 @@ impl Synchronisation<'_> {
             .answer(Some(2 * SHORT_TIMEOUT), |answer| answer.request() == Some(&id))
             .await
         {
-            Ok(Answer::Count(_, count)) => Ok(count),
-            Err(Failure::Refused(refusal)) if refusal.cause == Cause::Rate => Err(Failure::Refused(refusal)),
+            Ok(RelayMessage::Count(_, count)) => Ok(count),
+            Err(Failure::Refused(refusal)) if refusal.cause == RefusalCause::Rate => {
+                Err(Failure::Refused(refusal))
+            }
             Err(Failure::Interrupted) => Err(Failure::Interrupted),
             answer => {
                 self.catch_up.limits.counts = false;

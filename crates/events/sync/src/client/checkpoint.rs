@@ -1,4 +1,8 @@
-//! The filters that a client's mirror has already transferred. They are part of its sync position.
+//! The checkpoint of a client's mirror: the filters that it has already transferred (SYNC-04, SYNC-05).
+//!
+//! A filter enters the checkpoint together with the tasks that transfer it, and both are saved in one sync position.
+//! So every event of such a filter is either transferred or covered by a task. Code that cancels a task must take its
+//! part out of the checkpoint.
 
 use std::{mem, slice, sync::Arc};
 
@@ -31,20 +35,20 @@ pub(crate) struct Checkpoint {
 /// The requests that bring some download filters up to date.
 #[derive(Default)]
 pub(super) struct DownloadPlan {
-    pub(super) added: Vec<Addition>,
+    pub(super) added: Vec<FilterAddition>,
     /// Filters that were complete at the last contact.
     pub(super) resumed: Vec<Filter>,
 }
 
 /// A part of a filter that needs its whole history.
-pub(super) struct Addition {
+pub(super) struct FilterAddition {
     pub(super) part: Filter,
     pub(super) origin: Arc<Filter>,
 }
 
-fn additions(filter: &Filter, parts: Vec<Filter>) -> impl Iterator<Item = Addition> {
+fn additions(filter: &Filter, parts: Vec<Filter>) -> impl Iterator<Item = FilterAddition> {
     let origin = Arc::new(filter.clone());
-    parts.into_iter().map(move |part| Addition {
+    parts.into_iter().map(move |part| FilterAddition {
         part,
         origin: Arc::clone(&origin),
     })
@@ -84,7 +88,7 @@ impl Checkpoint {
     }
 
     /// Records the upload filters, and returns what they add. The caller must add tasks for that.
-    pub(super) fn cover_uploads(&mut self, wanted: &[Filter]) -> Vec<Addition> {
+    pub(super) fn cover_uploads(&mut self, wanted: &[Filter]) -> Vec<FilterAddition> {
         let before = mem::replace(&mut self.uploaded, wanted.to_vec());
         wanted
             .iter()

@@ -36,13 +36,13 @@ pub enum Delivery {
 /// The state that a mirror shares with the calls that wait for it.
 #[derive(Default)]
 pub(super) struct Deliveries {
-    state: Mutex<State>,
+    state: Mutex<WaitingCalls>,
     /// Signals a new call to the mirror.
     pub(super) news: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct WaitingCalls {
     /// The number of calls so far.
     calls: u64,
     waiters: HashMap<EventId, Vec<Waiter>>,
@@ -57,13 +57,13 @@ struct Waiter {
 
 /// The events for which the calls up to some moment wait.
 #[derive(Default)]
-pub(crate) struct Awaited {
+pub(crate) struct AwaitedDeliveries {
     ids: Vec<EventId>,
     last_call: u64,
 }
 
 impl Deliveries {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, WaitingCalls> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -121,9 +121,9 @@ impl Synchronisation<'_> {
         }
     }
 
-    pub(crate) fn awaited_deliveries(&self) -> Awaited {
+    pub(crate) fn awaited_deliveries(&self) -> AwaitedDeliveries {
         let state = self.client.as_ref().map(|client| client.deliveries.lock());
-        state.map_or_else(Awaited::default, |state| Awaited {
+        state.map_or_else(AwaitedDeliveries::default, |state| AwaitedDeliveries {
             ids: state.waiters.keys().copied().collect(),
             last_call: state.calls,
         })
@@ -131,7 +131,7 @@ impl Synchronisation<'_> {
 
     /// Puts each awaited event into the outbox, or reports why it is not sent. This also covers the events that
     /// have left the outbox without an answer.
-    pub(crate) async fn queue_awaited(&mut self, mut awaited: Awaited) -> Result<(), Error> {
+    pub(crate) async fn queue_awaited(&mut self, mut awaited: AwaitedDeliveries) -> Result<(), Error> {
         let Some(client) = &self.client else { return Ok(()) };
         awaited.ids.retain(|id| self.outbox.get(*id).is_none());
 
@@ -159,5 +159,25 @@ impl Synchronisation<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sync_13_a_step_answers_only_the_calls_that_it_has_seen() {
+        let deliveries = Deliveries::default();
+        let id = EventId([1; 32]);
+        let mut earlier = deliveries.watch(&[id]).remove(0);
+        let last_call = deliveries.lock().calls;
+        // The app may have inserted the event before this call, but after the step's query.
+        let mut later = deliveries.watch(&[id]).remove(0);
+
+        deliveries.settle(id, &Delivery::NotStored, last_call);
+        assert_eq!(earlier.try_recv(), Ok(Delivery::NotStored));
+        deliveries.settle(id, &Delivery::Accepted, u64::MAX);
+        assert_eq!(later.try_recv(), Ok(Delivery::Accepted));
     }
 }

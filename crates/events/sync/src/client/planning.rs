@@ -6,7 +6,7 @@ use esker_nostr::{Filter, kind};
 
 use super::{
     Checkpoint,
-    checkpoint::{Addition, DownloadPlan},
+    checkpoint::{DownloadPlan, FilterAddition},
     deletions, sets,
 };
 use crate::{
@@ -145,7 +145,7 @@ impl Synchronisation<'_> {
     /// Adds tasks for the stored events that only the new upload filters match. The log has the others.
     pub(crate) fn plan_added_uploads(&mut self) {
         let Some(client) = &mut self.client else { return };
-        for Addition { part, origin } in client.checkpoint.cover_uploads(&client.uploads) {
+        for FilterAddition { part, origin } in client.checkpoint.cover_uploads(&client.uploads) {
             self.catch_up.forget_handled();
             self.catch_up
                 .enqueue(Task::new(part, Direction::Up).serving(&origin));
@@ -154,7 +154,7 @@ impl Synchronisation<'_> {
 
     /// Adds tasks for the history of what the download filters have gained. The rest has had no gap.
     pub(super) fn plan_added_downloads(&mut self) {
-        for Addition { part, origin } in self.cover_downloads().added {
+        for FilterAddition { part, origin } in self.cover_downloads().added {
             let lookup = deletions::lookup_task(&part, 0);
             self.catch_up.forget_handled();
             self.catch_up
@@ -188,7 +188,7 @@ impl Synchronisation<'_> {
         // would reset its count of attempts, and it would never be narrowed.
         let failing = self.catch_up.take_failing_task();
 
-        for Addition { part, origin } in plan.added.into_iter().rev() {
+        for FilterAddition { part, origin } in plan.added.into_iter().rev() {
             self.add_task(deletions::lookup_task(&part, 0).serving(&origin));
             self.add_task(Task::new(part, Direction::Down).serving(&origin));
         }

@@ -130,7 +130,7 @@ fn subtract(filter: &Filter, other: &Filter) -> Option<Vec<Filter>> {
     Some(pieces)
 }
 
-/// `None` stands for all values.
+/// Intersects two lists of values, where `None` stands for all values.
 fn common_values<T: Ord + Clone>(
     a: Option<&SortedList<T>>,
     b: Option<&SortedList<T>>,
@@ -150,4 +150,81 @@ fn other_values<T: Ord + Clone>(all: &[T], except: &[T]) -> impl Iterator<Item =
     all.iter()
         .filter(|value| except.binary_search(value).is_err())
         .cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses a filter. `<a>` and `<b>` stand for two ids or keys.
+    fn filter(json: &str) -> Filter {
+        let json = json
+            .replace("<a>", &format!("{:?}", "a".repeat(64)))
+            .replace("<b>", &format!("{:?}", "b".repeat(64)));
+        normalise(crate::sync_position::parse_filter(&json).unwrap())
+    }
+
+    #[track_caller]
+    fn assert_adds(before: &str, after: &str, added: &[&str]) {
+        let added: Vec<_> = added.iter().copied().map(filter).collect();
+        assert_eq!(
+            difference(&filter(after), &[filter(before)]),
+            added,
+            "{before} to {after}"
+        );
+    }
+
+    #[test]
+    fn sync_05_a_longer_list_adds_only_its_new_values() {
+        for (name, old, new) in [
+            ("ids", "<a>", "<b>"),
+            ("authors", "<a>", "<b>"),
+            ("kinds", "1", "7"),
+            ("#p", "<a>", "<b>"),
+            ("#t", "<a>", "<b>"),
+        ] {
+            let list = |values: &str| format!(r##"{{"#r":["x"],"{name}":[{values}]}}"##);
+            let both = list(&format!("{old},{new}"));
+            assert_adds(&list(old), &both, &[&list(new)]);
+            assert_adds(&both, &list(old), &[]);
+
+            // No filter can ask for all values except the old one.
+            let all = r##"{"#r":["x"]}"##;
+            assert_adds(&list(old), all, &[all]);
+            assert_adds(all, &list(old), &[]);
+        }
+    }
+
+    #[test]
+    fn sync_05_a_wider_range_of_time_adds_only_its_new_seconds() {
+        let range = |since: i64, until: i64| format!(r#"{{"since":{since},"until":{until}}}"#);
+        assert_adds(&range(10, 20), &range(9, 21), &[&range(9, 9), &range(21, 21)]);
+        assert_adds(&range(10, 20), &range(11, 19), &[]);
+        assert_adds(&range(10, 20), "{}", &[r#"{"until":9}"#, r#"{"since":21}"#]);
+    }
+
+    #[test]
+    fn sync_05_an_addition_lacks_what_any_earlier_filter_had() {
+        let kinds = |kinds: &[u16]| Filter::default().kinds(kinds.iter().copied());
+        assert_eq!(
+            difference(&kinds(&[0, 1, 3]), &[kinds(&[0]), kinds(&[3])]),
+            [kinds(&[1])]
+        );
+    }
+
+    #[test]
+    fn sync_05_a_filter_that_is_not_plain_is_fetched_whole_after_any_change_except_to_since() {
+        for condition in [r#""limit":5"#, r#""&t":["x","y"]"#, r##""#title":["x"]"##] {
+            let with = |kinds: &str, rest: &str| format!(r#"{{{condition},"kinds":[{kinds}]{rest}}}"#);
+            let before = with("1,6", r#","since":10"#);
+            assert_adds(&before, &before, &[]);
+            assert_adds(&before, &with("1,6", r#","since":11"#), &[]);
+            assert_adds(&before, &with("1,6", ""), &[&with("1,6", r#","until":9"#)]);
+
+            for kinds in ["1", "1,6,7"] {
+                let changed = with(kinds, r#","since":10"#);
+                assert_adds(&before, &changed, &[&changed]);
+            }
+        }
+    }
 }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     ancestry::names_room,
-    refusal::Cause,
+    refusal::RefusalCause,
     side_reader::{ReadError, SideReader},
 };
 
@@ -104,7 +104,7 @@ impl RoomEventSearch {
             };
             filter = filter.limit(page_size as u64);
             match reader.read(&filter, &mut visit).await {
-                Err(ReadError::Refused(refusal)) if refusal.cause == Cause::Size && page_size > 1 => {
+                Err(ReadError::Refused(refusal)) if refusal.cause == RefusalCause::Size && page_size > 1 => {
                     page_size /= 2;
                     continue;
                 }

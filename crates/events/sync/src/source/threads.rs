@@ -19,7 +19,7 @@ use esker_nostr::{Event, EventFields as _, EventId, Filter, kind};
 use super::InspectionError;
 use crate::{
     ancestry::{names_room, removed_in_public},
-    refusal::Cause,
+    refusal::RefusalCause,
     side_reader::{ReadError, SideReader},
 };
 
@@ -182,7 +182,9 @@ impl ThreadGraph {
                 // The relay may cap its answers, so only an empty one shows that it lacks the rest.
                 Ok(()) if missing.is_empty() || missing.len() == asked => {}
                 Ok(()) => requests.push(missing),
-                Err(ReadError::Refused(refusal)) if refusal.cause == Cause::Size && missing.len() > 1 => {
+                Err(ReadError::Refused(refusal))
+                    if refusal.cause == RefusalCause::Size && missing.len() > 1 =>
+                {
                     requests.push(missing.split_off(missing.len() / 2));
                     requests.push(missing);
                 }

@@ -2,7 +2,11 @@
 
 mod calls;
 mod changes;
+mod comparisons;
+mod deletions;
+mod filters;
 mod probing;
+mod resuming;
 
 use std::{collections::BTreeSet, slice, time::Duration};
 
@@ -75,6 +79,42 @@ fn uploaded(pair: &Pair) -> Vec<String> {
     let messages = pair.relay.heard("EVENT");
     let ids = messages.iter().map(|message| message[1]["id"].as_str().unwrap());
     ids.map(str::to_owned).collect()
+}
+
+/// The filters of all `REQ`s so far, in their order.
+fn requests(pair: &Pair) -> Vec<Filter> {
+    let messages = pair.relay.heard("REQ");
+    let filters = messages.iter().map(|message| message[2].to_string());
+    filters
+        .map(|json| Filter::parse(json.as_bytes()).unwrap())
+        .collect()
+}
+
+/// A mirror subscribes with a limit of 1.
+fn is_subscription(request: &Filter) -> bool {
+    request.limit == Some(1)
+}
+
+fn is_for_deletions(request: &Filter) -> bool {
+    request.kinds.as_deref() == Some(&[5])
+}
+
+/// The requests that begin to read a filter page by page, without their limits.
+fn first_pages(requests: &[Filter]) -> Vec<Filter> {
+    let pages = requests
+        .iter()
+        .filter(|request| !is_subscription(request) && request.until.is_none());
+    pages
+        .map(|request| Filter {
+            limit: None,
+            ..request.clone()
+        })
+        .collect()
+}
+
+/// Filters in a form that compares equal in any order.
+fn texts(filters: impl IntoIterator<Item = Filter>) -> BTreeSet<String> {
+    filters.into_iter().map(|filter| filter.to_string()).collect()
 }
 
 /// A number of milliseconds.

@@ -18,7 +18,7 @@ use esker_events_sync::{
 };
 use esker_nostr::{Event, EventFields as _};
 use esker_testing::relay::{Fault, Rate};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{builder, ids, ms, notes_by, reaches, up_to_date, uploaded};
 use crate::support::{MINUTE, NOW, Pair, event, notes, script};
@@ -136,6 +136,61 @@ async fn sync_13_a_call_outlasts_being_offline_until_its_timeout_or_the_end_of_t
     assert_eq!(timeout(MINUTE, endless).await.unwrap(), [Accepted, Pending]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn sync_13_an_idle_mirror_answers_each_call_at_once_however_many_events_it_names() {
+    let pair = Pair::new(script(|script| {
+        script.refusals = [("known".into(), "duplicate: have this event".into())].into();
+    }));
+    let mut events = notes(0..101);
+    events.extend([event(2, 1, NOW, "known"), event(3, 1, NOW, "excluded")]);
+    pair.add_here(&events[101..]).await;
+    let app = || builder(&pair).upload([notes_by([4]), notes_by([2])]);
+    up_to_date(app()).await.stop().await;
+    let mirror = up_to_date(app()).await;
+    sleep(MINUTE / 4).await;
+
+    let mut expected = vec![NotStored; 101];
+    expected.extend([Accepted, Excluded]);
+    let call = || mirror.wait_for_delivery(events.iter().map(Event::id), ms(1));
+    let (first, second) = tokio::join!(call(), call());
+    assert_eq!(first, expected);
+    assert_eq!(second, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_13_one_timeout_ends_the_whole_call_and_keeps_the_results_so_far() {
+    let pair = distant();
+    pair.relay.set_down(true);
+    let mirror = builder(&pair).upload([notes_by([1])]).start();
+    let events = notes(0..20);
+    pair.add_here(&events[..2]).await;
+
+    let began = Instant::now();
+    let waited = results(&mirror, &events).await;
+    assert_eq!(began.elapsed(), 5 * MINUTE);
+    assert_eq!(waited, [vec![Pending; 2], vec![NotStored; 18]].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_13_an_upload_without_an_answer_is_not_accepted_until_it_is_repeated() {
+    for fault in [Fault::Disconnect, Fault::Ignore] {
+        let pair = distant();
+        let mirror = up_to_date(builder(&pair).upload([notes_by([1])])).await;
+        pair.relay
+            .change(|script| script.random_faults = Some((1, vec![fault])));
+        let written = notes(0..2);
+        pair.add_here(&written).await;
+
+        let recover = async {
+            sleep(MINUTE).await;
+            pair.relay.change(|script| script.random_faults = None);
+        };
+        let wait = async { (results(&mirror, &written).await, pair.there()) };
+        let (waited, ()) = tokio::join!(wait, recover);
+        assert_eq!(waited, (vec![Accepted; 2], ids(&written)));
+    }
+}
+
 /// Counts the attempts to connect, and lets them hang on request.
 #[derive(Default)]
 struct Network {
@@ -238,6 +293,7 @@ async fn sync_16_only_a_websocket_url_starts() {
         ("ws://relay .test", "malformed"),
         ("ws://:7447", "no host"),
         ("ws://relay.test:65536", "port"),
+        ("ws://user:hunter2@relay.test:port/?token=hunter2", "port"),
     ] {
         let error = start(url).unwrap_err();
         assert!(

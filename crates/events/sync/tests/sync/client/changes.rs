@@ -11,7 +11,10 @@ use esker_testing::{
 };
 use tokio::time::sleep;
 
-use super::{DAY, builder, deletion, geology, ids, ms, notes_by, reaches, tagged, up_to_date, uploaded};
+use super::{
+    DAY, builder, deletion, geology, ids, is_subscription, ms, notes_by, reaches, requests, tagged,
+    up_to_date, uploaded,
+};
 use crate::support::{MINUTE, NOW, Pair, event, notes, script};
 
 fn profiles(authors: impl IntoIterator<Item = u64>) -> Filter {
@@ -197,6 +200,48 @@ async fn sync_11_a_rate_limit_on_a_new_filter_leaves_the_others_open() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sync_11_a_changed_filter_keeps_its_old_subscription_while_the_rate_is_limited() {
+    let pair = distant(Reconciliation::Unknown);
+    let mut mirror = up_to_date(builder(&pair).download([notes_by([1]), profiles([10])])).await;
+    pair.relay
+        .change(|script| script.request_rate = Some(Rate::per_minute(0)));
+    mirror.set_downloads([notes_by([1, 2]), profiles([10, 11])]);
+    sleep(MINUTE).await;
+
+    pair.add_there(&[event(1, 1, NOW, "live"), event(10, 0, NOW, "live")]);
+    sleep(MINUTE).await;
+    assert_eq!(pair.counts().await, (2, 2));
+
+    // Once their successors are open, the old subscriptions are closed. The last page's `CLOSE` still waits.
+    pair.relay.change(|script| script.request_rate = None);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+    sleep(MINUTE).await;
+    assert_eq!(
+        pair.relay.heard("REQ").len() - pair.relay.heard("CLOSE").len(),
+        3 + 1
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_11_frequent_changes_are_combined_and_leave_half_of_the_time_to_transfers() {
+    let pair = distant(Reconciliation::Unknown);
+    pair.add_there(&notes(0..200));
+    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    reaches(&mut mirror, |status| status.figures.stored > 10).await;
+    let before = requests(&pair).len();
+
+    for author in 10..70 {
+        mirror.set_downloads([notes_by([1]), profiles([author])]);
+        sleep(ms(100)).await;
+    }
+
+    // Each request takes one round trip. A change subscribes twice: to profiles and to deletions.
+    let during: Vec<_> = requests(&pair)[before..].iter().map(is_subscription).collect();
+    let turns: Vec<_> = during.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
+    assert_eq!(turns[1..8], [2; 7], "{during:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn sync_11_a_polled_relay_gets_subscriptions_again_once_the_filters_fit() {
     let pair = distant(Reconciliation::Unknown);
     pair.relay.change(|script| script.most_subscriptions = Some(3));
@@ -238,6 +283,36 @@ async fn sync_12_an_addition_gets_its_first_page_during_a_long_history_and_the_r
         );
         assert_eq!(count(&pair, geology()).await, 14);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_12_several_additions_get_their_first_pages_in_their_order_before_the_history_ends() {
+    let pair = distant(Reconciliation::Unknown);
+    pair.add_there(&notes(0..100));
+    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    reaches(&mut mirror, |status| status.figures.stored > 10).await;
+    let before = requests(&pair).len();
+
+    mirror.set_downloads([notes_by([1]), profiles([10]), profiles([11])]);
+    mirror.set_uploads([profiles([12])]);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+
+    let mut pages = requests(&pair).split_off(before);
+    pages.retain(|request| !is_subscription(request));
+    let index_of = |author| {
+        let authors = profiles([author]).authors;
+        pages.iter().position(|page| page.authors == authors).unwrap()
+    };
+    let history_end = pages
+        .iter()
+        .rposition(|page| page.until.is_some() && page.kinds == notes_by([]).kinds);
+    assert!(index_of(10) < index_of(11));
+    assert_eq!(
+        [10, 11].map(|author| pages[index_of(author)].limit),
+        [Some(500); 2]
+    );
+    // An added upload filter has no first page.
+    assert!((index_of(11)..index_of(12)).contains(&history_end.unwrap()));
 }
 
 #[tokio::test(start_paused = true)]

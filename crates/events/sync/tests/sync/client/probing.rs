@@ -36,6 +36,22 @@ async fn sync_15_pages_begin_two_seconds_after_an_ignored_request_at_each_start(
 }
 
 #[tokio::test(start_paused = true)]
+async fn sync_15_a_full_comparison_asks_again_whether_the_relay_reconciles() {
+    let pair = Pair::new(script(|script| script.reconciliation = Reconciliation::Ignored));
+    pair.add_there(&notes(0..5));
+    let mirror = builder(&pair).download([notes_by([1])]).start();
+    sleep(2 * MINUTE).await;
+    assert_eq!(served(&pair), 5);
+
+    pair.relay
+        .change(|script| script.reconciliation = Reconciliation::Supported);
+    mirror.compare_now();
+    sleep(MINUTE).await;
+    assert_eq!(served(&pair), 0);
+    assert!(mirror.status().is_up_to_date(), "{mirror:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn sync_15_a_late_answer_finds_what_pages_cannot() {
     // Pages cannot get past the cap within one second, and cannot even see it if the filter has no other events.
     for (delay, has_others, reconnects) in [

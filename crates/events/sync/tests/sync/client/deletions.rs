@@ -1,0 +1,244 @@
+//! How a mirror finds deletion requests, and what it reveals by asking for them.
+
+use std::{collections::BTreeSet, slice};
+
+use esker_events_sync::Status;
+use esker_nostr::{Event, EventFields as _, Filter, Keys};
+use esker_testing::relay::Fault;
+use tokio::time::sleep;
+
+use super::{
+    DAY, HOUR, builder, deletion, download_once, first_pages, geology, ids, is_for_deletions,
+    is_subscription, notes_by, reaches, requests, tagged, texts, up_to_date, without_nip_77,
+};
+use crate::support::{MINUTE, NOW, Pair, event};
+
+fn all_deletions() -> Filter {
+    Filter::default().kinds([5])
+}
+
+fn deletions_by(authors: impl IntoIterator<Item = u64>) -> Filter {
+    notes_by(authors).kinds([5])
+}
+
+fn deletion_of_address(address: &str) -> Event {
+    Keys::from_seed(2).sign(5, NOW - HOUR, &[vec!["a", address]], "")
+}
+
+/// Adds the relay's newest request, so that a new subscription brings no other.
+fn add_unrelated_request(pair: &Pair) {
+    pair.add_there(&[deletion(2, NOW, &event(2, 1, NOW, "elsewhere"))]);
+}
+
+/// The filters for deletion requests that the mirror has read, after skipping some `REQ`s.
+fn lookups(pair: &Pair, skipped: usize) -> BTreeSet<String> {
+    let pages = first_pages(&requests(pair)[skipped..]);
+    texts(pages.into_iter().filter(is_for_deletions))
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_the_subscription_names_the_authors_of_all_filters_or_nobody() {
+    let ephemeral = Filter::default().kinds([20_001]);
+    let of_any_kind = Filter::default().authors([Keys::from_seed(3).public()]);
+    for (downloads, expected) in [
+        (
+            vec![notes_by([1]), notes_by([2]), of_any_kind],
+            deletions_by(1..=3),
+        ),
+        (vec![notes_by([1]), geology()], all_deletions()),
+        (vec![geology(), notes_by([1])], all_deletions()),
+        // Nobody can delete an ephemeral event.
+        (
+            vec![ephemeral, notes_by([1]).kinds([1, 20_001])],
+            deletions_by([1]),
+        ),
+    ] {
+        let pair = without_nip_77();
+        let _mirror = up_to_date(builder(&pair).download(downloads)).await;
+        let mut subscriptions = requests(&pair);
+        subscriptions.retain(|request| is_subscription(request) && is_for_deletions(request));
+        assert_eq!(subscriptions, [expected.limit(1)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_request_without_a_stored_target_is_kept_only_if_a_filter_matches_it() {
+    let pair = without_nip_77();
+    let _mirror = up_to_date(builder(&pair).download([geology(), deletions_by([2])])).await;
+    let unrelated = [2, 3].map(|author| deletion(author, NOW, &event(author, 1, NOW, "elsewhere")));
+    pair.add_there(&unrelated);
+    sleep(MINUTE).await;
+    assert_eq!(pair.here().await, ids(&unrelated[..1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_only_a_gap_of_over_an_hour_in_a_filter_without_authors_needs_a_lookup() {
+    let note = tagged(1, NOW - DAY, "note");
+    let since = NOW - 600;
+    for (filter, gap, expected) in [
+        (geology(), HOUR, all_deletions().since(since)),
+        (
+            geology(),
+            HOUR + 1,
+            all_deletions().tag('e', [note.id().to_string().as_str()]),
+        ),
+        (notes_by([2, 3]), 20 * HOUR, deletions_by([2, 3]).since(since)),
+    ] {
+        let pair = without_nip_77();
+        pair.add_there(slice::from_ref(&note));
+        download_once(&pair, filter.clone()).await;
+
+        let before = requests(&pair).len();
+        pair.clock.advance(gap);
+        download_once(&pair, filter).await;
+        assert_eq!(lookups(&pair, before), texts([expected]), "after {gap} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_lookup_names_each_id_and_each_address_of_a_long_history() {
+    let pair = without_nip_77();
+    let author = Keys::from_seed(2).public();
+    // A lookup takes 250 events, and a request names 100 addresses. The first lookup ends inside a second.
+    let articles: Vec<_> = (0..275)
+        .map(|n| tagged(30_023, NOW - DAY - n / 20, &n.to_string()))
+        .collect();
+    pair.add_there(&articles);
+    pair.add_there(&[event(2, 0, NOW - 2 * DAY, ""), event(2, 3, NOW - 2 * DAY, "")]);
+
+    let deleted = (0..240).step_by(15).chain(240..275);
+    let mut expected: Vec<_> = deleted
+        .map(|n| match n % 2 {
+            0 => deletion(2, NOW - HOUR, &articles[n]),
+            _ => deletion_of_address(&format!("30023:{author}:{n}")),
+        })
+        .collect();
+    expected.push(deletion_of_address(&format!("0:{author}")));
+    expected.push(deletion_of_address(&format!("3:{author}:")));
+    pair.add_there(&expected);
+    add_unrelated_request(&pair);
+
+    let feed = notes_by([2]).kinds([0, 3, 30_023]);
+    download_once(&pair, feed.clone()).await;
+    assert!(pair.here().await.is_superset(&ids(&expected)));
+    let left = pair.store.count([feed].into()).await.unwrap();
+    assert_eq!(left, 277 - expected.len() as u64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_an_old_request_is_looked_up_for_an_added_filter_and_in_a_full_comparison() {
+    for occasion in ["added", "added between runs", "comparison"] {
+        let pair = without_nip_77();
+        let note = event(2, 1, NOW - 3 * DAY, "cached");
+        let request = deletion(2, NOW - 2 * DAY, &note);
+        pair.add_here(slice::from_ref(&note)).await;
+        add_unrelated_request(&pair);
+
+        let authors = if occasion == "comparison" { 1..=2 } else { 1..=1 };
+        download_once(&pair, notes_by(authors.clone())).await;
+        pair.add_there(slice::from_ref(&request));
+        let mut mirror = up_to_date(builder(&pair).download([notes_by(authors)])).await;
+        assert_eq!(pair.here().await, ids([&note]), "{occasion}");
+
+        match occasion {
+            "added" => mirror.set_downloads([notes_by(1..=2)]),
+            "comparison" => mirror.compare_now(),
+            _ => {
+                mirror.stop().await;
+                mirror = builder(&pair).download([notes_by(1..=2)]).start();
+            }
+        }
+        reaches(&mut mirror, Status::is_up_to_date).await;
+        assert_eq!(pair.here().await, ids([&request]), "{occasion}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_events_from_elsewhere_get_their_deletions_whatever_their_dates_and_filters() {
+    // The first event is neither the oldest nor the newest.
+    let dates = [
+        (3, NOW - 5 * DAY),
+        (4, NOW - 9 * DAY),
+        (5, NOW - DAY),
+        (6, NOW - 4 * DAY),
+    ];
+    let notes = dates.map(|(author, time)| event(author, 1, time, ""));
+    let expected = dates.map(|(author, time)| deletion(author, time + 1, &event(author, 1, time, "")));
+
+    let pair = without_nip_77();
+    pair.add_there(&expected);
+    add_unrelated_request(&pair);
+    let _mirror = up_to_date(builder(&pair).download([notes_by(2..=5), notes_by([6])])).await;
+
+    pair.add_here(&notes).await;
+    sleep(MINUTE).await;
+    assert_eq!(pair.here().await, ids(&expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_without_its_subscription_a_deletion_arrives_after_a_gap_or_a_comparison() {
+    for is_gap in [true, false] {
+        let pair = without_nip_77();
+        let refusal = Fault::Refuse("blocked: name an author or a tag".into());
+        pair.relay.change(|script| script.faults = [(2, refusal)].into());
+        let note = tagged(1, NOW - DAY, "granite");
+        pair.add_there(slice::from_ref(&note));
+        let mirror = builder(&pair).download([geology()]).start();
+        sleep(MINUTE).await;
+
+        let request = deletion(2, NOW - HOUR, &note);
+        pair.add_there(slice::from_ref(&request));
+        sleep(MINUTE).await;
+        assert_eq!(pair.here().await, ids([&note]));
+
+        if is_gap {
+            pair.clock.advance(HOUR / 2);
+        } else {
+            mirror.compare_now();
+        }
+        sleep(2 * MINUTE).await;
+        assert_eq!(pair.here().await, ids([&request]));
+        assert!(mirror.status().doubts[0].contains("arrive late"), "{mirror:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_10_a_lookup_for_local_events_names_their_authors_and_the_day_before_the_oldest() {
+    let pair = without_nip_77();
+    let midnight = NOW - NOW % DAY - 3 * DAY;
+    pair.add_here(&[event(2, 1, NOW - HOUR, ""), event(3, 1, midnight + HOUR, "")])
+        .await;
+
+    download_once(&pair, notes_by(1..=4)).await;
+    let expected = deletions_by([2, 3]).since(midnight - DAY);
+    assert_eq!(lookups(&pair, 0), texts([expected]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_10_a_draft_or_a_message_is_looked_up_only_if_the_filter_names_its_owner() {
+    let [author, recipient] = [1, 2].map(|seed| Keys::from_seed(seed).public());
+    let recipient_hex = recipient.to_string();
+    let tags = [vec!["t", "geology"], vec!["p", &recipient_hex]];
+    let midnight = NOW - NOW % DAY;
+
+    for kind in [4, 1059, 30_024, 30_403, 31_234] {
+        let owner = if kind == 1059 { recipient } else { author };
+        for (filter, named) in [
+            (Filter::default().tag('t', ["geology"]), None),
+            (Filter::default().authors([author]), Some(author)),
+            (
+                Filter::default().tag('p', [recipient_hex.as_str()]),
+                Some(recipient),
+            ),
+        ] {
+            let pair = without_nip_77();
+            pair.add_here(&[Keys::from_seed(1).sign(kind, midnight, &tags, "")])
+                .await;
+            download_once(&pair, filter.clone()).await;
+
+            let lookup = all_deletions().authors([owner]).since(midnight - DAY);
+            let expected = (named == Some(owner)).then_some(lookup);
+            assert_eq!(lookups(&pair, 0), texts(expected), "kind {kind}, {filter}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Which events a mirror's two lists of filters select.
+
+use std::slice;
+
+use esker_events_api::Indexes;
+use esker_events_sync::{Direction, Phase, Status, internal::client_mirror};
+use esker_nostr::{Filter, Keys};
+use esker_testing::relay::Rate;
+use tokio::time::sleep;
+
+use super::{
+    DAY, both_sorts_of_relay, builder, ids, notes_by, reaches, requests, up_to_date, without_nip_77,
+};
+use crate::support::{MINUTE, NOW, event, notes};
+
+#[tokio::test(start_paused = true)]
+async fn sync_01_each_filter_of_each_list_transfers_its_stored_and_its_new_events() {
+    let pair = without_nip_77();
+    let add = async |time: i64| {
+        pair.add_there(&[1, 2].map(|author| event(author, 1, time, "")));
+        pair.add_here(&[3, 4].map(|author| event(author, 1, time, "")))
+            .await;
+    };
+    add(NOW - DAY).await;
+    add(NOW - DAY + 1).await;
+
+    let downloading = builder(&pair).download([notes_by([1])]).download([notes_by([2])]);
+    let _mirror = up_to_date(downloading.upload([notes_by([3])]).upload([notes_by([4])])).await;
+    assert_eq!(pair.counts().await, (8, 8));
+
+    add(NOW).await;
+    sleep(MINUTE).await;
+    assert_eq!(pair.counts().await, (12, 12));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_01_a_search_in_either_list_is_ignored_and_reported_until_it_is_dropped() {
+    for is_download in [true, false] {
+        let pair = without_nip_77();
+        pair.add_there(&[event(1, 1, NOW, "theirs"), event(2, 1, NOW, "theirs")]);
+        pair.add_here(&[event(1, 1, NOW, "ours"), event(2, 1, NOW, "ours")])
+            .await;
+        let mirror = builder(&pair).start();
+        let set = |filters: Vec<Filter>| {
+            if is_download {
+                mirror.set_downloads(filters);
+            } else {
+                mirror.set_uploads(filters);
+            }
+        };
+
+        set(vec![notes_by([1]), notes_by([2]).search("granite")]);
+        sleep(MINUTE).await;
+        assert_eq!(pair.counts().await, if is_download { (3, 2) } else { (2, 3) });
+        assert!(mirror.status().doubts[0].contains("search"), "{mirror:?}");
+
+        // A filter that matches nothing costs no request, also in a running mirror.
+        let before = requests(&pair).len();
+        set(vec![notes_by([1]), notes_by([]), notes_by([2]).kinds([])]);
+        sleep(MINUTE).await;
+        assert!(mirror.status().is_up_to_date(), "{mirror:?}");
+        assert_eq!(requests(&pair).len(), before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_01_an_event_that_the_relay_adds_to_its_answers_is_not_stored() {
+    for pair in both_sorts_of_relay() {
+        let stranger = event(2, 1, NOW - 1, "not asked for");
+        let json = String::from_utf8_lossy(stranger.json());
+        let extras = (1..20).map(|request| format!(r#"["EVENT","e{request}",{json}]"#));
+        pair.relay.change(|script| script.nonsense = extras.collect());
+        pair.add_there(&notes(0..3));
+
+        let _mirror = builder(&pair).download([notes_by([1])]).start();
+        sleep(MINUTE).await;
+        assert_eq!(pair.here().await, ids(&notes(0..3)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_01_a_filter_with_an_indexed_long_tag_name_transfers_its_events() {
+    let pair = without_nip_77();
+    let book = |title, time| Keys::from_seed(1).sign(1, time, &[vec!["title", title]], "");
+    let books = [book("Dune", NOW - 2), book("Dune", NOW - 1), book("Emma", NOW)];
+    pair.add_there(&books);
+    let titled = |title: &str| Filter::default().long_tag("title", [title]);
+
+    let indexes = Indexes::default().tag("title");
+    let builder = client_mirror(pair.synchronisation(Direction::Both), indexes);
+    let mut mirror = up_to_date(builder.download([titled("Dune")])).await;
+    assert_eq!(pair.here().await, ids(&books[..2]));
+
+    mirror.set_downloads([titled("Emma")]);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+    assert_eq!(pair.here().await, ids(&books));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_02_an_unfinished_download_is_narrowed_to_the_filters_that_remain() {
+    for restarts in [false, true] {
+        let pair = without_nip_77();
+        pair.relay.change(|script| {
+            script.cap = Some(5);
+            script.request_rate = Some(Rate::per_minute(8));
+        });
+        for author in 1..=3 {
+            let history: Vec<_> = (0..20).map(|n| event(author, 1, NOW - DAY - n, "")).collect();
+            pair.add_there(&history);
+        }
+        let count = async |author| pair.store.count([notes_by([author])].into()).await.unwrap();
+        let mut mirror = builder(&pair).download([notes_by(1..=3)]).start();
+        sleep(MINUTE / 2).await;
+        let dropped = count(2).await;
+        assert!((1..20).contains(&dropped));
+
+        let remaining = [notes_by([1]), notes_by([3])];
+        if restarts {
+            mirror.stop().await;
+            mirror = builder(&pair).download(remaining).start();
+        } else {
+            mirror.set_downloads(remaining);
+        }
+        reaches(&mut mirror, Status::is_up_to_date).await;
+        assert_eq!(
+            [count(1).await, count(2).await, count(3).await],
+            [20, dropped, 20]
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_02_new_upload_filters_end_being_up_to_date_until_their_events_are_sent() {
+    let pair = without_nip_77();
+    let note = event(1, 1, NOW - DAY, "");
+    pair.add_here(slice::from_ref(&note)).await;
+    let mut mirror = up_to_date(builder(&pair)).await;
+
+    mirror.set_uploads([notes_by([1])]);
+    assert_eq!(mirror.status().phase, Phase::CatchingUp);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+    assert_eq!(pair.there(), ids([&note]));
+}
