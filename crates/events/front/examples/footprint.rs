@@ -14,12 +14,11 @@ use esker_events::{Event, EventFields as _, Filter, Keys};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let (store, began) = (
-        env::args().nth(1).ok_or("usage: footprint STORE [CORPUS]")?,
-        Instant::now(),
-    );
+    let store = env::args().nth(1).ok_or("usage: footprint STORE [CORPUS]")?;
+    let began = Instant::now();
     let events = esker_events::open(&store).await?;
     println!("opened after {:.1?}", began.elapsed());
+
     if let Some(corpus) = env::args().nth(2) {
         let mut lines = BufReader::new(File::open(corpus)?).lines().peekable();
         while lines.peek().is_some() {
@@ -33,6 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 .await;
         }
     }
+
     let notes = Filter::default().kinds([1]).limit(200);
     let newest = events.query([notes.clone()]).await?;
     let feed = events
@@ -43,6 +43,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         feed.events().len(),
         began.elapsed()
     );
+
     // Somebody scrolls through 20,000 notes with their reactions, and writes now and then.
     let mut page = newest;
     for _ in 0..100 {
@@ -57,6 +58,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .await?;
         page = events.query([notes.clone().until(until - 1)]).await?;
     }
+
     println!("{} events", events.count([Filter::default()]).await?);
     for line in fs::read_to_string("/proc/self/status")?
         .lines()

@@ -188,7 +188,10 @@ impl Events {
         Ok(self.live.subscribe(self.filters(filters))?)
     }
 
-    /// Compares the events that match each filter with those on a relay, and transfers the events that only
+    /// Syncs with a relay once, and returns. Use it for one transfer that ends, such as fetching a profile. To
+    /// stay in sync, use [`client_mirror`](Self::client_mirror).
+    ///
+    /// It compares the events that match each filter with those on the relay, and transfers the events that only
     /// one side has. With no filters, it compares all events, even private ones, and logs a warning.
     ///
     /// It fails if the relay may have withheld events, or if some still wait for it. Those that were
@@ -213,8 +216,12 @@ impl Events {
         Ok(sync.figures().clone())
     }
 
-    /// Prepares a synchronisation with a relay that can authenticate (NIP-42), report its status, or go on as
-    /// a mirror.
+    /// Prepares a transfer with options that [`sync`](Self::sync) lacks, such as authentication (NIP-42), a proxy or
+    /// a dry run. To keep an app in sync, use [`client_mirror`](Self::client_mirror), which can authenticate too.
+    ///
+    /// Set the options, and then call [`run`](crate::Synchronisation::run) and
+    /// [`finish`](crate::Synchronisation::finish). For a backup, pass the result to
+    /// [`mirror_with`](Self::mirror_with) instead.
     #[cfg(feature = "sync")]
     pub fn synchronisation(
         &self,

@@ -158,6 +158,7 @@ pub fn postgres_name(url: &str) -> String {
         (server, "") => (server, login.split(':').next().unwrap_or_default()),
         named => named,
     };
+
     let mut parts = vec![server, database];
     for option in [
         "host=",
@@ -170,6 +171,8 @@ pub fn postgres_name(url: &str) -> String {
     ] {
         parts.extend(query.split('&').filter(|pair| pair.starts_with(option)));
     }
+
+    // A variable counts only where the URL leaves its part open.
     let has_database = address.split_once('/').is_some_and(|(_, name)| !name.is_empty());
     let left_out = [
         ("PGHOST", server.is_empty()),
@@ -184,6 +187,7 @@ pub fn postgres_name(url: &str) -> String {
         .filter_map(|(name, _)| std::env::var(name).ok())
         .collect();
     parts.extend(variables.iter().map(String::as_str));
+
     format!(
         "esker-{:016x}",
         SipHasher13::new().hash(parts.join("/").as_bytes())

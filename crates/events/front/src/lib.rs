@@ -46,6 +46,46 @@
 //! # }
 //! ```
 //!
+//! # Sync with a relay
+//!
+//! Use [`Events::client_mirror`], once for each relay. It needs the feature `sync`. The mirror downloads your feeds and
+//! uploads your user's events in the background. Your app reads and writes only the local store, so it works the same
+//! offline.
+//!
+//! ```no_run
+//! # #[cfg(feature = "sync")]
+//! # async fn example(events: esker_events::Events, user: esker_events::Keys) -> Result<(), esker_events::Error> {
+//! use std::time::Duration;
+//! use esker_events::{Delivery, EventFields, Filter, NO_TAGS};
+//!
+//! // Keep the handle, because dropping it stops the mirror.
+//! let mirror = events
+//!     .client_mirror("wss://relay.example")
+//!     .download([Filter::default().kinds([1]).tag('t', ["geology"])])
+//!     // Name authors and kinds, because the mirror publishes every stored event that matches.
+//!     .upload([Filter::default().authors([user.public()]).kinds([0, 1, 3, 5])])
+//!     .try_start()?;
+//!
+//! // To publish an event, insert it. Waiting for the relay's answer is optional.
+//! let note = user.sign(1, 1_700_000_000, NO_TAGS, "hello");
+//! events.insert(note.clone()).await?;
+//! let results = mirror.wait_for_delivery([note.id()], Duration::from_secs(10)).await;
+//! if results == [Delivery::Accepted] {
+//!     println!("Sent");
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The other calls suit special cases:
+//!
+//! | you need | use |
+//! |---|---|
+//! | one transfer that ends, such as fetching a profile | [`Events::sync`] |
+//! | such a transfer with options, such as authentication or a proxy | [`Events::synchronisation`] |
+//! | a backup that compares everything after each interruption | [`Events::mirror`] |
+//! | such a backup with options | [`Events::mirror_with`] |
+//!
 //! # Features
 //!
 //! - `sqlite` (default): keeps the store in a file.
@@ -54,11 +94,20 @@
 //! - `serde`: `Serialize` and `Deserialize` for events, filters, ids and public keys, and `Deserialize` for
 //!   [`Keys`].
 //! - `coord`: `Events::begin` commits events together with jobs, stream events and your own state.
-//! - `sync`: `Events::sync` compares the store with a relay, and transfers the events that only one side has
-//!   (NIP-77). `Events::client_mirror` keeps the two in sync in the background.
+//! - `sync`: [sync with a relay](#sync-with-a-relay).
 //!
 //! Asking for a feature that was not compiled in is reported at run time, so your program needs no conditional
 //! compilation of its own.
+// Without the feature, these methods do not exist, so their links lead to the list of features.
+#![cfg_attr(
+    not(feature = "sync"),
+    doc = "",
+    doc = " [`Events::client_mirror`]: #features",
+    doc = " [`Events::sync`]: #features",
+    doc = " [`Events::synchronisation`]: #features",
+    doc = " [`Events::mirror`]: #features",
+    doc = " [`Events::mirror_with`]: #features"
+)]
 
 pub mod api;
 mod deprecated;

@@ -6,7 +6,8 @@ use tokio::{sync::watch, task::JoinSet};
 
 use crate::{ClientMirrorBuilder, Direction, Events, Filter, Status, Synchronisation};
 
-/// A background task that keeps a store in sync with one relay. See [`Events::mirror`].
+/// A background task that keeps a backup in sync with one relay. [`Events::mirror`] starts it. An app should use
+/// [`Events::client_mirror`] instead.
 #[derive(Debug)]
 #[must_use = "dropping a mirror stops it"]
 pub struct Mirror {
@@ -16,7 +17,11 @@ pub struct Mirror {
 }
 
 impl Events {
-    /// Prepares a mirror with separate filters for downloads and uploads, which can change while it runs.
+    /// Prepares a mirror that keeps the store in sync with a relay, in the background. This is the way for an app
+    /// to sync.
+    ///
+    /// The mirror has separate filters for downloads and uploads, which can change while it runs. It also fetches
+    /// the deletions of the events that it downloads. After an interruption, it fetches only what it has missed.
     /// An empty list of filters transfers nothing.
     ///
     /// ```no_run
@@ -35,10 +40,11 @@ impl Events {
         esker_events_sync::internal::client_mirror(synchronisation, self.indexes.clone())
     }
 
-    /// Starts to transfer the events that match the filters: first those that only one side has, and then each new one.
-    /// With no filters, it transfers all events, even private ones, and logs a warning.
+    /// Starts a mirror for a backup, which compares all its events again after each interruption. An app should use
+    /// [`client_mirror`](Self::client_mirror), which fetches only what it has missed.
     ///
-    /// This suits a backup. An app should use [`client_mirror`](Self::client_mirror).
+    /// The mirror transfers the events that match the filters: first those that only one side has, and then each new
+    /// one. With no filters, it transfers all events, even private ones, and logs a warning.
     ///
     /// The call returns at once, even without a network. The mirror reconnects after any failure, and shows the error in
     /// its [`status`](Mirror::status).
@@ -55,8 +61,11 @@ impl Events {
         self.mirror_with(self.synchronisation(relay, direction), filters)
     }
 
-    /// Like [`mirror`](Self::mirror), with the options of a [`synchronisation`](Self::synchronisation), such as keys
-    /// to authenticate with. The mirror's status replaces any channel that was set with `reporting_to`.
+    /// Like [`mirror`](Self::mirror), for a backup that needs the options of a
+    /// [`synchronisation`](Self::synchronisation), such as keys to authenticate with. An app should use
+    /// [`client_mirror`](Self::client_mirror), which can authenticate too.
+    ///
+    /// The mirror's status replaces any channel that was set with `reporting_to`.
     pub fn mirror_with(
         &self,
         synchronisation: Synchronisation<'static>,

@@ -24,18 +24,18 @@ pub async fn open_path(path: impl AsRef<Path>) -> Result<Events, Error> {
     Preset::client().open_path(path).await
 }
 
-/// As [`open()`], with other settings.
+/// Like [`open()`], with other settings.
 pub async fn open_with(store: &str, settings: Settings) -> Result<Events, Error> {
     Preset::from(settings).open(store).await
 }
 
 impl Preset {
-    /// As [`open()`], with this preset.
+    /// Like [`open()`], with this preset.
     pub async fn open(self, store: &str) -> Result<Events, Error> {
         self.open_location(locate(store)?).await
     }
 
-    /// As [`open_path`], with this preset.
+    /// Like [`open_path`], with this preset.
     pub async fn open_path(self, path: impl AsRef<Path>) -> Result<Events, Error> {
         // SQLite gives a special meaning to some relative paths, such as `:memory:`.
         let path = absolute(path).map_err(|error| Error::Location(error.to_string()))?;
@@ -63,8 +63,10 @@ impl Preset {
             Location::Sqlite(path, _) => Some(search_folder(path)),
             _ => None,
         };
+
         events.set_indexes(self.indexes.clone()).await?;
         build_indexes(Arc::clone(&events));
+
         if self.settings.search {
             let budget = self.settings.options.query_budget;
             events = if self.is_small {
@@ -103,7 +105,7 @@ fn with_client_search(
 
 pub(crate) fn locate(store: &str) -> Result<Location, Error> {
     match (store.strip_prefix("sqlite:"), store.split_once("://")) {
-        // The releases took the rest as a path, without decoding it.
+        // Earlier releases did not decode the path, so an existing file with exactly this name comes first.
         (Some(path), _) if Path::new(path).is_file() => Ok(Location::Sqlite(path.into(), String::new())),
         (None, Some((scheme, _))) if !matches!(scheme, "postgres" | "postgresql") => {
             Err(Error::Url(scheme.into()))
@@ -147,6 +149,7 @@ pub(crate) async fn on_sqlite<T: Send + 'static>(
     let read_budget = settings.database.set_from_url(of_url).map_err(Error::Location)?;
     let mut options = preset.settings.options.clone();
     options.query_budget = read_budget.unwrap_or(options.query_budget);
+
     // Opening may take a while, for example when an older file is brought up to date.
     let opened = tokio::task::spawn_blocking(move || open(options, settings)).await;
     Ok(opened.map_err(|error| StoreError::Engine(Box::new(error)))??)

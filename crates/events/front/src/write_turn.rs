@@ -35,7 +35,7 @@ pub async fn open_with_coordination(store: &str) -> Result<(Events, Store), Erro
 }
 
 impl Preset {
-    /// As [`open_with_coordination`], with this preset.
+    /// Like [`open_with_coordination`], with this preset.
     pub async fn open_with_coordination(self, store: &str) -> Result<(Events, Store), Error> {
         let location = locate(store)?;
         let (events, coordination) = match &location {
@@ -59,14 +59,14 @@ impl Events {
     }
 }
 
-type Both = (Arc<dyn EventStore>, Store);
+type StorePair = (Arc<dyn EventStore>, Store);
 
 fn failed(error: impl std::error::Error + Send + Sync + 'static) -> StoreError {
     StoreError::Engine(Box::new(error))
 }
 
 #[cfg(feature = "sqlite")]
-async fn open_sqlite(path: std::path::PathBuf, of_url: &str, preset: &Preset) -> Result<Both, Error> {
+async fn open_sqlite(path: std::path::PathBuf, of_url: &str, preset: &Preset) -> Result<StorePair, Error> {
     use esker_coord::sqlite::{Database, SCHEMA, Settings as Usual, SqliteEngine};
     use esker_events_sqlite::{SCHEMA as EVENTS, Settings, SqliteStore};
 
@@ -90,7 +90,7 @@ pub async fn open_postgres(
     replicas: &[&str],
     options: crate::Options,
     create: bool,
-) -> Result<Both, StoreError> {
+) -> Result<StorePair, StoreError> {
     use esker_coord::postgres::{PostgresEngine, SCHEMA};
     use esker_events_postgres::{Database, DatabaseOptions, PostgresStore, SCHEMA as EVENTS};
 
@@ -115,7 +115,7 @@ pub async fn open_postgres(
     _: &[&str],
     options: crate::Options,
     create: bool,
-) -> Result<Both, StoreError> {
+) -> Result<StorePair, StoreError> {
     let events = crate::internal::open_postgres(url, options, create).await?;
     Ok((events, esker_coord::open(url).await.map_err(failed)?))
 }
