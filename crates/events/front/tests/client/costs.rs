@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use esker_db_sqlite::rusqlite::Connection;
 use esker_events::{
-    Event, EventFields as _, Events, Filter, Keys, NO_TAGS, Options, Outcome, Rejection, Update,
+    Event, EventFields as _, Events, Filter, Keys, NO_TAGS, Options, Outcome, Preset, Rejection, Update,
+    api::Clock,
 };
 use esker_events_sqlite::{Settings, SqliteStore};
+use esker_testing::postgres::Database;
 
-use crate::support::{TempStore, note, open};
+use crate::support::{TempStore, note, open, without_search};
 
 /// A handle, and its engine for the counters.
 fn open_counting(store: &TempStore) -> (Events, SqliteStore) {
@@ -73,6 +75,18 @@ async fn store_w14_a_batch_has_one_commit_and_a_result_for_each_event() {
 }
 
 #[tokio::test]
+async fn store_w14_each_event_is_verified_whatever_its_place_and_the_size_of_the_batch() {
+    let events = open("memory:").await;
+    let forged = |time| Keys::from_seed(1).unsigned(1, time, NO_TAGS, "");
+    for size in [0, 1, 16, 17, 33] {
+        let results = events.insert_batch((0..size).map(forged)).await;
+        assert_eq!(results.len(), usize::try_from(size).unwrap());
+        assert!(results.iter().all(Result::is_err), "{size}: {results:?}");
+    }
+    assert_eq!(events.count([Filter::default()]).await.unwrap(), 0);
+}
+
+#[tokio::test]
 async fn store_i03_opening_and_reading_neither_write_nor_wait_for_a_writer() {
     let store = TempStore::new();
     let earlier = open(&store.url).await;
@@ -94,6 +108,36 @@ async fn store_i03_opening_and_reading_neither_write_nor_wait_for_a_writer() {
     writer.execute_batch("ROLLBACK").unwrap();
     open(&url).await.insert(note(2)).await.unwrap();
     assert_eq!(list.next().await.unwrap(), [Update::Inserted(0)]);
+}
+
+async fn assert_opens_during_a_write_turn(url: &str) {
+    // On PostgreSQL, a search index would get a folder in the working directory.
+    let client = || Preset::from(without_search());
+    let indexing = || client().index_author_tags(true).index_tag("title");
+    let earlier = indexing().open(url).await.unwrap();
+    earlier.insert(note(1)).await.unwrap();
+    let _turn = earlier.store().begin_turn().await.unwrap();
+
+    // The store has the optional indexes of both presets.
+    for preset in [indexing(), client()] {
+        let events = preset.open(url).await.unwrap();
+        events.store().build_indexes().await.unwrap();
+        assert_eq!(events.query([Filter::default()]).await.unwrap(), [note(1)]);
+        assert_eq!(events.count([Filter::default().kinds([1])]).await.unwrap(), 1);
+        events.close().await;
+    }
+}
+
+#[tokio::test]
+async fn store_i03_a_store_that_has_its_optional_indexes_opens_during_a_write_turn() {
+    let store = TempStore::new();
+    assert_opens_during_a_write_turn(&format!("{}&busy_timeout_ms=86400000", store.url)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn store_i03_a_store_that_has_its_optional_indexes_opens_during_a_write_turn_on_postgres() {
+    assert_opens_during_a_write_turn(&Database::new().url()).await;
 }
 
 #[tokio::test]
@@ -131,6 +175,25 @@ async fn store_i04_short_lived_live_queries_share_one_write() {
     assert_eq!(engine.database().stats().writes, 1);
 }
 
+#[tokio::test]
+async fn store_i04_a_handle_with_observers_writes_its_row_every_half_hour() {
+    let store = TempStore::new();
+    let clock = Clock::manual(0);
+    let options = Options {
+        clock: clock.clone(),
+        ..Options::default()
+    };
+    let engine = SqliteStore::open(&store.path, options, Settings::small()).unwrap();
+    let events = Events::on(Arc::new(engine.clone())).unwrap();
+    let before = engine.database().stats().writes;
+
+    for (time, writes) in [(0, 1), (1_799, 1), (1_800, 2), (3_599, 2), (3_600, 3)] {
+        clock.set(time);
+        drop(events.subscribe([Filter::default()]).await.unwrap());
+        assert_eq!(engine.database().stats().writes - before, writes, "at {time} s");
+    }
+}
+
 #[cfg(feature = "search")]
 #[tokio::test]
 async fn store_s09_a_client_indexes_old_and_new_events_before_its_first_search() {
@@ -149,14 +212,19 @@ async fn store_s09_a_client_indexes_old_and_new_events_before_its_first_search()
         events.count([Filter::default().search("glacier")]).await.unwrap(),
         3
     );
+
+    // A search does not wait for the next look at other handles' commits (STORE-S06).
+    open(&store.url).await.insert(note(4)).await.unwrap();
+    assert_eq!(
+        events.count([Filter::default().search("glacier")]).await.unwrap(),
+        4
+    );
     events.close().await;
 }
 
 #[cfg(feature = "search")]
 #[test]
 fn store_s09_a_search_needs_no_runtime() {
-    use esker_events::Preset;
-
     for preset in [Preset::client(), Preset::relay("wss://relay.example")] {
         let store = TempStore::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -6,6 +6,7 @@ use esker_db_sqlite::rusqlite::Connection;
 use esker_events::{Error, Event, EventFields as _, Events, Keys, NO_TAGS, Options, Outcome, Rejection};
 use esker_events_api::Clock;
 use esker_events_sqlite::{Settings, SqliteStore};
+use esker_testing::poll_while;
 
 use crate::support::{TempStore, note, now, open};
 
@@ -55,6 +56,41 @@ async fn store_w15_a_copy_does_not_overtake_a_pending_deletion() {
 
     drop(blocker);
     assert_eq!(copy.await.unwrap(), Outcome::Rejected(Rejection::Deleted));
+}
+
+#[tokio::test]
+async fn store_w15_a_copy_does_not_overtake_a_pending_group() {
+    let store = TempStore::new();
+    let (events, _) = with_note(&store, Options::default()).await;
+
+    let blocker = Connection::open(&store.path).unwrap();
+    blocker.execute_batch("BEGIN IMMEDIATE").unwrap();
+    assert!(now(events.insert_together([deletion()])).is_none());
+    assert!(!events.store().is_known_duplicate(&note(1)));
+}
+
+#[tokio::test]
+async fn store_w15_a_copy_is_not_verified_once_an_insert_of_this_handle_has_followed_the_event() {
+    let store = TempStore::new();
+    // With the feature `search`, another store wraps this one.
+    let events = esker_events::open(&format!("{}&readers=8", store.url))
+        .await
+        .unwrap();
+    events.insert(note(1)).await.unwrap();
+
+    // Only a copy that skips the verification can pass with this signature.
+    let unsigned = Keys::from_seed(1).unsigned(1, 2, NO_TAGS, "");
+    let other = open(&store.url).await;
+    other.store().insert(Arc::new(unsigned.clone())).await;
+    assert!(matches!(
+        events.insert(unsigned.clone()).await,
+        Err(Error::Invalid(_))
+    ));
+
+    events.insert_together([note(3)]).await.unwrap();
+    // The search index may be using every reader that is open.
+    poll_while!(events.insert(unsigned.clone()).await.ok() != Some(Outcome::Duplicate));
+    events.close().await;
 }
 
 #[tokio::test]

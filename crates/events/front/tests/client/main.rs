@@ -11,3 +11,5 @@ mod processes;
 #[cfg(feature = "serde")]
 mod serialization;
 mod support;
+#[cfg(feature = "sync")]
+mod syncing;

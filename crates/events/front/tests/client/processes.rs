@@ -175,15 +175,19 @@ fn wakes_per_second() -> f64 {
 #[tokio::test]
 async fn store_i04_a_store_whose_last_listener_has_left_wakes_at_most_five_times_a_second() {
     let Some((url, _)) = child() else {
-        let store = TempStore::new();
         let test = "store_i04_a_store_whose_last_listener_has_left_wakes_at_most_five_times_a_second";
-        return Process::start(test, &store.url, 0).finish();
+        let [polling, notified] = [TempStore::new(), TempStore::new()];
+        let urls = [polling.url.clone(), notified.url.replace("inotify=false&", "")];
+        let children = urls.map(|url| Process::start(test, url, 0));
+        return children.into_iter().for_each(Process::finish);
     };
     let events = esker_events::open(&url).await.unwrap();
     events.insert(note(1)).await.unwrap();
     let list = events.live([Filter::default()]).await.unwrap();
     assert_eq!(list.events().len(), 1);
-    assert!(wakes_per_second() > 5.0, "a store with a listener polls");
+    if url.contains("inotify=false") {
+        assert!(wakes_per_second() > 5.0, "a store with a listener polls");
+    }
 
     // The store is idle once it has indexed the note and checkpointed its log.
     drop(list);
