@@ -148,6 +148,11 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// Returns `true` once a mirror has found that it can never connect.
+    pub(crate) fn has_invalid_url(&self) -> bool {
+        self.timing.connect_at.is_none()
+    }
+
     pub(crate) fn has_due_step(&mut self) -> bool {
         self.next_step().is_some_and(|(_, at)| at <= Instant::now())
     }

@@ -29,7 +29,8 @@ pub enum Delivery {
     Excluded,
     /// The store does not have the event. It was never inserted, or is replaced, deleted, expired or ephemeral.
     NotStored,
-    /// The time ran out, or the mirror has ended, before there was a result. The upload is not cancelled.
+    /// There is no result, because the time ran out, the mirror has ended, or the relay's URL is invalid. The
+    /// upload is not cancelled.
     Pending,
 }
 
@@ -133,7 +134,10 @@ impl Synchronisation<'_> {
     /// have left the outbox without an answer.
     pub(crate) async fn queue_awaited(&mut self, mut awaited: AwaitedDeliveries) -> Result<(), Error> {
         let Some(client) = &self.client else { return Ok(()) };
-        awaited.ids.retain(|id| self.outbox.get(*id).is_none());
+        let may_be_answered = !self.has_invalid_url();
+        if may_be_answered {
+            awaited.ids.retain(|id| self.outbox.get(*id).is_none());
+        }
 
         for ids in awaited.ids.chunks(EVENTS_PER_QUERY) {
             let filter = Filter::default().ids(ids.iter().copied());
@@ -150,7 +154,10 @@ impl Synchronisation<'_> {
                     Some(_) if self.is_from_relay(*id) => Delivery::Accepted,
                     Some(event) if client.uploads.iter().any(|filter| filter.matches(event)) => {
                         self.outbox.add(*id);
-                        continue;
+                        if may_be_answered {
+                            continue;
+                        }
+                        Delivery::Pending
                     }
                     Some(_) => Delivery::Excluded,
                 };

@@ -333,3 +333,21 @@ async fn sync_16_a_mirror_that_was_started_anyway_reports_its_url_once() {
         mirror.reconnect_now();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn sync_16_a_call_does_not_wait_for_a_relay_whose_url_is_invalid() {
+    let pair = distant();
+    let synchronisation = Synchronisation::with("relay.test", Arc::clone(&pair.store), Direction::Both);
+    let builder = client_mirror(synchronisation, Indexes::default());
+    let mirror = builder.upload([notes_by([1])]).start();
+    let events = [event(1, 1, NOW, ""), event(2, 1, NOW, ""), event(3, 1, NOW, "")];
+    pair.add_here(&events[..2]).await;
+
+    // The first call begins before the mirror has examined its URL.
+    for _ in 0..2 {
+        let began = Instant::now();
+        assert_eq!(results(&mirror, &events).await, [Pending, Excluded, NotStored]);
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+    assert_eq!(mirror.status().waiting, 1);
+}
