@@ -73,6 +73,11 @@ impl Synchronisation<'_> {
         }
     }
 
+    /// The time at which an overdue probe expires. The loop must wake then, or it would accept a later answer.
+    pub(crate) fn probe_deadline(&self) -> Option<Instant> {
+        self.catch_up.probe.deadline
+    }
+
     /// Stops waiting for the first answer of a reconciliation, and returns the failure that ends its step.
     pub(super) fn leave_unanswered(&mut self, id: &str) -> Failure {
         self.peer.watch_overdue(id);

@@ -118,3 +118,16 @@ async fn sync_15_a_late_answer_does_not_revive_a_dropped_filter() {
     assert_eq!(pair.counts().await, (1, 6));
     assert_eq!(pair.relay.heard("NEG-OPEN").len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn sync_15_an_answer_after_thirty_seconds_repeats_nothing() {
+    let pair = slow(31_000);
+    pair.add_there(&notes(0..5));
+    let mirror = up_to_date(builder(&pair).download([notes_by([1])])).await;
+    assert_eq!(served(&pair), 5);
+
+    sleep(5 * MINUTE).await;
+    assert_eq!(served(&pair), 0);
+    assert_eq!(pair.relay.heard("NEG-OPEN").len(), 1);
+    assert!(mirror.status().is_up_to_date(), "{mirror:?}");
+}
