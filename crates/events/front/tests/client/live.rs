@@ -279,26 +279,6 @@ async fn assert_ephemeral_events_reach_each_handle(url: &str) {
 }
 
 #[tokio::test]
-async fn live_14_a_first_subscriber_gets_no_ephemeral_event_that_waits_for_other_handles() {
-    let store = TempStore::new();
-    let writer = open(&store.url).await;
-    let _early = open(&store.url)
-        .await
-        .subscribe([Filter::default()])
-        .await
-        .unwrap();
-    writer.insert(typing(1)).await.unwrap();
-
-    let mut late = open(&store.url)
-        .await
-        .subscribe([Filter::default()])
-        .await
-        .unwrap();
-    writer.insert(typing(2)).await.unwrap();
-    assert_eq!(accepted(late.next().await.unwrap().unwrap()), typing(2));
-}
-
-#[tokio::test]
 async fn live_14_each_ephemeral_event_of_a_batch_reaches_each_handle_that_listens() {
     assert_ephemeral_events_reach_each_handle(&TempStore::new().url).await;
 }
@@ -314,6 +294,12 @@ async fn live_14_a_subscriber_that_starts_under_a_write_lock_registers_after_it(
     let store = TempStore::new();
     let other = open(&store.url).await;
     let own = open(&format!("{}&busy_timeout_ms=86400000", store.url)).await;
+
+    // This event is still in the table, because a third handle listens.
+    let third = open(&store.url).await;
+    let _listener = third.subscribe([Filter::default()]).await.unwrap();
+    other.insert(typing(0)).await.unwrap();
+
     let blocker = Connection::open(&store.path).unwrap();
     blocker.execute_batch("BEGIN IMMEDIATE").unwrap();
     let mut subscriber = own.subscribe([Filter::default()]).await.unwrap();
