@@ -340,3 +340,49 @@ impl Synchronisation<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use esker_events_api::Options;
+    use esker_events_memory::MemoryStore;
+    use esker_testing::relay::{Script, ScriptedRelay};
+
+    use super::{reconnection::ReconnectRequests, *};
+    use crate::{Connection, Phase, Status};
+
+    /// The app may call at any moment, also between the step that applies its settings and the next status.
+    #[tokio::test]
+    async fn sync_02_a_status_from_before_a_call_of_the_app_is_not_published() {
+        for pending in ["nothing", "filters", "subscriptions", "reconnection"] {
+            let relay = ScriptedRelay::new(Script::default());
+            let connection = Connection::open_on("ws://scripted.test", relay.dial())
+                .await
+                .unwrap();
+            let store = Arc::new(MemoryStore::open(Options::default()));
+            let (settings, changes) = watch::channel(Settings::default());
+            let (reporter, status) = watch::channel(Status::default());
+            let mut mirror = Synchronisation::new(connection, store, Direction::Both).reporting_to(reporter);
+            mirror.peer.reconnect_requests = ReconnectRequests::new(changes.clone());
+            let mut client = Client::new(String::new(), Duration::MAX, changes);
+
+            match pending {
+                "filters" => settings.send_modify(|settings| settings.downloads.push(Filter::default())),
+                "subscriptions" => client.has_new_downloads = true,
+                "reconnection" => {
+                    mirror.status.phase = Phase::Interrupted("offline".into());
+                    settings.send_modify(|settings| settings.reconnections += 1);
+                }
+                _ => {}
+            }
+            mirror.client = Some(Box::new(client));
+            mirror.publish_status();
+
+            let expected = if pending == "nothing" {
+                Phase::CaughtUp
+            } else {
+                Phase::CatchingUp
+            };
+            assert_eq!(status.borrow().phase, expected, "{pending}");
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use esker_events_api::{EventStore, Filters, LogPage, Options as StoreOptions, PageLimits};
+use esker_events_api::{Clock, EventStore, Filters, LogPage, Options as StoreOptions, PageLimits};
 use esker_events_memory::MemoryStore;
 use esker_live::{Dispatcher, LiveQuery, Options, Update};
 use esker_nostr::{Event, EventFields, EventId, Filter, Keys};
@@ -278,4 +278,39 @@ async fn live_16_a_reload_replaces_the_result_of_each_filter_and_then_follows_wh
         query.next().await.unwrap(),
         [Update::Removed(1), Update::Inserted(0)]
     );
+}
+
+#[tokio::test]
+async fn live_16_an_old_event_of_the_same_commit_does_not_take_the_place_of_the_next_match() {
+    let (store, dispatcher) = observed();
+    store.insert_batch(vec![event(3), event(5)]).await;
+    let newest = filters(&[r#"{"kinds":[1],"limit":1}"#]);
+    let mut query = LiveQuery::open(store.clone(), &dispatcher, newest).await.unwrap();
+
+    let deletion = Keys::from_seed(1).sign(5, 6, &[vec!["e", &event(5).id().to_string()]], "");
+    store.insert_batch(vec![Arc::new(deletion), event(1)]).await;
+    query.next().await.unwrap();
+    assert_eq!(query.events(), [event(3)]);
+}
+
+#[tokio::test]
+async fn live_16_a_query_reloads_if_the_log_has_forgotten_the_removals_that_it_needs() {
+    let clock = Clock::manual(0);
+    let options = StoreOptions {
+        clock: clock.clone(),
+        ..StoreOptions::default()
+    };
+    let store: Arc<dyn EventStore> = Arc::new(MemoryStore::open(options));
+    let dispatcher = Dispatcher::start(&Options::default()).unwrap();
+    store.observe(dispatcher.observer());
+    store.insert_batch((0..4).map(event).collect()).await;
+    let newest = filters(&[r#"{"limit":2}"#]);
+    let mut query = LiveQuery::open(store.clone(), &dispatcher, newest).await.unwrap();
+
+    store.delete(filters(&[r#"{"since":3}"#])).await.unwrap();
+    store.delete(filters(&[r#"{"since":1}"#])).await.unwrap();
+    clock.advance(365 * 86_400);
+    store.delete_expired().await.unwrap();
+    assert_eq!(query.next().await.unwrap(), [Update::Reset]);
+    assert_eq!(query.events(), [event(0)]);
 }

@@ -141,15 +141,15 @@ async fn sync_13_an_idle_mirror_answers_each_call_at_once_however_many_events_it
     let pair = Pair::new(script(|script| {
         script.refusals = [("known".into(), "duplicate: have this event".into())].into();
     }));
-    let mut events = notes(0..101);
+    let mut events = notes(0..401);
     events.extend([event(2, 1, NOW, "known"), event(3, 1, NOW, "excluded")]);
-    pair.add_here(&events[101..]).await;
+    pair.add_here(&events[401..]).await;
     let app = || builder(&pair).upload([notes_by([4]), notes_by([2])]);
     up_to_date(app()).await.stop().await;
     let mirror = up_to_date(app()).await;
     sleep(MINUTE / 4).await;
 
-    let mut expected = vec![NotStored; 101];
+    let mut expected = vec![NotStored; 401];
     expected.extend([Accepted, Excluded]);
     let call = || mirror.wait_for_delivery(events.iter().map(Event::id), ms(1));
     let (first, second) = tokio::join!(call(), call());
@@ -248,6 +248,20 @@ async fn sync_14_a_call_ends_a_back_off_a_hanging_attempt_and_a_dead_connection(
         assert_eq!(pair.counts().await, (2, 2), "{trouble}");
         reaches(&mut mirror, Status::is_up_to_date).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_14_the_back_off_starts_again_after_a_call() {
+    let pair = Pair::new(script(|_| {}));
+    pair.relay.set_down(true);
+    let mirror = builder(&pair).start();
+    sleep(5 * MINUTE).await;
+
+    mirror.reconnect_now();
+    sleep(ms(1)).await;
+    pair.relay.set_down(false);
+    sleep(ms(1_000)).await;
+    assert!(mirror.status().is_up_to_date(), "{mirror:?}");
 }
 
 #[tokio::test(start_paused = true)]

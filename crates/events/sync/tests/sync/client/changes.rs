@@ -258,6 +258,34 @@ async fn sync_11_a_polled_relay_gets_subscriptions_again_once_the_filters_fit() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn sync_11_a_relay_without_a_spare_subscription_is_polled_again_and_again() {
+    let pair = distant(Reconciliation::Unknown);
+    pair.relay.change(|script| script.most_subscriptions = Some(2));
+    let _mirror = builder(&pair).download([notes_by([1])]).start();
+    for expected in 1..=3 {
+        sleep(3 * MINUTE).await;
+        pair.add_there(&[event(1, 1, pair.clock.now(), "")]);
+        sleep(2 * MINUTE).await;
+        assert_eq!(count(&pair, notes_by([1])).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_12_a_first_page_asks_for_no_more_than_the_relay_allows() {
+    let pair = distant(Reconciliation::Unknown);
+    pair.relay.change(|script| script.most_limit = Some(100));
+    pair.add_there(&notes(0..100));
+    pair.add_there(&[event(10, 0, NOW - DAY, ""), event(11, 0, NOW - 2 * DAY, "")]);
+    let mut mirror = builder(&pair).download([notes_by([1])]).start();
+    reaches(&mut mirror, |status| status.figures.stored > 10).await;
+
+    mirror.set_downloads([notes_by([1]), profiles([10, 11])]);
+    sleep(ms(2_000)).await;
+    assert_eq!(count(&pair, profiles([10, 11])).await, 2);
+    assert!(count(&pair, notes_by([1])).await < 100);
+}
+
+#[tokio::test(start_paused = true)]
 async fn sync_12_an_addition_gets_its_first_page_during_a_long_history_and_the_rest_after_it() {
     for reconciliation in [Reconciliation::Supported, Reconciliation::Unknown] {
         let pair = distant(reconciliation);

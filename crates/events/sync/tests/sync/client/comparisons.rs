@@ -64,6 +64,17 @@ async fn sync_07_a_chosen_interval_continues_across_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn sync_07_the_interval_is_at_least_a_minute() {
+    let pair = without_nip_77();
+    for (pause, is_due) in [(0, true), (55, false), (5, true)] {
+        pair.clock.advance(pause);
+        let mirror = up_to_date(with_canary(&pair).compare_every(ms(10_000))).await;
+        mirror.stop().await;
+        assert_eq!(has_compared(&pair).await, is_due);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn sync_07_a_comparison_waits_until_the_mirror_has_caught_up() {
     let pair = without_nip_77();
     pair.relay.change(|script| {
@@ -88,8 +99,52 @@ async fn sync_07_a_comparison_waits_until_the_mirror_has_caught_up() {
 async fn sync_07_the_pause_before_a_retry_doubles() {
     let pair = refusing("0", "blocked: no");
     pair.add_here(&notes(0..1)).await;
-    let _mirror = with_canary(&pair).upload([notes_by([1])]).start();
+    let mut mirror = with_canary(&pair).upload([notes_by([1])]).start();
     assert_eq!(hours_between_comparisons(&pair, 7 * 60 + 10).await, [1, 2, 4]);
+
+    // A comparison that begins with nothing left out resets the pause.
+    pair.relay
+        .change(|script| script.refusals = [("1".into(), "blocked: no".into())].into());
+    for _ in 0..2 {
+        mirror.compare_now();
+        reaches(&mut mirror, Status::is_up_to_date).await;
+    }
+    pair.add_here(&notes(1..2)).await;
+    assert_eq!(hours_between_comparisons(&pair, 65).await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_07_no_early_comparison_follows_a_refusal_that_has_ended() {
+    let pair = refusing("0", "blocked: no");
+    pair.add_here(&notes(0..1)).await;
+    let mut mirror = with_canary(&pair).upload([notes_by([1])]).start();
+    sleep(2 * MINUTE).await;
+    assert!(has_compared(&pair).await);
+
+    pair.relay.change(|script| script.refusals.clear());
+    interrupt(&pair, &mut mirror, None).await;
+    sleep(65 * MINUTE).await;
+    assert!(!has_compared(&pair).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_07_a_restart_does_not_forget_that_events_were_left_out() {
+    let pair = Pair::new(script(|script| script.withheld_kind = Some(1)));
+    pair.add_there(&notes(0..3));
+    let app = || builder(&pair).download([notes_by([1])]);
+    let mut mirror = app().start();
+    sleep(MINUTE).await;
+
+    // Nor does a late answer, which repeats the work since the restart.
+    pair.relay
+        .change(|script| script.reconciliation_delay = ms(5_000));
+    interrupt(&pair, &mut mirror, Some(app())).await;
+    assert!(mirror.status().doubts[0].contains("left out"), "{mirror:?}");
+
+    pair.relay.change(|script| script.withheld_kind = None);
+    sleep(60 * MINUTE).await;
+    assert_eq!(pair.counts().await, (3, 3));
+    assert!(mirror.status().is_up_to_date(), "{mirror:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,9 +164,15 @@ async fn sync_07_each_way_of_leaving_out_a_download_makes_a_comparison_due_after
         reactions.push(event(1, 7, NOW - HOUR, "newest"));
         pair.add_there(&reactions);
 
-        let _mirror = with_canary(&pair).download([notes_by([1]).kinds([7])]).start();
+        let mut mirror = with_canary(&pair).download([notes_by([1]).kinds([7])]).start();
         let expected: &[u32] = if trouble == "none" { &[] } else { &[1] };
         assert_eq!(hours_between_comparisons(&pair, 65).await, expected, "{trouble}");
+
+        // A comparison that leaves out nothing clears the status.
+        pair.relay.remove(|time| time < NOW - HOUR);
+        pair.relay.change(|script| script.withheld_kind = None);
+        mirror.compare_now();
+        reaches(&mut mirror, Status::is_up_to_date).await;
     }
 }
 

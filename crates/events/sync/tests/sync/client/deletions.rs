@@ -176,8 +176,48 @@ async fn sync_03_events_from_elsewhere_get_their_deletions_whatever_their_dates_
 }
 
 #[tokio::test(start_paused = true)]
+async fn sync_03_a_request_that_a_lookup_has_discarded_is_read_again_for_a_later_arrival() {
+    let pair = without_nip_77();
+    let notes = ["first", "second"].map(|content| event(2, 1, NOW - DAY, content));
+    let expected = notes.each_ref().map(|note| deletion(2, NOW - HOUR, note));
+    pair.add_there(&expected);
+    let _mirror = up_to_date(builder(&pair).download([notes_by([2])])).await;
+
+    for note in notes {
+        pair.add_here(&[note]).await;
+        sleep(MINUTE).await;
+    }
+    assert_eq!(pair.here().await, ids(&expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_note_from_before_its_author_was_followed_gets_its_deletion() {
+    let pair = without_nip_77();
+    let mut mirror = up_to_date(builder(&pair).download([notes_by([1])])).await;
+    sleep(2 * MINUTE).await;
+    let note = event(3, 1, NOW + 10, "");
+    let request = deletion(3, NOW + 20, &note);
+    // The new subscription brings only the newer request.
+    pair.add_there(&[request.clone(), deletion(2, NOW + 30, &note)]);
+    mirror.set_downloads([notes_by(1..=3)]);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+
+    pair.add_here(&[note]).await;
+    sleep(MINUTE).await;
+    assert_eq!(pair.here().await, ids([&request]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_03_a_refused_filter_of_the_app_is_retried_even_if_it_asks_for_deletions() {
+    let pair = without_nip_77();
+    let refusal = Fault::Refuse("blocked: not now".into());
+    pair.relay.change(|script| script.faults = [(2, refusal)].into());
+    let _mirror = up_to_date(builder(&pair).download([geology(), all_deletions()])).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn sync_03_without_its_subscription_a_deletion_arrives_after_a_gap_or_a_comparison() {
-    for is_gap in [true, false] {
+    for occasion in ["suspension", "comparison", "reconnection"] {
         let pair = without_nip_77();
         let refusal = Fault::Refuse("blocked: name an author or a tag".into());
         pair.relay.change(|script| script.faults = [(2, refusal)].into());
@@ -188,17 +228,21 @@ async fn sync_03_without_its_subscription_a_deletion_arrives_after_a_gap_or_a_co
 
         let request = deletion(2, NOW - HOUR, &note);
         pair.add_there(slice::from_ref(&request));
+        add_unrelated_request(&pair);
         sleep(MINUTE).await;
         assert_eq!(pair.here().await, ids([&note]));
 
-        if is_gap {
-            pair.clock.advance(HOUR / 2);
-        } else {
-            mirror.compare_now();
+        match occasion {
+            "suspension" => pair.clock.advance(HOUR / 2),
+            "comparison" => mirror.compare_now(),
+            _ => mirror.reconnect_now(),
         }
         sleep(2 * MINUTE).await;
-        assert_eq!(pair.here().await, ids([&request]));
-        assert!(mirror.status().doubts[0].contains("arrive late"), "{mirror:?}");
+        assert_eq!(pair.here().await, ids([&request]), "{occasion}");
+
+        // Only a new connection asks for the subscription again.
+        let is_still_refused = mirror.status().to_string().contains("arrive late");
+        assert_eq!(is_still_refused, occasion != "reconnection");
     }
 }
 
@@ -241,4 +285,22 @@ async fn sync_10_a_draft_or_a_message_is_looked_up_only_if_the_filter_names_its_
             assert_eq!(lookups(&pair, 0), texts(expected), "kind {kind}, {filter}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_10_a_lookup_names_no_author_whose_events_are_outside_the_filters() {
+    let pair = without_nip_77();
+    let midnight = NOW - NOW % DAY - 3 * DAY;
+    let downloads = [notes_by([2]).until(midnight), notes_by([3])];
+    let _mirror = up_to_date(builder(&pair).download(downloads)).await;
+    let before = requests(&pair).len();
+
+    let arrivals = [(3, midnight), (2, midnight + 1), (3, midnight + 2), (4, midnight)];
+    pair.add_here(&arrivals.map(|(author, time)| event(author, 1, time, "")))
+        .await;
+    sleep(MINUTE).await;
+    assert_eq!(
+        lookups(&pair, before),
+        texts([deletions_by([3]).since(midnight - DAY)])
+    );
 }

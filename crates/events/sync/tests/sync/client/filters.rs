@@ -9,7 +9,7 @@ use esker_testing::relay::Rate;
 use tokio::time::sleep;
 
 use super::{
-    DAY, both_sorts_of_relay, builder, ids, notes_by, reaches, requests, up_to_date, without_nip_77,
+    DAY, HOUR, both_sorts_of_relay, builder, ids, notes_by, reaches, requests, up_to_date, without_nip_77,
 };
 use crate::support::{MINUTE, NOW, event, notes};
 
@@ -94,6 +94,11 @@ async fn sync_01_a_filter_with_an_indexed_long_tag_name_transfers_its_events() {
     mirror.set_downloads([titled("Emma")]);
     reaches(&mut mirror, Status::is_up_to_date).await;
     assert_eq!(pair.here().await, ids(&books));
+
+    pair.add_here(&[book("Ulysses", NOW - DAY)]).await;
+    mirror.set_uploads([titled("Ulysses")]);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+    assert_eq!(pair.counts().await, (4, 4));
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,4 +145,31 @@ async fn sync_02_new_upload_filters_end_being_up_to_date_until_their_events_are_
     assert_eq!(mirror.status().phase, Phase::CatchingUp);
     reaches(&mut mirror, Status::is_up_to_date).await;
     assert_eq!(pair.there(), ids([&note]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_02_the_requests_of_a_gap_end_with_the_last_filter() {
+    let pair = without_nip_77();
+    let mut mirror = up_to_date(builder(&pair).download([notes_by([1])])).await;
+    pair.relay
+        .change(|script| script.request_rate = Some(Rate::per_minute(0)));
+    pair.clock.advance(HOUR);
+    sleep(2 * MINUTE).await;
+
+    mirror.set_downloads([]);
+    pair.relay.change(|script| script.request_rate = None);
+    let before = requests(&pair).len();
+    reaches(&mut mirror, Status::is_up_to_date).await;
+    assert_eq!(requests(&pair).len(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_02_a_change_does_not_hide_that_the_mirror_is_offline() {
+    let pair = without_nip_77();
+    pair.relay.set_down(true);
+    let mirror = builder(&pair).start();
+    sleep(MINUTE).await;
+
+    mirror.set_downloads([notes_by([1])]);
+    assert!(matches!(mirror.status().phase, Phase::Interrupted(_)));
 }

@@ -43,14 +43,28 @@ async fn sync_04_each_url_key_and_name_has_its_own_checkpoint() {
 
 #[tokio::test(start_paused = true)]
 async fn sync_05_each_filter_of_a_change_gets_the_history_of_what_it_adds() {
-    let hashtags = |values: &[&str]| Filter::default().kinds([7]).tag('t', values.iter().copied());
-    let before = [notes_by([1]), hashtags(&["a"])];
-    let after = [notes_by([1, 2]).kinds([1, 6]), hashtags(&["a", "b"])];
+    // The app may give its tag conditions in any order. The mirror sorts them.
+    let unsorted = |values: &[&str]| {
+        Filter::default()
+            .tag('t', values.iter().copied())
+            .tag('r', ["x"])
+            .kinds([7])
+    };
+    let sorted = |values: &[&str]| {
+        Filter::default()
+            .tag('r', ["x"])
+            .tag('t', values.iter().copied())
+            .kinds([7])
+    };
+    let feed = notes_by([1, 2]).kinds([1, 6]);
+    let before = [notes_by([1]), unsorted(&["a"])];
+    let after = [feed.clone(), unsorted(&["a", "b"])];
     let added = [
         notes_by([2]).kinds([1, 6]),
         notes_by([1]).kinds([6]),
-        hashtags(&["b"]),
+        sorted(&["b"]),
     ];
+    let resumed = [feed, sorted(&["a", "b"])].map(|filter| filter.since(NOW - 600));
 
     for restarts in [false, true] {
         let pair = without_nip_77();
@@ -64,9 +78,9 @@ async fn sync_05_each_filter_of_a_change_gets_the_history_of_what_it_adds() {
         }
         reaches(&mut mirror, Status::is_up_to_date).await;
 
-        let mut histories = downloads(&pair, skipped);
-        histories.retain(|filter| filter.since.is_none());
-        assert_eq!(texts(histories), texts(added.clone()));
+        // After a restart, the old part of each changed filter has a gap too.
+        let expected = added.iter().chain(resumed.iter().filter(|_| restarts));
+        assert_eq!(texts(downloads(&pair, skipped)), texts(expected.cloned()));
     }
 }
 
@@ -91,6 +105,29 @@ async fn sync_05_an_author_is_forgotten_by_any_list_that_lacks_it() {
         let history = notes_by(if restarts { vec![1, 4] } else { vec![1] });
         assert!(downloads(&pair, skipped).contains(&history), "{restarts}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_05_a_dropped_filter_is_forgotten_although_the_app_exits_at_once() {
+    let pair = without_nip_77();
+    let mut mirror = up_to_date(builder(&pair).download([notes_by([1])])).await;
+    mirror.set_downloads([]);
+    reaches(&mut mirror, Status::is_up_to_date).await;
+    mirror.stop().await;
+
+    let skipped = requests(&pair).len();
+    download_once(&pair, notes_by([1])).await;
+    assert_eq!(downloads(&pair, skipped), [notes_by([1])]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_06_a_clock_that_is_set_back_moves_the_last_contact_back() {
+    let pair = without_nip_77();
+    let _mirror = up_to_date(builder(&pair).download([notes_by([1])])).await;
+    let skipped = requests(&pair).len();
+    pair.clock.advance(-300);
+    sleep(MINUTE).await;
+    assert_eq!(downloads(&pair, skipped), [notes_by([1]).since(NOW - 300 - 600)]);
 }
 
 #[tokio::test(start_paused = true)]
