@@ -192,6 +192,11 @@ async fn store_i04_a_handle_with_observers_writes_its_row_every_half_hour() {
         drop(events.subscribe([Filter::default()]).await.unwrap());
         assert_eq!(engine.database().stats().writes - before, writes, "at {time} s");
     }
+
+    // An observer that stays renews the row too, although nothing wakes its handle.
+    let _subscriber = events.subscribe([Filter::default()]).await.unwrap();
+    clock.advance(1_800);
+    esker_testing::poll_while!(engine.database().stats().writes - before < 4);
 }
 
 #[cfg(feature = "search")]
@@ -240,4 +245,28 @@ fn store_s09_a_search_needs_no_runtime() {
             events.close().await;
         });
     }
+}
+
+#[cfg(all(feature = "search", unix))]
+#[tokio::test]
+async fn store_s10_an_apps_search_waits_for_the_index_only_as_long_as_its_budget() {
+    use esker_events::{Error, api, search_folder};
+
+    // The index cannot catch up while another store holds its folder.
+    let [held, waiting] = [TempStore::new(), TempStore::new()];
+    let search = || [Filter::default().search("glacier")];
+    let holder = esker_events::open(&held.url).await.unwrap();
+    assert_eq!(holder.count(search()).await.unwrap(), 0);
+    std::os::unix::fs::symlink(search_folder(&held.path), search_folder(&waiting.path)).unwrap();
+
+    let mut settings = esker_events::Settings::client();
+    settings.options.query_budget = std::time::Duration::from_millis(20);
+    let events = esker_events::open_with(&waiting.url, settings).await.unwrap();
+    let found = events.query(search()).await;
+    assert!(
+        matches!(found, Err(Error::Store(api::Error::SearchNotReady))),
+        "{found:?}"
+    );
+    events.close().await;
+    holder.close().await;
 }

@@ -132,10 +132,10 @@ async fn live_21_each_event_of_each_filter_leaves_at_its_own_second() {
         Keys::from_seed(1).sign(kind, time, &[vec!["expiration", &expiration.to_string()]], "")
     };
 
-    // The order of expiration is not that of the result.
+    // The order of expiration is not that of the result, and some events expire in consecutive seconds.
     let stored = [
         (1, 1, 130),
-        (7, 2, 110),
+        (7, 2, 102),
         (1, 3, 101),
         (1, 4, 120),
         (7, 5, 120),
@@ -151,13 +151,13 @@ async fn live_21_each_event_of_each_filter_leaves_at_its_own_second() {
         |result: Vec<Arc<Event>>| -> Vec<_> { result.iter().map(|event| event.created_at()).collect() };
     assert_eq!(times(results.next().await.unwrap().unwrap()), [6, 5, 4, 2, 1]);
 
-    // A new event may expire before all others.
-    events.insert(expiring(1, 7, 105)).await.unwrap();
+    // A new event joins the order of expiration.
+    events.insert(expiring(1, 7, 119)).await.unwrap();
     assert_eq!(times(results.next().await.unwrap().unwrap()), [7, 6, 5, 4, 2, 1]);
 
     for (second, left) in [
-        (105, &[6, 5, 4, 2, 1][..]),
-        (110, &[6, 5, 4, 1]),
+        (102, &[7, 6, 5, 4, 1][..]),
+        (119, &[6, 5, 4, 1]),
         (120, &[6, 1]),
         // A reader that is late gets one result for both expirations.
         (140, &[]),
@@ -170,6 +170,14 @@ async fn live_21_each_event_of_each_filter_leaves_at_its_own_second() {
         let result = now(results.next()).expect("the result is ready at that second");
         assert_eq!(times(result.unwrap().unwrap()), left);
     }
+
+    // A new event may expire before all others.
+    for (time, expiration) in [(8, 160), (9, 150)] {
+        events.insert(expiring(1, time, expiration)).await.unwrap();
+        assert_eq!(times(results.next().await.unwrap().unwrap())[0], time);
+    }
+    clock.set(150);
+    assert_eq!(times(now(results.next()).unwrap().unwrap().unwrap()), [8]);
 }
 
 fn accepted(change: Change) -> Event {
