@@ -369,8 +369,10 @@ mod tests {
 
     #[test]
     fn store_f17_the_cache_gives_only_the_last_value_of_a_key() {
-        let (mut random, cache) = (Random::new(1), Cache::new(20_000));
-        let (mut kept, mut hits) = (HashMap::new(), 0);
+        let mut random = Random::new(1);
+        let cache = Cache::new(20_000);
+        let mut kept = HashMap::new();
+        let mut hits = 0;
         lock(cache.shard(0)).newest = u16::MAX - 50;
         for step in 0..30_000_u64 {
             let key = (random.bits() % 100).cast_signed();

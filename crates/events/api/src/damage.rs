@@ -84,7 +84,8 @@ mod tests {
     fn store_k12_each_flipped_bit_is_noticed() {
         let tags = [vec!["t", "],\"content\":"], vec!["content"]];
         let event = Keys::from_seed(1).sign(1, 5, &tags, "caf\u{e9} ,\"tags\":\n");
-        let (json, sum) = (event.json(), i64::from(checksum(event.json())));
+        let json = event.json();
+        let sum = i64::from(checksum(json));
         assert!(is_intact(json, Some(sum)) && is_intact(json, None));
         assert!(is_intact(json, Some(sum ^ 1)), "the signature proves it");
         let signature = json.len() - 130..json.len() - 2;

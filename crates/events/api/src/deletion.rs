@@ -78,7 +78,8 @@ mod tests {
             keys.sign(1, 1, &[[""; 0].to_vec()], "a"),
             keys.sign(1, 1, &[[""; 0].to_vec()], "b"),
         );
-        let (id_a, id_b) = (a.id().to_string(), b.id().to_string());
+        let id_a = a.id().to_string();
+        let id_b = b.id().to_string();
         let upper = id_a.to_uppercase();
         let request = keys.sign(
             5,
@@ -113,8 +114,10 @@ mod tests {
 
     #[test]
     fn store_d02_targets_are_the_authors_own_addresses() {
-        let (keys, other) = (Keys::from_seed(1), Keys::from_seed(2));
-        let (own, foreign) = (keys.public(), other.public());
+        let keys = Keys::from_seed(1);
+        let other = Keys::from_seed(2);
+        let own = keys.public();
+        let foreign = other.public();
         let request = keys.sign(
             5,
             9,
@@ -150,7 +153,8 @@ mod tests {
 
     #[test]
     fn store_d03_a_request_reaches_only_its_authors_own() {
-        let (author, stranger) = (Keys::from_seed(1).public(), Keys::from_seed(2).public());
+        let author = Keys::from_seed(1).public();
+        let stranger = Keys::from_seed(2).public();
         assert!(may_reach(author, author, 1, false));
         assert!(!may_reach(author, stranger, 1, false));
         assert!(!may_reach(author, stranger, 1, true));

@@ -323,7 +323,8 @@ mod tests {
 
     /// Events that each depend on the ones before.
     fn history() -> Vec<(Arc<Event>, Outcome)> {
-        let (alice, bob) = (Keys::from_seed(1), Keys::from_seed(2));
+        let alice = Keys::from_seed(1);
+        let bob = Keys::from_seed(2);
         let sign = |keys: &Keys, kind, at, tags: &[[&str; 2]]| {
             let tags: Vec<_> = tags.iter().map(|tag| tag.to_vec()).collect();
             Arc::new(keys.sign(kind, at, &tags, ""))
@@ -331,7 +332,8 @@ mod tests {
         let note = sign(&alice, 1, 100, &[]);
         let id = note.id().to_string();
         let deletion = sign(&alice, 5, 200, &[["e", &id]]);
-        let (old, new) = (sign(&alice, 10_002, 300, &[]), sign(&alice, 10_002, 301, &[]));
+        let old = sign(&alice, 10_002, 300, &[]);
+        let new = sign(&alice, 10_002, 301, &[]);
         let article = sign(&bob, 30_023, 400, &[["d", "a"]]);
         let vanish = sign(&bob, 62, 401, &[["relay", "ALL_RELAYS"]]);
         let late = sign(&bob, 1, 401, &[]);

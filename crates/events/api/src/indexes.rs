@@ -169,7 +169,8 @@ impl IndexStates {
         distinct(|each| self.each_long_tag(secret, event, offset, each))
     }
 
-    /// Calls `each` with each of the event's [keys](Self::keys) and its tag's value. Keys come in any order, and may repeat.
+    /// Calls `each` with each of the event's [keys](Self::keys) and its tag's value. Keys come in any order,
+    /// and may repeat.
     pub fn each_tag(&self, secret: Secret, event: &impl EventFields, offset: i64, each: EachTag<'_>) {
         secret.letter_tags(event, self.is_indexed(AUTHOR_TAGS, offset), each);
         self.each_long_tag(secret, event, offset, each);

@@ -282,7 +282,8 @@ mod tests {
 
     #[test]
     fn the_keys_of_ids_take_the_lowest_sixteenth() {
-        let (last, first) = (super::id(EventId([0xff; 32])), super::id(EventId([0; 32])));
+        let last = super::id(EventId([0xff; 32]));
+        let first = super::id(EventId([0; 32]));
         assert_eq!((last, first), (i64::MIN, i64::MIN + (1 << 60) - 1));
     }
 

@@ -96,7 +96,8 @@ impl From<RunStart> for Item {
     }
 }
 
-/// Merges adjacent runs for as long as they fit into one. Returns the runs that have grown, and the starts of those that are gone.
+/// Merges adjacent runs for as long as they fit into one. Returns the runs that have grown, and the starts
+/// of those that are gone.
 pub fn join(runs: impl IntoIterator<Item = (RunStart, RunSum)>) -> (Vec<(RunStart, RunSum)>, Vec<RunStart>) {
     let mut kept: Vec<(RunStart, RunSum, bool)> = Vec::new();
     let mut gone = Vec::new();
@@ -238,7 +239,8 @@ mod tests {
     #[test]
     fn store_a03_neighbours_are_joined_while_they_fit_into_one_run() {
         let run = |time, count| {
-            let (all, private) = (Sum::from_parts(count, &[0; 32]), Sum::default());
+            let all = Sum::from_parts(count, &[0; 32]);
+            let private = Sum::default();
             (RunStart::from(Item::at(time)), RunSum { all, private })
         };
         let runs = (0..).zip([0, 400, 600, 1, RUN_MAX, 0, 7]);

@@ -357,6 +357,7 @@ impl Peer {
                     RelayMessage::Event(..) | RelayMessage::Eose(..) | RelayMessage::Closed(..)
                 )
         };
+
         match self.answer(None, belongs).await? {
             RelayMessage::Event(_, json) => {
                 request.has_events = true;

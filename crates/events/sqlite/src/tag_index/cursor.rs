@@ -223,6 +223,7 @@ impl<'c> MergeIterator<'c> {
                     },
                 )
             })?;
+
             self.ceiling = last.unwrap_or(row).below();
         }
         Ok(())

@@ -47,6 +47,7 @@ pub(crate) fn is_sound(sql: &Connection, shard: usize) -> Result<bool, Error> {
                 most = row.below();
             }
         }
+
         if count != expected {
             return Ok(false);
         }
@@ -83,7 +84,8 @@ pub(crate) fn delete_orphans(sql: &Connection) -> Result<(), Error> {
     Ok(sql.execute_batch(ORPHANS)?)
 }
 
-/// Unmarks a stored event that is wrongly marked as removed. Unfinished merges begin again, because they may have dropped its rows already.
+/// Unmarks a stored event that is wrongly marked as removed. Unfinished merges begin again, because they
+/// may have dropped its rows already.
 pub(crate) fn keep_rows(sql: &Connection, seq: i64) -> Result<(), Error> {
     sql.execute_batch(
         "UPDATE esker_tag_runs SET state = 'obsolete', rest = NULL WHERE state = 'building';
